@@ -1,7 +1,9 @@
 #!/bin/sh
 # Runs the targets given, one after the other, and says at the end how long each took. Stops at the first that fails.
+# With CI=true it installs missing tools first.
 set -eu
 cd "$(dirname "$0")/../.."
+[ "${CI:-}" != true ] || ${MAKE:-make} --no-print-directory tools-ci
 times=
 for target in "$@"; do
 	printf '\n== make %s\n' "$target"
