@@ -16,7 +16,7 @@ import (
 
 // The errors of a runtime. They are wrapped with the operation and its object.
 var (
-	// ErrNotFound means that no such pod or container is known.
+	// ErrNotFound means that no such pod, container or image is known.
 	ErrNotFound = errors.New("not found")
 	// ErrNotRunning means that the container has ended, so nothing can be run in it.
 	ErrNotRunning = errors.New("container is not running")
@@ -37,15 +37,19 @@ var (
 type Runtime interface {
 	// Info says what this runtime can do on this machine.
 	Info(ctx context.Context) (Info, error)
+	// Images returns the image store; nil if this runtime runs no images, and Info.NoImages has the reason.
+	Images() Images
+	// Dirs returns the directories of a pod as its containers without an image see them. They exist once EnsurePod has returned.
+	Dirs(pod PodRef) Dirs
 	// EnsurePod makes the pod's sandbox (for process: its supervisor) unless it exists, and returns it. It is
 	// idempotent by UID and Epoch. A sandbox of the same UID with an older epoch is an error: remove it first. For a
 	// fenced pod it fails with ErrFenced when the page has no time for it.
 	EnsurePod(ctx context.Context, pod PodConfig) (Pod, error)
 	// StartContainer starts a new instance of a container in an existing sandbox and returns its state. It fails with
 	// ErrNotFound without a sandbox, with ErrFenced under 1 s before the deadline, with ErrCannotStart when the command
-	// can't be executed (then no instance exists).
+	// can't be executed (then no instance exists), with ErrNotFound when its image is no longer stored.
 	StartContainer(ctx context.Context, pod PodRef, c ContainerConfig) (Container, error)
-	// StopContainer sends SIGTERM, waits for grace, then kills every process of the container. It returns once none is
+	// StopContainer sends the stop signal, waits for grace, then kills every process of the container. It returns once none is
 	// left; on a container that has ended it returns at once. A second call with a shorter grace shortens the first.
 	StopContainer(ctx context.Context, id ContainerID, grace time.Duration) error
 	// RemovePod kills whatever is left of the pod at once and forgets it, logs included. It returns when no process of
@@ -74,6 +78,9 @@ type Runtime interface {
 	// VolumeUsage is how many bytes of disk one of the pod's own volumes takes; counting ends once it is more than most.
 	// ErrNotFound without the pod or the volume, ErrUnsupported for one in memory.
 	VolumeUsage(ctx context.Context, pod PodRef, volume string, most int64) (int64, error)
+	// StorageUsage is the disk space of an instance in bytes: its logs, and its writable layer or private /tmp. Counting ends above
+	// most. It fails with ErrNotFound.
+	StorageUsage(ctx context.Context, id ContainerID, most int64) (int64, error)
 	// WriteFiles makes files what one of the pod's own volumes has, all in one step: whoever looks into it finds the old ones or
 	// the new ones. Nothing is written where they are there already. ErrNotFound without the pod or such a volume.
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error
@@ -106,7 +113,27 @@ type Info struct {
 	Fence string
 	// Note is one sentence for people when something is less than it could be; empty otherwise.
 	Note string
+	// NoImages is the reason why images can't run here, with the remedy; empty if they can.
+	NoImages string
 }
+
+// Dirs are directories of a pod in which any user may write.
+type Dirs struct {
+	// Pod is MUSTER_POD_DIR; the file "epoch" in it has the pod's epoch. A container with an image sees it at ImagePodDir.
+	Pod string
+	// Home and Tmp are HOME and TMPDIR of containers without an image.
+	Home, Tmp string
+}
+
+// ImagePodDir is MUSTER_POD_DIR in a container with an image.
+const ImagePodDir = "/dev/muster"
+
+// The ids 0 to MappedIDs-1 of a pod's user namespace are the node's ids from FirstMappedID on. Neither useradd nor systemd assigns
+// that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.
+const (
+	FirstMappedID = 2_000_000_000
+	MappedIDs     = 65536
+)
 
 // PodRef names one binding of one pod.
 type PodRef struct {
@@ -131,6 +158,9 @@ type PodConfig struct {
 	HostNetwork, HostPID, HostIPC bool
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
+	// UserNamespace runs the containers that have an image in a user namespace of MappedIDs ids, so that their root is not the
+	// node's. It needs isolation full, and excludes HostPID.
+	UserNamespace bool
 	// Resolv is what the pod's /etc/resolv.conf says; empty for what the node's own says.
 	Resolv string
 	// Volumes are directories that live as long as the sandbox; containers mount them by name.
@@ -181,12 +211,23 @@ type ContainerConfig struct {
 	Name string
 	// Attempt is the number of restarts before this instance.
 	Attempt int32
-	Argv    []string
+	// Image is the ID of a stored image; empty runs a command of the host. The caller applies the image's ImageConfig.
+	Image string
+	// ImageVolumes are absolute paths in the image that stay writable under ReadOnlyRoot.
+	ImageVolumes []string
+	// StopSignal is the number of the signal that stops the container; 0 means SIGTERM.
+	StopSignal int
+	// TerminationMessagePath is where the container gets a private file for Container.Message; empty for none. It has no effect with
+	// isolation none. With FallbackToLogs a failed container that left the file empty gets the end of its log as its message.
+	TerminationMessagePath string
+	FallbackToLogs         bool
+	Argv                   []string
 	// Env is the whole environment, "NAME=value".
 	Env []string
-	// WorkingDir is absolute.
+	// WorkingDir is absolute. In an image it is created if it is missing.
 	WorkingDir string
-	// UID and GID are whom it runs as; both -1 for the agent's own user.
+	// UID and GID are whom it runs as; both -1 for the agent's own user. With an image they are the image's ids, never -1;
+	// with isolation user they may be any, the container has no others, and Groups has no effect.
 	UID, GID int
 	// Mounts are files and directories of the host that the container sees. Where there are no mount namespaces Source
 	// must equal Target, and ReadOnly has no effect; where there are, /tmp is private but for what is mounted below it.
@@ -196,7 +237,7 @@ type ContainerConfig struct {
 	Limits Limits
 	// Capabilities are names without CAP_ to add to, and to drop from, the runtime's default set; ALL is all.
 	AddCapabilities, DropCapabilities []string
-	// ReadOnlyRoot makes all but the mounts, /tmp and the pod's own directory read-only.
+	// ReadOnlyRoot makes everything read-only except the mounts, the pod's own directory and, without an image, /tmp.
 	ReadOnlyRoot bool
 	// Hidden are directories of the host that the container must not see, also where it mounts what is around them.
 	Hidden []string
@@ -249,6 +290,8 @@ type Container struct {
 	ExitCode, Signal int32
 	// Reason is Completed, Error, OOMKilled, LeaseExpired or SupervisorDied.
 	Reason string
+	// Message is the termination message of an instance that has ended: valid UTF-8, at most 4096 bytes.
+	Message string
 }
 
 // ExecConfig is a command to run in a container.

@@ -52,6 +52,10 @@ type Fake struct {
 	OnInteract func(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error)
 	// Volumes is how many bytes a pod's volume takes on disk; nil means what its containers have written.
 	Volumes func(pod container.PodRef, volume string) int64
+	// Storage is how many bytes an instance takes on disk; nil means 0.
+	Storage func(id container.ContainerID) int64
+	// Store is what Images returns.
+	Store container.Images
 	// Facts is what Info returns; NewFake fills it.
 	Facts container.Info
 
@@ -99,6 +103,23 @@ func NewFake() *Fake {
 		changes: make(chan struct{}, 1), pods: map[string]*fakePod{}, ids: map[container.ContainerID]*fakeContainer{},
 		fail: map[string][]error{}, host: map[string]string{},
 	}
+}
+
+// Images implements container.Runtime.
+func (f *Fake) Images() container.Images { return f.Store }
+
+// Dirs implements container.Runtime.
+func (f *Fake) Dirs(ref container.PodRef) container.Dirs {
+	dir := fmt.Sprintf("/pods/%s-%d", ref.UID, ref.Epoch)
+	return container.Dirs{Pod: dir, Home: dir + "/home", Tmp: dir + "/tmp"}
+}
+
+// StorageUsage implements container.Runtime.
+func (f *Fake) StorageUsage(_ context.Context, id container.ContainerID, _ int64) (int64, error) {
+	if f.Storage == nil {
+		return 0, nil
+	}
+	return f.Storage(id), nil
 }
 
 // FailNext makes the next call of a method (such as "StartContainer") fail with err; calls add up.

@@ -60,6 +60,9 @@ type Config struct {
 	Version string
 	// Network links pods that have network namespaces of their own; nil means that such pods are refused.
 	Network Network
+	// Images stores images; nil means that containers with an image are refused. New acquires the images of existing pods, so start
+	// the store's garbage collection after it.
+	Images ImageStore
 	// Cgroups makes control groups; nil: containers run where the agent does, and no limit is held.
 	Cgroups *cgroup.Manager
 	// Fence tells of slots of the fence page whether their time is over; nil means that fenced pods are refused.
@@ -227,18 +230,10 @@ func (r *Runtime) hint() {
 	}
 }
 
-// Dirs are the paths a pod's containers are told of. They exist once EnsurePod has returned.
-type Dirs struct {
-	// Pod is MUSTER_POD_DIR; the file "epoch" in it has the pod's epoch. Any user may write in it.
-	Pod string
-	// Home and Tmp are HOME and TMPDIR.
-	Home, Tmp string
-}
-
-// Dirs says where they are, or will be, for a pod of that reference.
-func (r *Runtime) Dirs(ref container.PodRef) Dirs {
+// Dirs implements container.Runtime.
+func (r *Runtime) Dirs(ref container.PodRef) container.Dirs {
 	work := filepath.Join(r.podDir(ref), supervisor.WorkDir)
-	return Dirs{Pod: work, Home: filepath.Join(work, "home"), Tmp: filepath.Join(work, "tmp")}
+	return container.Dirs{Pod: work, Home: filepath.Join(work, "home"), Tmp: filepath.Join(work, "tmp")}
 }
 
 func (r *Runtime) podDir(ref container.PodRef) string {

@@ -29,17 +29,38 @@ func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume 
 	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
 		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
 	}
-	root, err := os.OpenRoot(r.volumeDir(p, volume))
+	n, err := diskUsage(ctx, r.volumeDir(p, volume), most)
+	if err != nil {
+		return 0, fmt.Errorf("measure volume %s of pod %s: %w", volume, ref.UID, err)
+	}
+	return n, nil
+}
+
+// StorageUsage implements container.Runtime. Files more than 256 directories deep are not counted.
+func (r *Runtime) StorageUsage(ctx context.Context, id container.ContainerID, most int64) (int64, error) {
+	p, name, instance, err := r.resolve(id)
+	if err != nil {
+		return 0, err
+	}
+	n, err := diskUsage(ctx, filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), most)
+	if err != nil {
+		return 0, fmt.Errorf("measure storage of container %s: %w", name, err)
+	}
+	return n, nil
+}
+
+func diskUsage(ctx context.Context, dir string, most int64) (int64, error) {
+	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
+		return 0, container.ErrNotFound
 	}
 	if err != nil {
-		return 0, fmt.Errorf("measure volume %s: %w", volume, err)
+		return 0, err
 	}
 	defer root.Close()
 	u := usage{ctx: ctx, most: most, linked: map[inode]bool{}}
 	if err := u.directory(root, 0); err != nil && !errors.Is(err, errEnough) {
-		return 0, fmt.Errorf("measure volume %s: %w", volume, err)
+		return 0, err
 	}
 	return u.bytes, nil
 }

@@ -1,0 +1,80 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+)
+
+// The errors of an image store, in addition to ErrNotFound. A full disk is reported as syscall.ENOSPC.
+var (
+	// ErrInvalidImageName means that a reference can't be parsed.
+	ErrInvalidImageName = errors.New("invalid image name")
+	// ErrImageInUse means that a pod on this node still needs the image.
+	ErrImageInUse = errors.New("image is in use")
+)
+
+// Images is a runtime's image store. All methods are safe for concurrent use. A reference is written as in a manifest: "nginx",
+// "example.com/team/app:1.2" or "app@sha256:…".
+type Images interface {
+	// Find returns a stored image without using the network. It fails with ErrNotFound if the image is missing, and also if it was
+	// pulled with a pod's secret and auth has no credential that the registry has accepted for it.
+	Find(ctx context.Context, ref string, auth []DockerConfig) (Image, error)
+	// Pull resolves a reference at its registry, and downloads and unpacks the missing layers. It tries the matching credentials of
+	// auth first, then the node's own. progress may be nil; it must not block.
+	Pull(ctx context.Context, ref string, auth []DockerConfig, progress func(PullProgress)) (Image, error)
+	// Import stores the images of a tar archive from "docker save" or in the OCI layout. It may be compressed with gzip or zstd.
+	Import(ctx context.Context, archive io.Reader) ([]Image, error)
+	// List returns all stored images, the most recently used first.
+	List(ctx context.Context) ([]Image, error)
+	// Remove deletes a tag, and the image with its last tag; a digest or an ID deletes the image. It fails with ErrNotFound or
+	// ErrImageInUse.
+	Remove(ctx context.Context, ref string) error
+	// Changes signals that an image or a name was added or removed. Signals are merged; the channel has one reader and is never closed.
+	Changes() <-chan struct{}
+}
+
+// DockerConfig is the content of a pull secret: the JSON of Docker's config.json, or of the older .dockercfg.
+type DockerConfig []byte
+
+// PullProgress is the state of a pull. It counts only the layers that were missing.
+type PullProgress struct {
+	// Bytes of TotalBytes are downloaded, compressed.
+	Bytes, TotalBytes int64
+	// Layers of TotalLayers are unpacked.
+	Layers, TotalLayers int
+}
+
+// Image is an image that is unpacked and ready to run.
+type Image struct {
+	// ID is the digest of the image's configuration, "sha256:…".
+	ID string
+	// Tags and Digests are its references in full: "docker.io/library/nginx:latest", "docker.io/library/nginx@sha256:…". In a result
+	// of Find or Pull the first digest is that of the requested reference. An imported image may have no digest.
+	Tags, Digests []string
+	// SizeBytes is the disk space of its unpacked layers, including those shared with other images.
+	SizeBytes int64
+	// LastUsed is when it was last pulled or run. InUse reports whether a pod on this node needs it.
+	LastUsed time.Time
+	InUse    bool
+	// Config is set by Find and Pull only.
+	Config ImageConfig
+}
+
+// ImageConfig has an image's defaults for its containers, with the names and meanings of the OCI image specification.
+type ImageConfig struct {
+	User, WorkingDir, StopSignal  string
+	Entrypoint, Cmd, Env, Volumes []string
+	// Passwd and Group are the image's /etc/passwd and /etc/group, at most 1 MiB each; empty if the file is missing.
+	Passwd, Group string
+}
+
+// Layers are the directories that make up an image, in the format of overlayfs. Their files have the image's own user and group ids
+// in a store of root. In an ordinary user's store they belong to that user, and need the mount option userxattr.
+type Layers struct {
+	// Dir is absolute, and has the layers of all images.
+	Dir string
+	// Names are 1 to 500 entries of Dir, the top layer first. Each has at most 6 characters, since mount options are limited to 4 KiB.
+	Names []string
+}
