@@ -1,0 +1,159 @@
+package image
+
+import (
+	"context"
+	"io"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/agent/image/unpack"
+)
+
+const (
+	// parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
+	parallelDownloads = 3
+	// downloadAttempts and retryDelay keep one broken connection from discarding all other layers of a pull.
+	downloadAttempts = 3
+	retryDelay       = 200 * time.Millisecond
+)
+
+// downloadKey includes the registry, so that a slow registry can't delay pulls from another.
+type downloadKey struct {
+	host   string
+	digest v1.Hash
+	size   int64
+}
+
+// download fetches a blob for all pulls that need it. The last pull to leave cancels it and waits for its goroutine.
+type download struct {
+	key downloadKey
+	// session and keys are those of the pull that started it.
+	session  *registry.Session
+	keys     access
+	cancel   context.CancelFunc
+	received atomic.Int64
+	// pulls is guarded by Store.mu.
+	pulls int
+
+	// done is closed when file and err are final.
+	done chan struct{}
+	file *os.File
+	err  error
+}
+
+func (d *download) failed() bool {
+	select {
+	case <-d.done:
+		return d.err != nil
+	default:
+		return false
+	}
+}
+
+// Write counts received bytes.
+func (d *download) Write(p []byte) (int, error) {
+	d.received.Add(int64(len(p)))
+	return len(p), nil
+}
+
+// joinDownloadLocked returns a download of the blob, and starts one if necessary. The caller must leave it.
+func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
+	s, key := p.store, downloadKey{p.ref.Host, blob.Digest, blob.Size}
+	for _, d := range s.downloads[key] {
+		if d.keys.allows(p.heldKeys()) && !d.failed() {
+			d.pulls++
+			return d
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	d := &download{key: key, session: p.session, keys: p.keys, cancel: cancel, pulls: 1, done: make(chan struct{})}
+	s.downloads[key] = append(s.downloads[key], d)
+	p.queue.add(ctx, func() {
+		defer close(d.done)
+		if d.file, d.err = s.tempFile(); d.err != nil {
+			return
+		}
+		for attempt := 1; ; attempt++ {
+			if d.err = d.fetch(ctx, s.layersDir, blob); !registry.IsTemporary(d.err) || attempt == downloadAttempts {
+				return
+			}
+			select {
+			case <-time.After(retryDelay):
+			case <-ctx.Done():
+			}
+		}
+	})
+	return d
+}
+
+func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) error {
+	// A second attempt overwrites the data of the first.
+	if err := unpack.CheckSpace(dir, blob.Size-d.received.Swap(0)); err != nil {
+		return err
+	}
+	body, err := d.session.Blob(ctx, blob.Digest.String())
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	return copyVerified(io.MultiWriter(&unpack.SpaceGuard{Dir: dir}, io.NewOffsetWriter(d.file, 0), d), body, blob)
+}
+
+// leaveDownload ends a pull's use of d, which may be nil.
+func (s *Store) leaveDownload(d *download) {
+	if d == nil {
+		return
+	}
+	s.mu.Lock()
+	if d.pulls--; d.pulls > 0 {
+		s.mu.Unlock()
+		return
+	}
+	s.downloads[d.key] = slices.DeleteFunc(s.downloads[d.key], func(other *download) bool { return other == d })
+	if len(s.downloads[d.key]) == 0 {
+		delete(s.downloads, d.key)
+	}
+	s.mu.Unlock()
+	d.cancel()
+	<-d.done
+	if d.file != nil {
+		d.file.Close()
+	}
+}
+
+// downloadQueue starts a pull's downloads in order, because the lowest layer is unpacked first.
+type downloadQueue struct {
+	slots chan struct{}
+	// lastStarted is closed when the newest entry has started.
+	lastStarted chan struct{}
+}
+
+func newDownloadQueue() downloadQueue {
+	q := downloadQueue{slots: make(chan struct{}, parallelDownloads), lastStarted: make(chan struct{})}
+	close(q.lastStarted)
+	return q
+}
+
+// add calls run in a new goroutine, when it has a slot or when ctx ends.
+func (q *downloadQueue) add(ctx context.Context, run func()) {
+	previous, started := q.lastStarted, make(chan struct{})
+	q.lastStarted = started
+	go func() {
+		select {
+		case <-previous:
+		case <-ctx.Done():
+		}
+		select {
+		case q.slots <- struct{}{}:
+			defer func() { <-q.slots }()
+		case <-ctx.Done():
+		}
+		close(started)
+		run()
+	}()
+}

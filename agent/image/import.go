@@ -1,0 +1,212 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/agent/image/unpack"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// maxArchiveImages limits the names in one archive.
+const maxArchiveImages = 1000
+
+var errUnnamed = errors.New(`an image in the archive has no name; save it by name, as in "docker save NAME:TAG"`)
+
+// Import implements container.Images. All pods may use imported images, and garbage collection keeps them. Images for other
+// platforms are skipped, unless there is no other. After an error, the images that were already complete stay.
+func (s *Store) Import(ctx context.Context, r io.Reader) ([]container.Image, error) {
+	return s.importStream(ctx, r, "")
+}
+
+// importStream copies the archive to disk first, because its manifest may be the last file.
+func (s *Store) importStream(ctx context.Context, r io.Reader, defaultName string) ([]container.Image, error) {
+	plain, err := unpack.Decompress(r)
+	if err != nil {
+		return nil, fmt.Errorf("read archive: %w", err)
+	}
+	defer plain.Close()
+	f, err := s.tempFile()
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	if _, err := io.Copy(&spool{ctx: ctx, store: s, file: f}, plain); err != nil {
+		return nil, fmt.Errorf("read archive: %w", err)
+	}
+	a, err := scanTar(f)
+	if err != nil {
+		return nil, err
+	}
+	return s.importArchive(ctx, a, defaultName)
+}
+
+// spool writes a stream to a file. It collects garbage on the way, because the stream can't be read again.
+type spool struct {
+	ctx   context.Context
+	store *Store
+	file  *os.File
+}
+
+func (w *spool) Write(p []byte) (int, error) {
+	check := func() error { return unpack.CheckSpace(w.store.layersDir, int64(len(p))) }
+	if err := cmp.Or(w.ctx.Err(), w.store.withSpace(check)); err != nil {
+		return 0, err
+	}
+	return w.file.Write(p)
+}
+
+// savedImage is an entry of the manifest.json that "docker save" writes. Config and Layers are file names.
+type savedImage struct {
+	Config           string
+	RepoTags, Layers []string
+}
+
+// archivedImage is the target of a name in an archive: entries of an OCI index, or else an image of "docker save".
+type archivedImage struct {
+	entries []v1.Descriptor
+	saved   savedImage
+}
+
+// images returns the archive's images by full name. defaultName, if set, is the repository of an image that has none.
+func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
+	var layout manifest
+	var saved []savedImage
+	if err := cmp.Or(a.decodeOptional("index.json", &layout), a.decodeOptional("manifest.json", &saved)); err != nil {
+		return nil, err
+	}
+	named, unnamed := map[string]archivedImage{}, map[string]archivedImage{}
+	for _, img := range saved {
+		for _, tag := range img.RepoTags {
+			named[spec.NormalizeImage(tag)] = archivedImage{saved: img}
+		}
+		unnamed[defaultName+":latest"] = archivedImage{saved: img}
+	}
+	// Current versions of Docker write both formats. The OCI index wins, because it has the digests.
+	for _, d := range layout.Manifests {
+		name, refName := d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]
+		switch {
+		case !isImage(d):
+		case name != "" || strings.ContainsAny(refName, "/:"):
+			name = spec.NormalizeImage(cmp.Or(name, refName))
+			named[name] = archivedImage{entries: append(named[name].entries, d)}
+		default: // ref.name is a tag or missing
+			name = defaultName + ":" + cmp.Or(refName, "latest")
+			unnamed[name] = archivedImage{entries: append(unnamed[name].entries, d)}
+		}
+	}
+	switch {
+	case len(named) > maxArchiveImages || len(unnamed) > maxArchiveImages:
+		return nil, fmt.Errorf("the archive has more than %d images", maxArchiveImages)
+	case len(named) > 0:
+		return named, nil
+	case len(unnamed) == 0:
+		return nil, errNotArchive
+	case defaultName == "" || len(saved) > 1:
+		return nil, errUnnamed
+	}
+	return unnamed, nil
+}
+
+func (s *Store) importArchive(ctx context.Context, a *archive, defaultName string) ([]container.Image, error) {
+	contents, err := a.images(defaultName)
+	if err != nil {
+		return nil, err
+	}
+	var images []container.Image
+	var skipped error
+	for _, name := range slices.Sorted(maps.Keys(contents)) {
+		ref, err := registry.ParseReference(name)
+		if err != nil {
+			return nil, err
+		}
+		var img container.Image
+		err = s.withSpace(func() (err error) {
+			img, err = s.importImage(ctx, a, contents[name], ref)
+			return err
+		})
+		if errors.Is(err, errPlatform) {
+			skipped = fmt.Errorf("%s: %w", ref, err)
+			s.cfg.Log.Warn("skipped an image of an archive", "err", skipped)
+			continue
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", ref, err)
+		}
+		img.Config = container.ImageConfig{}
+		images = append(slices.DeleteFunc(images, func(other container.Image) bool { return other.ID == img.ID }), img)
+	}
+	if len(images) == 0 {
+		return nil, skipped
+	}
+	return images, nil
+}
+
+// resolve returns an image and the digest of its top manifest. The format of "docker save" has no digests of manifests and blobs.
+func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, string, error) {
+	if img.entries != nil {
+		return (&resolver{source: a}).choose(ctx, img.entries)
+	}
+	config, err := a.read(img.saved.Config)
+	if err != nil {
+		return nil, "", err
+	}
+	// The file's name is usually its digest: HEX.json, sha256:HEX or blobs/sha256/HEX.
+	digits := strings.TrimPrefix(strings.TrimSuffix(path.Base(img.saved.Config), ".json"), "sha256:")
+	if want, err := v1.NewHash("sha256:" + digits); err == nil && want.String() != digestOf(config) {
+		return nil, "", fmt.Errorf("digest mismatch: the configuration is %s, want %s", digestOf(config), want)
+	}
+	meta, err := parseConfig(config, make([]v1.Descriptor, min(len(img.saved.Layers), maxArchiveFiles)))
+	return meta, "", err
+}
+
+func (img archivedImage) openLayer(a *archive, i int, want v1.Descriptor) (unpack.Blob, error) {
+	if i < len(img.saved.Layers) {
+		return a.open(img.saved.Layers[i])
+	}
+	if want.Size == 0 {
+		return unpack.Blob{}, nil
+	}
+	blob, err := a.open(blobPath(want.Digest.String()))
+	if err != nil {
+		return blob, err
+	}
+	return blob, copyVerified(io.Discard, blob.Reader(), want)
+}
+
+func (s *Store) importImage(ctx context.Context, a *archive, img archivedImage, ref registry.Reference) (container.Image, error) {
+	meta, digest, err := img.resolve(ctx, a)
+	if err != nil {
+		return container.Image{}, err
+	}
+	if ref.Digest != "" && ref.Digest != digest {
+		return container.Image{}, errors.New("digest mismatch: the archive has no manifest with the digest in the name")
+	}
+	layers := s.retainChain(meta.diffIDs)
+	defer s.release(layers)
+	for i, l := range layers {
+		if s.canReuse(l, nil) {
+			continue
+		}
+		blob, err := img.openLayer(a, i, meta.blobs[i])
+		if err == nil {
+			err = s.unpackTop(ctx, layers[:i+1], blob, meta.diffIDs[i], access{everyone})
+		}
+		if err != nil {
+			return container.Image{}, fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
+		}
+	}
+	return s.commit(ctx, meta, layers, naming{ref: ref, digest: digest, key: everyone, imported: true})
+}

@@ -1,0 +1,162 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+)
+
+const (
+	// scanInterval is the time between two scans of import/. Polling also sees changes behind links and deep in a layout.
+	scanInterval = time.Second
+	// quietScans is how long a bad archive must stay unchanged before it is reported. Its copy may only have paused.
+	quietScans = 3
+	// retryScans is the time between attempts on a full disk.
+	retryScans = 60
+)
+
+func (s *Store) importDir() string { return filepath.Join(s.cfg.Dir, "import") }
+
+// importFile is the state of one version of an entry of import/.
+type importFile struct {
+	fingerprint string
+	// scans counts the earlier scans that saw this version.
+	scans int
+	err   error
+}
+
+func (s *Store) watchImports(ctx context.Context) {
+	var files map[string]importFile
+	for {
+		files = s.scanImports(ctx, files)
+		select {
+		case <-time.After(scanInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// scanImports loads the new entries of import/ that did not change since the previous scan. The first scan, with previous nil,
+// loads them at once. It returns the argument for the next scan.
+func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
+	entries, err := os.ReadDir(s.importDir())
+	if err != nil {
+		s.cfg.Log.Debug("import directory not read", "err", err)
+		return previous
+	}
+	s.mu.Lock()
+	before := s.index.Imports
+	s.mu.Unlock()
+	files, loaded := map[string]importFile{}, map[string]string{}
+	for _, entry := range entries {
+		name := entry.Name()
+		if strings.HasPrefix(name, ".") { // temporary files, such as rsync's
+			continue
+		}
+		f := previous[name]
+		if now := fingerprint(filepath.Join(s.importDir(), name)); now != f.fingerprint {
+			f = importFile{fingerprint: now}
+		}
+		settled := f.scans > 0 || previous == nil
+		retry := errors.Is(f.err, syscall.ENOSPC) && f.scans%retryScans == 0
+		if before[name] == f.fingerprint {
+			loaded[name] = f.fingerprint
+		} else if ctx.Err() == nil && (settled && f.err == nil || retry) {
+			if f.err = s.loadImport(ctx, name); f.err == nil {
+				loaded[name] = f.fingerprint
+			}
+		}
+		if f.err != nil && f.scans == quietScans {
+			s.cfg.Log.Error("image archive not imported", "file", name, "err", f.err)
+			s.cfg.Event(true, "ImageImportFailed", fmt.Sprintf("Import of %s failed: %v", name, f.err))
+		}
+		f.scans++
+		files[name] = f
+	}
+	if !maps.Equal(before, loaded) {
+		s.writeMu.Lock()
+		s.mu.Lock()
+		s.index.Imports, s.dirty = loaded, true
+		s.mu.Unlock()
+		s.writeMu.Unlock()
+		s.flush()
+	}
+	return files
+}
+
+// fingerprint changes when a file, or a file in a directory, is written or replaced. It uses ctime, which copy programs can't preserve.
+func fingerprint(root string) string {
+	if target, err := filepath.EvalSymlinks(root); err == nil {
+		root = target
+	}
+	var files, bytes, changed int64
+	_ = filepath.Walk(root, func(_ string, info fs.FileInfo, err error) error { // the import reports unreadable files
+		if err == nil {
+			bytes, changed = bytes+info.Size(), max(changed, info.Sys().(*syscall.Stat_t).Ctim.Nano())
+		}
+		if files++; files > maxArchiveFiles {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return fmt.Sprint(files, bytes, changed)
+}
+
+func (s *Store) loadImport(ctx context.Context, name string) error {
+	defaultName := strings.ToLower(name)
+	for _, suffix := range []string{".gz", ".zst", ".tgz", ".tzst", ".tar", ".oci"} {
+		defaultName = strings.TrimSuffix(defaultName, suffix)
+	}
+	images, err := s.importPath(ctx, filepath.Join(s.importDir(), name), defaultName)
+	if err != nil {
+		return err
+	}
+	var tags []string
+	for _, img := range images {
+		tags = append(tags, img.Tags...)
+	}
+	s.cfg.Log.Info("imported image archive", "file", name, "images", tags)
+	s.cfg.Event(false, "ImageImported", fmt.Sprintf("Imported %s: %.500s", name, strings.Join(tags, ", ")))
+	return nil
+}
+
+func (s *Store) importPath(ctx context.Context, path, defaultName string) ([]container.Image, error) {
+	switch info, err := os.Stat(path); {
+	case err != nil:
+		return nil, err
+	case info.IsDir():
+		a, closeAll, err := openDir(path)
+		if err != nil {
+			return nil, err
+		}
+		defer closeAll()
+		return s.importArchive(ctx, a, defaultName)
+	case !info.Mode().IsRegular():
+		return nil, errNotArchive
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	a, err := scanTar(f)
+	if errors.Is(err, errNotArchive) { // it may be compressed
+		return s.importStream(ctx, io.NewSectionReader(f, 0, math.MaxInt64), defaultName)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.importArchive(ctx, a, defaultName)
+}

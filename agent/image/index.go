@@ -1,0 +1,151 @@
+package image
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/internal/atomicfile"
+)
+
+const (
+	indexVersion = 1
+	// serialBase gives two billion names of at most 6 characters, as container.Layers requires.
+	serialBase = 36
+)
+
+// index is the content of index.json.
+type index struct {
+	Version int
+	// Serial is the last number that named an entry of layers/.
+	Serial int64
+	// Images are keyed by ID, and Names by full reference.
+	Images map[string]*record
+	Names  map[string]nameEntry
+	// Imports has the fingerprint of each loaded entry of import/.
+	Imports map[string]string
+}
+
+// record is a stored image.
+type record struct {
+	// ConfigFile is an entry of layers/. Deleting it removes the image, which works even if the disk is too full for a new index.
+	ConfigFile string
+	// Layers has the lowest layer first.
+	Layers   []*layer
+	LastUsed time.Time
+
+	users int
+}
+
+// nameEntry is the target of a tag or a digest.
+type nameEntry struct {
+	ID string
+	// Digest is the full reference by digest. It is empty for an archive without manifests.
+	Digest string
+	Access access
+	// Imported protects the image from garbage collection.
+	Imported bool
+}
+
+func (s *Store) indexFile() string { return filepath.Join(s.cfg.Dir, "index.json") }
+
+// load reads the index and drops the images that miss a file.
+func (s *Store) load() error {
+	s.index = index{Version: indexVersion, Images: map[string]*record{}, Names: map[string]nameEntry{}, Imports: map[string]string{}}
+	data, err := os.ReadFile(s.indexFile())
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return err
+	case json.Unmarshal(data, &s.index) != nil || s.index.Version != indexVersion:
+		return fmt.Errorf("%s is damaged or from a newer muster; stop the node's pods and delete it to empty the store", s.indexFile())
+	}
+	entries, err := os.ReadDir(s.layersDir)
+	if err != nil {
+		return err
+	}
+	exists := map[string]bool{}
+	for _, entry := range entries {
+		exists[entry.Name()] = true
+		number, _, _ := strings.Cut(entry.Name(), ".")
+		if n, err := strconv.ParseInt(number, serialBase, 32); err == nil {
+			s.index.Serial = max(s.index.Serial, n)
+		}
+	}
+	leftovers := maps.Clone(exists)
+	for id, rec := range s.index.Images {
+		if !exists[rec.ConfigFile] || slices.ContainsFunc(rec.Layers, func(l *layer) bool { return !exists[l.Name] }) {
+			s.dropLocked(id)
+			clear(s.index.Imports) // an archive may restore the image
+			continue
+		}
+		delete(leftovers, rec.ConfigFile)
+		for i, l := range rec.Layers {
+			rec.Layers[i] = s.retainLocked(l)
+			delete(leftovers, l.Name)
+		}
+	}
+	s.deleteLeftovers = sync.OnceFunc(func() { s.deleteFiles(slices.Collect(maps.Keys(leftovers))...) })
+	return nil
+}
+
+// dropLocked takes an image and its names out of the index.
+func (s *Store) dropLocked(id string) {
+	delete(s.index.Images, id)
+	maps.DeleteFunc(s.index.Names, func(_ string, entry nameEntry) bool { return entry.ID == id })
+	s.dirty = true
+}
+
+// update changes a copy of the index's maps and writes it. Readers see the change only after it is durable. The caller holds writeMu.
+func (s *Store) update(change func(*index)) error {
+	s.mu.Lock()
+	next := s.index
+	next.Images, next.Names, next.Imports = maps.Clone(next.Images), maps.Clone(next.Names), maps.Clone(next.Imports)
+	change(&next)
+	data, err := json.Marshal(next)
+	s.dirty = false
+	s.mu.Unlock()
+	if err == nil {
+		err = atomicfile.WriteDurable(s.indexFile(), data, 0o600)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil {
+		s.dirty = true
+		return fmt.Errorf("write image index: %w", err)
+	}
+	s.index.Images, s.index.Names, s.index.Imports = next.Images, next.Names, next.Imports
+	return nil
+}
+
+// flush writes the changes that a crash may lose without harm, such as the times of use.
+func (s *Store) flush() {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	s.mu.Lock()
+	dirty := s.dirty
+	s.mu.Unlock()
+	if !dirty {
+		return
+	}
+	if err := s.update(func(*index) {}); err != nil {
+		s.cfg.Log.Warn("image index not saved", "err", err)
+	}
+}
+
+// newName returns an unused name for an entry of layers/.
+func (s *Store) newName() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.index.Serial++
+	return strconv.FormatInt(s.index.Serial, serialBase)
+}

@@ -1,0 +1,217 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"runtime"
+	"slices"
+	"strings"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/registry"
+)
+
+const (
+	// maxLayers is the limit of overlayfs.
+	maxLayers = 500
+	// maxLayerBytes keeps sums of sizes far from overflow.
+	maxLayerBytes = 1 << 40
+	// maxManifests limits the manifests and nested indexes that are read to find one image.
+	maxManifests = 16
+)
+
+var errPlatform = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
+
+// source is a registry or an archive. Its content is not verified yet.
+type source interface {
+	Manifest(ctx context.Context, version string) (io.ReadCloser, error)
+	Blob(ctx context.Context, digest string) (io.ReadCloser, error)
+}
+
+// manifest is an image manifest or an index, in the format of OCI or Docker.
+type manifest struct {
+	SchemaVersion     int
+	Config            *v1.Descriptor
+	Layers, Manifests []v1.Descriptor
+}
+
+// metadata describes an image for this node's platform.
+type metadata struct {
+	id     string
+	config container.ImageConfig
+	// blobs and diffIDs have one entry per layer, and at least one. A blob of size 0 needs no source.
+	blobs   []v1.Descriptor
+	diffIDs []string
+}
+
+// resolver finds the node's image below a manifest or an index.
+type resolver struct {
+	source source
+	reads  int
+}
+
+// resolve returns the image with that tag or digest, and the digest of its top manifest.
+func (r *resolver) resolve(ctx context.Context, version string) (meta *metadata, digest string, err error) {
+	if r.reads++; r.reads > maxManifests {
+		return nil, "", fmt.Errorf("no image in the first %d manifests of the index", maxManifests)
+	}
+	data, err := fetchDocument(ctx, r.source.Manifest, version)
+	if err != nil {
+		return nil, "", err
+	}
+	var m manifest
+	switch err = json.Unmarshal(data, &m); {
+	case err != nil:
+		err = fmt.Errorf("invalid manifest: %.200s", err.Error())
+	case m.SchemaVersion != 2:
+		err = fmt.Errorf("manifest schema version %d is not supported; push the image again with a current tool", m.SchemaVersion)
+	case m.Config == nil:
+		meta, _, err = r.choose(ctx, m.Manifests)
+	case len(m.Manifests) > 0:
+		err = errors.New("invalid manifest: it is both an image and an index")
+	default:
+		meta, err = r.readImage(ctx, m)
+	}
+	return meta, digestOf(data), err
+}
+
+// choose resolves the best entry of an index. The lowest variant wins, since every CPU runs it. Entries without a platform come last.
+func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metadata, string, error) {
+	var matching, unlabelled []v1.Descriptor
+	var others []string
+	for _, d := range entries {
+		switch p := d.Platform; {
+		case !isImage(d):
+		case p == nil:
+			unlabelled = append(unlabelled, d)
+		case runsHere(p.OS, p.Architecture):
+			matching = append(matching, d)
+		default:
+			others = append(others, p.String())
+		}
+	}
+	slices.SortStableFunc(matching, func(a, b v1.Descriptor) int { return cmp.Compare(a.Platform.Variant, b.Platform.Variant) })
+	mismatch := fmt.Errorf("%w: the index has %.300q", errPlatform, strings.Join(others, ", "))
+	for _, d := range append(matching, unlabelled...) {
+		meta, digest, err := r.resolve(ctx, d.Digest.String())
+		if !errors.Is(err, errPlatform) {
+			return meta, digest, err
+		}
+		mismatch = err
+	}
+	return nil, "", mismatch
+}
+
+// isImage reports whether an entry of an index is an image or another index. Attestations and signatures are not.
+func isImage(d v1.Descriptor) bool {
+	return (d.MediaType.IsImage() || d.MediaType.IsIndex()) && (d.ArtifactType == "" || isConfigType(d.ArtifactType)) &&
+		d.Annotations["vnd.docker.reference.type"] == "" && (d.Platform == nil || d.Platform.OS != "unknown")
+}
+
+func isConfigType(mediaType string) bool {
+	return mediaType == "application/vnd.oci.image.config.v1+json" || mediaType == "application/vnd.docker.container.image.v1+json" ||
+		mediaType == "application/octet-stream" // written by Docker 1.10
+}
+
+// runsHere reports whether a platform is the node's. Missing values match.
+func runsHere(os, arch string) bool {
+	arch = cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[arch], arch)
+	return (os == "" || os == "linux") && (arch == "" || arch == runtime.GOARCH)
+}
+
+func (r *resolver) readImage(ctx context.Context, m manifest) (*metadata, error) {
+	if !isConfigType(string(m.Config.MediaType)) {
+		return nil, fmt.Errorf("not a container image: its configuration has the media type %.100q", m.Config.MediaType)
+	}
+	for i, blob := range m.Layers {
+		switch mediaType := string(blob.MediaType); {
+		case !strings.Contains(mediaType, ".tar") || strings.HasSuffix(mediaType, "+encrypted"):
+			return nil, fmt.Errorf("layer %d: the media type %.100q is not supported", i+1, mediaType)
+		case blob.Digest.Algorithm != "sha256":
+			return nil, fmt.Errorf("layer %d: only sha256 digests are supported", i+1)
+		case blob.Size < 0 || blob.Size > maxLayerBytes:
+			return nil, fmt.Errorf("layer %d: the size %d is out of range", i+1, blob.Size)
+		}
+	}
+	data, err := fetchDocument(ctx, r.source.Blob, m.Config.Digest.String())
+	if err != nil {
+		return nil, fmt.Errorf("read configuration: %w", err)
+	}
+	return parseConfig(data, m.Layers)
+}
+
+func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
+	var file struct {
+		OS, Architecture string
+		Config           v1.Config
+		RootFS           v1.RootFS
+	}
+	switch err := json.Unmarshal(data, &file); {
+	case err != nil:
+		return nil, fmt.Errorf("invalid image configuration: %.200s", err.Error())
+	case !runsHere(file.OS, file.Architecture):
+		return nil, fmt.Errorf("%w: the image is for %.100q", errPlatform, file.OS+"/"+file.Architecture)
+	case file.RootFS.Type != "layers" && file.RootFS.Type != "":
+		return nil, fmt.Errorf("invalid image configuration: unknown rootfs.type %.100q", file.RootFS.Type)
+	case len(blobs) > maxLayers:
+		return nil, fmt.Errorf("the image has %d layers; the limit is %d", len(blobs), maxLayers)
+	case len(blobs) != len(file.RootFS.DiffIDs):
+		return nil, fmt.Errorf("the manifest has %d layers, but the configuration has %d", len(blobs), len(file.RootFS.DiffIDs))
+	}
+	c := file.Config
+	meta := &metadata{id: digestOf(data), blobs: blobs, config: container.ImageConfig{
+		User: c.User, WorkingDir: c.WorkingDir, StopSignal: c.StopSignal,
+		Entrypoint: c.Entrypoint, Cmd: c.Cmd, Env: c.Env, Volumes: slices.Sorted(maps.Keys(c.Volumes)),
+	}}
+	for _, diffID := range file.RootFS.DiffIDs {
+		meta.diffIDs = append(meta.diffIDs, diffID.String())
+	}
+	if len(blobs) == 0 { // overlayfs needs a layer
+		meta.blobs, meta.diffIDs = []v1.Descriptor{{}}, []string{digestOf(nil)}
+	}
+	return meta, nil
+}
+
+// fetchDocument reads a manifest or a configuration. It verifies the content if version is a digest.
+func fetchDocument(ctx context.Context, open func(context.Context, string) (io.ReadCloser, error), version string) ([]byte, error) {
+	algorithm, _, isDigest := strings.Cut(version, ":")
+	if isDigest && algorithm != "sha256" {
+		return nil, fmt.Errorf("digest %q: only sha256 digests are supported", version)
+	}
+	body, err := open(ctx, version)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	data, err := readDocument(body)
+	if err == nil && isDigest && digestOf(data) != version {
+		return nil, fmt.Errorf("digest mismatch: got %s, want %s", digestOf(data), version)
+	}
+	return data, err
+}
+
+func readDocument(r io.Reader) ([]byte, error) {
+	data, err := io.ReadAll(io.LimitReader(r, registry.MaxManifestBytes+1))
+	if len(data) > registry.MaxManifestBytes {
+		return nil, fmt.Errorf("a manifest or configuration is larger than %d MiB", registry.MaxManifestBytes>>20)
+	}
+	return data, err
+}
+
+// copyVerified copies a blob, and fails unless it has the expected size and digest.
+func copyVerified(w io.Writer, r io.Reader, want v1.Descriptor) error {
+	hash := sha256.New()
+	n, err := io.CopyBuffer(io.MultiWriter(w, hash), io.LimitReader(r, want.Size+1), make([]byte, min(want.Size+1, 256<<10)))
+	if got := fmt.Sprintf("sha256:%x", hash.Sum(nil)); err == nil && (n != want.Size || got != want.Digest.String()) {
+		return fmt.Errorf("digest mismatch: got %s (%d bytes), want %s (%d bytes)", got, n, want.Digest, want.Size)
+	}
+	return err
+}

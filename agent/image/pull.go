@@ -1,0 +1,160 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/agent/image/unpack"
+)
+
+// progressInterval is the time between progress reports during a download.
+const progressInterval = 250 * time.Millisecond
+
+// Pull implements container.Images. It calls progress from the caller's goroutine, and only if layers are missing. Errors don't
+// repeat the image's name.
+func (s *Store) Pull(
+	ctx context.Context, name string, auth []container.DockerConfig, progress func(container.PullProgress),
+) (img container.Image, err error) {
+	ref, err := registry.ParseReference(name)
+	if err != nil {
+		return img, err
+	}
+	err = s.withSpace(func() error {
+		return s.registry.Try(ctx, ref, auth, func(session *registry.Session, version string) (err error) {
+			p := &pull{store: s, ref: ref, session: session, progress: progress, keys: access{everyone}}
+			if session.SecretID != "" {
+				p.keys = access{session.SecretID, ref.Repository()}
+			}
+			img, err = p.run(ctx, version)
+			return err
+		})
+	})
+	return img, err
+}
+
+// pull is an attempt to pull an image from one server with one credential.
+type pull struct {
+	store    *Store
+	ref      registry.Reference
+	session  *registry.Session
+	progress func(container.PullProgress)
+	// keys get access to the layers that this pull downloads.
+	keys access
+
+	meta *metadata
+	// downloads has an entry per layer: nil if the layer needs no download, or is done.
+	downloads []*download
+	queue     downloadQueue
+	// finished has the totals, and the counts of the unpacked layers.
+	finished container.PullProgress
+}
+
+func (p *pull) run(ctx context.Context, version string) (_ container.Image, err error) {
+	s := p.store
+	if img, err := s.find(p.ref, p.keys); err == nil && len(img.Digests) > 0 {
+		digest, err := p.session.Resolve(ctx, version)
+		if err != nil {
+			return container.Image{}, err
+		}
+		if img.Digests[0] == p.ref.Repository()+"@"+digest {
+			return img, nil
+		}
+	}
+	name := naming{ref: p.ref, key: cmp.Or(p.session.SecretID, everyone)}
+	if p.meta, name.digest, err = (&resolver{source: p.session}).resolve(ctx, version); err != nil {
+		return container.Image{}, err
+	}
+	layers := s.retainChain(p.meta.diffIDs)
+	defer s.release(layers)
+	missing := p.startDownloads(layers)
+	defer func() {
+		for _, d := range slices.Backward(p.downloads) { // backward, so that no queued download starts
+			s.leaveDownload(d)
+		}
+	}()
+	for _, i := range missing {
+		p.report()
+		if err := p.fetchTop(ctx, layers[:i+1]); err != nil {
+			return container.Image{}, fmt.Errorf("layer %d of %d: %w", i+1, len(layers), err)
+		}
+		s.leaveDownload(p.downloads[i])
+		p.downloads[i] = nil
+		p.finished.Layers++
+		p.finished.Bytes += p.meta.blobs[i].Size
+	}
+	p.report()
+	return s.commit(ctx, p.meta, layers, name)
+}
+
+// heldKeys are the keys with which the pull may reuse layers. The registry has just granted it access to the repository.
+func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
+
+// startDownloads starts or joins the downloads of the missing layers, and returns their positions.
+func (p *pull) startDownloads(layers []*layer) (missing []int) {
+	p.store.mu.Lock()
+	defer p.store.mu.Unlock()
+	p.downloads, p.queue = make([]*download, len(layers)), newDownloadQueue()
+	for i, blob := range p.meta.blobs {
+		if layers[i].Access.allows(p.heldKeys()) {
+			continue
+		}
+		missing = append(missing, i)
+		p.finished.TotalLayers++
+		p.finished.TotalBytes += blob.Size
+		if blob.Size > 0 {
+			p.downloads[i] = p.joinDownloadLocked(blob)
+		}
+	}
+	return missing
+}
+
+// fetchTop waits for the download of the last layer of a chain, and unpacks it.
+func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
+	s, i := p.store, len(chain)-1
+	blob, diffID := p.meta.blobs[i], p.meta.diffIDs[i]
+	if blob.Size == 0 {
+		return s.unpackTop(ctx, chain, unpack.Blob{}, diffID, p.keys)
+	}
+	ticker := time.NewTicker(progressInterval)
+	defer ticker.Stop()
+	for {
+		d := p.downloads[i]
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-ticker.C:
+			p.report()
+		case <-d.done:
+			if d.err == nil {
+				p.report()
+				return s.unpackTop(ctx, chain, unpack.Blob{File: d.file, Size: blob.Size}, diffID, d.keys)
+			}
+			if d.session.Equal(p.session) {
+				return d.err
+			}
+			// The download used another server, repository or credential. This pull's own may work.
+			s.mu.Lock()
+			p.downloads[i] = p.joinDownloadLocked(blob)
+			s.mu.Unlock()
+			s.leaveDownload(d)
+		}
+	}
+}
+
+func (p *pull) report() {
+	if p.progress == nil || p.finished.TotalLayers == 0 {
+		return
+	}
+	now := p.finished
+	for _, d := range p.downloads {
+		if d != nil {
+			now.Bytes += min(d.received.Load(), d.key.size)
+		}
+	}
+	p.progress(now)
+}

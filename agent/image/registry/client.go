@@ -1,0 +1,200 @@
+// Package registry reads manifests and blobs from image registries. It chooses the server, the credential and the TLS settings.
+// The caller verifies the content.
+package registry
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/http/httpproxy"
+
+	"github.com/musterhq/muster/agent/container"
+)
+
+// maxSecrets limits the matching credentials of a pod that one pull tries at one server.
+const maxSecrets = 32
+
+// Config has a node's registry settings. All are optional.
+type Config struct {
+	// HostsDir is a directory like containerd's certs.d, and AuthFile is Docker's config.json. Both are read again for each pull.
+	HostsDir, AuthFile string
+	// Insecure lists the servers that may use plain HTTP or any certificate, as HOST:PORT, or as HOST for all ports.
+	Insecure []string
+	// StallTimeout ends a request that receives no data for this long. The default is one minute.
+	StallTimeout time.Duration
+}
+
+// Client is safe for concurrent use.
+type Client struct {
+	cfg   Config
+	proxy func(*url.URL) (*url.URL, error)
+}
+
+// New validates the settings and their files. It reads HTTPS_PROXY, HTTP_PROXY and NO_PROXY from the environment.
+func New(cfg Config) (*Client, error) {
+	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, time.Minute)
+	c := &Client{cfg: cfg, proxy: httpproxy.FromEnvironment().ProxyFunc()}
+	for _, host := range cfg.Insecure {
+		if m := referencePattern().FindStringSubmatch(host + "/name:tag"); m == nil || m[1] != host {
+			return nil, fmt.Errorf("--insecure-registry %q: want HOST or HOST:PORT", host)
+		}
+	}
+	if _, err := c.nodeKeyring(); err != nil {
+		return nil, err
+	}
+	if err := c.validateHostsDir(); err != nil {
+		return nil, fmt.Errorf("--registry-config: %w", err)
+	}
+	return c, nil
+}
+
+func (c *Client) validateHostsDir() error {
+	if c.cfg.HostsDir == "" {
+		return nil
+	}
+	entries, err := os.ReadDir(c.cfg.HostsDir)
+	for _, entry := range entries {
+		name := filepath.Join(c.cfg.HostsDir, entry.Name())
+		if entry.Name() == "hosts.toml" {
+			return fmt.Errorf("%s must be in a subdirectory with the registry's name", name)
+		}
+		if isDir(name) {
+			if _, err := c.readHostDir(name, dockerHub); err != nil {
+				return err
+			}
+		}
+	}
+	return err
+}
+
+func (c *Client) nodeKeyring() (keyring, error) {
+	if c.cfg.AuthFile == "" {
+		return nil, nil
+	}
+	ring, err := readAuthFile(c.cfg.AuthFile)
+	if err != nil {
+		return nil, fmt.Errorf("--registry-auth %s: %w", c.cfg.AuthFile, err)
+	}
+	return ring, nil
+}
+
+func (c *Client) isInsecure(u *url.URL) bool {
+	return slices.ContainsFunc(c.cfg.Insecure, func(host string) bool {
+		return strings.EqualFold(host, u.Host) || strings.EqualFold(strings.Trim(host, "[]"), u.Hostname())
+	})
+}
+
+func (c *Client) allowsHTTP(u *url.URL) bool { return isLoopback(u) || c.isInsecure(u) }
+
+func isLoopback(u *url.URL) bool {
+	return u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
+}
+
+func plainHTTPError(host string) error {
+	return fmt.Errorf("plain HTTP is not allowed; use HTTPS, or start the agent with --insecure-registry %s", host)
+}
+
+// Try calls pull with each server and each matching credential until a call succeeds. version is the tag or digest to request.
+// Mirrors come before the registry; the pod's secrets come before the node's credentials and anonymous access. syscall.ENOSPC ends
+// the attempts. The error has the failure of each server.
+func (c *Client) Try(ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error) error {
+	endpoints, err := c.endpoints(ref.Host)
+	if err != nil {
+		return err
+	}
+	a := attempts{client: c, ref: ref}
+	if a.node, err = c.nodeKeyring(); err != nil {
+		return err
+	}
+	a.pod, a.invalidSecret = parseSecrets(secrets)
+	pullers := slices.DeleteFunc(slices.Clone(endpoints), func(e endpoint) bool { return !e.canPull })
+	version := cmp.Or(ref.Digest, ref.Tag)
+	// A mirror without the capability "resolve" is not trusted with tags, so another server supplies the digest.
+	if ref.Digest == "" && slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.canPull != e.canResolve }) {
+		resolvers := slices.DeleteFunc(endpoints, func(e endpoint) bool { return !e.canResolve })
+		err := a.tryEndpoints(ctx, resolvers, func(s *Session) (err error) {
+			version, err = s.Resolve(ctx, ref.Tag)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return a.tryEndpoints(ctx, pullers, func(s *Session) error { return pull(s, version) })
+}
+
+// attempts has the inputs of one call of Try.
+type attempts struct {
+	client        *Client
+	ref           Reference
+	pod, node     keyring
+	invalidSecret error
+}
+
+func (a attempts) tryEndpoints(ctx context.Context, endpoints []endpoint, try func(*Session) error) error {
+	failures := errors.New(`hosts.toml needs servers with the capabilities "pull" and "resolve"`)
+	for i, e := range endpoints {
+		err := a.tryCredentials(e, try)
+		if err == nil || errors.Is(err, syscall.ENOSPC) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if canonicalHost(e.url.Host) != canonicalHost(a.ref.Host) {
+			err = fmt.Errorf("mirror %s: %w", e.url.Host, err)
+		}
+		if i > 0 {
+			err = fmt.Errorf("%w; %w", err, failures)
+		}
+		failures = err
+	}
+	return failures
+}
+
+func (a attempts) tryCredentials(e endpoint, try func(*Session) error) error {
+	transport := &http.Transport{
+		Proxy:                  func(r *http.Request) (*url.URL, error) { return a.client.proxy(r.URL) },
+		DialContext:            (&net.Dialer{Timeout: e.dialTimeout}).DialContext,
+		TLSClientConfig:        e.tls,
+		TLSHandshakeTimeout:    10 * time.Second,
+		IdleConnTimeout:        30 * time.Second,
+		MaxIdleConnsPerHost:    4,
+		MaxResponseHeaderBytes: 1 << 20,
+		DisableCompression:     true,
+	}
+	defer transport.CloseIdleConnections()
+	secrets := a.pod.lookup(e.url.Host, a.ref.Path)
+	secrets = secrets[:min(len(secrets), maxSecrets)]
+	var refusal error
+	for i, cred := range slices.Concat(secrets, a.node.lookup(e.url.Host, a.ref.Path), keyring{{}}) {
+		s := &Session{client: a.client, ref: a.ref, endpoint: e, transport: transport, auth: cred.auth}
+		if i < len(secrets) {
+			s.SecretID = cred.id(a.ref.Host)
+		}
+		err := try(s)
+		status, ok := errors.AsType[*statusError](err)
+		if !ok || status.code >= http.StatusInternalServerError {
+			return err
+		}
+		// "Not found" with a valid credential explains more than "unauthorized" with another.
+		if refusal == nil || isUnauthorized(refusal) && !isUnauthorized(err) {
+			refusal = err
+		}
+	}
+	if a.invalidSecret != nil {
+		return fmt.Errorf("%w; %w", refusal, a.invalidSecret)
+	}
+	return refusal
+}

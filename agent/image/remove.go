@@ -1,0 +1,175 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/registry"
+)
+
+const (
+	// Garbage collection starts above highPercent of disk use and stops at lowPercent, like the kubelet's.
+	highPercent, lowPercent = 85, 80
+	collectInterval         = 30 * time.Second
+	// minUnused protects an image between a Find or Pull and the start of its container.
+	minUnused = 2 * time.Minute
+	// shortIDLength is the least number of hexadecimal digits that name an image.
+	shortIDLength = 12
+)
+
+// Remove implements container.Images. An ID may be shortened to 12 digits, with or without "sha256:".
+func (s *Store) Remove(_ context.Context, name string) error {
+	rec, err := s.removeName(name)
+	if err != nil {
+		return fmt.Errorf("remove image %s: %w", name, err)
+	}
+	s.notify()
+	if rec != nil {
+		_, err = s.deleteImage(rec)
+	}
+	return err
+}
+
+// removeName removes a tag, or takes the image out of the index and returns it.
+func (s *Store) removeName(name string) (*record, error) {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	s.mu.Lock()
+	id, fullName, err := s.lookupLocked(name)
+	if err == nil {
+		if tags := s.describeLocked(id).Tags; len(tags) > 1 && slices.Contains(tags, fullName) {
+			s.mu.Unlock()
+			return nil, s.update(func(next *index) { delete(next.Names, fullName) })
+		}
+	}
+	defer s.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	rec := s.index.Images[id]
+	if rec.users > 0 {
+		return nil, container.ErrImageInUse
+	}
+	s.dropLocked(id)
+	return rec, nil
+}
+
+// lookupLocked finds an image by a reference or an unambiguous ID. fullName is empty for an ID.
+func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
+	ref, err := registry.ParseReference(name)
+	if err != nil {
+		return "", "", err
+	}
+	if entry, ok := s.index.Names[ref.String()]; ok {
+		return entry.ID, ref.String(), nil
+	}
+	var matches []string
+	digits := strings.TrimPrefix(name, "sha256:")
+	for id := range s.index.Images {
+		if len(digits) >= shortIDLength && strings.HasPrefix(id, "sha256:"+digits) {
+			matches = append(matches, id)
+		}
+	}
+	if len(matches) != 1 {
+		return "", "", container.ErrNotFound
+	}
+	return matches[0], "", nil
+}
+
+// deleteImage deletes the files of a dropped image. The configuration goes first, so that no later start trusts half-deleted layers.
+func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
+	if err := os.Remove(s.path(rec.ConfigFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return 0, err
+	}
+	if err := s.syncLayersDir(unix.Fsync); err != nil {
+		return 0, err
+	}
+	defer s.flush()
+	return s.release(rec.Layers), nil
+}
+
+// diskUse returns the used share of the store's file system and its free space. Both are 0 if they are unknown.
+func (s *Store) diskUse() (percent float64, freeBytes int64) {
+	var stat unix.Statfs_t
+	if unix.Statfs(s.layersDir, &stat) != nil || stat.Blocks == 0 {
+		return 0, 0
+	}
+	return 100 - 100*float64(stat.Bavail)/float64(stat.Blocks), int64(stat.Bavail) * int64(stat.Bsize)
+}
+
+func (s *Store) collectIfFull() {
+	if percent, _ := s.diskUse(); percent > highPercent {
+		s.collect(lowPercent)
+	}
+}
+
+// collect deletes unused images until the disk use is at most targetPercent, and reports whether it deleted any.
+func (s *Store) collect(targetPercent float64) bool {
+	var images, freedBytes int64
+	for percent, _ := s.diskUse(); percent > targetPercent; percent, _ = s.diskUse() {
+		rec := s.dropLeastRecentlyUsed()
+		if rec == nil {
+			break
+		}
+		s.notify()
+		freed, err := s.deleteImage(rec)
+		if err != nil {
+			s.cfg.Log.Warn("unused image not deleted", "err", err)
+			break
+		}
+		images, freedBytes = images+1, freedBytes+freed
+	}
+	if images > 0 {
+		s.cfg.Log.Info("deleted unused images", "images", images, "freed_bytes", freedBytes)
+		s.cfg.Event(false, "ImagesCollected", fmt.Sprintf("Disk space is low: deleted %d unused image(s), %d MiB", images, freedBytes>>20))
+	}
+	return images > 0
+}
+
+// dropLeastRecentlyUsed takes the next image to collect out of the index. It returns nil if all images must stay.
+func (s *Store) dropLeastRecentlyUsed() *record {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	imported := map[string]bool{}
+	for _, entry := range s.index.Names {
+		imported[entry.ID] = imported[entry.ID] || entry.Imported
+	}
+	oldest, before := "", time.Now().Add(-minUnused)
+	for id, rec := range s.index.Images {
+		if rec.users == 0 && !imported[id] && rec.LastUsed.Before(before) {
+			oldest, before = id, rec.LastUsed
+		}
+	}
+	rec := s.index.Images[oldest]
+	if rec != nil {
+		s.dropLocked(oldest)
+	}
+	return rec
+}
+
+// withSpace calls write. If the disk is full, it deletes all unused images and calls write once more: the space that an image needs
+// is unknown until it is unpacked.
+func (s *Store) withSpace(write func() error) error {
+	s.deleteLeftovers()
+	err := write()
+	if errors.Is(err, unix.ENOSPC) && s.collect(0) {
+		err = write()
+	}
+	if errors.Is(err, unix.ENOSPC) {
+		_, free := s.diskUse()
+		return fmt.Errorf("the disk is too full for the image (%d MiB free in %s, and no unused image to delete): %w",
+			free>>20, s.cfg.Dir, unix.ENOSPC)
+	}
+	return err
+}

@@ -1,0 +1,220 @@
+// Package image is a node's image store. It pulls and imports images, keeps their layers unpacked, and deletes unused images when
+// the disk fills. docs/images.md describes its behaviour.
+//
+// The store's directory contains:
+//
+//	index.json      the images, their names and their layers
+//	layers/N/       an unpacked layer
+//	layers/N.json   an image's configuration
+//	import/         archives to load
+//
+// The index is written after all that it lists is on disk. Other entries of layers/ are never used, and the next start deletes them.
+package image
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/registry"
+)
+
+// Config configures a Store. Only Dir is required.
+type Config struct {
+	// Dir is the store's directory. It is created with mode 0700. Only one Store may use it at a time.
+	Dir string
+	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is Docker's config.json, for all pods.
+	RegistryConfig, RegistryAuth string
+	// InsecureRegistries may use plain HTTP or any certificate. An entry is HOST:PORT, or HOST for all ports.
+	InsecureRegistries []string
+	Log                *slog.Logger
+	// Event receives node events about the import directory and garbage collection. It must not block.
+	Event func(warning bool, reason, message string)
+}
+
+// Store implements container.Images. It is safe for concurrent use.
+type Store struct {
+	cfg       Config
+	layersDir string
+	registry  *registry.Client
+	changes   chan struct{}
+	// deleteLeftovers deletes the unfinished work of the previous process, once. New leaves that to Run, since it can take long.
+	deleteLeftovers func()
+
+	// writeMu serializes changes of the index's maps and file. It is taken before mu, which is never held during a flush.
+	writeMu sync.Mutex
+
+	mu    sync.Mutex
+	index index
+	// dirty means that the index has changes that are not in its file.
+	dirty bool
+	// layers has the layers of stored images and of running pulls, by chain ID.
+	layers    map[string]*layer
+	downloads map[downloadKey][]*download
+}
+
+var _ container.Images = (*Store)(nil)
+
+// New opens or creates a store. It fails if a registry setting is invalid.
+func New(cfg Config) (*Store, error) {
+	if cfg.Dir == "" {
+		return nil, errors.New("the image store needs a directory")
+	}
+	client, err := registry.New(registry.Config{HostsDir: cfg.RegistryConfig, AuthFile: cfg.RegistryAuth, Insecure: cfg.InsecureRegistries})
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
+		return nil, err
+	}
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	if cfg.Event == nil {
+		cfg.Event = func(bool, string, string) {}
+	}
+	s := &Store{
+		cfg: cfg, layersDir: filepath.Join(cfg.Dir, "layers"), registry: client, changes: make(chan struct{}, 1),
+		layers: map[string]*layer{}, downloads: map[downloadKey][]*download{},
+	}
+	err = cmp.Or(os.MkdirAll(s.layersDir, 0o755), os.Chmod(cfg.Dir, 0o700), os.Chmod(s.layersDir, 0o755), os.MkdirAll(s.importDir(), 0o755))
+	if err == nil {
+		err = s.load()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("open image store: %w", err)
+	}
+	return s, nil
+}
+
+// Run loads the import directory and collects garbage until ctx ends. The other methods work without it. Acquire the images of
+// running containers first.
+func (s *Store) Run(ctx context.Context) error {
+	s.deleteLeftovers()
+	var wg sync.WaitGroup
+	wg.Go(func() { s.watchImports(ctx) })
+	ticker := time.NewTicker(collectInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			s.collectIfFull()
+			s.flush()
+		case <-ctx.Done():
+			wg.Wait()
+			s.flush()
+			return nil
+		}
+	}
+}
+
+// Find implements container.Images. It counts as a use of the image.
+func (s *Store) Find(_ context.Context, name string, auth []container.DockerConfig) (container.Image, error) {
+	ref, err := registry.ParseReference(name)
+	if err != nil {
+		return container.Image{}, err
+	}
+	return s.find(ref, registry.SecretIDs(ref, auth))
+}
+
+func (s *Store) find(ref registry.Reference, secretIDs []string) (container.Image, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	entry, ok := s.index.Names[ref.String()]
+	if !ok || !entry.Access.allows(secretIDs) {
+		return container.Image{}, fmt.Errorf("image %s: %w", ref, container.ErrNotFound)
+	}
+	return s.useLocked(entry)
+}
+
+// useLocked records a use of an image and returns it with its configuration.
+func (s *Store) useLocked(entry nameEntry) (container.Image, error) {
+	rec := s.index.Images[entry.ID]
+	s.touchLocked(rec)
+	img := s.describeLocked(entry.ID)
+	if i := slices.Index(img.Digests, entry.Digest); i > 0 {
+		img.Digests[0], img.Digests[i] = img.Digests[i], img.Digests[0]
+	}
+	data, err := os.ReadFile(s.path(rec.ConfigFile))
+	if err == nil {
+		err = json.Unmarshal(data, &img.Config)
+	}
+	if err != nil {
+		return container.Image{}, fmt.Errorf("read configuration of image %s: %w", entry.ID, err)
+	}
+	return img, nil
+}
+
+func (s *Store) touchLocked(rec *record) { rec.LastUsed, s.dirty = time.Now(), true }
+
+func (s *Store) describeLocked(id string) container.Image {
+	rec := s.index.Images[id]
+	img := container.Image{ID: id, LastUsed: rec.LastUsed, InUse: rec.users > 0}
+	for _, l := range rec.Layers {
+		img.SizeBytes += l.SizeBytes
+	}
+	for name, entry := range s.index.Names {
+		switch {
+		case entry.ID != id:
+		case strings.Contains(name, "@"):
+			img.Digests = append(img.Digests, name)
+		default:
+			img.Tags = append(img.Tags, name)
+		}
+	}
+	slices.Sort(img.Tags)
+	slices.Sort(img.Digests)
+	return img
+}
+
+// List implements container.Images.
+func (s *Store) List(context.Context) ([]container.Image, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var images []container.Image
+	for id := range s.index.Images {
+		images = append(images, s.describeLocked(id))
+	}
+	slices.SortFunc(images, func(a, b container.Image) int { return cmp.Or(b.LastUsed.Compare(a.LastUsed), cmp.Compare(a.ID, b.ID)) })
+	return images, nil
+}
+
+// Acquire returns the layers of the image with that ID, and protects it from removal until release is called. It fails with
+// container.ErrNotFound. The protection ends with the process.
+func (s *Store) Acquire(id string) (layers container.Layers, release func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rec := s.index.Images[id]
+	if rec == nil {
+		return layers, nil, fmt.Errorf("image %s: %w", id, container.ErrNotFound)
+	}
+	rec.users++
+	s.touchLocked(rec)
+	return container.Layers{Dir: s.layersDir, Names: topFirst(rec.Layers)}, sync.OnceFunc(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		rec.users--
+		s.touchLocked(rec)
+	}), nil
+}
+
+// Changes implements container.Images.
+func (s *Store) Changes() <-chan struct{} { return s.changes }
+
+func (s *Store) notify() {
+	select {
+	case s.changes <- struct{}{}:
+	default:
+	}
+}
+
+// path returns the path of an entry of layers/.
+func (s *Store) path(name string) string { return filepath.Join(s.layersDir, name) }

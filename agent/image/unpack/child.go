@@ -1,0 +1,136 @@
+package unpack
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// childName is the child's only argument.
+	childName = "muster-image-unpack"
+	// maxAccountsBytes limits /etc/passwd and /etc/group, which the agent reads at each start of a container.
+	maxAccountsBytes = 1 << 20
+	// maxPaddingBytes limits the data after the end of an archive. tar pads to 10 KiB by default.
+	maxPaddingBytes = 64 << 20
+)
+
+// This package has few imports, so Go initializes it early. The child exits before the costly packages are initialized.
+func init() {
+	if len(os.Args) != 1 || os.Args[0] != childName {
+		return
+	}
+	// Initialization is locked to the main thread, which makes each goroutine switch a thread switch.
+	go func() {
+		resp, err := serve()
+		if err != nil {
+			resp = response{Error: err.Error(), DiskFull: errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT)}
+		}
+		if json.NewEncoder(os.Stdout).Encode(resp) != nil {
+			unix.Exit(1)
+		}
+		unix.Exit(0) // os.Exit would run the exit hooks of coverage and race builds inside the image
+	}()
+	select {}
+}
+
+func serve() (resp response, err error) {
+	var req request
+	if err := json.NewDecoder(os.Stdin).Decode(&req); err != nil {
+		return resp, err
+	}
+	unix.Umask(0)
+	if req.Layer != nil {
+		if err := createDirs(req.Layer, req.Lower); err != nil {
+			return resp, err
+		}
+	}
+	if err := enterImage(req); err != nil {
+		return resp, err
+	}
+	if req.Layer != nil {
+		resp.SizeBytes, err = applyLayer(req.Layer, req.Rootless)
+	} else if resp.Passwd, err = readAccounts("/etc/passwd"); err == nil {
+		resp.Group, err = readAccounts("/etc/group")
+	}
+	return resp, err
+}
+
+// createDirs creates a layer's directories. The root inherits owner and mode, because overlayfs shows those of the top layer.
+func createDirs(layer *Layer, lower []string) error {
+	root := unix.Stat_t{Mode: 0o755}
+	if len(lower) > 0 {
+		if err := unix.Stat(lower[0], &root); err != nil {
+			return fmt.Errorf("read the layer below: %w", err)
+		}
+	}
+	return errors.Join(os.Mkdir(layer.Work, 0o700), os.Mkdir(layer.Name, 0o700),
+		os.Chown(layer.Name, int(root.Uid), int(root.Gid)), unix.Chmod(layer.Name, root.Mode&0o7777))
+}
+
+// enterImage makes the merged layers the root of this process.
+func enterImage(req request) error {
+	// Some kernels enable these features by default. They would make a layer depend on the options of later mounts.
+	options := "index=off,metacopy=off,redirect_dir=nofollow,lowerdir=" + strings.Join(req.Lower, ":")
+	if req.Rootless {
+		options += ",userxattr"
+	}
+	layers := req.Lower
+	if l := req.Layer; l != nil {
+		// Without "volatile", each unmount flushes the whole file system.
+		options += ",volatile,upperdir=" + l.Name + ",workdir=" + l.Work
+		layers = append([]string{l.Name}, layers...)
+	}
+	if len(layers) > 1 {
+		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+			return fmt.Errorf("make mounts private: %w", err)
+		}
+		if err := unix.Mount("overlay", layers[0], "overlay", unix.MS_NODEV|unix.MS_NOSUID|unix.MS_NOEXEC, options); err != nil {
+			return fmt.Errorf("mount overlayfs (needs Linux 5.11 and a data directory on a local file system): %w", err)
+		}
+	}
+	if err := unix.Chroot(layers[0]); err != nil {
+		return fmt.Errorf("chroot: %w", err)
+	}
+	return os.Chdir("/")
+}
+
+func applyLayer(layer *Layer, rootless bool) (sizeBytes int64, err error) {
+	layer.Blob.File = os.NewFile(3, "layer")
+	plain, err := Decompress(layer.Blob.Reader())
+	if err != nil {
+		return 0, err
+	}
+	defer plain.Close()
+	hash := sha256.New()
+	archive := io.TeeReader(plain, hash)
+	if sizeBytes, err = extract(archive, rootless); err != nil {
+		return 0, err
+	}
+	if _, err := io.Copy(io.Discard, io.LimitReader(archive, maxPaddingBytes)); err != nil {
+		return 0, err
+	}
+	if got := fmt.Sprintf("sha256:%x", hash.Sum(nil)); got != layer.DiffID {
+		return 0, fmt.Errorf("digest mismatch: the content is %s, but the image's configuration lists %s", got, layer.DiffID)
+	}
+	return sizeBytes, nil
+}
+
+func readAccounts(path string) ([]byte, error) {
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENOTDIR), err == nil && !info.Mode().IsRegular():
+		return nil, nil
+	case err != nil:
+		return nil, err
+	case info.Size() > maxAccountsBytes:
+		return nil, fmt.Errorf("the image's %s is larger than %d MiB", path, maxAccountsBytes>>20)
+	}
+	return os.ReadFile(path)
+}

@@ -1,0 +1,295 @@
+package unpack
+
+import (
+	"archive/tar"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	whiteoutPrefix = ".wh."
+	opaqueWhiteout = ".wh..wh..opq"
+	// blockBytes is the assumed unit of disk space.
+	blockBytes = 4096
+	// maxEntries and maxPathBytes limit the memory for the list of a layer's files.
+	maxEntries   = 2_000_000
+	maxPathBytes = 256 << 20
+	// maxLinks limits the symbolic links in one path, like the kernel.
+	maxLinks = 40
+)
+
+// extractor applies a layer to "/" by the rules of the OCI image specification (layer.md). It relies on chroot for confinement.
+type extractor struct {
+	rootless bool
+	space    SpaceGuard
+	buffer   []byte
+	// added has the tar type of each path that this layer wrote, and of its parents. Whiteouts apply to lower layers only.
+	added     map[string]byte
+	pathBytes int
+	// dirTimes are set at the end, because each new entry changes its directory's time.
+	dirTimes map[string]time.Time
+	// lastDir is a directory that exists and has no link in its path. The next entry is usually in it or in one of its parents.
+	lastDir string
+}
+
+func extract(r io.Reader, rootless bool) (sizeBytes int64, err error) {
+	e := extractor{
+		rootless: rootless, space: SpaceGuard{Dir: "/"}, buffer: make([]byte, 256<<10),
+		added: map[string]byte{}, dirTimes: map[string]time.Time{},
+	}
+	archive := tar.NewReader(r)
+	for n := 0; ; n++ {
+		h, err := archive.Next()
+		if err == io.EOF {
+			break
+		}
+		if err != nil {
+			return 0, fmt.Errorf("read tar archive: %w", err)
+		}
+		if max(n, len(e.added)) >= maxEntries || e.pathBytes > maxPathBytes {
+			return 0, fmt.Errorf("more than %d files or %d MiB of file names", maxEntries, maxPathBytes>>20)
+		}
+		if err := e.apply(h, archive); err != nil {
+			return 0, fmt.Errorf("extract %.200q: %w", h.Name, err)
+		}
+	}
+	for dir, t := range e.dirTimes {
+		if e.added[dir] == tar.TypeDir {
+			_ = setTime(dir, t) // a later entry may have replaced a parent
+		}
+	}
+	return e.space.total, nil
+}
+
+func (e *extractor) apply(h *tar.Header, content io.Reader) error {
+	name := path.Clean("/" + h.Name)
+	parent, base := path.Dir(name), path.Base(name)
+	switch {
+	case h.Typeflag == tar.TypeXGlobalHeader, strings.Contains(parent, "/"+whiteoutPrefix): // the latter is AUFS metadata
+		return nil
+	case len(name) >= unix.PathMax:
+		return unix.ENAMETOOLONG
+	case name == "/" && h.Typeflag != tar.TypeDir:
+		return errors.New("the root must be a directory")
+	case strings.HasPrefix(base, whiteoutPrefix):
+		return e.whiteout(parent, base)
+	}
+	dir, err := e.resolveDir(parent)
+	if err != nil {
+		return err
+	}
+	name = path.Join(dir, base)
+	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock {
+		return os.RemoveAll(name) // the device is skipped, but it still replaces a lower file
+	}
+	e.markAdded(name, h.Typeflag)
+	err = e.create(name, h, content)
+	if errors.Is(err, unix.EEXIST) {
+		err = e.replace(name, h, content)
+	}
+	if err != nil || h.Typeflag == tar.TypeLink { // a hard link has the attributes of its target
+		return err
+	}
+	return e.setAttributes(name, h)
+}
+
+func (e *extractor) markAdded(name string, kind byte) {
+	for ; e.added[name] != kind; name, kind = path.Dir(name), tar.TypeDir {
+		e.added[name] = kind
+		e.pathBytes += len(name)
+	}
+}
+
+// resolveDir returns the path of a directory without symbolic links. It creates missing directories, also behind a dangling link.
+func (e *extractor) resolveDir(name string) (string, error) {
+	dir := "/"
+	for links := 0; name != ""; {
+		var part string
+		part, name, _ = strings.Cut(name, "/")
+		next := path.Join(dir, part)
+		if rest, ok := strings.CutPrefix(e.lastDir, next); next == "/" || ok && (rest == "" || rest[0] == '/') {
+			dir = next
+			continue
+		}
+		info, err := os.Lstat(next)
+		switch {
+		case errors.Is(err, unix.ENOENT):
+			dir, err = next, e.mkdir(next)
+		case err != nil:
+		case info.IsDir():
+			dir = next
+		case info.Mode()&os.ModeSymlink == 0:
+			err = unix.ENOTDIR
+		case links == maxLinks:
+			err = unix.ELOOP
+		default:
+			links++
+			var target string
+			if target, err = os.Readlink(next); path.IsAbs(target) {
+				dir = "/"
+			}
+			name = target + "/" + name
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	e.lastDir = dir
+	return dir, nil
+}
+
+func (e *extractor) mkdir(name string) error {
+	if err := e.space.add(blockBytes); err != nil {
+		return err
+	}
+	return os.Mkdir(name, 0o755)
+}
+
+// create fails with EEXIST, before it reads any content, if the name exists.
+func (e *extractor) create(name string, h *tar.Header, content io.Reader) error {
+	if err := e.space.add(256); err != nil { // the inode
+		return err
+	}
+	switch h.Typeflag {
+	case tar.TypeReg, tar.TypeCont, tar.TypeGNUSparse:
+		return e.writeFile(name, h.Size, content)
+	case tar.TypeDir:
+		return e.mkdir(name)
+	case tar.TypeSymlink:
+		return os.Symlink(h.Linkname, name)
+	case tar.TypeLink:
+		return os.Link(path.Clean("/"+h.Linkname), name)
+	case tar.TypeFifo:
+		return unix.Mkfifo(name, 0o600)
+	}
+	return fmt.Errorf("unsupported tar entry type %q", h.Typeflag)
+}
+
+// replace writes an entry over an existing path. Two directories are merged.
+func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error {
+	if h.Typeflag == tar.TypeLink && path.Clean("/"+h.Linkname) == path.Clean("/"+h.Name) {
+		return nil // GNU tar writes a link to itself for a file that is listed twice
+	}
+	if info, err := os.Lstat(name); err != nil || info.IsDir() && h.Typeflag == tar.TypeDir {
+		return err
+	}
+	if err := os.RemoveAll(name); err != nil {
+		return err
+	}
+	return e.create(name, h, content)
+}
+
+func (e *extractor) writeFile(name string, size int64, content io.Reader) error {
+	fd, err := unix.Open(name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600) // os.OpenFile costs five more system calls
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), name)
+	defer f.Close()
+	for size > 0 {
+		n := min(size, int64(len(e.buffer)))
+		if err := e.space.add((n + blockBytes - 1) / blockBytes * blockBytes); err != nil {
+			return err
+		}
+		if _, err := io.ReadFull(content, e.buffer[:n]); err != nil {
+			return err
+		}
+		if _, err := f.Write(e.buffer[:n]); err != nil {
+			return err
+		}
+		size -= n
+	}
+	return f.Close()
+}
+
+// setAttributes sets the owner first, because chown clears set-user-ID bits and file capabilities.
+func (e *extractor) setAttributes(name string, h *tar.Header) error {
+	if uint64(h.Uid) > math.MaxUint32 || uint64(h.Gid) > math.MaxUint32 {
+		return fmt.Errorf("owner %d:%d is out of range", h.Uid, h.Gid)
+	}
+	if !e.rootless {
+		if err := os.Lchown(name, h.Uid, h.Gid); err != nil {
+			return err
+		}
+	}
+	for key, value := range h.PAXRecords {
+		if attr, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && e.keepsXattr(attr) {
+			// Some file systems have no extended attributes, and links and pipes can't have those of users.
+			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
+				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // not wrapped: ENOSPC also means "too large" here
+			}
+		}
+	}
+	if h.Typeflag != tar.TypeSymlink {
+		if err := unix.Chmod(name, uint32(h.Mode&0o7777)); err != nil {
+			return err
+		}
+	}
+	if h.Typeflag == tar.TypeDir {
+		e.dirTimes[name] = h.ModTime
+		return nil
+	}
+	return setTime(name, h.ModTime)
+}
+
+// keepsXattr reports whether an image may set an extended attribute. The others control overlayfs or the node's security modules.
+func (e *extractor) keepsXattr(attr string) bool {
+	return attr == "security.capability" ||
+		strings.HasPrefix(attr, "user.") && !strings.HasPrefix(attr, "user.overlay.") ||
+		strings.HasPrefix(attr, "system.posix_acl_") && !e.rootless
+}
+
+func setTime(name string, t time.Time) error {
+	ts, err := unix.TimeToTimespec(t)
+	if err != nil {
+		return err
+	}
+	return unix.UtimesNanoAt(unix.AT_FDCWD, name, []unix.Timespec{ts, ts}, unix.AT_SYMLINK_NOFOLLOW)
+}
+
+func (e *extractor) whiteout(parent, base string) error {
+	target := strings.TrimPrefix(base, whiteoutPrefix)
+	if target == "" || target == "." || target == ".." {
+		return errors.New("the whiteout names no file")
+	}
+	for p := parent; p != "/"; p = path.Dir(p) {
+		if kind, ok := e.added[p]; ok && kind != tar.TypeDir {
+			return nil // this layer has replaced the directory, so its content is gone already
+		}
+	}
+	dir, err := e.resolveDir(parent)
+	if err != nil {
+		return err
+	}
+	if base == opaqueWhiteout {
+		e.markAdded(dir, tar.TypeDir)
+		return e.removeLower(dir)
+	}
+	return e.removeLower(path.Join(dir, target))
+}
+
+// removeLower removes a tree, except the files that this layer wrote.
+func (e *extractor) removeLower(name string) error {
+	kind, added := e.added[name]
+	if !added {
+		return os.RemoveAll(name)
+	}
+	if kind != tar.TypeDir {
+		return nil
+	}
+	entries, err := os.ReadDir(name)
+	for _, entry := range entries {
+		if err := e.removeLower(path.Join(name, entry.Name())); err != nil {
+			return err
+		}
+	}
+	return err
+}

@@ -1,0 +1,103 @@
+// Package unpack turns layer archives into directories for overlayfs.
+//
+// A child process mounts the lower layers with the new directory on top, changes its root to that mount, and extracts the archive.
+// So the kernel creates the whiteouts, links resolve as they do in the image, and no name can lead out of the image. The child is
+// the running program itself: this package's init function takes it over.
+package unpack
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+)
+
+// Blob is a part of an open file. Its users don't move the file's offset, so they can share it.
+type Blob struct {
+	File         *os.File `json:"-"`
+	Offset, Size int64
+}
+
+// Reader returns a new reader of the blob.
+func (b Blob) Reader() *io.SectionReader { return io.NewSectionReader(b.File, b.Offset, b.Size) }
+
+// Layer describes a layer to unpack.
+type Layer struct {
+	// Name is the directory to create. Work is a scratch directory to create. The caller deletes both.
+	Name, Work string
+	// Blob is a tar archive, plain or compressed. DiffID is the digest that the plain archive must have.
+	Blob   Blob
+	DiffID string
+}
+
+// request is the child's input. Without a layer the child reads the accounts.
+type request struct {
+	Lower    []string
+	Layer    *Layer
+	Rootless bool
+}
+
+// response is the child's output.
+type response struct {
+	SizeBytes     int64
+	Passwd, Group []byte
+	Error         string
+	DiskFull      bool
+}
+
+// Apply unpacks a layer on top of the lower ones, and returns an estimate of its disk space. All names are entries of dir; lower has
+// the top layer first. Apply does not flush the files to disk. A full disk is reported as syscall.ENOSPC.
+func Apply(ctx context.Context, dir string, lower []string, layer Layer) (sizeBytes int64, err error) {
+	resp, err := runChild(ctx, dir, request{Lower: lower, Layer: &layer}, layer.Blob.File)
+	return resp.SizeBytes, err
+}
+
+// ReadAccounts returns /etc/passwd and /etc/group of the image with these layers. A missing file is empty; one above 1 MiB is an error.
+func ReadAccounts(ctx context.Context, dir string, layers []string) (passwd, group string, err error) {
+	resp, err := runChild(ctx, dir, request{Lower: layers})
+	return string(resp.Passwd), string(resp.Group), err
+}
+
+func runChild(ctx context.Context, dir string, req request, files ...*os.File) (resp response, err error) {
+	req.Rootless = os.Geteuid() != 0
+	input, err := json.Marshal(req)
+	if err != nil {
+		return resp, err
+	}
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, "/proc/self/exe")
+	cmd.Args, cmd.Env, cmd.Dir = []string{childName}, []string{"GOMAXPROCS=1"}, dir
+	cmd.Stdin, cmd.Stderr, cmd.ExtraFiles = bytes.NewReader(input), &stderr, files
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
+	if req.Rootless {
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
+		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
+	}
+	// The kernel sends Pdeathsig when the parent thread ends, so no other goroutine may take this thread and end it.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	output, err := cmd.Output()
+	if ctx.Err() != nil {
+		return resp, ctx.Err()
+	}
+	if err != nil {
+		// Not wrapped: clone reports a limit on namespaces as ENOSPC.
+		return resp, fmt.Errorf("run %s in new namespaces: %s %.200s", childName, err.Error(), stderr.Bytes())
+	}
+	if err := json.Unmarshal(output, &resp); err != nil {
+		return resp, fmt.Errorf("read the result of %s: %w", childName, err)
+	}
+	switch {
+	case resp.DiskFull:
+		return resp, syscall.ENOSPC
+	case resp.Error != "":
+		return resp, fmt.Errorf("%.1000s", resp.Error)
+	}
+	return resp, nil
+}
