@@ -8,18 +8,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enterGroups puts this process into control groups, given by their files cgroup.procs.
-func enterGroups(files []string) error {
+// CgroupDir is where a container with an image sees its own control groups.
+const CgroupDir = "/sys/fs/cgroup"
+
+// enterGroups moves the child into control groups, given by their files cgroup.procs.
+func (c *childCalls) enterGroups(files []string) error {
 	for _, f := range files {
-		// Not made if missing: then there is no such group.
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)
-		if err == nil {
-			_, err = unix.Write(fd, []byte("0"))
-			unix.Close(fd)
-		}
 		if err != nil {
 			return errors.New("enter control group " + f + ": " + err.Error())
 		}
+		c.add("enter control group "+f, unix.SYS_WRITE, fd, "0", 1)
 	}
 	return nil
 }

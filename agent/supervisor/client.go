@@ -32,7 +32,7 @@ func Dial(ctx context.Context, dir, name string) (*net.UnixConn, error) {
 	}
 	defer unix.Close(fd)
 	var d net.Dialer
-	c, err := d.DialContext(ctx, "unix", "/proc/self/fd/"+strconv.Itoa(fd)+"/"+name)
+	c, err := d.DialContext(ctx, "unix", fdPath(fd)+"/"+name)
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +118,7 @@ func target(name, instance string, grace time.Duration) []byte {
 	return w.b
 }
 
-// Stop sends SIGTERM, waits for grace, kills, and returns when no process of the instance lives. When ctx ends before,
+// Stop sends the stop signal, waits for grace, kills, and returns when no process of the instance lives. When ctx ends before,
 // the stop goes on without the caller.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
 	_, err := c.call(ctx, reqStop, target(name, instance, grace))

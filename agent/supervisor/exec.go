@@ -190,7 +190,7 @@ func (p *initProcess) killExec(pid int, marker string) {
 	unix.Kill(-pid, unix.SIGKILL)
 	killUntilNone(killTimeout, func() iter.Seq[int] {
 		in := map[int]bool{pid: true}
-		for m := range WithEnv(marker, killTimeout/10) {
+		for m := range WithEnv(killTimeout/10, marker) {
 			in[m] = true
 		}
 		all := Stats()

@@ -12,9 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// holder is the process that a pod's one PID namespace belongs to: PID 1 of it, which does nothing but collect what has no
-// other parent there. The kernel kills it with the supervisor, and with it all that is in the namespace, so a shared
-// namespace is as sure an end as one a container. It is made when the first container starts, and again should it be killed.
+// holder is PID 1 of a pod's PID namespace, which the containers either share or have their own namespaces in. The kernel kills it
+// with the supervisor, and with it every process of the pod. It is outside the pod's control groups, so no CPU limit delays that.
+// It starts with the first container, and again if it was killed.
 type holder struct {
 	pid   int // 0 for none; under pod.mu
 	life  int // our end of the pipe that tells it that the supervisor is gone
@@ -24,9 +24,9 @@ type holder struct {
 
 // fork has a process started in the namespace. It runs on the main thread, whose children are in the namespace only for that
 // time: the kernel starts no thread from a thread whose children are elsewhere.
-func (h *holder) fork(self []string, start func() (int, error)) (int, error) {
+func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
-		if err := h.open(self); err != nil {
+		if err := h.open(self, shared); err != nil {
 			return 0, err
 		}
 	}
@@ -40,7 +40,7 @@ func (h *holder) fork(self []string, start func() (int, error)) (int, error) {
 	return pid, err
 }
 
-func (h *holder) open(self []string) (err error) {
+func (h *holder) open(self []string, shared bool) (err error) {
 	*h = holder{life: -1, space: -1, own: -1}
 	defer func() {
 		if err != nil {
@@ -50,27 +50,35 @@ func (h *holder) open(self []string) (err error) {
 	if h.own, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	var life [2]int
-	if err := unix.Pipe2(life[:], unix.O_CLOEXEC); err != nil {
-		return os.NewSyscallError("pipe", err)
-	}
-	defer unix.Close(life[0])
-	h.life = life[1]
-	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(null)
-	pid, err := syscall.ForkExec(selfExe, append(slices.Clip(self), "hold"), &syscall.ProcAttr{
-		Files: []uintptr{uintptr(life[0]), uintptr(null), uintptr(null)}, Env: RuntimeEnv,
-		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL, Cloneflags: unix.CLONE_NEWPID},
-	})
+	// Only a shared namespace has orphans for its holder to reap.
+	h.pid, h.life, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
 	}
-	h.pid = pid
-	h.space, err = unix.Open("/proc/"+strconv.Itoa(pid)+"/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	h.space, err = unix.Open("/proc/"+strconv.Itoa(h.pid)+"/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	return os.NewSyscallError("open the pod's PID namespace", err)
+}
+
+// startHolder starts a process that keeps namespaces alive. It ends with the calling thread. With sys.Ptrace it stops before its first
+// instruction, which saves the time and memory of a Go runtime. Otherwise, and where tracing is forbidden, it runs until life is closed.
+func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err error) {
+	var pipe [2]int
+	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
+		return 0, -1, os.NewSyscallError("pipe", err)
+	}
+	defer unix.Close(pipe[0])
+	sys.Setsid, sys.Pdeathsig = true, syscall.SIGKILL
+	argv := append(slices.Clip(self), "hold")
+	attr := &syscall.ProcAttr{Files: slices.Repeat([]uintptr{uintptr(pipe[0])}, 3), Env: RuntimeEnv, Sys: sys}
+	if pid, err = syscall.ForkExec(selfExe, argv, attr); err != nil && sys.Ptrace {
+		sys.Ptrace = false
+		pid, err = syscall.ForkExec(selfExe, argv, attr)
+	}
+	if err != nil {
+		unix.Close(pipe[1])
+		return 0, -1, err
+	}
+	return pid, pipe[1], nil
 }
 
 // close lets go of a holder that has been reaped, or was never made.
@@ -98,33 +106,8 @@ func (p *pod) endHolder() {
 	}
 }
 
-// holdContainer is PID 1 of a container that has control groups. It starts the init, which enters them, and stays outside itself:
-// the kernel ends a PID namespace through its PID 1, which must not wait for processor time among the container's processes.
-func holdContainer(self, args []string) int {
-	signals := make(chan os.Signal, 16)
-	signal.Notify(signals, forwarded...)
-	argv := append(slices.Clip(self), append([]string{"init"}, args...)...)
-	files := []uintptr{0, 1, 2, initCtlFD, initConfFD}
-	pid, err := syscall.ForkExec(selfExe, argv, &syscall.ProcAttr{Env: os.Environ(), Files: files})
-	if err != nil {
-		os.Stderr.WriteString("start init: " + err.Error() + "\n")
-		return 1
-	}
-	for _, fd := range files[1:] { // the init's alone from here on
-		unix.Dup3(0, int(fd), unix.O_CLOEXEC)
-	}
-	go passSignals(signals, pid)
-	var ws syscall.WaitStatus
-	for {
-		if _, err := syscall.Wait4(pid, &ws, 0, nil); err != syscall.EINTR {
-			return int(statusOf(ws, &syscall.Rusage{}).code)
-		}
-	}
-}
-
-// holdPod is the life of a pod's holder: until the supervisor's is over, it collects zombies. No signal ends it, for containers may
-// send it any.
-func holdPod() int {
+// runHolder reaps zombies until the supervisor ends. It catches all signals, since containers may send it any.
+func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)
 	go func() {

@@ -4,8 +4,6 @@ import (
 	"errors"
 	"io"
 	"iter"
-	"math/bits"
-	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -20,21 +18,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The packets between a supervisor and its container's init: a letter, then fields.
+// The packets between a supervisor and a container's setup and init: a letter, then fields. The supervisor does not trust the init.
 const (
-	ctlGo       = 'G' // start the container: whoever sends it has seen the init's PDEATHSIG set
-	ctlConn     = 'C' // serve execs on the connection that comes along
-	ctlKill     = 'K' // kill every process of the container, which has no PID namespace of its own
-	ctlStarted  = 'S'
-	ctlRefused  = 'R' // 1: why the container cannot start
-	ctlExited   = 'X' // 1: exit code, 2: signal
-	maxCtl      = 8 << 10
-	initCtlFD   = 3
-	initConfFD  = 4
-	killTimeout = 5 * time.Second
+	ctlForked  = 'F' // the sender becomes the init, and has set its PDEATHSIG
+	ctlGo      = 'G' // start the main process
+	ctlConn    = 'C' // serve execs on the connection that comes along
+	ctlKill    = 'K' // kill every process of the container, which has no PID namespace of its own
+	ctlStarted = 'S' // a pidfd of the main process comes along
+	ctlRefused = 'R' // 1: why the container cannot start
+	ctlExited  = 'X' // 1: exit code, 2: signal
+	maxCtl     = 2 << 10
 )
 
-// initConfig is what an init is told, in a memory file.
+// The descriptors of a setup process. The init inherits the first two.
+const (
+	initCtlFD = 3 + iota
+	initConfFD
+	podUsersFD
+	hostPathUsersFD
+)
+
+// killTimeout limits the wait for killed processes.
+const killTimeout = 5 * time.Second
+
+// initConfig is the input of setup and init, in a memory file.
 type initConfig struct {
 	StartConfig
 	isolation     Isolation
@@ -55,6 +62,19 @@ func (c *initConfig) encode() []byte {
 	w.int(6, int64(c.slack))
 	w.int(7, int64(c.pids))
 	return w.b
+}
+
+// read decodes the file at initConfFD.
+func (c *initConfig) read() error {
+	var st unix.Stat_t
+	if err := unix.Fstat(initConfFD, &st); err != nil {
+		return os.NewSyscallError("read config", err)
+	}
+	b := make([]byte, st.Size)
+	if _, err := unix.Pread(initConfFD, b, 0); err != nil {
+		return os.NewSyscallError("read config", err)
+	}
+	return c.decode(b)
 }
 
 func (c *initConfig) decode(b []byte) error {
@@ -86,12 +106,9 @@ func (c *initConfig) decode(b []byte) error {
 // nothing but wait, with __WNOTHREAD: the kernel gives orphans to a process's main thread, and children of other threads
 // (the execs) don't wake it. So an exec costs no signal and no second thread.
 type initProcess struct {
-	conf    initConfig
-	ctl     *net.UnixConn
-	forward chan os.Signal
-	main    int
-	// drops are the capabilities that the container must not have and the init could give.
-	drops uint64
+	conf initConfig
+	ctl  syscall.RawConn
+	main int
 
 	mu      sync.Mutex
 	execs   int
@@ -99,7 +116,9 @@ type initProcess struct {
 }
 
 // forwarded are the signals that go to the container's main process.
-var forwarded = []os.Signal{unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2}
+var forwarded = []os.Signal{
+	unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH, unix.SIGABRT, unix.SIGALRM,
+}
 
 type exitStatus struct {
 	code, signal int32
@@ -122,170 +141,49 @@ func runInit() int {
 		os.Stderr.WriteString("init: not on the main thread, which the kernel gives orphans to\n")
 		return 1
 	}
-	f := os.NewFile(initCtlFD, "control")
-	c, err := net.FileConn(f)
-	f.Close()
+	ctl, err := os.NewFile(initCtlFD, "control").SyscallConn()
 	if err != nil {
 		return 1
 	}
-	ctl, ok := c.(*net.UnixConn)
-	if !ok {
-		return 1
-	}
-	p := &initProcess{ctl: ctl, forward: make(chan os.Signal, 16)}
-	signal.Notify(p.forward, forwarded...)
-	if err := p.prepare(); err != nil {
-		p.send(ctlRefused, func(w *body) { w.str(1, err.Error()) })
-		return 1
-	}
+	p := &initProcess{ctl: ctl}
+	signals := make(chan os.Signal, 16)
+	signal.Notify(signals, forwarded...)
 	if kind, _, err := p.receive(); err != nil || kind != ctlGo {
 		return 1
 	}
 	ignoreChildren()
 	if err := p.startMain(); err != nil {
-		p.send(ctlRefused, func(w *body) { w.str(1, err.Error()) })
+		sendRefusal(err)
 		return 1
 	}
-	p.send(ctlStarted, nil)
 	go p.control()
-	go passSignals(p.forward, p.main)
+	go passSignals(signals, p.main)
 	return p.reap()
 }
 
-// prepare makes the container's world.
-func (p *initProcess) prepare() error {
-	conf := os.NewFile(initConfFD, "config")
-	b, err := io.ReadAll(io.LimitReader(conf, MaxFrame))
-	conf.Close()
-	if err != nil {
-		return errors.New("read config: " + err.Error())
-	}
-	if err := p.conf.decode(b); err != nil {
+// startMain starts the container's main process from this goroutine's thread, which never ends.
+func (p *initProcess) startMain() (err error) {
+	c := &p.conf
+	if err := c.read(); err != nil {
 		return err
 	}
-	// It has started nothing yet, so nothing of the container is ever outside.
-	if err := enterGroups(p.conf.Cgroups); err != nil {
-		return err
-	}
-	for n := range 64 {
-		if p.conf.DropCapabilities&(1<<n) != 0 && bounded(n) {
-			p.drops |= 1 << n
-		}
-	}
-	if err := os.Chdir("/"); err != nil {
-		return err
-	}
-	if os.Getpid() != 1 {
+	unix.Close(initConfFD)
+	pidfd := -1
+	sys := &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd}
+	if c.pids != pidsOfContainer {
+		sys.Pdeathsig = syscall.SIGKILL
 		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 			return os.NewSyscallError("become subreaper", err)
 		}
 	}
-	if p.conf.isolation == IsolationNone {
-		if p.conf.ReadOnlyRoot {
-			return errors.New("read-only root: needs a mount namespace")
-		}
-		for _, m := range p.conf.Mounts {
-			if m.Source != m.Target || m.SubPath != "" {
-				return errors.New("mount " + m.Target + ": needs a mount namespace")
-			}
-		}
-		return p.filterCalls()
-	}
-	if h := p.conf.hostname; h != "" && p.conf.isolation == IsolationUser { // else the pod's supervisor has set it
-		if err := unix.Sethostname([]byte(h)); err != nil {
-			return errors.New("set host name " + h + ": " + err.Error())
-		}
-	}
-	if err := mounts(&p.conf); err != nil {
+	if p.main, err = p.fork(c.Argv, c.Env, [3]uintptr{0, 1, 2}, sys); err != nil {
 		return err
 	}
-	return p.filterCalls()
+	defer unix.Close(pidfd)
+	return unix.Sendmsg(initCtlFD, []byte{ctlStarted}, unix.UnixRights(pidfd), nil, unix.MSG_NOSIGNAL)
 }
 
-// filterCalls puts the container's filter on every thread, for whichever forks, a command has it from there. The init needs no
-// call that a container's processes would not be allowed.
-func (p *initProcess) filterCalls() error {
-	program := p.conf.Seccomp
-	if len(program) == 0 {
-		return nil
-	}
-	if err := p.confine(); err != nil {
-		return err
-	}
-	const size = int(unsafe.Sizeof(unix.SockFilter{}))
-	if len(program)%size != 0 || len(program)/size > unix.BPF_MAXINSNS {
-		return errors.New("seccomp: not a filter")
-	}
-	instructions := make([]unix.SockFilter, len(program)/size)
-	copy(unsafe.Slice((*byte)(unsafe.Pointer(&instructions[0])), len(program)), program)
-	prog := unix.SockFprog{Len: uint16(len(instructions)), Filter: &instructions[0]}
-	thread, _, e := syscall.RawSyscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC,
-		uintptr(unsafe.Pointer(&prog)))
-	runtime.KeepAlive(instructions)
-	switch {
-	case e == syscall.EACCES:
-		return errors.New("seccomp: without allowPrivilegeEscalation: false only an agent with mount namespaces may set a filter")
-	case e != 0:
-		return os.NewSyscallError("set seccomp filter", e)
-	case thread != 0:
-		return errors.New("set seccomp filter: thread " + strconv.Itoa(int(thread)) + " would not take it")
-	}
-	return nil
-}
-
-// confine takes from the calling thread, and so from what it forks, what the container's processes must not have. It is
-// the thread that forks that must call it: a program that is linked with C has no way to reach all of them.
-func (p *initProcess) confine() error {
-	c := &p.conf
-	if c.NoNewPrivileges {
-		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-			return os.NewSyscallError("set no_new_privs", err)
-		}
-	}
-	if c.isolation == IsolationUser { // what was kept over exec for the mounts
-		return os.NewSyscallError("drop ambient capabilities", unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0))
-	}
-	// From the highest down: a thread that lacks the lowest has lost them all.
-	lowest := bits.TrailingZeros64(p.drops)
-	if p.drops == 0 || !bounded(lowest) {
-		return nil
-	}
-	for n := 63; n >= lowest; n-- {
-		if p.drops&(1<<n) == 0 {
-			continue
-		}
-		if err := unix.Prctl(unix.PR_CAPBSET_DROP, uintptr(n), 0, 0, 0); err != nil {
-			return os.NewSyscallError("drop capability "+strconv.Itoa(n), err)
-		}
-	}
-	return nil
-}
-
-// bounded tells whether a capability is in the calling thread's bounding set, which what it starts inherits.
-func bounded(n int) bool {
-	has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
-	return err == nil && has == 1
-}
-
-// startMain starts the container's main process from this goroutine's thread, which never ends.
-func (p *initProcess) startMain() error {
-	c := &p.conf
-	sys := &syscall.SysProcAttr{Setsid: true}
-	if c.pids != pidsOfContainer {
-		sys.Pdeathsig = syscall.SIGKILL
-	}
-	pid, err := p.fork(c.Argv, c.Env, [3]uintptr{0, 1, 2}, sys)
-	if err != nil {
-		return err
-	}
-	p.main = pid
-	// The pipes belong to the container alone from here on.
-	unix.Dup3(0, 1, 0)
-	unix.Dup3(0, 2, 0)
-	return nil
-}
-
-// fork starts a command with the container's directory and user.
+// fork starts a command in the container's working directory.
 func (p *initProcess) fork(argv, env []string, files [3]uintptr, sys *syscall.SysProcAttr) (int, error) {
 	c := &p.conf
 	if len(argv) == 0 {
@@ -299,26 +197,9 @@ func (p *initProcess) fork(argv, env []string, files [3]uintptr, sys *syscall.Sy
 	if err != nil {
 		return 0, err
 	}
-	if c.UID >= 0 && (c.UID != os.Geteuid() || c.GID != os.Getegid()) || len(c.Groups) > 0 {
-		sys.Credential = &syscall.Credential{Uid: uint32(os.Geteuid()), Gid: uint32(os.Getegid())}
-		if c.UID >= 0 {
-			sys.Credential.Uid, sys.Credential.Gid = uint32(c.UID), uint32(c.GID)
-		}
-		for _, g := range c.Groups {
-			sys.Credential.Groups = append(sys.Credential.Groups, uint32(g))
-		}
-	}
-	for n := range uintptr(64) {
-		if c.AmbientCapabilities&(1<<n) != 0 {
-			sys.AmbientCaps = append(sys.AmbientCaps, n)
-		}
-	}
 	// The slack is the thread's, and a child has that of the thread that forked it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if err := p.confine(); err != nil {
-		return 0, err
-	}
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(c.slack), 0, 0, 0)
 	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: files[:], Sys: sys})
 	if err != nil {
@@ -326,13 +207,15 @@ func (p *initProcess) fork(argv, env []string, files [3]uintptr, sys *syscall.Sy
 			return 0, errors.New("working directory: " + serr.Error())
 		} else if !fi.IsDir() {
 			return 0, errors.New("working directory " + dir + ": not a directory")
+		} else if serr := unix.Access(dir, unix.X_OK); serr != nil {
+			return 0, errors.New("working directory " + dir + ": " + serr.Error())
 		}
 		return 0, errors.New("exec " + strconv.Quote(argv[0]) + ": " + err.Error())
 	}
 	return pid, nil
 }
 
-// lookPath finds a command as a shell would, in the command's own PATH and directory.
+// lookPath finds a command as a shell would, in the command's own PATH and directory, with the rights of the container's user.
 func lookPath(name, dir string, env []string) (string, error) {
 	if strings.Contains(name, "/") {
 		return name, nil // the kernel resolves it in the working directory
@@ -353,7 +236,7 @@ func lookPath(name, dir string, env []string) (string, error) {
 		if err != nil || fi.IsDir() {
 			continue
 		}
-		if fi.Mode()&0o111 != 0 {
+		if unix.Access(file, unix.X_OK) == nil {
 			return file, nil
 		}
 		denied = true
@@ -380,7 +263,7 @@ func (p *initProcess) reap() int {
 			p.killAll()
 		}
 		s := statusOf(ws, &ru)
-		p.send(ctlExited, func(w *body) {
+		sendControl(ctlExited, func(w *body) {
 			w.int(1, int64(s.code))
 			w.int(2, int64(s.signal))
 		})
@@ -433,29 +316,58 @@ func (p *initProcess) control() {
 	}
 }
 
-func (p *initProcess) send(kind byte, fill func(*body)) {
+func sendControl(kind byte, fill func(*body)) {
 	w := body{b: []byte{kind}}
-	if fill != nil {
-		fill(&w)
-	}
-	if len(w.b) > maxCtl {
-		w = body{b: []byte{kind}}
-	}
-	p.ctl.Write(w.b)
+	fill(&w)
+	unix.Send(initCtlFD, w.b, unix.MSG_NOSIGNAL)
 }
 
-// receive takes one packet and the descriptor that came along, -1 without one.
+func sendRefusal(err error) {
+	text := err.Error()
+	sendControl(ctlRefused, func(w *body) { w.str(1, strings.ToValidUTF8(text[:min(len(text), maxCtl/2)], "?")) })
+}
+
+// receive returns the kind of the next packet and the descriptor that came along, -1 without one.
 func (p *initProcess) receive() (kind byte, fd int, err error) {
 	var b [16]byte
-	var oob [32]byte
-	n, oobn, _, _, err := p.ctl.ReadMsgUnix(b[:], oob[:])
-	if err != nil {
-		return 0, -1, err
+	packet, err := readControl(p.ctl, b[:])
+	return packet.kind, packet.fd, err
+}
+
+// controlPacket is a packet of the control socket.
+type controlPacket struct {
+	kind byte
+	body []byte
+	// fd is the descriptor that came along, or -1. sender is a pid, if the socket has SO_PASSCRED.
+	fd, sender int
+}
+
+// readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
+func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
+	var oob [64]byte
+	var n, oobn int
+	rerr := conn.Read(func(fd uintptr) bool {
+		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.
+		for err = unix.ECONNRESET; err == unix.ECONNRESET; {
+			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
+		}
+		return err != unix.EAGAIN
+	})
+	if err = errors.Join(rerr, err); err != nil {
+		return p, err
 	}
+	fd := takeFD(oob[:oobn])
 	if n == 0 {
-		return 0, -1, io.EOF
+		unix.Close(fd)
+		return p, io.EOF
 	}
-	return b[0], takeFD(oob[:oobn]), nil
+	p = controlPacket{kind: buf[0], body: buf[1:n], fd: fd}
+	if messages, _ := unix.ParseSocketControlMessage(oob[:oobn]); len(messages) > 0 {
+		if sender, err := unix.ParseUnixCredentials(&messages[0]); err == nil {
+			p.sender = int(sender.Pid)
+		}
+	}
+	return p, nil
 }
 
 // takeFD returns the descriptor in a control message, closed on exec, or -1.

@@ -32,10 +32,6 @@ func (p *initProcess) interact(req *ExecRequest, conn *os.File, connFD int) (Exe
 			unix.Close(fd)
 		}
 	}()
-	if req.TTY && p.conf.UID >= 0 {
-		// Programs open their terminal anew by its name. One that may not goes on without.
-		_ = unix.Fchown(files[0], p.conf.UID, -1)
-	}
 	run := running{marker: p.mark(), pidfd: -1, conn: connFD, timeout: req.Timeout}
 	sys := &syscall.SysProcAttr{Setsid: true, Setctty: req.TTY, PidFD: &run.pidfd}
 	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))

@@ -3,6 +3,7 @@ package supervisor
 import (
 	"os"
 	"runtime"
+	"strconv"
 )
 
 // Subcommand is under which the muster binary offers the tiny binary's commands.
@@ -20,9 +21,10 @@ func init() {
 // args, such as os.Args[:1] or {"muster", "pod-supervisor"}; it starts its children with it, from /proc/self/exe.
 //
 //	pod DATA POD_DIR            supervise one pod; says "ok" or what is wrong on descriptor 3 and closes it
-//	init DATA POD_UID NAME      the init of one container instance; only the supervisor calls it
-//	hold                        be PID 1 of a pod's PID namespace; only the supervisor calls it
-//	hold DATA POD_UID NAME      be PID 1 of a container's, and start its init; only the supervisor calls it
+//	setup DATA POD_UID NAME     prepare a container instance and start its init; only the supervisor calls it
+//	init DATA POD_UID NAME      the init of a container instance; only the setup calls it
+//	hold                        keep a namespace of a pod; only the supervisor calls it
+//	image DIR ISOLATION ID IDS  print why images can't run here, or nothing; see TryImageCommand
 //	isolation                   print full, user or none
 //
 // DATA is there to be seen in the command line. It is called on the main goroutine, which must have been locked to its
@@ -35,9 +37,13 @@ func Main(self, args []string) int {
 	case len(args) == 4 && args[0] == "init":
 		return runInit()
 	case len(args) == 1 && args[0] == "hold":
-		return holdPod()
-	case len(args) == 4 && args[0] == "hold":
-		return holdContainer(self, args[1:])
+		return runHolder()
+	case len(args) == 4 && args[0] == "setup":
+		return runSetup(self, args[1:])
+	case len(args) == 5 && args[0] == "image":
+		first, _ := strconv.Atoi(args[3])
+		size, _ := strconv.Atoi(args[4])
+		return tryImage(self, args[1], Isolation(args[2]), IDRange{first, size})
 	case len(args) == 1 && args[0] == "isolation":
 		os.Stdout.WriteString(string(detectIsolation(self)) + "\n")
 		return 0

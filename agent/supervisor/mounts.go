@@ -17,44 +17,21 @@ const privateTmp = "/tmp"
 // maxEntries bounds the entries of a directory that is made anew for a mount point that it lacks.
 const maxEntries = 4096
 
-// mounts makes the container's view of the files: the host's, but with a private /tmp, over it whatever is asked for
-// (the pod's own directory included, the only one of a pod that it sees), and the /proc of its PID namespace. A volume
-// that lacks a mount point gets it. Nothing else is made on the host: another directory that lacks one is covered by one
-// in memory that has the same entries and that one.
-func mounts(c *initConfig) error {
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return os.NewSyscallError("mount / as slave", err)
-	}
-	// What is mounted inside a volume comes after it, by whatever links it is named.
-	want := []placed{{Mount{Source: c.workDir, Target: c.workDir}, c.workDir, c.workDir}}
-	for _, m := range c.Mounts {
-		want = append(want, placed{m, place(m.Target, c.Mounts), filepath.Join(place(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))})
-	}
-	slices.SortStableFunc(want[1:], func(a, b placed) int { return depth(a.at) - depth(b.at) })
+// hostMounts makes the view of a container without an image: the host's files, a private /tmp, the pod's own directory and the
+// volumes. A volume that lacks a mount point gets it. Nothing else is created on the host: any other directory that lacks one is
+// covered by a copy in memory.
+func hostMounts(c *initConfig) error {
 	podDir := filepath.Dir(c.workDir)
 	hidden, err := newHider(c.Hidden, podDir)
 	if err != nil {
 		return errors.New("find muster's directories: " + err.Error())
 	}
-	// Sources are taken before anything is covered or made read-only.
-	trees := make([]int, len(want))
-	for i := range want {
-		fd, err := tree(&want[i].Mount)
-		if err != nil {
-			return errors.New("mount " + want[i].Target + ": " + err.Error())
-		}
-		defer unix.Close(fd)
-		trees[i] = fd
-		if err := makeInside(want[:i+1], trees, podDir); err != nil {
-			return errors.New("mount " + want[i].Target + ": make it in the volume around it: " + err.Error())
-		}
+	mounts, err := c.openMounts(c.workDir)
+	if err != nil {
+		return err
 	}
-	for i := range want {
-		if attr := (unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); want[i].ReadOnly {
-			if err := unix.MountSetattr(trees[i], "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr); err != nil {
-				return os.NewSyscallError("make "+want[i].Target+" read-only", err)
-			}
-		}
+	if err := c.arrange(mounts); err != nil {
+		return err
 	}
 	tmp, err := tree(&Mount{Source: c.temp})
 	if err != nil {
@@ -68,9 +45,8 @@ func mounts(c *initConfig) error {
 		}
 	}
 	if c.ReadOnlyRoot {
-		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
-		if err := unix.MountSetattr(unix.AT_FDCWD, "/", unix.AT_RECURSIVE, &attr); err != nil {
-			return os.NewSyscallError("make / read-only", err)
+		if err := makeReadOnly("/", unix.AT_RECURSIVE); err != nil {
+			return err
 		}
 	}
 	scratch := pods
@@ -80,11 +56,10 @@ func mounts(c *initConfig) error {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	for i := range want {
-		m := &want[i]
-		err := mountPoint(trees[i], m.Target, scratch)
+	for _, m := range mounts {
+		err := mountPoint(m.Target, m.isDir, scratch)
 		if err == nil {
-			err = put(trees[i], m.Target)
+			err = m.put()
 		}
 		if err != nil {
 			return errors.New("mount " + m.Target + ": " + err.Error())
@@ -94,30 +69,125 @@ func mounts(c *initConfig) error {
 		return err
 	}
 	for _, r := range renewed {
-		if attr := (unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}); r.readOnly {
-			if err := unix.MountSetattr(unix.AT_FDCWD, r.dir, 0, &attr); err != nil {
-				return os.NewSyscallError("make "+r.dir+" read-only", err)
+		if r.readOnly {
+			if err := makeReadOnly(r.dir, 0); err != nil {
+				return err
 			}
 		}
 	}
-	if c.pids == pidsOfNode && c.isolation == IsolationUser {
-		return nil // who does not own the namespace may not mount its /proc, and the node's is there
+	return nil
+}
+
+// openMount is a mount whose source is open.
+type openMount struct {
+	Mount
+	tree  int
+	isDir bool
+	// at is the target with all links resolved, named the same except for its last element.
+	at, named string
+}
+
+// openMounts opens the sources of all mounts, before anything covers them. The first is the pod's own directory, for podTarget.
+func (c *initConfig) openMounts(podTarget string) (all []openMount, err error) {
+	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
+		open, err := c.openMount(m)
+		if err != nil {
+			return nil, errors.New("mount " + m.Target + ": " + err.Error())
+		}
+		all = append(all, open)
 	}
-	err = unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
-	return os.NewSyscallError("mount /proc", err)
+	return all, nil
+}
+
+func (c *initConfig) openMount(m Mount) (openMount, error) {
+	fd, err := tree(&m)
+	if err != nil {
+		return openMount{}, err
+	}
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return openMount{}, err
+	}
+	switch {
+	case m.HostPath && c.mapped():
+		// A file system without id mapping, such as NFS, stores the node's ids.
+		if err = mapIDs(fd, hostPathUsersFD); err == unix.EINVAL {
+			err = nil
+		}
+	case !m.HostPath && c.Image != nil:
+		err = restrict(fd, unix.MOUNT_ATTR_NODEV)
+	}
+	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
+}
+
+// arrange sorts the mounts so that each comes after the volume that it is in, and creates its mount point there.
+func (c *initConfig) arrange(mounts []openMount) error {
+	for i := range mounts {
+		m := &mounts[i]
+		m.at, m.named = place(m.Target, c.Mounts), filepath.Join(place(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
+	}
+	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.at) - depth(b.at) })
+	for i := range mounts {
+		if err := makeInside(&mounts[i], mounts[:i]); err != nil {
+			return errors.New("mount " + mounts[i].Target + ": make it in the volume around it: " + err.Error())
+		}
+	}
+	return nil
+}
+
+func (m *openMount) put() error {
+	if m.ReadOnly {
+		if err := restrict(m.tree, unix.MOUNT_ATTR_RDONLY); err != nil {
+			return err
+		}
+	}
+	err := put(m.tree, m.Target)
+	if errors.Is(err, unix.EINVAL) {
+		return errors.New("a file can't be mounted on a directory, nor a directory on a file")
+	}
+	return err
+}
+
+// stopPropagation keeps the mounts of this namespace from reaching the host.
+func stopPropagation() error {
+	return os.NewSyscallError("mount / as slave", unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""))
+}
+
+// restrict sets attributes on all mounts of a tree.
+func restrict(tree int, attributes uint64) error {
+	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes})
+	return os.NewSyscallError("mount_setattr", err)
+}
+
+func makeReadOnly(path string, flags uint) error {
+	err := unix.MountSetattr(unix.AT_FDCWD, path, flags, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+	return os.NewSyscallError("make "+path+" read-only", err)
+}
+
+func readOnlyTree(path string) (int, error) {
+	fd, err := tree(&Mount{Source: path})
+	if err != nil {
+		return -1, err
+	}
+	return fd, restrict(fd, unix.MOUNT_ATTR_RDONLY)
+}
+
+// pivotRoot makes the working directory the root, and detaches the old root.
+func pivotRoot() error {
+	if err := unix.PivotRoot(".", "."); err != nil {
+		return os.NewSyscallError("pivot_root", err)
+	}
+	if err := unix.Unmount(".", unix.MNT_DETACH); err != nil {
+		return os.NewSyscallError("detach the old root", err)
+	}
+	return os.Chdir("/")
 }
 
 func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path), dir+"/") }
 
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
-// placed is a mount, where its target leads, and where the target itself is, which may be a link.
-type placed struct {
-	Mount
-	at, named string
-}
-
-// place is where links of the host lead a mount's target. Those below another mount's target do not count, for it covers them.
+// place is where links lead a mount's target. Those below another mount's target do not count, for it covers them.
 func place(path string, all []Mount) string {
 	if !slices.ContainsFunc(all, func(m Mount) bool { return below(path, m.Target) }) {
 		if at, err := filepath.EvalSymlinks(path); err == nil {
@@ -171,34 +241,21 @@ func put(tree int, at string) error {
 	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS))
 }
 
-// makeInside makes the mount point of the last mount in the volume that it lies in, if it does: a copy over the volume would take
-// in what is written there. The pod's own volumes, which are below podDir, get it even where the container may only read them.
-// A directory of the host in which nothing may be made is left to mountPoint.
-func makeInside(want []placed, trees []int, podDir string) error {
-	last := len(want) - 1
-	outer := last - 1
-	for outer >= 0 && !below(want[last].named, want[outer].at) {
-		outer--
+// makeInside creates the mount point of m in the earlier mount that contains it, if any. The pod's own volumes get it even if the
+// container may only read them; a read-only hostPath does not.
+func makeInside(m *openMount, earlier []openMount) error {
+	i := len(earlier) - 1
+	for i >= 0 && !below(m.named, earlier[i].at) {
+		i--
 	}
-	if outer < 0 {
+	if i < 0 || earlier[i].ReadOnly && earlier[i].HostPath {
 		return nil
 	}
-	source, err := filepath.EvalSymlinks(want[outer].Source) // as podDir is
-	if err != nil {
-		return err
-	}
-	if want[outer].ReadOnly && !below(source, podDir) {
-		return nil
-	}
-	var st unix.Stat_t
-	if err := unix.Fstat(trees[last], &st); err != nil {
-		return err
-	}
-	dir, file := strings.TrimPrefix(want[last].named, want[outer].at+"/"), ""
-	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
+	dir, file := strings.TrimPrefix(m.named, earlier[i].at+"/"), ""
+	if !m.isDir {
 		dir, file = filepath.Split(dir)
 	}
-	fd, err := openSub(trees[outer], filepath.Clean(dir))
+	fd, err := openSub(earlier[i].tree, filepath.Clean(dir))
 	if err == nil {
 		defer unix.Close(fd)
 		if file != "" {
@@ -268,7 +325,7 @@ func makeDir(at int, name string, mode uint32) (int, error) {
 }
 
 // mountPoint sees to it that there is something to mount over at path, without making anything on the host.
-func mountPoint(tree int, path, scratch string) error {
+func mountPoint(path string, isDir bool, scratch string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err == nil {
 		return nil
@@ -293,10 +350,7 @@ func mountPoint(tree int, path, scratch string) error {
 			}
 		}
 	}
-	if err := unix.Fstat(tree, &st); err != nil {
-		return err
-	}
-	if st.Mode&unix.S_IFMT == unix.S_IFDIR {
+	if isDir {
 		return os.MkdirAll(path, 0o755)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -308,6 +362,10 @@ func mountPoint(tree int, path, scratch string) error {
 	}
 	return f.Close()
 }
+
+// hostDevices is the host's /dev inside a copy of /dev. Every container needs that copy for /dev/termination-log, and a link for each of
+// a hundred devices is much cheaper than a mount.
+const hostDevices = ".host"
 
 // renew covers a directory by one in memory with the same entries. It is put together over scratch, another
 // directory.
@@ -332,16 +390,26 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 			unix.Close(fd)
 		}
 	}()
+	links := map[string]string{}
 	for _, e := range entries {
-		if e.Type()&os.ModeSymlink != 0 {
-			continue
+		name, path := e.Name(), filepath.Join(dir, e.Name())
+		switch {
+		case e.Type()&os.ModeSymlink != 0:
+			links[name], err = os.Readlink(path)
+		case dir == "/dev" && !e.IsDir() && !slices.Contains(devices, name):
+			links[name] = filepath.Join(hostDevices, name)
+		default:
+			trees[name], err = unix.OpenTree(unix.AT_FDCWD, path,
+				unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE|unix.AT_SYMLINK_NOFOLLOW)
 		}
-		fd, err := unix.OpenTree(unix.AT_FDCWD, filepath.Join(dir, e.Name()),
-			unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE|unix.AT_SYMLINK_NOFOLLOW)
 		if err != nil {
-			return os.NewSyscallError("open_tree "+e.Name(), err)
+			return os.NewSyscallError("open "+name, err)
 		}
-		trees[e.Name()] = fd
+	}
+	if dir == "/dev" {
+		if trees[hostDevices], err = tree(&Mount{Source: dir}); err != nil {
+			return err
+		}
 	}
 	mode := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8)
 	if err := unix.Mount("tmpfs", scratch, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, mode); err != nil {
@@ -351,30 +419,21 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 	if err := unix.Stat(scratch, &memory); err != nil {
 		return err
 	}
-	for _, e := range entries {
-		at := filepath.Join(scratch, e.Name())
-		if e.Type()&os.ModeSymlink != 0 {
-			to, err := os.Readlink(filepath.Join(dir, e.Name()))
-			if err == nil {
-				err = os.Symlink(to, at)
-			}
-			if err != nil {
-				return err
-			}
-			continue
+	for name, target := range links {
+		if err := os.Symlink(target, filepath.Join(scratch, name)); err != nil {
+			return err
 		}
-		if e.IsDir() {
-			err = os.Mkdir(at, 0o755)
-		} else {
-			var f *os.File
-			if f, err = os.OpenFile(at, os.O_CREATE|os.O_RDONLY, 0o644); err == nil {
-				err = f.Close()
-			}
+	}
+	for name, fd := range trees {
+		var entry unix.Stat_t
+		if err := unix.Fstat(fd, &entry); err != nil {
+			return err
 		}
-		if err == nil {
-			err = put(trees[e.Name()], at)
+		at := filepath.Join(scratch, name)
+		if err := makePath(at, entry.Mode&unix.S_IFMT == unix.S_IFDIR, 0); err != nil {
+			return err
 		}
-		if err != nil {
+		if err := put(fd, at); err != nil {
 			return err
 		}
 	}
@@ -382,17 +441,10 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 	if dir != "/" {
 		return os.NewSyscallError("move", unix.Mount(scratch, dir, "", unix.MS_MOVE, ""))
 	}
-	// The old root is stacked on the new one, and let go.
 	if err := os.Chdir(scratch); err != nil {
 		return err
 	}
-	if err := unix.PivotRoot(".", "."); err != nil {
-		return os.NewSyscallError("pivot_root", err)
-	}
-	if err := unix.Unmount(".", unix.MNT_DETACH); err != nil {
-		return os.NewSyscallError("let go of the old root", err)
-	}
-	return os.Chdir("/")
+	return pivotRoot()
 }
 
 // renewal is a directory that renew has covered, and whether it is read-only, as its copy is to be.
@@ -401,5 +453,5 @@ type renewal struct {
 	readOnly bool
 }
 
-// renewed are the renewals by the device of their copy; an init is one process for one container.
+// renewed are the renewals by the device of their copy; each container has a setup process of its own.
 var renewed = map[uint64]renewal{}

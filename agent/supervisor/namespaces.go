@@ -34,11 +34,23 @@ func enterNamespaces(rec *PodRecord) error {
 		}
 	}
 	if rec.OwnNetwork {
-		if err := loopbackUp(); err != nil {
+		if err := errors.Join(loopbackUp(), allowLowPortsAndPing()); err != nil {
 			return err
 		}
 	}
 	return memoryDirs(rec.Memory)
+}
+
+// allowLowPortsAndPing lets any user of the pod's network bind ports below 1024 and use ICMP echo sockets, as containerd 2 does. The
+// root of a user namespace needs this too. An agent in a container may be unable to: its pods keep the kernel's defaults.
+func allowLowPortsAndPing() error {
+	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
+		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)
+		if err != nil && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.EINVAL) {
+			return err
+		}
+	}
+	return nil
 }
 
 func loopbackUp() error {
@@ -55,25 +67,23 @@ func loopbackUp() error {
 	return os.NewSyscallError("set up lo", unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, lo))
 }
 
-// memoryDirs mounts the pod's directories in memory where only its containers see them, with the modes that they have on disk.
+// memoryDirs mounts the pod's directories in memory where only its containers see them, with their owners and modes on disk.
 func memoryDirs(dirs []MemoryDir) error {
 	if len(dirs) == 0 {
 		return nil
 	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return os.NewSyscallError("mount / as slave", err)
+	if err := stopPropagation(); err != nil {
+		return err
 	}
 	for _, d := range dirs {
 		var st unix.Stat_t
 		if err := unix.Stat(d.Path, &st); err != nil {
 			return errors.New("stat " + d.Path + ": " + err.Error())
 		}
-		options := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8)
+		options := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8) +
+			",uid=" + strconv.Itoa(int(st.Uid)) + ",gid=" + strconv.Itoa(int(st.Gid))
 		if d.Size > 0 {
 			options += ",size=" + strconv.FormatInt(d.Size, 10)
-		}
-		if d.GID >= 0 {
-			options += ",gid=" + strconv.Itoa(d.GID)
 		}
 		if err := unix.Mount("tmpfs", d.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
 			return errors.New("mount memory at " + d.Path + ": " + err.Error())

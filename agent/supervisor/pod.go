@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"errors"
 	"iter"
 	"net"
@@ -40,10 +41,11 @@ type pod struct {
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
 	conns chan struct{}
+	users []uintptr // see userNamespaces
 
 	mu       sync.Mutex
 	newest   map[string]*instance
-	inits    map[int]*instance
+	children map[int]*instance // setups and inits by pid, until they are reaped
 	holder   holder
 	watchers map[chan struct{}]bool
 	changes  int64 // of what state tells
@@ -63,18 +65,25 @@ type instance struct {
 	// started is closed once the container runs, or will not; refused is why.
 	started chan struct{}
 	refused error
-	// reaped is closed once the init has been reaped, done once the record says the end.
-	reaped, done chan struct{}
-	streams      sync.WaitGroup
-	pipes        [2]*os.File
-	watched      bool // whether watch was started; of start's goroutine
+	// done is closed once the record says the end.
+	done chan struct{}
+	// unreaped counts the setup and the init, streams the readers of the pipes.
+	unreaped, streams sync.WaitGroup
+	pipes             [2]*os.File
+	stopSignal        syscall.Signal
 
 	// Under pod.mu.
-	pid    int // 0 before the fork and after the reap
-	status exitStatus
-	told   bool // by the init: status is the main process's
-	termed bool
-	stored bool
+	// starting is set until the command runs. Until then the state shows before, the previous instance or nil.
+	starting bool
+	before   *instance
+	setup    int // pid of the setup, and so the session and process group of the init
+	pid      int // of the init; 0 before it has reported and after the reap
+	mainFD   int // pidfd of the main process, or -1
+	killed   bool
+	status   exitStatus
+	told     bool // by the init: status is the main process's
+	termed   bool
+	stored   bool
 }
 
 func runPod(self []string, data, dir string) int {
@@ -125,7 +134,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	}
 	p := &pod{
 		self: self, data: data, dir: dir, rec: rec, forks: make(chan func()), conns: make(chan struct{}, maxConns),
-		newest: map[string]*instance{}, inits: map[int]*instance{}, watchers: map[chan struct{}]bool{},
+		newest: map[string]*instance{}, children: map[int]*instance{}, watchers: map[chan struct{}]bool{},
 		changes: 1,
 	}
 	if p.slack, err = strconv.Atoi(os.Getenv(EnvSlack)); err != nil {
@@ -181,24 +190,25 @@ func (p *pod) reap() {
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
+		p.mu.Lock() // a pid in children must not be free for another process
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
-		if err == syscall.EINTR {
-			continue
-		}
 		if err != nil || pid <= 0 {
+			p.mu.Unlock()
 			break
 		}
-		p.mu.Lock()
-		if pid == p.holder.pid {
+		switch in := p.children[pid]; {
+		case ws.Stopped(): // the traced holder
+		case pid == p.holder.pid:
 			p.holder.close()
-		} else if in := p.inits[pid]; in != nil {
-			delete(p.inits, pid)
-			in.pid = 0
-			if !in.told {
-				in.status = statusOf(ws, &ru)
+		case in != nil:
+			delete(p.children, pid)
+			if pid == in.pid {
+				in.pid, orphans = 0, true
+				if !in.told {
+					in.status = statusOf(ws, &ru)
+				}
 			}
-			close(in.reaped)
-			orphans = true
+			in.unreaped.Done()
 		}
 		p.mu.Unlock()
 	}
@@ -218,12 +228,17 @@ func (p *pod) orphans() iter.Seq[int] {
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
 	}
+	for _, in := range p.newest {
+		if in.starting { // its init may not have reported yet
+			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
+		}
+	}
 	in := map[int]bool{}
 	var out []int
 	for grown := true; grown; {
 		grown = false
 		for _, s := range all {
-			if !in[s.PID] && !s.Dead() && p.inits[s.PID] == nil && !above[s.PID] && (above[s.PPID] || in[s.PPID]) {
+			if !in[s.PID] && !s.Dead() && p.children[s.PID] == nil && !above[s.PID] && (above[s.PPID] || in[s.PPID]) {
 				in[s.PID], grown = true, true
 				out = append(out, s.PID)
 			}
@@ -335,6 +350,11 @@ func (p *pod) state() State {
 		st.Fence = p.rec.fenceKind()
 	}
 	for _, in := range p.newest {
+		if in.starting {
+			if in = in.before; in == nil {
+				continue
+			}
+		}
 		rec := in.rec
 		rec.PID = in.pid
 		if rec.Running {
@@ -397,14 +417,18 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if !validName(cfg.Name) || !validName(cfg.Instance) {
 		return ContainerRecord{}, refusal(CodeOther, "name or instance: want lower-case letters, digits and dashes")
 	}
-	if cfg.UID >= 0 && cfg.UID != os.Geteuid() && (os.Geteuid() != 0 || p.rec.Isolation == IsolationUser) {
+	if cfg.Image == nil && cfg.UID >= 0 && cfg.UID != os.Geteuid() && (os.Geteuid() != 0 || p.rec.Isolation == IsolationUser) {
 		return ContainerRecord{}, refusal(CodeUnsupported, "cannot run as uid "+strconv.Itoa(cfg.UID)+": muster runs as uid "+
 			strconv.Itoa(os.Geteuid())+", which may not change users")
 	}
 	in := &instance{
-		pod: p, started: make(chan struct{}), reaped: make(chan struct{}), done: make(chan struct{}),
+		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
-		stored: true,
+		stored: true, starting: true, mainFD: -1, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
+	}
+	in.rec.FallbackToLogs = cfg.FallbackToLogs
+	if cfg.Image != nil {
+		in.rec.Image = cfg.Image.ID
 	}
 	dir := InstanceDir(cfg.Name, cfg.Instance)
 	in.log = &logFile{path: filepath.Join(dir, LogFile), old: filepath.Join(dir, OldLogFile), max: MaxLogFile}
@@ -417,77 +441,89 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	case p.fenced:
 		p.mu.Unlock()
 		return ContainerRecord{}, refusal(CodeFenced, "lease expired")
-	case before != nil && before.rec.Running:
+	case before != nil && before.starting && before.rec.Attempt == cfg.Attempt: // a restarted agent repeats its request
+		p.mu.Unlock()
+		<-before.started
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return before.rec, before.refused
+	case before != nil && (before.starting || before.rec.Running):
 		p.mu.Unlock()
 		return ContainerRecord{}, refusal(CodeOther, "container "+cfg.Name+" runs already, as instance "+before.rec.Instance)
 	case before == nil && len(p.newest) >= MaxContainers:
 		p.mu.Unlock()
 		return ContainerRecord{}, refusal(CodeOther, "pod has "+strconv.Itoa(MaxContainers)+" containers already")
 	}
-	p.newest[cfg.Name] = in // from here on nobody else starts it
-	p.changes++             // it is told of once it has started
+	in.before, p.newest[cfg.Name] = before, in
 	p.mu.Unlock()
 
-	err := in.launch(cfg)
-	if err == nil {
-		select {
-		case <-in.started:
-			err = in.refused
-		case <-time.After(startLimit):
-			err = refusal(CodeOther, "container "+cfg.Name+" did not start within "+startLimit.String())
-		}
-		if err != nil {
-			in.kill()
-			<-in.done
-		}
+	if err := in.launch(cfg); err != nil {
+		in.begun(err)
+		close(in.done)
+	}
+	select {
+	case <-in.started:
+	case <-time.After(startLimit):
+		in.begun(refusal(CodeOther, "container "+cfg.Name+" did not start within "+startLimit.String()))
+	}
+	if in.refused != nil {
+		in.kill()
+		<-in.done
+		RemoveAll(dir)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err != nil {
-		if !in.watched {
-			close(in.done)
-		}
-		if before != nil {
-			p.newest[cfg.Name] = before
-		} else {
-			delete(p.newest, cfg.Name)
-		}
-		p.changedLocked()
-		os.RemoveAll(dir)
-		return ContainerRecord{}, err
+	switch {
+	case in.refused == nil:
+		rec := in.rec
+		rec.Change = p.changes
+		return rec, nil
+	case before != nil:
+		p.newest[cfg.Name] = before
+	default:
+		delete(p.newest, cfg.Name)
 	}
-	p.changedLocked()
-	rec := in.rec
-	rec.Change = p.changes
-	return rec, nil
+	return ContainerRecord{}, in.refused
 }
 
-// launch forks the init and lets it go on.
+// prepare creates the instance's directory and completes its configuration.
+func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
+	p := in.pod
+	podDir, err := os.Getwd()
+	if err != nil {
+		return nil, err
+	}
+	if err := prune(cfg.Name); err != nil {
+		return nil, err
+	}
+	dir := filepath.Join(podDir, InstanceDir(cfg.Name, cfg.Instance))
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := makeShared(filepath.Join(dir, tmpDir)); err != nil {
+		return nil, err
+	}
+	if cfg.TerminationLog != "" {
+		file := filepath.Join(dir, TerminationFile)
+		if err := cmp.Or(makePath(file, false, 0), os.Chmod(file, 0o666)); err != nil {
+			return nil, err
+		}
+		cfg.Mounts = append(cfg.Mounts, Mount{Source: file, Target: cfg.TerminationLog})
+	}
+	cfg.Env = mergeEnv(cfg.Env, p.marks(cfg.Image))
+	return &initConfig{
+		slack: p.slack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
+		workDir: filepath.Join(podDir, WorkDir), temp: filepath.Join(dir, tmpDir),
+	}, in.rec.Write(".")
+}
+
+// launch starts the instance's setup, and the goroutines that follow it.
 func (in *instance) launch(cfg StartConfig) error {
 	p := in.pod
-	dir := InstanceDir(cfg.Name, cfg.Instance)
-	if err := prune(cfg.Name); err != nil {
-		return err
-	}
-	if err := os.MkdirAll(filepath.Join(dir, tmpDir), 0o755); err != nil {
-		return err
-	}
-	if err := os.Chmod(filepath.Join(dir, tmpDir), 0o1777); err != nil { //nolint:gosec // as /tmp is
-		return err
-	}
-	if err := in.rec.Write("."); err != nil {
-		return err
-	}
-	abs, err := os.Getwd()
+	conf, err := in.prepare(cfg)
 	if err != nil {
 		return err
 	}
-	cfg.Env = mergeEnv(cfg.Env, p.marks())
-	conf := initConfig{
-		slack: p.slack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
-		workDir: filepath.Join(abs, WorkDir), temp: filepath.Join(abs, dir, tmpDir),
-	}
-
 	var opened []int // the init's ends
 	closeOpened := func() {
 		for _, fd := range opened {
@@ -509,6 +545,7 @@ func (in *instance) launch(cfg StartConfig) error {
 		return os.NewSyscallError("socketpair", err)
 	}
 	opened = append(opened, pair[1])
+	unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	f := os.NewFile(uintptr(pair[0]), "control")
 	c, err := net.FileConn(f)
 	f.Close()
@@ -529,12 +566,9 @@ func (in *instance) launch(cfg StartConfig) error {
 		opened = append(opened, fds[1])
 	}
 
-	role := "init"
-	if len(cfg.Cgroups) > 0 && conf.pids == pidsOfContainer {
-		role = "hold"
-	}
+	in.oomFile, in.oomBefore = cfg.OOMCount, oomKills(cfg.OOMCount)
 	forked := make(chan error)
-	p.forks <- func() { forked <- in.fork(role, conffd, pair[1], writers) }
+	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
 	err = <-forked
 	closeOpened() // so that the end of the init is the end of what it held
 	if err != nil {
@@ -547,68 +581,77 @@ func (in *instance) launch(cfg StartConfig) error {
 			(&logStream{log: in.log, name: name}).consume(in.pipes[i], &p.read)
 		})
 	}
-	in.watched = true
-	in.oomFile, in.oomBefore = cfg.OOMCount, oomKills(cfg.OOMCount)
 	go in.watch()
-	if p.fence != nil {
-		if err := p.fence.mayStart(); err != nil {
-			in.kill()
-			<-in.done
-			return err
-		}
-	}
-	_, err = in.ctl.Write([]byte{ctlGo})
-	if errors.Is(err, unix.EPIPE) {
-		return nil // it has ended; what it said before is on its way
-	}
-	return err
+	return nil
 }
 
-// fork starts the init, or the holder that starts it; it runs on the main thread.
-func (in *instance) fork(role string, conffd, ctlfd int, out [2]int) error {
+// fork starts the setup. It runs on the main thread, which becomes the parent of the init too.
+func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
 	p := in.pod
+	users, err := p.userNamespaces(cfg)
+	if err != nil {
+		return err
+	}
 	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(null)
 	attr := &syscall.ProcAttr{
-		Files: []uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd)},
-		Env:   append(slices.Clip(RuntimeEnv), p.marks()...),
-		Sys:   &syscall.SysProcAttr{Setsid: true},
+		Files: append([]uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd)}, users...),
+		Env:   append(slices.Clip(RuntimeEnv), p.marks(nil)...),
+		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	pids := p.rec.pids()
-	if pids == pidsOfContainer {
-		// In the node's namespace the init lives on for the moment that it needs to kill what it has started; in the pod's it
-		// dies with the holder.
-		attr.Sys.Pdeathsig = syscall.SIGKILL
-	}
-	p.rec.Isolation.namespaces(attr.Sys, pids == pidsOfContainer)
 	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; an init with coarse timers spends half as
 	// much on an exec. The container gets the slack that this process was given.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(Slack), 0, 0, 0)
-	argv := append(slices.Clip(p.self), role, p.data, p.rec.UID, in.rec.Name)
+	argv := append(slices.Clip(p.self), "setup", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.fenced || p.removing {
 		return refusal(CodeFenced, "lease expired")
 	}
-	var pid int
-	if pids == pidsOfPod {
-		pid, err = p.holder.fork(p.self, func() (int, error) { return syscall.ForkExec(selfExe, argv, attr) })
+	start := func() (int, error) { return syscall.ForkExec(selfExe, argv, attr) }
+	if p.rec.Isolation == IsolationFull && p.rec.Contained() {
+		in.setup, err = p.holder.fork(p.self, p.rec.SharePID, start)
 	} else {
-		pid, err = syscall.ForkExec(selfExe, argv, attr)
+		in.setup, err = start()
 	}
 	if err != nil {
-		return errors.New("start init: " + err.Error())
+		return errors.New("start the container's setup: " + err.Error())
 	}
-	in.pid = pid
-	p.inits[pid] = in
+	p.children[in.setup] = in
+	in.unreaped.Add(1)
 	return nil
 }
 
+// admit records the pid of the init, and lets it start the command if the pod may still run.
+func (in *instance) admit(pid int) error {
+	p := in.pod
+	var err error
+	if p.fence != nil {
+		err = p.fence.mayStart()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
+		return nil // it has been reaped already; the setup reports why
+	}
+	in.pid, p.children[pid] = pid, in
+	in.unreaped.Add(1)
+	if in.killed || err != nil {
+		in.killLocked()
+	} else {
+		in.ctl.Write([]byte{ctlGo})
+	}
+	return err
+}
+
 // marks are the variables by which the pod's processes are found again.
-func (p *pod) marks() []string {
+func (p *pod) marks(image *Image) []string {
+	if image != nil {
+		return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + image.PodDir, EnvSandbox + "=" + p.rec.WorkDir}
+	}
 	return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + p.rec.WorkDir}
 }
 
@@ -627,20 +670,34 @@ var RuntimeEnv = []string{
 	"GODEBUG=containermaxprocs=0,updatemaxprocs=0,memprofilerate=0,profstackdepth=1,decoratemappings=0",
 }
 
-// watch follows an instance to its end.
-func (in *instance) watch() {
+// listen handles the packets of the setup and the init.
+func (in *instance) listen() {
 	p := in.pod
-	var b [maxCtl]byte
-	for {
-		n, err := in.ctl.Read(b[:])
-		if errors.Is(err, unix.ECONNRESET) {
-			continue // it has ended with words of ours unread; its own are still to be read
+	conn, err := in.ctl.SyscallConn()
+	if err != nil {
+		return
+	}
+	buf := make([]byte, maxCtl)
+	for i := range 3 { // forked, started, exited: more is not read from an init that the container controls
+		packet, err := readControl(conn, buf)
+		if err != nil {
+			return
 		}
-		if err != nil || n == 0 {
-			break
+		p.mu.Lock()
+		if in.mainFD < 0 {
+			in.mainFD, packet.fd = packet.fd, -1
 		}
-		f := fields{rest: b[1:n]}
-		switch b[0] {
+		p.mu.Unlock()
+		unix.Close(packet.fd)
+		f := fields{rest: packet.body}
+		switch packet.kind {
+		case ctlForked:
+			if i > 0 {
+				return
+			}
+			if err := in.admit(packet.sender); err != nil {
+				in.begun(err)
+			}
 		case ctlStarted:
 			in.begun(nil)
 		case ctlRefused:
@@ -666,7 +723,13 @@ func (in *instance) watch() {
 			p.mu.Unlock()
 		}
 	}
-	<-in.reaped
+}
+
+// watch follows an instance to its end.
+func (in *instance) watch() {
+	p := in.pod
+	in.listen()
+	in.unreaped.Wait()
 	in.ctl.Close()
 	in.begun(refusal(CodeOther, "its init ended before it could start"))
 	drained := make(chan struct{})
@@ -684,6 +747,8 @@ func (in *instance) watch() {
 	}
 	in.log.close()
 	p.mu.Lock()
+	unix.Close(in.mainFD)
+	in.mainFD = -1
 	r := &in.rec
 	r.Running, r.Finished, r.ExitCode, r.Signal = false, time.Now(), in.status.code, in.status.signal
 	r.DroppedLines = in.log.droppedLines()
@@ -697,7 +762,7 @@ func (in *instance) watch() {
 	default:
 		r.Reason = ReasonError
 	}
-	in.stored = false
+	in.stored = in.starting // a failed start leaves no record
 	in.storeLocked()
 	p.changedLocked()
 	close(in.done)
@@ -706,7 +771,7 @@ func (in *instance) watch() {
 	case p.forks <- func() {}: // have the loop try again should the disk be full
 	case <-time.After(time.Second):
 	}
-	os.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
+	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
 }
 
 func (in *instance) begun(err error) {
@@ -717,6 +782,10 @@ func (in *instance) begun(err error) {
 	default:
 		in.refused = err
 		close(in.started)
+		if err == nil {
+			in.starting, in.before = false, nil
+			in.pod.changedLocked()
+		}
 		if in.termed {
 			in.termLocked()
 		}
@@ -731,8 +800,7 @@ func (in *instance) closePipes() {
 	}
 }
 
-// term asks the container to end, once. One that is starting is asked when it has: its init may have no handler yet, and without one
-// the kernel drops what a namespace's first process is sent.
+// term sends the stop signal, once. A container that is starting gets it when it has started.
 func (in *instance) term() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
@@ -747,9 +815,10 @@ func (in *instance) term() {
 	}
 }
 
+// termLocked signals the main process directly: the init may lack the right, after the entry point has switched to another user.
 func (in *instance) termLocked() {
-	if in.pid > 0 {
-		unix.Kill(in.pid, unix.SIGTERM) // the init passes it on
+	if in.mainFD >= 0 {
+		unix.PidfdSendSignal(in.mainFD, in.stopSignal, nil, 0)
 	}
 }
 
@@ -758,7 +827,7 @@ func (in *instance) kill() {
 	p := in.pod
 	if p.rec.pids() != pidsOfContainer {
 		if in.ctl != nil {
-			in.ctl.Write([]byte{ctlKill})
+			go in.ctl.Write([]byte{ctlKill}) // blocks while the init does not read, at most until watch closes the socket
 		}
 		select {
 		case <-in.done:
@@ -774,6 +843,14 @@ func (in *instance) kill() {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	in.killLocked()
+}
+
+func (in *instance) killLocked() {
+	in.killed = true
+	if in.pod.children[in.setup] == in {
+		unix.Kill(-in.setup, unix.SIGKILL)
+	}
 	if in.pid > 0 {
 		unix.Kill(in.pid, unix.SIGKILL)
 	}
@@ -918,7 +995,7 @@ func prune(name string) error {
 	}
 	for _, o := range old {
 		if o != newest {
-			if err := os.RemoveAll(filepath.Join(ContainersDir, o)); err != nil {
+			if err := RemoveAll(filepath.Join(ContainersDir, o)); err != nil {
 				return err
 			}
 		}

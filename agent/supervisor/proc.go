@@ -77,13 +77,14 @@ func parseStat(b []byte) (Stat, error) {
 	}
 	s.CPU, s.WaitedCPU = time.Duration(ticks[0]+ticks[1])*clockTick, time.Duration(ticks[2]+ticks[3])*clockTick
 	const (
-		flags, envStart, envEnd = 9 - 3, 50 - 3, 51 - 3 // fields of proc_pid_stat(5), without the first two
+		flags, codeStart, envStart, envEnd = 9 - 3, 26 - 3, 50 - 3, 51 - 3 // fields of proc_pid_stat(5), without the first two
 
 		exiting, kernelThread = 0x4, 0x200000 // PF_EXITING, PF_KTHREAD
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		s.environ = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[envStart] != f[envEnd])
+		// An exec sets the start of the code last: before that, the environment may seem to be empty.
+		s.environ = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
 }
@@ -194,14 +195,13 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 // maxEnviron bounds how much of an environment is searched, in bytes.
 const maxEnviron = 256 << 10
 
-// WithEnv finds the living processes in whose first environment (what they were executed with) NAME=VALUE stands.
+// WithEnv finds the living processes in whose first environment (what they were executed with) one of the NAME=VALUE entries stands.
 // A process that has replaced its environment, or that may not be read, is not found.
 //
 // A process that is executing another program has no environment for some microseconds, or for as long as it lacks a processor or the
 // disk that has the program. It is looked at again until it has one, for at most patience, and all others are told of before.
-func WithEnv(nameValue string, patience time.Duration) iter.Seq[int] {
+func WithEnv(patience time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
-		want := []byte(nameValue)
 		buf := make([]byte, maxEnviron)
 		self := os.Getpid()
 		look := numbers("/proc")
@@ -229,7 +229,7 @@ func WithEnv(nameValue string, patience time.Duration) iter.Seq[int] {
 }
 
 // environHas tells whether an environment has an entry, and whether that is sure.
-func environHas(pid int, want, buf []byte) (has, sure bool) {
+func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	fd, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/environ", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return false, true
@@ -250,7 +250,7 @@ func environHas(pid int, want, buf []byte) (has, sure bool) {
 	for rest := buf[:n]; len(rest) > 0; {
 		var entry []byte
 		entry, rest, _ = bytes.Cut(rest, []byte{0})
-		if bytes.Equal(entry, want) {
+		if slices.ContainsFunc(want, func(w string) bool { return w == string(entry) }) {
 			return true, true
 		}
 	}
@@ -261,15 +261,17 @@ func environHas(pid int, want, buf []byte) (has, sure bool) {
 const (
 	EnvPodUID = "MUSTER_POD_UID"
 	EnvPodDir = "MUSTER_POD_DIR"
+	// EnvSandbox identifies the pod in a container with an image, where EnvPodDir is the same for all pods.
+	EnvSandbox = "MUSTER_SANDBOX"
 )
 
-// KillPod kills every process of a pod, found by its MUSTER_POD_DIR, again and again until none is left, and tells
+// KillPod kills every process of a pod, found by its environment, again and again until none is left, and tells
 // whether that came true within limit and before ctx ended.
 func KillPod(ctx context.Context, pod PodRecord, limit time.Duration) bool {
 	return killUntilNone(limit, func() iter.Seq[int] {
 		if ctx.Err() != nil {
 			return func(func(int) bool) {} // looks for no more
 		}
-		return WithEnv(EnvPodDir+"="+pod.WorkDir, limit/10)
+		return WithEnv(limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
 	}) && ctx.Err() == nil
 }

@@ -16,17 +16,18 @@ import (
 
 // The names in a pod's directory.
 const (
-	PodFile        = "pod"
-	SupervisorFile = "supervisor"
-	LockFile       = "lock"
-	SocketFile     = "sock"
-	FencedFile     = "fenced"
-	WorkDir        = "work"
-	ContainersDir  = "c"
-	StateFile      = "state"
-	LogFile        = "log"
-	OldLogFile     = "log.1"
-	tmpDir         = "tmp"
+	PodFile         = "pod"
+	SupervisorFile  = "supervisor"
+	LockFile        = "lock"
+	SocketFile      = "sock"
+	FencedFile      = "fenced"
+	WorkDir         = "work"
+	ContainersDir   = "c"
+	StateFile       = "state"
+	LogFile         = "log"
+	OldLogFile      = "log.1"
+	TerminationFile = "termination-log"
+	tmpDir          = "tmp"
 )
 
 // maxRecord bounds a record file, in bytes.
@@ -53,6 +54,8 @@ type PodRecord struct {
 	// HostPID leaves containers the node's PID namespace, SharePID puts them all into one; the latter wants Isolation to be
 	// full, or none, where it is so anyway.
 	HostPID, SharePID bool
+	// UserNamespace means that containers with an image run in a user namespace, whose root owns the volumes.
+	UserNamespace bool
 	// Memory are the pod's directories in memory.
 	Memory []MemoryDir
 }
@@ -93,8 +96,6 @@ type MemoryDir struct {
 	Path string
 	// Size bounds it, in bytes; 0 for half of the machine's memory.
 	Size int64
-	// GID owns it; -1 for the supervisor's own group.
-	GID int
 }
 
 // SupervisorRecord identifies a process for ever: a pid alone is used again.
@@ -127,6 +128,10 @@ type ContainerRecord struct {
 	DroppedLines int64
 	// Change is the number of changes in State with the one that made the instance start, in the answer to Start; else 0.
 	Change int64
+	// Image is the ID of its image; empty without one.
+	Image string
+	// FallbackToLogs means that the end of the log replaces an empty termination message after a failure.
+	FallbackToLogs bool
 }
 
 // The reasons of a container's end.
@@ -147,6 +152,21 @@ const (
 // InstanceDir is the directory of an instance below the pod's.
 func InstanceDir(name, instance string) string {
 	return filepath.Join(ContainersDir, name+"_"+instance)
+}
+
+// RemoveAll is os.RemoveAll for directories that containers have written to. An ordinary user first has to unlock those without
+// permissions, such as the work directory of overlayfs.
+func RemoveAll(dir string) error {
+	if err := os.RemoveAll(dir); !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() {
+			os.Chmod(path, 0o700)
+		}
+		return nil
+	})
+	return os.RemoveAll(dir)
 }
 
 // A record file has a line NAME=VALUE for each value, in no particular order; unknown names are skipped.
@@ -244,8 +264,9 @@ func (p *PodRecord) Write(dir string) error {
 	l.bool("hostipc", p.HostIPC)
 	l.bool("hostpid", p.HostPID)
 	l.bool("sharepid", p.SharePID)
+	l.bool("usernamespace", p.UserNamespace)
 	for i, m := range p.Memory {
-		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10)+":"+strconv.Itoa(m.GID))
+		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10)+":-1") // older agents expect a group
 	}
 	return l.write(filepath.Join(dir, PodFile))
 }
@@ -260,20 +281,17 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 		UID: r["uid"], Epoch: r.int("epoch"), Namespace: r["namespace"], Name: r["name"], Hostname: r["hostname"], IP: r["ip"],
 		FenceSlot: int(r.int("slot")), Grace: time.Duration(r.int("grace")), Created: r.time("created"), Isolation: Isolation(r["isolation"]), WorkDir: r["workdir"],
 		OwnNetwork: r.int("ownnetwork") != 0, HostIPC: r.int("hostipc") != 0,
-		HostPID: r.int("hostpid") != 0, SharePID: r.int("sharepid") != 0,
+		HostPID: r.int("hostpid") != 0, SharePID: r.int("sharepid") != 0, UserNamespace: r.int("usernamespace") != 0,
 	}
 	for i := 0; ; i++ {
 		path, rest, ok := strings.Cut(r["memory"+strconv.Itoa(i)], ":")
 		if !ok {
 			return p, nil
 		}
-		size, gid, _ := strings.Cut(rest, ":")
+		size, _, _ := strings.Cut(rest, ":")
 		m := MemoryDir{Path: path}
-		var e1, e2 error
-		m.Size, e1 = strconv.ParseInt(size, 10, 64)
-		m.GID, e2 = strconv.Atoi(gid)
-		if e1 != nil || e2 != nil {
-			return PodRecord{}, errors.New("memory " + path + ": want a size and a group")
+		if m.Size, err = strconv.ParseInt(size, 10, 64); err != nil {
+			return PodRecord{}, errors.New("memory " + path + ": want a size")
 		}
 		p.Memory = append(p.Memory, m)
 	}
@@ -330,6 +348,8 @@ func (c *ContainerRecord) Write(podDir string) error {
 	l.int("signal", int64(c.Signal))
 	l.str("reason", c.Reason)
 	l.int("dropped", c.DroppedLines)
+	l.str("image", c.Image)
+	l.bool("fallbacktologs", c.FallbackToLogs)
 	return l.write(filepath.Join(podDir, InstanceDir(c.Name, c.Instance), StateFile))
 }
 
@@ -353,7 +373,7 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 		c := ContainerRecord{
 			Name: r["name"], Instance: r["instance"], Attempt: int32(r.int("attempt")), Running: r.int("running") != 0,
 			Started: r.time("started"), Finished: r.time("finished"), ExitCode: int32(r.int("exit")), Signal: int32(r.int("signal")),
-			Reason: r["reason"], DroppedLines: r.int("dropped"),
+			Reason: r["reason"], DroppedLines: r.int("dropped"), Image: r["image"], FallbackToLogs: r.int("fallbacktologs") != 0,
 		}
 		switch n := len(all); {
 		case n == 0 || all[n-1].Name != c.Name:

@@ -3,6 +3,7 @@ package supervisor
 import (
 	"os"
 	"slices"
+	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,22 +28,32 @@ const (
 // selfExe is this very binary, whatever has become of its path.
 const selfExe = "/proc/self/exe"
 
-// namespaces gives a process its own world, as far as the isolation goes; with ownPID it is PID 1 there.
-func (i Isolation) namespaces(attr *syscall.SysProcAttr, ownPID bool) {
-	if ownPID && i != IsolationNone {
-		attr.Cloneflags = unix.CLONE_NEWPID
-	}
+// namespaces returns the attributes of a process that sets up the container: a mount namespace, and the rights to change it.
+func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
+	attr := &syscall.SysProcAttr{Setsid: true}
 	switch i {
 	case IsolationFull:
-		attr.Cloneflags |= unix.CLONE_NEWNS
+		attr.Cloneflags = unix.CLONE_NEWNS
 	case IsolationUser:
-		uid, gid := os.Geteuid(), os.Getegid()
-		attr.Cloneflags |= unix.CLONE_NEWUSER | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
-		attr.UidMappings = []syscall.SysProcIDMap{{ContainerID: uid, HostID: uid, Size: 1}}
-		attr.GidMappings = []syscall.SysProcIDMap{{ContainerID: gid, HostID: gid, Size: 1}}
-		// Kept over exec for the mounts; init lets go of it before the container starts.
+		attr.Cloneflags = unix.CLONE_NEWUSER | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
 		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN}
+		uid, gid := os.Geteuid(), os.Getegid()
+		if c.Image != nil { // the agent's user appears as the user that the image wants
+			uid, gid = c.UID, c.GID
+			attr.Cloneflags |= unix.CLONE_NEWIPC
+			attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP)
+		}
+		attr.UidMappings = []syscall.SysProcIDMap{{ContainerID: uid, HostID: os.Geteuid(), Size: 1}}
+		attr.GidMappings = []syscall.SysProcIDMap{{ContainerID: gid, HostID: os.Getegid(), Size: 1}}
 	}
+	return attr
+}
+
+// TryImageCommand returns the arguments and attributes with which the tiny binary tests whether images can run. It prints nothing if
+// they can, and otherwise the reason. dir must be new and in the data directory; the caller removes it. ids is zero without a user
+// namespace.
+func (i Isolation) TryImageCommand(dir string, ids IDRange) ([]string, *syscall.SysProcAttr) {
+	return []string{"image", dir, string(i), strconv.Itoa(ids.First), strconv.Itoa(ids.Size)}, i.namespaces(&StartConfig{Image: &Image{}})
 }
 
 // detectIsolation tries what the kernel allows, best first, by starting this binary as "noop" in such a world.
@@ -52,37 +63,29 @@ func detectIsolation(self []string) Isolation {
 		try = []Isolation{IsolationFull, IsolationUser}
 	}
 	for _, i := range try {
-		attr := &syscall.ProcAttr{Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{}}
-		i.namespaces(attr.Sys, true)
-		pid, err := syscall.ForkExec(selfExe, append(slices.Clip(self), "noop"), attr)
-		if err != nil {
-			continue
-		}
-		var ws syscall.WaitStatus
-		for {
-			if _, err = syscall.Wait4(pid, &ws, 0, nil); err != syscall.EINTR {
-				break
-			}
-		}
-		if err == nil && ws.Exited() && ws.ExitStatus() == 0 {
+		attr := &syscall.ProcAttr{Files: []uintptr{0, 1, 2}, Sys: i.namespaces(&StartConfig{})}
+		attr.Sys.Cloneflags |= unix.CLONE_NEWPID
+		if pid, err := syscall.ForkExec(selfExe, append(slices.Clip(self), "noop"), attr); err == nil && waitForExit(pid) {
 			return i
 		}
 	}
 	return IsolationNone
 }
 
-// noop succeeds where init could do its work: as PID 1 with a /proc of its own.
+// waitForExit reaps a child and reports whether it succeeded.
+func waitForExit(pid int) bool {
+	for {
+		var ws syscall.WaitStatus
+		if _, err := syscall.Wait4(pid, &ws, 0, nil); err != syscall.EINTR && !ws.Stopped() {
+			return err == nil && ws.ExitStatus() == 0
+		}
+	}
+}
+
+// noop succeeds where a container could run: as PID 1 with a /proc of its own.
 func noop() int {
-	if os.Getpid() != 1 || ownProc() != nil {
+	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", inert, "") != nil {
 		return 1
 	}
 	return 0
-}
-
-// ownProc mounts /proc for this PID namespace, seen by this mount namespace only.
-func ownProc() error {
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return os.NewSyscallError("mount / as slave", err)
-	}
-	return os.NewSyscallError("mount /proc", unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""))
 }

@@ -2,11 +2,11 @@ package supervisor_test
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -119,7 +119,6 @@ func TestSupervisorSurvivesSIGTERM(t *testing.T) {
 	}
 }
 
-// The kernel keeps from the first process of a namespace what it has no handler for yet.
 func TestAContainerThatIsStoppedWhileItStartsEndsWithoutWaitingForItsGrace(t *testing.T) {
 	c := supervisor.Client{Dir: startTiny(t, containertest.BuildSupervisor(t)).dir}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -131,15 +130,14 @@ func TestAContainerThatIsStoppedWhileItStartsEndsWithoutWaitingForItsGrace(t *te
 			_, err := c.Start(ctx, cfg)
 			started <- err
 		}()
-		for known := false; !known; {
-			st, err := c.State(ctx)
-			if err != nil {
-				t.Fatal(err)
+		for { // until the supervisor knows the instance
+			err := c.Stop(ctx, cfg.Name, cfg.Instance, time.Hour)
+			if err == nil {
+				break
 			}
-			known = slices.ContainsFunc(st.Containers, func(r supervisor.ContainerRecord) bool { return r.Instance == cfg.Instance && r.PID > 0 })
-		}
-		if err := c.Stop(ctx, cfg.Name, cfg.Instance, time.Hour); err != nil {
-			t.Fatalf("stop %d: %v", i, err)
+			if refused, ok := errors.AsType[*supervisor.Error](err); !ok || refused.Code != supervisor.CodeNotFound {
+				t.Fatalf("stop %d: %v", i, err)
+			}
 		}
 		if err := <-started; err != nil {
 			t.Errorf("start %d: %v", i, err)

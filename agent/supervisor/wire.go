@@ -12,7 +12,10 @@ import (
 // message types and fields keep their numbers, unknown fields are skipped, an unknown request is answered with
 // CodeUnsupported. So an agent drives supervisors of Version-2 to Version by not asking for what they don't know, and
 // refuses others; a supervisor answers any agent.
-const Version = 1
+const Version = 2
+
+// ImageVersion is the first version that knows StartConfig.Image. An older supervisor would run the command on the host's files.
+const ImageVersion = 2
 
 // OldestVersion is the oldest supervisor that this build drives.
 const OldestVersion = max(1, Version-2)
@@ -239,7 +242,7 @@ type StartConfig struct {
 	// NoNewPrivileges keeps set-user-ID programs from giving more rights.
 	NoNewPrivileges bool
 	// DropCapabilities are the capabilities that nothing in the container can have, AmbientCapabilities those that its processes
-	// have though they are not user 0's; one a bit, 1 << number. Both are empty unless the supervisor is root's.
+	// have though they are not user 0's; one a bit, 1 << number.
 	DropCapabilities, AmbientCapabilities uint64
 	// Seccomp is the filter of system calls that the container gets, an array of the kernel's struct sock_filter; empty for none.
 	Seccomp []byte
@@ -249,6 +252,61 @@ type StartConfig struct {
 	OOMCount string
 	// Hidden are directories of the host that the container must not see, by whatever mount.
 	Hidden []string
+	// Image is the container's root; nil for the host's files.
+	Image *Image
+	// StopSignal is the signal that Stop sends first; 0 means SIGTERM.
+	StopSignal int
+	// TerminationLog is where the container sees its TerminationFile; empty for none. FallbackToLogs goes into its record.
+	TerminationLog string
+	FallbackToLogs bool
+}
+
+// Image is an unpacked image, and how a container uses it.
+type Image struct {
+	// ID goes into the container's record.
+	ID string
+	// Layers are names of directories in LayerDir, the top layer first; at least one.
+	LayerDir string
+	Layers   []string
+	// Volumes are paths that stay writable under a read-only root.
+	Volumes []string
+	// PodDir is where the container sees its pod's WorkDir.
+	PodDir string
+	// Users is the pod's user namespace, the same for all its containers; zero for none. It needs IsolationFull.
+	Users IDRange
+}
+
+func (i *Image) encode(w *body) {
+	w.str(1, i.ID)
+	w.str(2, i.LayerDir)
+	w.strs(3, i.Layers)
+	w.strs(4, i.Volumes)
+	w.str(5, i.PodDir)
+	w.int(6, int64(i.Users.First))
+	w.int(7, int64(i.Users.Size))
+}
+
+func (i *Image) decode(b []byte) error {
+	f := fields{rest: b}
+	for f.next() {
+		switch f.tag {
+		case 1:
+			i.ID = f.str()
+		case 2:
+			i.LayerDir = f.str()
+		case 3:
+			i.Layers = append(i.Layers, f.str())
+		case 4:
+			i.Volumes = append(i.Volumes, f.str())
+		case 5:
+			i.PodDir = f.str()
+		case 6:
+			i.Users.First = int(f.int())
+		case 7:
+			i.Users.Size = int(f.int())
+		}
+	}
+	return f.err
 }
 
 // Mount binds a file or directory of the host into a mount namespace.
@@ -259,6 +317,8 @@ type Mount struct {
 	// SubPath is relative to Source, stays below it, and is made if missing.
 	SubPath  string
 	ReadOnly bool
+	// HostPath means that Source belongs to the node, not to the pod.
+	HostPath bool
 }
 
 func (c *StartConfig) encode(w *body) {
@@ -277,6 +337,7 @@ func (c *StartConfig) encode(w *body) {
 			w.bool(3, m.ReadOnly)
 			w.str(4, m.SubPath)
 			w.str(5, m.Within)
+			w.bool(6, m.HostPath)
 		})
 	}
 	for _, g := range c.Groups {
@@ -290,6 +351,12 @@ func (c *StartConfig) encode(w *body) {
 	w.int(16, int64(c.AmbientCapabilities))
 	w.bytes(17, c.Seccomp)
 	w.strs(18, c.Hidden)
+	if c.Image != nil {
+		w.nested(19, c.Image.encode)
+	}
+	w.int(20, int64(c.StopSignal))
+	w.str(21, c.TerminationLog)
+	w.bool(22, c.FallbackToLogs)
 }
 
 func (c *StartConfig) decode(b []byte) error {
@@ -328,6 +395,8 @@ func (c *StartConfig) decode(b []byte) error {
 					m.SubPath = in.str()
 				case 5:
 					m.Within = in.str()
+				case 6:
+					m.HostPath = in.bool()
 				}
 			}
 			if in.err != nil {
@@ -352,6 +421,15 @@ func (c *StartConfig) decode(b []byte) error {
 			c.Seccomp = bytes.Clone(f.val)
 		case 18:
 			c.Hidden = append(c.Hidden, f.str())
+		case 19:
+			c.Image = &Image{}
+			f.err = c.Image.decode(f.val)
+		case 20:
+			c.StopSignal = int(f.int())
+		case 21:
+			c.TerminationLog = f.str()
+		case 22:
+			c.FallbackToLogs = f.bool()
 		}
 	}
 	return f.err
@@ -491,6 +569,8 @@ func (c *ContainerRecord) encode(w *body) {
 	w.int(10, c.DroppedLines)
 	w.int(11, int64(c.PID))
 	w.int(12, c.Change)
+	w.str(13, c.Image)
+	w.bool(14, c.FallbackToLogs)
 }
 
 func (c *ContainerRecord) decode(b []byte) error {
@@ -521,6 +601,10 @@ func (c *ContainerRecord) decode(b []byte) error {
 			c.PID = int(f.int())
 		case 12:
 			c.Change = f.int()
+		case 13:
+			c.Image = f.str()
+		case 14:
+			c.FallbackToLogs = f.bool()
 		}
 	}
 	return f.err

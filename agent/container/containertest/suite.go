@@ -39,7 +39,7 @@ type Programs struct {
 	Burn, ExecBurn []string
 }
 
-// Shell spells them for runtimes that run host programs.
+// Shell spells them for a host or an image with a POSIX shell.
 var Shell = Programs{
 	Forever:   []string{"/bin/sh", "-c", "sleep 3600 & wait"},
 	Stubborn:  []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
@@ -49,7 +49,7 @@ var Shell = Programs{
 	Hostname:  []string{"hostname"},
 	WhoAmI:    []string{"id", "-u"},
 	Processes: []string{"/bin/sh", "-c", "ls /proc | grep -c '^[0-9]'"},
-	Hog:       []string{"perl", "-e", "$x = 'x' x 120_000_000"},
+	Hog:       []string{"dd", "if=/dev/zero", "of=/dev/null", "bs=120M", "count=1"},
 	Exit3:     []string{"/bin/sh", "-c", "exit 3"},
 	Missing:   []string{"/nonexistent/program"},
 	Lines:     []string{"/bin/sh", "-c", "echo one; echo two; echo three"},

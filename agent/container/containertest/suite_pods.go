@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -146,6 +147,9 @@ func hostMounts(t *testing.T, s *suite) {
 	}
 	s.pod(t)
 	dir := t.TempDir()
+	if err := os.Chmod(dir, 0o777); err != nil { // the root of a user namespace does not own it
+		t.Fatal(err)
+	}
 	if code, _ := s.says(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {
 		t.Fatalf("the writer ended with %d", code)
 	}

@@ -3,6 +3,7 @@ package process
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -31,13 +32,13 @@ func (r *Runtime) volumeDir(p *pod, name string) string {
 	return filepath.Join(p.dir, volumesDir, name)
 }
 
-// etcFiles are the files of /etc that a pod has of its own, as far as the host has them.
+// etcFiles are the files of /etc that a pod has of its own.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts puts the pod's own files over those of the host.
-func (r *Runtime) etcMounts(p *pod) (all []supervisor.Mount) {
+// etcMounts puts the pod's own files into an image, or over those that the host has.
+func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
-		if own := filepath.Join(p.dir, etcDir, name); exists(own) {
+		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
 			all = append(all, supervisor.Mount{Source: own, Target: "/etc/" + name})
 		}
 	}
@@ -51,16 +52,25 @@ const (
 	shmSize = 64 << 20
 )
 
-// shmMount puts the pod's shared memory where programs look for it. A pod that has none shares the host's. A data directory that is
-// there itself is not covered.
-func (r *Runtime) shmMount(p *pod) (all []supervisor.Mount) {
-	if !exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/") {
-		return nil
-	}
-	if own := filepath.Join(p.dir, shmDir); exists(own) {
+// shmMount mounts the pod's shared memory. A pod that has none uses the host's, but an image does so only with hostIPC. A data
+// directory in the host's shared memory is not covered.
+func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
+	switch own := filepath.Join(p.dir, shmDir); {
+	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
+	case exists(own):
 		return []supervisor.Mount{{Source: own, Target: hostShm}}
+	case !inImage || p.rec.HostIPC:
+		return []supervisor.Mount{{Source: hostShm, Target: hostShm}}
 	}
-	return []supervisor.Mount{{Source: hostShm, Target: hostShm}}
+	return nil
+}
+
+// own gives a file to the pod's root user, and to the group gid unless that is -1.
+func (p *pod) own(path string, gid int) error {
+	if p.rec.UserNamespace {
+		return os.Chown(path, container.FirstMappedID, container.FirstMappedID+max(gid, 0))
+	}
+	return os.Chown(path, -1, gid)
 }
 
 // etcDir has the pod's own files of /etc, in the pod's directory.
@@ -81,10 +91,8 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 		files["hostname"] = name + "\n"
 	}
 	for name, text := range files {
-		if !exists("/etc/" + name) {
-			continue
-		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil { //nolint:gosec // any user of the pod reads it
+		path := filepath.Join(dir, name)
+		if err := cmp.Or(os.WriteFile(path, []byte(text), 0o644), p.own(path, -1)); err != nil {
 			return err
 		}
 	}
@@ -145,8 +153,8 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	for _, v := range volumes {
 		dir := r.volumeDir(p, v.Name)
 		err := os.Mkdir(dir, 0o700)
-		if err == nil && v.GID >= 0 {
-			err = os.Chown(dir, -1, v.GID)
+		if err == nil {
+			err = p.own(dir, v.GID)
 		}
 		mode := fs.FileMode(0o777) // as Kubernetes makes an emptyDir
 		switch {
@@ -168,21 +176,21 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 // furnish makes the pod's directory. Its record is written last: a directory without one is taken away when the agent starts, so
 // that the rest needs no care to be whole.
 func (r *Runtime) furnish(p *pod, cfg *container.PodConfig) error {
-	if err := os.Mkdir(p.dir, 0o711); err != nil {
+	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err
 	}
 	d := r.Dirs(p.ref)
 	dirs := []string{d.Pod, d.Home, d.Tmp}
 	if r.isolation == supervisor.IsolationFull && !cfg.HostIPC {
 		dirs = append(dirs, filepath.Join(p.dir, shmDir))
-		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: shmDir, Size: shmSize, GID: -1})
+		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: shmDir, Size: shmSize})
 	}
 	for _, dir := range dirs {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return err
 		}
 		// Containers of one pod may run as different users, so these are as /tmp is.
-		if err := os.Chmod(dir, 0o777|fs.ModeSticky); err != nil {
+		if err := cmp.Or(p.own(dir, -1), os.Chmod(dir, 0o777|fs.ModeSticky)); err != nil {
 			return err
 		}
 	}

@@ -2,7 +2,10 @@ package process
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/agent/cgroup"
@@ -60,6 +63,9 @@ func (r *Runtime) containerGroup(p *pod, c *container.ContainerConfig, cfg *supe
 		add(dir)
 	}
 	add(g.Unified)
+	if c.Image != "" {
+		cfg.Mounts = append(groupMounts(g), cfg.Mounts...)
+	}
 	if memory := g.Dirs[cgroup.Memory]; memory != "" {
 		cfg.OOMCount = filepath.Join(memory, "memory.oom_control")
 		if memory == g.Unified {
@@ -68,6 +74,33 @@ func (r *Runtime) containerGroup(p *pod, c *container.ContainerConfig, cfg *supe
 	}
 	return nil
 }
+
+// groupMounts show a container its own control groups. Java, Go and .NET read their limits there.
+func groupMounts(g cgroup.Group) (all []supervisor.Mount) {
+	add := func(dir, name string) {
+		all = append(all, supervisor.Mount{Source: dir, Target: filepath.Join(supervisor.CgroupDir, name), ReadOnly: true})
+	}
+	for controller, dir := range g.Dirs {
+		if dir != g.Unified {
+			add(dir, controller)
+		}
+	}
+	switch {
+	case len(all) == 0 && g.Unified != "":
+		add(g.Unified, "")
+	case len(all) > 0 && exists(ownCPUSet()): // with version 1, Java ignores all limits unless it finds this controller too
+		add(ownCPUSet(), "cpuset")
+	}
+	return all
+}
+
+// ownCPUSet is this process's group in the cpuset hierarchy of version 1. Containers stay in it.
+var ownCPUSet = sync.OnceValue(func() string {
+	groups, _ := os.ReadFile("/proc/self/cgroup")
+	_, rest, _ := strings.Cut(string(groups), ":cpuset:")
+	path, _, _ := strings.Cut(rest, "\n")
+	return filepath.Join(supervisor.CgroupDir, "cpuset", path)
+})
 
 // hurry lets the killed containers of a pod end without their CPU limits, all of them if none is named. A container's next start limits
 // it again; then it holds the pod to the sum of its containers' limits.

@@ -1,6 +1,15 @@
 package process
 
-import "github.com/musterhq/muster/agent/container"
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/supervisor"
+)
 
 // ImageStore is an image store whose layers the runtime can mount.
 type ImageStore interface {
@@ -11,4 +20,114 @@ type ImageStore interface {
 }
 
 // Images implements container.Runtime.
-func (r *Runtime) Images() container.Images { return r.cfg.Images }
+func (r *Runtime) Images() container.Images {
+	if r.noImages != "" {
+		return nil
+	}
+	return r.cfg.Images
+}
+
+// podUsers is the id range of every pod's user namespace.
+var podUsers = supervisor.IDRange{First: container.FirstMappedID, Size: container.MappedIDs}
+
+func (r *Runtime) needsUserNamespaces() bool {
+	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull
+}
+
+// tryImages returns the reason why images can't run on this machine, or "".
+func (r *Runtime) tryImages(ctx context.Context) (string, error) {
+	switch {
+	case r.cfg.Images == nil:
+		return "images are turned off: start the agent with --images run", nil
+	case r.isolation != supervisor.IsolationFull && os.Geteuid() == 0:
+		return "this agent may not create mount namespaces: give it the capability SYS_ADMIN", nil
+	case r.isolation == supervisor.IsolationNone:
+		return "the kernel refuses user namespaces to this user: allow them, or run the agent as root", nil
+	}
+	var ids supervisor.IDRange
+	remedy := "use Linux 5.11 or later, and a data directory on ext4, xfs or btrfs"
+	if r.needsUserNamespaces() {
+		ids = podUsers
+		remedy = "use Linux 5.19 or later with user namespaces, and a data directory on ext4, xfs or btrfs"
+	}
+	dir := filepath.Join(r.cfg.DataDir, "image-test")
+	if err := supervisor.RemoveAll(dir); err != nil {
+		return "", err
+	}
+	defer supervisor.RemoveAll(dir)
+	args, attr := r.isolation.TryImageCommand(dir, ids)
+	reason, err := ask(ctx, r.cfg.SupervisorArgv, args, attr)
+	if reason != "" {
+		reason = "an image can't be mounted (" + reason + "): " + remedy
+	}
+	return reason, err
+}
+
+// image acquires a container's image and describes it for the supervisor; nil for a container without one.
+func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image, error) {
+	switch {
+	case c.Image == "":
+		return nil, nil
+	case r.noImages != "":
+		return nil, fmt.Errorf("image: %w: %s", container.ErrUnsupported, r.noImages)
+	case p.sup.Version < supervisor.ImageVersion, r.needsUserNamespaces() && !p.rec.UserNamespace:
+		return nil, fmt.Errorf("image: %w: the pod was created by an older agent or with other settings: delete or move it",
+			container.ErrUnsupported)
+	case c.UID < 0 || c.GID < 0:
+		return nil, fmt.Errorf("image: user %d, group %d: want at least 0", c.UID, c.GID)
+	}
+	layers, err := r.acquire(p, c.Name, c.Image)
+	if err != nil {
+		return nil, err
+	}
+	image := &supervisor.Image{ID: c.Image, LayerDir: layers.Dir, Layers: layers.Names, Volumes: c.ImageVolumes, PodDir: container.ImagePodDir}
+	if p.rec.UserNamespace {
+		image.Users = podUsers
+	}
+	return image, nil
+}
+
+// acquire protects an image from removal until the container's next start, or until the pod is removed.
+func (r *Runtime) acquire(p *pod, name, id string) (container.Layers, error) {
+	layers, release, err := r.cfg.Images.Acquire(id)
+	if err != nil {
+		return container.Layers{}, err
+	}
+	p.mu.Lock()
+	if !p.dead {
+		release, p.releases[name] = p.releases[name], release
+	}
+	p.mu.Unlock()
+	if release != nil {
+		release()
+	}
+	return layers, nil
+}
+
+// acquireImages protects the images of a pod that an earlier agent has started.
+func (r *Runtime) acquireImages(p *pod) {
+	if r.cfg.Images == nil {
+		return
+	}
+	records, err := supervisor.ReadContainerRecords(p.dir)
+	for _, c := range records {
+		if c.Image != "" {
+			_, failed := r.acquire(p, c.Name, c.Image)
+			err = errors.Join(err, failed)
+		}
+	}
+	if err != nil {
+		r.cfg.Log.Warn("images of a running pod not found", "pod", p.rec.Name, "err", err)
+	}
+}
+
+// releaseImages ends the protection of a dead pod's images.
+func (p *pod) releaseImages() {
+	p.mu.Lock()
+	releases := p.releases
+	p.releases = nil
+	p.mu.Unlock()
+	for _, release := range releases {
+		release()
+	}
+}

@@ -28,7 +28,11 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 		return 0, fmt.Errorf("exec in container %s: %w", name, p.ended(ctx, err))
 	}
 	defer conn.Close()
-	s, err := open(&cmd)
+	rec, err := p.runs(ctx, name, instance)
+	if err != nil {
+		return 0, fmt.Errorf("exec in container %s: %w", name, err)
+	}
+	s, err := open(&cmd, &rec)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, err)
 	}
@@ -63,55 +67,77 @@ type streams struct {
 	done   chan struct{}
 }
 
-func open(cmd *container.Interaction) (s *streams, err error) {
-	s = &streams{done: make(chan struct{})}
-	defer func() {
-		if err != nil {
-			s.close()
-		}
-	}()
-	if cmd.TTY {
-		return s, s.terminal(cmd.Sizes)
+// open creates the streams of a command. They belong to the container's user, who can then open them by name.
+func open(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, error) {
+	init := "/proc/" + strconv.Itoa(c.PID)
+	var owner unix.Stat_t
+	if err := unix.Stat(init, &owner); err != nil {
+		return nil, container.ErrNotRunning
 	}
-	if cmd.Stdin == nil {
-		s.theirs[0], err = os.Open(os.DevNull)
-	} else {
+	s := &streams{done: make(chan struct{})}
+	var err error
+	switch {
+	case !cmd.TTY:
+		err = s.pipes(cmd.Stdin != nil)
+	case c.Image != "":
+		err = s.terminal(init+"/root", "dev/pts/ptmx", unix.RESOLVE_NO_SYMLINKS, cmd.Sizes)
+	default:
+		err = s.terminal("/", "dev/ptmx", 0, cmd.Sizes)
+	}
+	for i, f := range s.theirs {
+		if err == nil && (i > 0 || s.in != nil) { // not /dev/null
+			err = f.Chown(int(owner.Uid), -1)
+		}
+	}
+	if err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *streams) pipes(withInput bool) (err error) {
+	if withInput {
 		s.theirs[0], s.in, err = os.Pipe()
+	} else {
+		s.theirs[0], err = os.Open(os.DevNull)
 	}
 	for i := 1; i < len(s.theirs) && err == nil; i++ {
 		var ours *os.File
 		ours, s.theirs[i], err = os.Pipe()
 		s.outs = append(s.outs, ours)
 	}
-	return s, err
+	return err
 }
 
-// terminal makes a pseudo-terminal.
-func (s *streams) terminal(sizes <-chan container.TerminalSize) error {
-	fd, err := unix.Open("/dev/ptmx", unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+// terminal creates a pseudo-terminal with the device ptmx below root; resolve has flags of openat2(2). The ioctls fail for any other
+// file that a container may have put there.
+func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
+	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return &os.PathError{Op: "open", Path: "/dev/ptmx", Err: err}
+		return &os.PathError{Op: "open", Path: root, Err: err}
 	}
-	s.tty = os.NewFile(uintptr(fd), "/dev/ptmx")
+	defer unix.Close(dir)
+	const flags = unix.O_RDWR | unix.O_NOCTTY | unix.O_CLOEXEC
+	fd, err := unix.Openat2(dir, ptmx, &unix.OpenHow{Flags: flags | unix.O_NONBLOCK, Resolve: resolve})
+	if err != nil {
+		return &os.PathError{Op: "open", Path: "/" + ptmx, Err: err}
+	}
+	s.tty = os.NewFile(uintptr(fd), ptmx)
 	s.in, s.outs = s.tty, []*os.File{s.tty}
 	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
 		return os.NewSyscallError("unlock terminal", err)
-	}
-	number, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
-	if err != nil {
-		return os.NewSyscallError("number of terminal", err)
 	}
 	select {
 	case size := <-sizes:
 		s.resize(size)
 	default:
 	}
-	path := "/dev/pts/" + strconv.Itoa(number)
-	own, err := unix.Open(path, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return &os.PathError{Op: "open", Path: path, Err: err}
+	peer, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.TIOCGPTPEER, flags)
+	if errno != 0 {
+		return os.NewSyscallError("open terminal", errno)
 	}
-	s.theirs[0] = os.NewFile(uintptr(own), path)
+	s.theirs[0] = os.NewFile(peer, "terminal")
 	s.theirs[1], s.theirs[2] = s.theirs[0], s.theirs[0]
 	return nil
 }

@@ -104,20 +104,27 @@ func (r *Runtime) coarsely(cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// isolation asks the tiny binary what the kernel allows.
-func isolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
+// ask runs a command of the tiny binary and returns its output.
+func ask(ctx context.Context, argv, args []string, attr *syscall.SysProcAttr) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, launchLimit)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, argv[0], append(argv[1:len(argv):len(argv)], "isolation")...)
-	cmd.Env = supervisor.RuntimeEnv
-	cmd.Dir = "/"
+	cmd := exec.CommandContext(ctx, argv[0], slices.Concat(argv[1:], args)...)
 	var errs bytes.Buffer
-	cmd.Stderr = &errs
+	cmd.Env, cmd.Dir, cmd.Stderr, cmd.SysProcAttr = supervisor.RuntimeEnv, "/", &errs, attr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("ask %s for the isolation: %w %s", argv[0], err, bytes.TrimSpace(errs.Bytes()))
+		return "", fmt.Errorf("run %s %s: %w %s", argv[0], args[0], err, bytes.TrimSpace(errs.Bytes()))
 	}
-	switch i := supervisor.Isolation(strings.TrimSpace(string(out))); i {
+	return strings.TrimSpace(string(out)), nil
+}
+
+// isolation asks the tiny binary what the kernel allows.
+func isolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
+	out, err := ask(ctx, argv, []string{"isolation"}, nil)
+	if err != nil {
+		return "", err
+	}
+	switch i := supervisor.Isolation(out); i {
 	case supervisor.IsolationFull, supervisor.IsolationUser, supervisor.IsolationNone:
 		return i, nil
 	}

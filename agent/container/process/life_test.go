@@ -28,6 +28,8 @@ type bench struct {
 	dir string
 	// shape is what the bench's pods are beyond the usual; nil for nothing.
 	shape func(*container.PodConfig)
+	// image is the ID of the image that its containers run; empty for none.
+	image string
 }
 
 var sequence atomic.Int64
@@ -80,18 +82,35 @@ func (b *bench) pod(ref container.PodRef) {
 // sh starts a shell script as a container.
 func (b *bench) sh(script string, change ...func(*container.ContainerConfig)) container.Container {
 	b.t.Helper()
-	cfg := container.ContainerConfig{
-		Name: "main", Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1,
-		Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
-	}
-	for _, c := range change {
-		c(&cfg)
-	}
-	c, err := b.StartContainer(b.ctx, b.ref, cfg)
+	c, err := b.trySh(script, change...)
 	if err != nil {
 		b.t.Fatal(err)
 	}
 	return c
+}
+
+func (b *bench) trySh(script string, change ...func(*container.ContainerConfig)) (container.Container, error) {
+	cfg := container.ContainerConfig{
+		Name: "main", Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1,
+		Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
+	}
+	if b.image != "" {
+		cfg.Image, cfg.UID, cfg.GID = b.image, 0, 0
+	}
+	for _, c := range change {
+		c(&cfg)
+	}
+	return b.StartContainer(b.ctx, b.ref, cfg)
+}
+
+// exec runs a script in a container and returns its stdout and stderr.
+func (b *bench) exec(id container.ContainerID, script string) string {
+	b.t.Helper()
+	r, err := b.Exec(b.ctx, id, container.ExecConfig{Argv: []string{"sh", "-c", script}})
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return string(r.Stdout) + string(r.Stderr)
 }
 
 // output runs a script to its end and returns what it wrote.
@@ -704,19 +723,9 @@ func TestSignalsReachTheMainProcess(t *testing.T) {
 	b := newBench(t)
 	c := b.sh("trap 'echo usr1' USR1; trap 'echo hup' HUP; echo ready; while :; do sleep 0.01; done")
 	b.until("the traps", func() bool { return b.log(c.ID) == "ready\n" })
-	children, err := filepath.Glob("/proc/" + strconv.Itoa(b.supervisor().PID) + "/task/*/children")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, f := range children {
-		list, _ := os.ReadFile(f)
-		for pid := range strings.FieldsSeq(string(list)) {
-			n, _ := strconv.Atoi(pid)
-			syscall.Kill(n, syscall.SIGUSR1)
-			b.until("the first signal", func() bool { return strings.HasSuffix(b.log(c.ID), "usr1\n") })
-			syscall.Kill(n, syscall.SIGHUP)
-		}
-	}
+	b.exec(c.ID, "kill -USR1 $PPID")
+	b.until("the first signal", func() bool { return strings.HasSuffix(b.log(c.ID), "usr1\n") })
+	b.exec(c.ID, "kill -HUP $PPID")
 	b.until("the second signal", func() bool { return b.log(c.ID) == "ready\nusr1\nhup\n" })
 }
 

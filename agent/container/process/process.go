@@ -63,6 +63,9 @@ type Config struct {
 	// Images stores images; nil means that containers with an image are refused. New acquires the images of existing pods, so start
 	// the store's garbage collection after it.
 	Images ImageStore
+	// UserNamespaces refuses images in pods without PodConfig.UserNamespace, and on machines that can't provide one. It has an effect
+	// with isolation full only.
+	UserNamespaces bool
 	// Cgroups makes control groups; nil: containers run where the agent does, and no limit is held.
 	Cgroups *cgroup.Manager
 	// Fence tells of slots of the fence page whether their time is over; nil means that fenced pods are refused.
@@ -91,6 +94,7 @@ type Fence interface {
 type Runtime struct {
 	cfg       Config
 	isolation supervisor.Isolation
+	noImages  string // see container.Info
 	changes   chan struct{}
 	ctx       context.Context
 	cancel    context.CancelFunc
@@ -129,6 +133,8 @@ type pod struct {
 	dead       bool
 	deadReason string
 	idle       map[string][]*supervisor.ExecConn // by container_instance
+	releases   map[string]func()                 // of the images, by container
+	messages   map[string]terminationMessage     // by container
 	// removing is held, by who has put something in, while what is left of the pod is killed: that may take for ever.
 	removing chan struct{}
 	writing  sync.Mutex // of the files of volumes
@@ -157,6 +163,10 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		}
 	}
 	r := &Runtime{cfg: cfg, isolation: iso, changes: make(chan struct{}, 1), pods: map[string]*pod{}}
+	var err error
+	if r.noImages, err = r.tryImages(ctx); err != nil {
+		return nil, err
+	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	entries, err := os.ReadDir(root)
 	if err != nil {
@@ -209,6 +219,7 @@ func (r *Runtime) Close() error {
 func (r *Runtime) Info(context.Context) (container.Info, error) {
 	info := container.Info{
 		Name: "process", Version: r.cfg.Version, Isolation: string(r.isolation), Fence: supervisor.FenceKernel, Note: r.cfg.Note,
+		NoImages: r.noImages,
 	}
 	info.Limits = r.grouped() && r.cfg.Cgroups.Available(cgroup.CPU) == nil && r.cfg.Cgroups.Available(cgroup.Memory) == nil
 	if r.isolation == supervisor.IsolationNone {
@@ -311,7 +322,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 func newPod(ref container.PodRef, dir string) *pod {
 	return &pod{
 		ref: ref, dir: dir, client: supervisor.Client{Dir: dir}, ready: make(chan struct{}), idle: map[string][]*supervisor.ExecConn{},
-		removing: make(chan struct{}, 1),
+		removing: make(chan struct{}, 1), releases: map[string]func(){}, messages: map[string]terminationMessage{},
 	}
 }
 
@@ -320,14 +331,14 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 	p.rec = supervisor.PodRecord{
 		UID: cfg.UID, Epoch: cfg.Epoch, Namespace: cfg.Namespace, Name: cfg.Name, Hostname: cfg.Hostname, IP: cfg.IP,
 		FenceSlot: cfg.FenceSlot, Grace: cfg.Grace, Created: time.Now(), Isolation: r.isolation, WorkDir: r.Dirs(cfg.PodRef).Pod,
-		OwnNetwork: cfg.OwnNetwork, HostIPC: cfg.HostIPC, HostPID: cfg.HostPID, SharePID: cfg.SharePID,
+		OwnNetwork: cfg.OwnNetwork, HostIPC: cfg.HostIPC, HostPID: cfg.HostPID, SharePID: cfg.SharePID, UserNamespace: cfg.UserNamespace,
 	}
 	if err := r.supported(&cfg); err != nil {
 		return err
 	}
 	for _, v := range cfg.Volumes {
 		if v.Memory {
-			p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(volumesDir, v.Name), Size: v.SizeLimit, GID: v.GID})
+			p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(volumesDir, v.Name), Size: v.SizeLimit})
 		}
 	}
 	if err := r.discard(p.dir); err != nil {
@@ -371,6 +382,7 @@ func (r *Runtime) supported(cfg *container.PodConfig) error {
 	}{
 		{cfg.OwnNetwork && (!full || r.cfg.Network == nil), "a network namespace of the pod's own"},
 		{cfg.SharePID && !full, "a shared PID namespace"},
+		{cfg.UserNamespace && (!full || cfg.HostPID), "a user namespace of the pod"},
 		{cfg.HostIPC && !full, "the choice of an IPC namespace"},
 	} {
 		if x.bad {
@@ -409,7 +421,7 @@ func (r *Runtime) discard(dir string) error {
 	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return os.RemoveAll(dir)
+	return supervisor.RemoveAll(dir)
 }
 
 // adopt takes up one directory of a pod.
@@ -437,6 +449,7 @@ func (r *Runtime) adopt(dir string) error {
 	}
 	close(p.ready)
 	r.pods[rec.UID] = p
+	r.acquireImages(p)
 	if rec.OwnNetwork && r.cfg.Network != nil && p.sup.Alive() {
 		// The agent may have died between the supervisor's start and this.
 		if err := r.cfg.Network.Attach(r.ctx, p.ref, fmt.Sprintf("/proc/%d/ns/net", p.sup.PID), rec.IP); err != nil {
@@ -696,6 +709,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		case <-time.After(time.Millisecond):
 		}
 	}
+	p.releaseImages()
 	r.mu.Lock()
 	if r.pods[p.ref.UID] == p {
 		delete(r.pods, p.ref.UID)
@@ -816,7 +830,7 @@ func (p *pod) stopped() bool {
 func (p *pod) container(c supervisor.ContainerRecord) container.Container {
 	return container.Container{
 		ID: containerID(p.ref.UID, c.Name, c.Instance), Name: c.Name, Attempt: c.Attempt, Running: c.Running,
-		StartedAt: c.Started, FinishedAt: c.Finished, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason,
+		StartedAt: c.Started, FinishedAt: c.Finished, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason, Message: p.message(&c),
 	}
 }
 
@@ -872,36 +886,8 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	case <-ctx.Done():
 		return container.Container{}, ctx.Err()
 	}
-	cfg := supervisor.StartConfig{
-		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
-		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
-		Hidden: c.Hidden,
-	}
-	if r.isolation != supervisor.IsolationNone {
-		cfg.Mounts = append(r.etcMounts(p), r.shmMount(p)...)
-	}
-	for _, m := range c.Mounts {
-		source := m.Source
-		if m.Volume != "" {
-			if source = r.volumeDir(p, m.Volume); !exists(source) {
-				return container.Container{}, fmt.Errorf("mount %s: the pod has no volume %q", m.Target, m.Volume)
-			}
-		}
-		cfg.Mounts = append(cfg.Mounts, supervisor.Mount{Source: source, Within: m.Within, SubPath: m.SubPath, Target: m.Target, ReadOnly: m.ReadOnly})
-	}
-	for _, g := range c.Groups {
-		cfg.Groups = append(cfg.Groups, int64(g))
-	}
-	if err := r.capabilities(&c, &cfg); err != nil {
-		return container.Container{}, err
-	}
-	if c.SeccompDefault {
-		var err error
-		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.may(&c)); err != nil {
-			return container.Container{}, err
-		}
-	}
-	if err := r.containerGroup(p, &c, &cfg); err != nil {
+	cfg, err := r.startConfig(p, &c)
+	if err != nil {
 		return container.Container{}, err
 	}
 	rec, err := p.client.Start(ctx, cfg)
@@ -913,9 +899,55 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	return p.container(rec), nil
 }
 
+// startConfig translates a container for the supervisor. It also acquires its image and creates its control group.
+func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
+	cfg := supervisor.StartConfig{
+		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
+		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
+		Hidden: c.Hidden, StopSignal: c.StopSignal, FallbackToLogs: c.FallbackToLogs,
+	}
+	var err error
+	if cfg.Image, err = r.image(p, c); err != nil {
+		return cfg, err
+	}
+	if r.isolation != supervisor.IsolationNone {
+		cfg.Mounts = append(r.etcMounts(p, c.Image != ""), r.shmMount(p, c.Image != "")...)
+		cfg.TerminationLog = c.TerminationMessagePath
+	}
+	for _, m := range c.Mounts {
+		source := m.Source
+		if m.Volume != "" {
+			if source = r.volumeDir(p, m.Volume); !exists(source) {
+				return cfg, fmt.Errorf("mount %s: the pod has no volume %q", m.Target, m.Volume)
+			}
+		}
+		cfg.Mounts = append(cfg.Mounts, supervisor.Mount{
+			Source: source, Within: m.Within, SubPath: m.SubPath, Target: m.Target, ReadOnly: m.ReadOnly, HostPath: m.Volume == "",
+		})
+	}
+	for _, g := range c.Groups {
+		cfg.Groups = append(cfg.Groups, int64(g))
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the pod's volumes have the mapped fsGroup
+			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
+		}
+	}
+	if err := r.capabilities(c, &cfg); err != nil {
+		return cfg, err
+	}
+	if c.SeccompDefault {
+		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.may(c)); err != nil {
+			return cfg, err
+		}
+	}
+	if err := r.containerGroup(p, c, &cfg); err != nil {
+		return cfg, err
+	}
+	return cfg, nil
+}
+
 // capabilities says which ones the container lacks, and which it has though it is not user 0.
 func (r *Runtime) capabilities(c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
-	if !r.givesCapabilities() {
+	if !r.givesCapabilities(c) {
 		if len(c.AddCapabilities) > 0 {
 			return fmt.Errorf("capabilities.add: this agent is not root: %w", container.ErrUnsupported)
 		}
@@ -923,20 +955,21 @@ func (r *Runtime) capabilities(c *container.ContainerConfig, cfg *supervisor.Sta
 	}
 	may := r.may(c)
 	cfg.DropCapabilities = ^uint64(may)
-	if c.UID > 0 {
+	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
 		cfg.AmbientCapabilities = uint64(may & spec.EffectiveCapabilities(c.AddCapabilities, []string{"ALL"}))
 	}
 	return nil
 }
 
-// givesCapabilities says whether containers can have any: those of a user namespace are let go of.
-func (r *Runtime) givesCapabilities() bool {
-	return os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
+// givesCapabilities reports whether the container can have capabilities. Under an ordinary user only the root of an image has
+// some, inside its user namespace.
+func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
+	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
 
 // may is what the container's processes can have at most.
 func (r *Runtime) may(c *container.ContainerConfig) spec.CapabilitySet {
-	if !r.givesCapabilities() {
+	if !r.givesCapabilities(c) {
 		return 0
 	}
 	return spec.EffectiveCapabilities(c.AddCapabilities, c.DropCapabilities)

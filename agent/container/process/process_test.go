@@ -66,14 +66,6 @@ func TestPlainProcessesConform(t *testing.T) {
 	})
 }
 
-func TestControlGroupsConform(t *testing.T) {
-	t.Parallel()
-	groups := cgroups(t)
-	containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {
-		return start(t, t.TempDir(), func(c *process.Config) { c.Cgroups = groups(c.DataDir) }), containertest.Shell
-	})
-}
-
 // ordinary is set where the tests run as root, to run themselves once more as nobody.
 const ordinary = "MUSTER_TEST_ORDINARY"
 
@@ -99,6 +91,7 @@ func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	env := []string{ordinary + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
+	env = append(env, "CI="+os.Getenv("CI"))
 	args := []string{"-test.short=" + strconv.FormatBool(testing.Short())}
 	if end, ok := t.Deadline(); ok { // what hangs there is told before this test's own time is over
 		args = append(args, "-test.timeout="+(time.Until(end)*9/10).String())

@@ -63,18 +63,14 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 		return fmt.Errorf("write volume %s: %w", volume, err)
 	}
 	defer root.Close()
-	info, err := root.Stat(".")
-	if err == nil {
-		err = project(root, files, gidOf(info))
-	}
-	if err != nil {
+	if err := project(root, files); err != nil {
 		return fmt.Errorf("write volume %s: %w", volume, err)
 	}
 	return nil
 }
 
 // project makes files what the directory has.
-func project(root *os.Root, files []container.File, gid int) error {
+func project(root *os.Root, files []container.File) error {
 	files = slices.SortedFunc(slices.Values(files), func(a, b container.File) int { return cmp.Compare(a.Path, b.Path) })
 	old, err := root.Readlink(dataLink)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -84,7 +80,7 @@ func project(root *os.Root, files []container.File, gid int) error {
 		return nil
 	}
 	next := ".." + time.Now().UTC().Format("2006_01_02_15_04_05.") + rand.Text()[:8]
-	if err := fill(root, next, files, gid); err != nil {
+	if err := fill(root, next, files); err != nil {
 		return errors.Join(err, root.RemoveAll(next))
 	}
 	if err := root.RemoveAll(newDataLink); err != nil {
@@ -99,16 +95,13 @@ func project(root *os.Root, files []container.File, gid int) error {
 	return tidy(root, next, files)
 }
 
-// gidOf is the group that a directory belongs to, and so do the files in it.
-func gidOf(info fs.FileInfo) int {
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return int(st.Gid)
+// fill makes a directory with the files, which get the owner and the group of root.
+func fill(root *os.Root, dir string, files []container.File) error {
+	info, err := root.Stat(".")
+	if err != nil {
+		return err
 	}
-	return -1
-}
-
-// fill makes a directory with the files.
-func fill(root *os.Root, dir string, files []container.File, gid int) error {
+	owner := info.Sys().(*syscall.Stat_t)
 	if err := root.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
@@ -126,10 +119,8 @@ func fill(root *os.Root, dir string, files []container.File, gid int) error {
 		if err := root.WriteFile(at, f.Data, 0o600); err != nil {
 			return err
 		}
-		if gid >= 0 {
-			if err := root.Lchown(at, -1, gid); err != nil {
-				return err
-			}
+		if err := root.Lchown(at, int(owner.Uid), int(owner.Gid)); err != nil {
+			return err
 		}
 		if err := root.Chmod(at, f.Mode.Perm()); err != nil {
 			return err

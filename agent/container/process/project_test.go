@@ -72,7 +72,7 @@ func TestAVolumeHasExactlyTheFilesThatWereWrittenLast(t *testing.T) {
 				files = append(files, f)
 				want[path] = fmt.Sprintf("%v %s", f.Mode, f.Data)
 			}
-			if err := project(root, files, -1); err != nil {
+			if err := project(root, files); err != nil {
 				t.Fatal(err)
 			}
 			got, err := seen(dir)
@@ -99,7 +99,7 @@ func TestAReaderSeesTheOldFilesOrTheNewOnes(t *testing.T) {
 	defer root.Close()
 	write := func(i int) {
 		text := []byte(fmt.Sprint(i))
-		if err := project(root, []container.File{{Path: "a", Data: text, Mode: 0o644}, {Path: "b", Data: text, Mode: 0o644}}, -1); err != nil {
+		if err := project(root, []container.File{{Path: "a", Data: text, Mode: 0o644}, {Path: "b", Data: text, Mode: 0o644}}); err != nil {
 			t.Error(err)
 		}
 	}

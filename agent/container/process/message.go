@@ -1,0 +1,67 @@
+package process
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/musterhq/muster/agent/supervisor"
+)
+
+// The kubelet's limits of a termination message: bytes from the file, bytes and lines from the log.
+const (
+	maxMessageBytes = 4096
+	maxLogBytes     = 2048
+	maxLogLines     = 80
+)
+
+// terminationMessage is the cached message of a container's newest instance.
+type terminationMessage struct{ instance, text string }
+
+// message returns the termination message of an instance; "" while it runs.
+func (p *pod) message(c *supervisor.ContainerRecord) string {
+	if c.Running {
+		return ""
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.messages[c.Name].instance != c.Instance {
+		dir := filepath.Join(p.dir, supervisor.InstanceDir(c.Name, c.Instance))
+		text := readTail(filepath.Join(dir, supervisor.TerminationFile), maxMessageBytes)
+		if len(text) == 0 && c.FallbackToLogs && c.ExitCode != 0 {
+			text = logTail(filepath.Join(dir, supervisor.LogFile))
+		}
+		p.messages[c.Name] = terminationMessage{c.Instance, strings.ToValidUTF8(string(text), "?")}
+	}
+	return p.messages[c.Name].text
+}
+
+// readTail returns up to n bytes from the end of a file; nothing if it can't be read.
+func readTail(path string, n int64) []byte {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil
+	}
+	b := make([]byte, min(n, info.Size()))
+	read, _ := f.ReadAt(b, info.Size()-int64(len(b)))
+	return b[:read]
+}
+
+// logTail returns the decoded end of a log file.
+func logTail(path string) (text []byte) {
+	entries := bytes.Split(bytes.TrimSuffix(readTail(path, 2*supervisor.MaxLogLine), []byte("\n")), []byte("\n"))
+	for _, line := range entries[max(0, len(entries)-maxLogLines):] {
+		if e, ok := supervisor.ParseLogEntry(line); ok {
+			if text = append(text, e.Text...); e.Whole {
+				text = append(text, '\n')
+			}
+		}
+	}
+	return text[max(0, len(text)-maxLogBytes):]
+}

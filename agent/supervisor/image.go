@@ -1,0 +1,320 @@
+package supervisor
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// inert are the flags of a mount that has no programs and no devices.
+const inert = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+
+// The devices of a container are those of the OCI runtime specification. The protected paths are Kubernetes' defaults.
+var (
+	devices      = []string{"null", "zero", "full", "random", "urandom", "tty"}
+	readOnlyProc = []string{"bus", "fs", "irq", "sys", "sysrq-trigger"}
+	maskedProc   = []string{
+		"acpi", "asound", "interrupts", "kcore", "keys", "latency_stats", "sched_debug", "scsi", "timer_list", "timer_stats",
+	}
+	maskedSys = []string{"/sys/firmware", "/sys/devices/virtual/powercap"}
+)
+
+// imageMounts makes the image the root of this mount namespace, and mounts everything else into it. The image is untrusted: its
+// paths are resolved only after the host's root is gone, and before /proc is there, whose links lead back to the host.
+func imageMounts(c *initConfig) error {
+	var hide []string
+	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.HostPath }) {
+		hide = c.Hidden
+	}
+	hidden, err := newHider(hide, filepath.Dir(c.workDir))
+	if err != nil {
+		return errors.New("find muster's directories: " + err.Error())
+	}
+	mounts, err := c.openMounts(c.Image.PodDir)
+	if err != nil {
+		return err
+	}
+	proc, err := tree(&Mount{Source: "/proc"})
+	if err != nil {
+		return err
+	}
+	if err := c.Image.mount(c.temp, c.isolation, podUsersFD); err != nil {
+		return err
+	}
+	if err := c.systemMounts(); err != nil {
+		return err
+	}
+	if err := pivotRoot(); err != nil {
+		return err
+	}
+	if err := c.volumeMounts(mounts); err != nil {
+		return err
+	}
+	// The container's own /proc covers this one. In a user namespace the kernel mounts a /proc only where another one is visible.
+	if err := put(proc, "/proc"); err != nil {
+		return err
+	}
+	return hidden.hide()
+}
+
+// asRoot runs f with the file system ids of the image's root, which then owns the files that f creates. The thread keeps its
+// capabilities.
+func (i *Image) asRoot(f func() error) error {
+	if i.Users.Size == 0 {
+		return f()
+	}
+	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP
+	if err := unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0); err != nil {
+		return os.NewSyscallError("set securebits", err)
+	}
+	unix.Setfsuid(i.Users.First)
+	unix.Setfsgid(i.Users.First)
+	err := f()
+	unix.Setfsuid(os.Geteuid())
+	unix.Setfsgid(os.Getegid())
+	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
+}
+
+// mount creates a writable layer in dir, mounts it with the image's layers over dir, and makes that the working directory. users is
+// the user namespace for Image.Users.
+func (i *Image) mount(dir string, isolation Isolation, users int) error {
+	if i.Users.Size > 0 {
+		layers, err := tree(&Mount{Source: i.LayerDir})
+		if err != nil {
+			return err
+		}
+		if err := mapIDs(layers, users); err != nil {
+			return os.NewSyscallError("map the ids of the layers", err)
+		}
+		if err := put(layers, i.LayerDir); err != nil {
+			return err
+		}
+	}
+	// Relative names keep the options short, and free of any comma or colon in the data directory's path.
+	if err := os.Chdir(i.LayerDir); err != nil {
+		return err
+	}
+	own, err := unix.Open(dir, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	var top unix.Stat_t
+	if err := unix.Stat(i.Layers[0], &top); err != nil {
+		return os.NewSyscallError("open the top layer", err)
+	}
+	upper, work := fdPath(own)+"/upper", fdPath(own)+"/work"
+	for _, dir := range []string{upper, work} {
+		if err := unix.Mkdir(dir, 0o700); err != nil {
+			return os.NewSyscallError("create the writable layer", err)
+		}
+	}
+	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777)); err != nil {
+		return os.NewSyscallError("set the owner of /", err)
+	}
+	// Without "volatile" the end of each container syncs the whole file system. A writable layer is never used again after a crash.
+	options := "volatile,index=off,lowerdir=" + strings.Join(i.Layers, ":") + ",upperdir=" + upper + ",workdir=" + work
+	if isolation == IsolationUser {
+		options += ",userxattr"
+	}
+	if err := unix.Mount("overlay", dir, "overlay", unix.MS_NODEV, options); err != nil {
+		return os.NewSyscallError("mount overlayfs", err)
+	}
+	return os.Chdir(dir)
+}
+
+// systemMounts mounts /dev and /sys below the working directory, which is the future root.
+func (c *initConfig) systemMounts() error {
+	for _, dir := range []string{"proc", "dev", "sys"} {
+		switch fi, err := os.Lstat(dir); {
+		case err != nil:
+			if err := os.Mkdir(dir, 0o755); err != nil {
+				return err
+			}
+		case !fi.IsDir():
+			return errors.New("/" + dir + " of the image is not a directory")
+		}
+	}
+	if err := c.mountDev(); err != nil {
+		return errors.New("mount /dev: " + err.Error())
+	}
+	if err := c.mountSys(); err != nil {
+		return errors.New("mount /sys: " + err.Error())
+	}
+	return nil
+}
+
+// mountDev gives the container the standard devices. Every file system on which it could create others is mounted nodev.
+func (c *initConfig) mountDev() error {
+	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=64m"); err != nil {
+		return err
+	}
+	for _, name := range devices {
+		device, err := readOnlyTree("/dev/" + name) // protects the owner and the mode; the device can be written
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(unix.Mknod("dev/"+name, unix.S_IFREG, 0), put(device, "dev/"+name)); err != nil {
+			return err
+		}
+	}
+	err := errors.Join(
+		os.Symlink("/proc/self/fd", "dev/fd"), os.Symlink("pts/ptmx", "dev/ptmx"),
+		os.Symlink(fdPath(0), "dev/stdin"), os.Symlink(fdPath(1), "dev/stdout"), os.Symlink(fdPath(2), "dev/stderr"),
+		os.Mkdir("dev/pts", 0o755), os.Mkdir("dev/mqueue", 0o755), makeShared("dev/shm"),
+	)
+	if err != nil {
+		return err
+	}
+	if err := unix.Mount("mqueue", "dev/mqueue", "mqueue", inert, ""); err != nil && err != unix.ENODEV {
+		return err
+	}
+	options := "newinstance,ptmxmode=0666,mode=0620"
+	if c.isolation == IsolationFull {
+		const ttyGroup = 5
+		options += ",gid=" + strconv.Itoa(c.nodeID(ttyGroup))
+	}
+	return unix.Mount("devpts", "dev/pts", "devpts", unix.MS_NOSUID|unix.MS_NOEXEC, options)
+}
+
+func (c *initConfig) mountSys() error {
+	if c.isolation == IsolationUser { // only the owner of the network namespace may mount a sysfs
+		sys, err := readOnlyTree("/sys")
+		if err != nil {
+			return err
+		}
+		if err := put(sys, "sys"); err != nil {
+			return err
+		}
+	} else if err := unix.Mount("sysfs", "sys", "sysfs", inert|unix.MS_RDONLY, ""); err != nil {
+		return err
+	}
+	for _, path := range maskedSys {
+		if err := cover("." + path); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+	}
+	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return below(m.Target, CgroupDir) }) {
+		return unix.Mount("tmpfs", "."+CgroupDir, "tmpfs", inert, "mode=755,size=4k")
+	}
+	return nil
+}
+
+// protectProc masks the entries of /proc that reveal the node, and makes those read-only that change it.
+func (c *childCalls) protectProc() {
+	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
+	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
+		path := "/proc/" + name
+		switch fi, err := os.Lstat(path); {
+		case err != nil: // this kernel lacks it
+		case slices.Contains(readOnlyProc, name):
+			c.add("protect "+path, unix.SYS_MOUNT, path, path, 0, unix.MS_BIND|unix.MS_REC, 0)
+			c.add("protect "+path, unix.SYS_MOUNT_SETATTR, unix.AT_FDCWD, path, 0, unsafe.Pointer(readOnly), unix.MOUNT_ATTR_SIZE_VER0)
+		case fi.IsDir():
+			c.add("mask "+path, unix.SYS_MOUNT, "tmpfs", path, "tmpfs", inert|unix.MS_RDONLY, 0)
+		default:
+			c.add("mask "+path, unix.SYS_MOUNT, os.DevNull, path, 0, unix.MS_BIND, 0)
+		}
+	}
+}
+
+// volumeMounts mounts the volumes into the image, which is the root by now, and creates the directories that the container expects.
+func (c *initConfig) volumeMounts(mounts []openMount) error {
+	if err := makeShared(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	for _, dir := range c.Image.Volumes {
+		err := makePath(dir, true, maxLinks)
+		if err == nil && c.ReadOnlyRoot { // a mount of its own stays writable
+			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
+		}
+		if err != nil {
+			return errors.New("volume " + dir + " of the image: " + err.Error())
+		}
+	}
+	if err := c.arrange(mounts); err != nil {
+		return err
+	}
+	for _, m := range mounts {
+		err := makePath(m.Target, m.isDir, maxLinks)
+		if err == nil {
+			err = m.put()
+		}
+		if err != nil {
+			return errors.New("mount " + m.Target + ": " + err.Error())
+		}
+	}
+	if err := makePath(filepath.Join("/", c.WorkingDir), true, maxLinks); err != nil {
+		return errors.New("working directory: " + err.Error())
+	}
+	if c.ReadOnlyRoot {
+		return makeReadOnly("/", 0)
+	}
+	return nil
+}
+
+// makeShared creates a directory in which any user may write, like /tmp.
+func makeShared(dir string) error {
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(dir, 0o777|os.ModeSticky)
+}
+
+// maxLinks limits the symbolic links in one path, as Linux does.
+const maxLinks = 40
+
+// makePath creates a missing directory or empty file with its parents. For a dangling link it creates the target, as containerd does.
+func makePath(path string, isDir bool, links int) error {
+	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	// The path is not cleaned, since ".." after a link is the parent of the link's target.
+	path = strings.TrimRight(path, "/")
+	parent, _ := filepath.Split(path)
+	if err := makePath(parent, true, links); err != nil {
+		return err
+	}
+	target, err := os.Readlink(path)
+	switch {
+	case err == nil && links == 0:
+		err = unix.ELOOP
+	case err == nil && filepath.IsAbs(target):
+		return makePath(target, isDir, links-1)
+	case err == nil:
+		return makePath(parent+target, isDir, links-1)
+	case isDir:
+		err = unix.Mkdir(path, 0o755)
+	default:
+		err = unix.Mknod(path, unix.S_IFREG|0o644, 0)
+	}
+	if err == unix.EEXIST {
+		return nil
+	}
+	return os.NewSyscallError("create "+path, err)
+}
+
+// tryImage mounts an empty image in dir, and prints the reason if this machine can't. It runs in the namespaces of a setup process.
+func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
+	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
+	err := errors.Join(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755))
+	users := -1
+	if err == nil && ids.Size > 0 {
+		users, err = newUserNamespace(self, ids.podMap())
+	}
+	if err == nil {
+		err = image.mount(dir, isolation, users)
+	}
+	if err == nil {
+		err = pivotRoot()
+	}
+	if err != nil && !errors.Is(err, unix.ENOSPC) { // a full disk is temporary
+		os.Stdout.WriteString(err.Error())
+	}
+	return 0
+}
