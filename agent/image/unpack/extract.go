@@ -266,10 +266,12 @@ func (e *extractor) whiteout(parent, base string) error {
 		}
 	}
 	dir, err := e.resolveDir(parent)
-	if err != nil {
+	switch {
+	case errors.Is(err, unix.ENOTDIR):
+		return nil
+	case err != nil:
 		return err
-	}
-	if base == opaqueWhiteout {
+	case base == opaqueWhiteout:
 		e.markAdded(dir, tar.TypeDir)
 		return e.removeLower(dir)
 	}
