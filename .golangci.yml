@@ -108,6 +108,18 @@ linters:
               desc: the command line imports the servers
             - pkg: github.com/musterhq/muster/internal/cli/
               desc: the command line imports the servers
+        runtime:
+          files:
+            - "${base-path}/agent/**"
+            - "!${base-path}/agent/runtime.go"
+            - "!${base-path}/agent/container/**"
+            - "!${base-path}/agent/image/**"
+            - "!$test"
+          deny:
+            - pkg: github.com/musterhq/muster/agent/container/process
+              desc: the agent uses container.Runtime; only agent/runtime.go builds one
+            - pkg: github.com/musterhq/muster/agent/image$
+              desc: the agent uses container.Images; only agent/runtime.go builds the store
         coordinator:
           files: ["${base-path}/coordinator/**"]
           deny:

@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,9 +28,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/history"
@@ -64,8 +63,12 @@ type Config struct {
 	GossipListen, HTTPListen, GuardListen string
 	// Advertise is the address that others reach this node at; empty: that of the connection to the coordinator.
 	Advertise string
-	// Images is refuse or ignore: whether pods that name an image run here.
+	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. Empty runs images where that works, and refuses them elsewhere.
 	Images string
+	// RegistryConfig is a directory with containerd's HOST/hosts.toml files, RegistryAuth Docker's config.json. Both may be empty.
+	RegistryConfig, RegistryAuth string
+	// InsecureRegistries, HOST or HOST:PORT, may be reached by plain HTTP.
+	InsecureRegistries []string
 	// Network is host-gw, none, or empty for host-gw where that is possible.
 	Network string
 	Labels  map[string]string
@@ -108,8 +111,8 @@ func New(cfg Config) (*Agent, error) {
 		return nil, errors.New("node: required")
 	case len(cfg.Join) == 0:
 		return nil, errors.New("join: at least one coordinator's address is required")
-	case cfg.Images != "refuse" && cfg.Images != "ignore":
-		return nil, fmt.Errorf("images: %q, must be refuse or ignore", cfg.Images)
+	case !slices.Contains([]string{"", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse}, cfg.Images):
+		return nil, fmt.Errorf("images: %q, must be run, ignore or refuse", cfg.Images)
 	}
 	if cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarning {
 		return nil, fmt.Errorf("probe CPU warning: %d percent, must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarning)
@@ -184,14 +187,14 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	recorder := event.New("agent", cfg.Node)
 
-	argv, note, err := process.SupervisorArgv(dir.Path(), []string{cfg.Program, supervisor.Subcommand})
+	tiny, err := a.findSupervisor(dir.Path())
 	if err != nil {
 		return err
 	}
 	room := newRoom(dir.Path(), log)
 	var publish func() error // writes down what listens where
 	keeper, err := guard.Ensure(ctx, guard.Config{
-		DataDir: dir.Path(), Argv: argv, Listen: cfg.GuardListen, Loopback: ip.IsLoopback(),
+		DataDir: dir.Path(), Argv: tiny.argv, Listen: cfg.GuardListen, Loopback: ip.IsLoopback(),
 		Changed: func(err error) {
 			log.Warn("guard replaced", "err", errors.Join(err, publish()))
 			signal(room.changed) // it may have another port
@@ -232,17 +235,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	if flat != nil {
 		defer flat.Close()
 	}
-	groups, err := cgroup.New(cgroup.Config{DataDir: dir.Path()})
-	if err != nil {
-		return err
-	}
-	made := process.Config{
-		DataDir: dir.Path(), SupervisorArgv: argv, Note: note, Version: version.Version, Fence: keeper, Cgroups: groups, TimerSlack: cfg.TimerSlack, Log: log,
-	}
-	if flat != nil {
-		made.Network = flat
-	}
-	runtime, err := process.New(ctx, made)
+	runtime, runImages, err := a.newRuntime(ctx, runtimeDeps{
+		dataDir: dir.Path(), supervisor: tiny, guard: keeper, flat: flat, events: recorder,
+	})
 	if err != nil {
 		return err
 	}
@@ -251,13 +246,19 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if flat != nil && info.Isolation != string(supervisor.IsolationFull) {
+	if flat != nil && info.Isolation != container.IsolationFull {
 		return fmt.Errorf("network host-gw: pods need namespaces of their own, which the kernel refuses here (isolation %s): pass --network none", info.Isolation)
 	}
-	for _, c := range groups.Controllers() {
-		if c.Why != "" {
-			log.Info("control groups lack a controller", "controller", c.Name, "why", c.Why)
-		}
+	images, err := resolveImages(cfg.Images, runtime.Images() != nil, info.NoImages)
+	if err != nil {
+		return err
+	}
+	if images.reason != "" {
+		log.Warn("this node can't run images and refuses pods that have one", "reason", images.reason)
+	}
+	hidden, err := a.hiddenPaths(dir.Path())
+	if err != nil {
+		return err
 	}
 	web, err := net.Listen("tcp", cfg.HTTPListen)
 	if err != nil {
@@ -299,10 +300,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	parts.runner, err = runner.New(runner.Config{
 		StateDir: filepath.Join(dir.Path(), "state", "pods"), Node: cfg.Node, HostIP: ip.String(), Path: os.Getenv("PATH"),
 		RunAsUID: uid, RunAsGID: gid, AllowPrivileged: cfg.AllowPrivilegedPods, HostPathAllow: cfg.HostPathAllow,
-		MusterDirs: (&datadir.Machine{Own: dir.Path()}).Dirs,
+		MusterDirs: hidden,
 		Isolation:  info.Isolation, PodNetwork: flat != nil, HostAddress: flat == nil && keeper.Info().Node == 0, Limits: info.Limits, PodPIDs: cfg.PodPIDs, ProbeCPUWarning: cfg.ProbeCPUWarning,
 		Allocatable: spec.ResourceList{MilliCPU: int64(cpus()) * 1000, MemoryBytes: memoryBytes()},
-		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, process.NodeResolv),
+		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, dns.NodeResolv),
 		Dirs: func(r container.PodRef) (string, string, string) {
 			d := runtime.Dirs(r)
 			return d.Pod, d.Home, d.Tmp
@@ -334,7 +335,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	parts.session = session.New(session.Config{
 		Node: cfg.Node, Life: leases.Life(), Version: version.Version,
-		Facts: a.facts(address, listens, mode, info, keeper, room, leases.Life().Instance), FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed, Network: networkTold(flat, resolver, log), Services: tellNames(names),
+		Facts: a.facts(address, listens, mode, info, images, keeper, room, leases.Life().Instance), FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed, Network: networkTold(flat, resolver, log), Services: tellNames(names),
 	}, session.Deps{
 		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
 	})
@@ -385,7 +386,8 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 		warnOfListeners(log, ip, map[string]string{"--http-listen": web.Addr().String(), "--gossip-listen": talk.bound, "--guard-listen": keeper.Info().Addr})
 	}
-	log.Info("agent runs", "node", cfg.Node, "address", ip.String(), "isolation", info.Isolation, "fence", info.Fence, "note", info.Note)
+	log.Info("agent runs", "node", cfg.Node, "address", ip.String(), "isolation", info.Isolation, "fence", info.Fence,
+		"images", images.mode, "note", info.Note)
 
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return resolver.Run(ctx) })
@@ -395,6 +397,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return keeper.Run(ctx) })
 	g.Go(func() error { return address.Run(ctx) })
 	g.Go(func() error { return room.Run(ctx) })
+	if images.mode == spec.ImagesRun {
+		g.Go(func() error { return runImages(ctx) })
+	}
 	g.Go(func() error { return parts.prober.Run(ctx) })
 	g.Go(func() error { return parts.runner.Run(ctx) })
 	g.Go(func() error { return meter.Run(ctx) })
@@ -440,7 +445,10 @@ func newInstance() string {
 }
 
 // facts says what is true of the node now.
-func (a *Agent) facts(address *address, listens func() datadir.Addresses, mode string, info container.Info, keeper *guard.Client, room *room, instance string) func() spec.NodeFacts {
+func (a *Agent) facts(
+	address *address, listens func() datadir.Addresses, mode string, info container.Info, images imageMode,
+	keeper *guard.Client, room *room, instance string,
+) func() spec.NodeFacts {
 	var uts unix.Utsname
 	kernel := ""
 	if unix.Uname(&uts) == nil {
@@ -453,7 +461,7 @@ func (a *Agent) facts(address *address, listens func() datadir.Addresses, mode s
 		f := spec.NodeFacts{
 			Address: address.String(), GuardAddress: at.Guard, GossipAddress: at.Gossip, HTTPAddress: at.HTTP,
 			Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable, MaxPods: container.MaxPods, Runtimes: []string{"process"},
-			Isolation: info.Isolation, Images: a.cfg.Images, BootID: supervisor.BootID(), Instance: instance,
+			Isolation: info.Isolation, Images: images.mode, NoImages: images.reason, BootID: supervisor.BootID(), Instance: instance,
 			Version: version.Version, OS: "linux", Arch: arch, Kernel: kernel, Network: mode,
 			PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: mayMount, CannotStart: room.Why(),
 		}

@@ -35,8 +35,12 @@ join: ["10.0.0.1:7700"]
 # where HTTPS is served (metrics, health), HOST:PORT; port 0: any free one
 #http-listen: ":7703"
 
-# pods that name an image: refuse them, or ignore the image and run the command
-#images: "refuse"
+# what to do with a container's image: run it, ignore it and run the command on the host, or refuse
+# the pod (default: run where that works, else refuse)
+#images: ""
+
+# registries, HOST or HOST:PORT, that may be reached by plain HTTP
+#insecure-registry: []
 
 # the node's labels, k=v, besides kubernetes.io/hostname, os and arch
 #labels: []
@@ -66,8 +70,14 @@ join: ["10.0.0.1:7700"]
 # kept in memory only
 #probe-history-mib: 64
 
-# the user that containers run as unless they say otherwise (default: nobody as root, else the
-# agent's own)
+# file with registry credentials for all pods of the node, as Docker's config.json
+#registry-auth: ""
+
+# directory with mirrors and CAs of registries, as containerd's HOST/hosts.toml
+#registry-config: ""
+
+# the user that containers without an image run as unless they say otherwise (default: nobody as
+# root, else the agent's own)
 #run-as: ""
 
 # the node's runtimes: process (cri is not built yet)

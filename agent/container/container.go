@@ -117,6 +117,9 @@ type Info struct {
 	NoImages string
 }
 
+// IsolationFull is the Info.Isolation of a runtime that gives each pod its own namespaces, as root.
+const IsolationFull = "full"
+
 // Dirs are directories of a pod in which any user may write.
 type Dirs struct {
 	// Pod is MUSTER_POD_DIR; the file "epoch" in it has the pod's epoch. A container with an image sees it at ImagePodDir.

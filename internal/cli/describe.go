@@ -384,7 +384,14 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Pod Network", orNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
 	d.line(0, "Runtimes", orNone(strings.Join(f.GetRuntimes(), ",")))
 	d.line(0, "Isolation", orNone(f.GetIsolation()))
-	d.line(0, "Images", orNone(f.GetImages()))
+	switch {
+	case f.GetNoImages() != "":
+		d.line(0, "Images", f.GetImages()+": "+f.GetNoImages())
+	case len(f.GetNoSpaceFor()) > 0:
+		d.line(0, "Images", f.GetImages()+"; no space left for "+strings.Join(f.GetNoSpaceFor(), ", "))
+	default:
+		d.line(0, "Images", orNone(f.GetImages()))
+	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
 	d.line(0, "Boot ID", orNone(f.GetBootId()))

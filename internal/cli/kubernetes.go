@@ -403,6 +403,9 @@ func nodeValue(n *musterv1.Node) any {
 	status := fields{"conditions": conditions, "addresses": addresses}.
 		put("allocatable", allocatable).
 		put("capacity", allocatable).
+		put("images", each(f.GetStoredImages(), func(i *musterv1.NodeImage) fields {
+			return fields{"names": i.GetNames(), "sizeBytes": i.GetSizeBytes()}
+		})).
 		put("nodeInfo", fields{}.
 			put("architecture", f.GetArch()).
 			put("operatingSystem", f.GetOs()).
@@ -416,6 +419,8 @@ func nodeValue(n *musterv1.Node) any {
 			put("cause", s.GetCause()).
 			put("runtimes", f.GetRuntimes()).
 			put("images", f.GetImages()).
+			put("no_images", f.GetNoImages()).
+			put("no_space_for", f.GetNoSpaceFor()).
 			put("network", f.GetNetwork()).
 			put("version", f.GetVersion()).
 			put("guard", f.GetGuardAddress()).

@@ -40,7 +40,8 @@ func devDir(w World) string {
 }
 
 func devCommand(w World) *cobra.Command {
-	cfg := dev.Config{Dir: devDir(w), Nodes: 3, Images: "ignore"}
+	cfg := dev.Config{Dir: devDir(w), Nodes: 3}
+	var images imageFlags
 	noContext, ports := false, "default"
 	cmd := &cobra.Command{
 		Use:     "dev",
@@ -60,6 +61,10 @@ func devCommand(w World) *cobra.Command {
 			default:
 				return usagef("--ports %s: want default or free", ports)
 			}
+			if err := images.check(); err != nil {
+				return err
+			}
+			cfg.AgentFlags = images.args()
 			if !noContext {
 				cfg.ContextFile = defaultConfig(w.Getenv)
 			}
@@ -82,7 +87,7 @@ func devCommand(w World) *cobra.Command {
 	f := cmd.Flags()
 	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("how many agents, 1 to %d", dev.MaxNodes))
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
-	f.StringVar(&cfg.Images, "images", cfg.Images, "what to do with pods that name an image: ignore it and run the command, or refuse the pod")
+	images.add(f)
 	f.BoolVar(&noContext, "no-context", false, "leave the user's client config alone")
 	f.StringVar(&ports, "ports", ports, "default: 7700 to 7702 where they are free; free: any free ones")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "the cluster's directory")

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/podnet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/config"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
@@ -101,12 +102,48 @@ func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
 	return hosts, nil
 }
 
+// imageFlags are the settings for images that "muster agent" and "muster dev" share.
+type imageFlags struct {
+	mode, registryConfig, registryAuth string
+	insecureRegistries                 []string
+}
+
+func (s *imageFlags) add(f *pflag.FlagSet) {
+	f.StringVar(&s.mode, "images", "", "what to do with a container's image: run it, ignore it and run the command on the host, "+
+		"or refuse the pod (default: run where that works, else refuse)")
+	f.StringVar(&s.registryConfig, "registry-config", "", "directory with mirrors and CAs of registries, as containerd's HOST/hosts.toml")
+	f.StringVar(&s.registryAuth, "registry-auth", "", "file with registry credentials for all pods of the node, as Docker's config.json")
+	f.StringSliceVar(&s.insecureRegistries, "insecure-registry", nil, "registries, HOST or HOST:PORT, that may be reached by plain HTTP")
+}
+
+func (s *imageFlags) check() error {
+	switch s.mode {
+	case "", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse:
+		return nil
+	}
+	return usagef("--images %s: want run, ignore or refuse", s.mode)
+}
+
+// args returns the settings that are set, as arguments of "muster agent".
+func (s *imageFlags) args() (args []string) {
+	for _, f := range [][2]string{
+		{"--images", s.mode}, {"--registry-config", s.registryConfig}, {"--registry-auth", s.registryAuth},
+		{"--insecure-registry", strings.Join(s.insecureRegistries, ",")},
+	} {
+		if f[1] != "" {
+			args = append(args, f[:]...)
+		}
+	}
+	return args
+}
+
 // agentFlags are the settings of "muster agent".
 type agentFlags struct {
 	serverFlags
 	node, token, guardListen string
 	join, runtimes           []string
-	images, runAs, network   string
+	images                   imageFlags
+	runAs, network           string
 	labels, hostPathAllow    []string
 	allowPrivilegedPods      bool
 	podPIDs                  int64
@@ -122,9 +159,9 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.token, "token", "", "a join token; needed the first time only")
 	f.StringVar(&s.guardListen, "guard-listen", ":7704", "where the guard answers, TCP, HOST:PORT; port 0: any free one")
 	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "the node's runtimes: process (cri is not built yet)")
-	f.StringVar(&s.images, "images", "refuse", "pods that name an image: refuse them, or ignore the image and run the command")
+	s.images.add(f)
 	f.StringSliceVar(&s.labels, "labels", nil, "the node's labels, k=v, besides kubernetes.io/hostname, os and arch")
-	f.StringVar(&s.runAs, "run-as", "", "the user that containers run as unless they say otherwise (default: nobody as root, else the agent's own)")
+	f.StringVar(&s.runAs, "run-as", "", "the user that containers without an image run as unless they say otherwise (default: nobody as root, else the agent's own)")
 	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false, "pods may ask for user and group 0, for capabilities besides NET_BIND_SERVICE, for the host's namespaces, and for any hostPath; their set-user-ID programs work")
 	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil, "directories that every pod's hostPath may be in")
 	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "processes and threads that a pod may have, where the agent may make control groups; 0: no limit")
@@ -147,8 +184,6 @@ func (s *agentFlags) checkAgent() error {
 		return usagef("--probe-history-mib %d: must be 0 or %d to %d", s.probeHistoryMiB, agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB)
 	case len(s.join) == 0:
 		return usagef("--join is required: a coordinator's API address, HOST:PORT")
-	case s.images != "refuse" && s.images != "ignore":
-		return usagef("--images %s: want refuse or ignore", s.images)
 	case s.network != "" && s.network != "host-gw" && s.network != "none":
 		return usagef("--network %s: want host-gw or none", s.network)
 	}
@@ -161,7 +196,7 @@ func (s *agentFlags) checkAgent() error {
 			return usagef("--runtime %s: want process", r)
 		}
 	}
-	return nil
+	return s.images.check()
 }
 
 // nodeLabels parses --labels.
@@ -279,7 +314,9 @@ func agentCommand(w World) *cobra.Command {
 		a, err := agent.New(agent.Config{
 			DataDir: s.dataDir, Node: s.node, Join: s.join, Token: s.token,
 			GossipListen: s.gossipListen, HTTPListen: s.httpListen, GuardListen: s.guardListen, Advertise: s.advertise,
-			Images: s.images, Network: s.network, Labels: labels, RunAs: s.runAs, AllowPrivilegedPods: s.allowPrivilegedPods, HostPathAllow: s.hostPathAllow,
+			Images: s.images.mode, InsecureRegistries: s.images.insecureRegistries,
+			RegistryConfig: s.images.registryConfig, RegistryAuth: s.images.registryAuth,
+			Network: s.network, Labels: labels, RunAs: s.runAs, AllowPrivilegedPods: s.allowPrivilegedPods, HostPathAllow: s.hostPathAllow,
 			PodPIDs: s.podPIDs, TimerSlack: slack, ProbeCPUWarning: s.probeCPUWarning, ProbeHistoryMiB: s.probeHistoryMiB,
 			Program: program, OpenMetrics: s.metricsAuth == "none", Log: log,
 		})

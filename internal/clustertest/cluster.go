@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -43,6 +44,8 @@ type Cluster struct {
 	beside string
 	// coordinatorFlags are besides the usual ones.
 	coordinatorFlags []string
+	// agentFlags follow the usual ones, and so override them.
+	agentFlags []string
 }
 
 // Process is one server of the cluster.
@@ -70,6 +73,11 @@ func WithLease(ttl, grace time.Duration) Option {
 // WithCoordinator gives coordinators more flags.
 func WithCoordinator(flags ...string) Option {
 	return func(c *Cluster) { c.coordinatorFlags = flags }
+}
+
+// WithImages makes the agents run images, and gives them more flags, such as --allow-privileged-pods=false.
+func WithImages(flags ...string) Option {
+	return func(c *Cluster) { c.agentFlags = append([]string{"--images", "run"}, flags...) }
 }
 
 // WithEnv gives every server variables, as os.Environ has them.
@@ -194,7 +202,7 @@ func (c *Cluster) StartAgent(name string, more ...string) *Process {
 	if os.Geteuid() == 0 {
 		args = append(args, "--run-as", "root")
 	}
-	return c.start(name, append(args, more...)...)
+	return c.start(name, slices.Concat(args, c.agentFlags, more)...)
 }
 
 func (c *Cluster) start(name string, args ...string) *Process {

@@ -19,7 +19,8 @@ func (c *Cluster) left(uids []string) (all []string) {
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {
 		env, err := os.ReadFile(d + "/environ")
-		if err == nil && bytes.Contains(env, []byte("MUSTER_POD_DIR="+c.Dir+"/")) {
+		inCluster := func(variable string) bool { return bytes.Contains(env, []byte(variable+"="+c.Dir+"/")) }
+		if err == nil && (inCluster("MUSTER_POD_DIR") || inCluster("MUSTER_SANDBOX")) {
 			cmd, _ := os.ReadFile(d + "/cmdline")
 			all = append(all, fmt.Sprintf("process %s: %q", filepath.Base(d), cmd))
 		}

@@ -29,8 +29,14 @@ type NodeFacts struct {
 	Runtimes []string
 	// Isolation is full, user or none.
 	Isolation string
-	// Images is refuse or ignore: whether pods that name an image run here.
+	// Images is ImagesRun, ImagesIgnore or ImagesRefuse.
 	Images string
+	// NoImages is the reason why the node can't run images, with the remedy; empty if it can, or if a setting turns them off.
+	NoImages string
+	// StoredImages are the node's images, by name, within MaxNodeImages and MaxNodeImageBytes.
+	StoredImages []NodeImage
+	// NoSpaceFor are the full references of images whose pull recently failed on a full disk; at most MaxNoSpaceFor.
+	NoSpaceFor []string
 	// PrivilegedPods is whether pods may ask for what PodSpec.Privilege names, and mount any path of the node.
 	PrivilegedPods bool
 	// HostPathAllow are the paths that pods may mount, with what is below them, where PrivilegedPods is not.
@@ -47,6 +53,30 @@ type NodeFacts struct {
 	Version  string
 	OS, Arch string
 	Kernel   string
+}
+
+// What a node does with a container's image.
+const (
+	// ImagesRun pulls the image and runs the container in it.
+	ImagesRun = "run"
+	// ImagesIgnore runs the container's command on the host.
+	ImagesIgnore = "ignore"
+	// ImagesRefuse keeps the pod off the node.
+	ImagesRefuse = "refuse"
+)
+
+// Limits of the images in NodeFacts. The coordinator keeps the facts of all nodes in memory: 80 MiB of names at most for 5,000 nodes.
+const (
+	MaxNodeImages     = 128
+	MaxNodeImageBytes = 16 << 10
+	MaxNoSpaceFor     = 16
+)
+
+// NodeImage is an image that is stored on a node, as in status.images of a Kubernetes node.
+type NodeImage struct {
+	// Names are its full references, by digest and by tag.
+	Names     []string
+	SizeBytes int64
 }
 
 // Verdict is what the leader believes of a node.

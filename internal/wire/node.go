@@ -23,17 +23,32 @@ func nodeFromProto(pb *musterv1.Node) (*spec.Node, error) {
 
 // NodeFactsToProto converts what an agent says of its node.
 func NodeFactsToProto(f *spec.NodeFacts) *musterv1.NodeFacts {
+	var images []*musterv1.NodeImage
+	for _, image := range f.StoredImages {
+		images = append(images, &musterv1.NodeImage{Names: image.Names, SizeBytes: image.SizeBytes})
+	}
 	return &musterv1.NodeFacts{
 		Address: f.Address, GuardAddress: f.GuardAddress, GossipAddress: f.GossipAddress, HttpAddress: f.HTTPAddress,
 		Labels: f.Labels, Allocatable: resourcesToProto(f.Allocatable), MaxPods: f.MaxPods, Runtimes: f.Runtimes,
 		Isolation: f.Isolation, Images: f.Images, PodNet: f.PodNet, BootId: f.BootID, Instance: f.Instance,
 		Version: f.Version, Os: f.OS, Arch: f.Arch, Kernel: f.Kernel, Network: f.Network,
 		PrivilegedPods: f.PrivilegedPods, HostPathAllow: f.HostPathAllow, CannotStart: f.CannotStart,
+		NoImages: f.NoImages, StoredImages: images, NoSpaceFor: f.NoSpaceFor,
 	}
 }
 
 // NodeFactsFromProto is the inverse of NodeFactsToProto.
 func NodeFactsFromProto(pb *musterv1.NodeFacts) (*spec.NodeFacts, error) {
+	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
+		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)
+	}
+	if n := len(pb.GetNoSpaceFor()); n > spec.MaxNoSpaceFor {
+		return nil, fmt.Errorf("no_space_for: %d, at most %d", n, spec.MaxNoSpaceFor)
+	}
+	var images []spec.NodeImage
+	for _, image := range pb.GetStoredImages() {
+		images = append(images, spec.NodeImage{Names: image.GetNames(), SizeBytes: image.GetSizeBytes()})
+	}
 	return &spec.NodeFacts{
 		Address: pb.GetAddress(), GuardAddress: pb.GetGuardAddress(), GossipAddress: pb.GetGossipAddress(),
 		HTTPAddress: pb.GetHttpAddress(), Labels: pb.GetLabels(), Allocatable: resourcesFromProto(pb.GetAllocatable()),
@@ -41,6 +56,7 @@ func NodeFactsFromProto(pb *musterv1.NodeFacts) (*spec.NodeFacts, error) {
 		PodNet: pb.GetPodNet(), BootID: pb.GetBootId(), Instance: pb.GetInstance(), Version: pb.GetVersion(),
 		OS: pb.GetOs(), Arch: pb.GetArch(), Kernel: pb.GetKernel(), Network: pb.GetNetwork(),
 		PrivilegedPods: pb.GetPrivilegedPods(), HostPathAllow: pb.GetHostPathAllow(), CannotStart: pb.GetCannotStart(),
+		NoImages: pb.GetNoImages(), StoredImages: images, NoSpaceFor: pb.GetNoSpaceFor(),
 	}, nil
 }
 

@@ -1,17 +1,15 @@
 package process
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"io/fs"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
@@ -83,7 +81,7 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 		return err
 	}
 	if resolv == "" {
-		resolv = NodeResolv(p.rec.OwnNetwork)
+		resolv = dns.NodeResolv(p.rec.OwnNetwork)
 	}
 	files := map[string]string{"resolv.conf": resolv}
 	if name := p.rec.Hostname; name != "" {
@@ -97,49 +95,6 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 		}
 	}
 	return nil
-}
-
-// hostResolv are where the host says who resolves names. The second is there where a local resolver stands before those that it
-// asks itself.
-var hostResolv = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
-
-// maxResolv bounds a file that says who resolves names, in bytes.
-const maxResolv = 64 << 10
-
-// NodeResolv is what this node tells its pods of who resolves names, those with a network of their own or the others.
-func NodeResolv(ownNetwork bool) string { return resolvConf(hostResolv, ownNetwork) }
-
-// resolvConf is what a pod is told of who resolves names: what the host is told, but where the pod has a network of its own
-// no resolver that listens on the host's loopback, where another file names the ones behind it.
-func resolvConf(files []string, ownNetwork bool) string {
-	first := ""
-	for i, path := range files {
-		text, err := os.ReadFile(path)
-		if err != nil || len(text) > maxResolv {
-			continue
-		}
-		if i == 0 {
-			first = string(text)
-		}
-		if !ownNetwork || reachable(text) {
-			return string(text)
-		}
-	}
-	return first
-}
-
-// reachable tells whether any name server is not on loopback.
-func reachable(resolv []byte) bool {
-	for lines := bufio.NewScanner(bytes.NewReader(resolv)); lines.Scan(); {
-		words := strings.Fields(lines.Text())
-		if len(words) < 2 || words[0] != "nameserver" {
-			continue
-		}
-		if addr, err := netip.ParseAddr(words[1]); err == nil && !addr.IsLoopback() {
-			return true
-		}
-	}
-	return false
 }
 
 // makeVolumes makes the pod's own directories, which any user may write in.

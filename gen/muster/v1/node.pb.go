@@ -280,7 +280,7 @@ type NodeFacts struct {
 	Runtimes []string `protobuf:"bytes,8,rep,name=runtimes,proto3" json:"runtimes,omitempty"`
 	// "full", "user" or "none".
 	Isolation string `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
-	// "refuse" or "ignore": whether pods that name an image run here.
+	// What the node does with a container's image: "run" it, "ignore" it and run the command on the host, or "refuse" the pod.
 	Images string `protobuf:"bytes,10,opt,name=images,proto3" json:"images,omitempty"`
 	// The node's own loopback network for pods, such as 127.77.1.0; empty where pods use the node's address.
 	PodNet string `protobuf:"bytes,11,opt,name=pod_net,json=podNet,proto3" json:"pod_net,omitempty"`
@@ -303,7 +303,13 @@ type NodeFacts struct {
 	// The paths of the node that pods may mount otherwise, with what is below them. At most 256.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
 	// Why no pod can start there, such as "no space left on its data directory"; empty when pods can start. Those that run are not affected.
-	CannotStart   string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
+	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
+	// Why the node can't run images, with the remedy; empty if it can, or if --images turns them off.
+	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
+	// Its images, by name. At most 128, with 16 KiB of names; those that pods need have priority.
+	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
+	// Full references of images whose pull recently failed on a full disk. At most 16.
+	NoSpaceFor    []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,6 +491,82 @@ func (x *NodeFacts) GetCannotStart() string {
 	return ""
 }
 
+func (x *NodeFacts) GetNoImages() string {
+	if x != nil {
+		return x.NoImages
+	}
+	return ""
+}
+
+func (x *NodeFacts) GetStoredImages() []*NodeImage {
+	if x != nil {
+		return x.StoredImages
+	}
+	return nil
+}
+
+func (x *NodeFacts) GetNoSpaceFor() []string {
+	if x != nil {
+		return x.NoSpaceFor
+	}
+	return nil
+}
+
+// NodeImage is an image that is stored on a node.
+type NodeImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its full references, by digest and by tag.
+	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// The disk space of its unpacked layers.
+	SizeBytes     int64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeImage) Reset() {
+	*x = NodeImage{}
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeImage) ProtoMessage() {}
+
+func (x *NodeImage) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeImage.ProtoReflect.Descriptor instead.
+func (*NodeImage) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *NodeImage) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *NodeImage) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
 // NodeStatus is what the leader writes of a node.
 type NodeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -506,7 +588,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +600,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[2]
+	mi := &file_muster_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +613,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *NodeStatus) GetVerdict() NodeVerdict {
@@ -587,7 +669,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -599,7 +681,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[3]
+	mi := &file_muster_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -612,7 +694,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -633,7 +715,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -645,7 +727,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[4]
+	mi := &file_muster_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -658,7 +740,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -683,7 +765,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +777,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[5]
+	mi := &file_muster_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +790,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListNodesRequest) GetLabelSelector() string {
@@ -747,7 +829,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -759,7 +841,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[6]
+	mi := &file_muster_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -772,7 +854,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -811,7 +893,7 @@ type WatchNodesRequest struct {
 
 func (x *WatchNodesRequest) Reset() {
 	*x = WatchNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -823,7 +905,7 @@ func (x *WatchNodesRequest) String() string {
 func (*WatchNodesRequest) ProtoMessage() {}
 
 func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -836,7 +918,7 @@ func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WatchNodesRequest) GetLabelSelector() string {
@@ -875,7 +957,7 @@ type WatchNodesResponse struct {
 
 func (x *WatchNodesResponse) Reset() {
 	*x = WatchNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +969,7 @@ func (x *WatchNodesResponse) String() string {
 func (*WatchNodesResponse) ProtoMessage() {}
 
 func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +982,7 @@ func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WatchNodesResponse) GetType() ChangeType {
@@ -935,7 +1017,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1029,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1042,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *UpdateNodeRequest) GetNode() *Node {
@@ -983,7 +1065,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -995,7 +1077,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1008,7 +1090,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *UpdateNodeResponse) GetNode() *Node {
@@ -1039,7 +1121,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1133,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1146,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -1090,7 +1172,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1102,7 +1184,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1115,7 +1197,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 // NodeLease is a node's claim on its pods, written once a session.
@@ -1149,7 +1231,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1243,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1256,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -1269,7 +1351,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xe3\x05\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xdd\x06\n" +
 	"\tNodeFacts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1292,10 +1374,18 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\anetwork\x18\x12 \x01(\tR\anetwork\x12'\n" +
 	"\x0fprivileged_pods\x18\x13 \x01(\bR\x0eprivilegedPods\x12&\n" +
 	"\x0fhost_path_allow\x18\x14 \x03(\tR\rhostPathAllow\x12!\n" +
-	"\fcannot_start\x18\x15 \x01(\tR\vcannotStart\x1a9\n" +
+	"\fcannot_start\x18\x15 \x01(\tR\vcannotStart\x12\x1b\n" +
+	"\tno_images\x18\x16 \x01(\tR\bnoImages\x129\n" +
+	"\rstored_images\x18\x17 \x03(\v2\x14.muster.v1.NodeImageR\fstoredImages\x12 \n" +
+	"\fno_space_for\x18\x18 \x03(\tR\n" +
+	"noSpaceFor\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
+	"\tNodeImage\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xdc\x01\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +
@@ -1382,69 +1472,71 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_muster_v1_node_proto_goTypes = []any{
 	(NodeVerdict)(0),              // 0: muster.v1.NodeVerdict
 	(LeaseState)(0),               // 1: muster.v1.LeaseState
 	(*Node)(nil),                  // 2: muster.v1.Node
 	(*NodeFacts)(nil),             // 3: muster.v1.NodeFacts
-	(*NodeStatus)(nil),            // 4: muster.v1.NodeStatus
-	(*GetNodeRequest)(nil),        // 5: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 6: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 7: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 8: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 9: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 10: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 11: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 12: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 13: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 14: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 15: muster.v1.NodeLease
-	nil,                           // 16: muster.v1.NodeFacts.LabelsEntry
-	(*ObjectMeta)(nil),            // 17: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 18: muster.v1.Taint
-	(*ResourceList)(nil),          // 19: muster.v1.ResourceList
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(ChangeType)(0),               // 21: muster.v1.ChangeType
-	(WriteResult)(0),              // 22: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 23: google.protobuf.Duration
+	(*NodeImage)(nil),             // 4: muster.v1.NodeImage
+	(*NodeStatus)(nil),            // 5: muster.v1.NodeStatus
+	(*GetNodeRequest)(nil),        // 6: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),       // 7: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),      // 8: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 9: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),     // 10: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),    // 11: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),     // 12: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),    // 13: muster.v1.UpdateNodeResponse
+	(*DeleteNodeRequest)(nil),     // 14: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 15: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 16: muster.v1.NodeLease
+	nil,                           // 17: muster.v1.NodeFacts.LabelsEntry
+	(*ObjectMeta)(nil),            // 18: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 19: muster.v1.Taint
+	(*ResourceList)(nil),          // 20: muster.v1.ResourceList
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(ChangeType)(0),               // 22: muster.v1.ChangeType
+	(WriteResult)(0),              // 23: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 24: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	17, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	18, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
 	3,  // 1: muster.v1.Node.facts:type_name -> muster.v1.NodeFacts
-	4,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	15, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	18, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	16, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
-	19, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
-	0,  // 7: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	20, // 8: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	2,  // 9: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	2,  // 10: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	21, // 11: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	2,  // 12: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	2,  // 13: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	2,  // 14: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	22, // 15: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 16: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	23, // 17: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	23, // 18: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	23, // 19: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	5,  // 20: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	7,  // 21: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	9,  // 22: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	11, // 23: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	13, // 24: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	6,  // 25: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	8,  // 26: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	10, // 27: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	12, // 28: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	14, // 29: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	25, // [25:30] is the sub-list for method output_type
-	20, // [20:25] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	5,  // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	16, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	19, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	17, // 5: muster.v1.NodeFacts.labels:type_name -> muster.v1.NodeFacts.LabelsEntry
+	20, // 6: muster.v1.NodeFacts.allocatable:type_name -> muster.v1.ResourceList
+	4,  // 7: muster.v1.NodeFacts.stored_images:type_name -> muster.v1.NodeImage
+	0,  // 8: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	21, // 9: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	2,  // 10: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	2,  // 11: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	22, // 12: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	2,  // 13: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	2,  // 14: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	2,  // 15: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	23, // 16: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	1,  // 17: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	24, // 18: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	24, // 19: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	24, // 20: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	6,  // 21: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	8,  // 22: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	10, // 23: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	12, // 24: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	14, // 25: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	7,  // 26: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	9,  // 27: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	11, // 28: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	13, // 29: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	15, // 30: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	26, // [26:31] is the sub-list for method output_type
+	21, // [21:26] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -1461,7 +1553,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/cgroup"
+	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
@@ -46,8 +47,8 @@ type Config struct {
 	Dir string
 	// Nodes is 1 to MaxNodes.
 	Nodes int
-	// Images is what the agents get as --images: ignore or refuse.
-	Images string
+	// AgentFlags are added to the arguments of every agent.
+	AgentFlags []string
 	// FreePorts never takes a default port.
 	FreePorts bool
 	// Host gives every part a host of its own, when Machines runs them; see hosts.New. Empty: all are on loopback.
@@ -90,9 +91,6 @@ type part struct {
 func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Dev, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
-	}
-	if cfg.Images != "ignore" && cfg.Images != "refuse" {
-		return nil, fmt.Errorf("--images %s: want ignore or refuse", cfg.Images)
 	}
 	abs, err := filepath.Abs(cfg.Dir)
 	if err != nil {
@@ -312,8 +310,9 @@ func (d *Dev) startAgent(name, join, token string) error {
 	args := []string{
 		"agent", "--data-dir", d.dir(name), "--node", name, "--join", join, "--advertise", address,
 		"--gossip-listen", anyPort, "--http-listen", anyPort, "--guard-listen", anyPort,
-		"--images", d.cfg.Images, "--allow-privileged-pods",
+		"--allow-privileged-pods",
 	}
+	args = append(args, d.cfg.AgentFlags...)
 	if os.Geteuid() == 0 {
 		args = append(args, "--run-as", "root")
 	}
@@ -668,7 +667,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 		return processes, err
 	}
 	for _, name := range append(parts, "client.yaml", "muster.json", "pid", "addresses.json", "lock") {
-		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+		if err := supervisor.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}
 	}

@@ -253,7 +253,7 @@ func (c *cluster) start(files ...string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	d, err := New(Config{Program: self, Dir: c.dir, Nodes: 2, Images: "ignore", FreePorts: true, ContextFile: c.contextFile, Files: files},
+	d, err := New(Config{Program: self, Dir: c.dir, Nodes: 2, FreePorts: true, ContextFile: c.contextFile, Files: files},
 		func(_ context.Context, config string, files []string) error {
 			c.applied <- append([]string{config}, files...)
 			return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
+	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/hosts"
 )
@@ -41,7 +41,9 @@ func starting() int { return max(4, 2*runtime.NumCPU()) }
 
 // NewMachines checks cfg, of which Program, Dir, Nodes and Host count: nothing else is touched. Logs go to log.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
-	d, err := New(Config{Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, Images: "ignore", FreePorts: true, Host: cfg.Host}, nil, log, log)
+	d, err := New(Config{
+		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, AgentFlags: []string{"--images", "ignore"}, FreePorts: true, Host: cfg.Host,
+	}, nil, log, log)
 	if err != nil {
 		return nil, err
 	}
@@ -257,5 +259,5 @@ func Discard(ctx context.Context, dir string) error {
 	if err := dropGroups(dir); err != nil {
 		return err
 	}
-	return os.RemoveAll(dir)
+	return supervisor.RemoveAll(dir)
 }

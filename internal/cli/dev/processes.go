@@ -131,8 +131,11 @@ func (p process) inPod(c claim) bool {
 		return false // another user's, so not one of ours
 	}
 	for v := range bytes.SplitSeq(env, []byte{0}) {
-		if path, ok := bytes.CutPrefix(v, []byte("MUSTER_POD_DIR=")); ok {
-			return slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(string(path), d+"/") })
+		// In an image MUSTER_POD_DIR is a path of the container, and MUSTER_SANDBOX has the host's.
+		name, path, _ := strings.Cut(string(v), "=")
+		if (name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX") &&
+			slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
+			return true
 		}
 	}
 	return false

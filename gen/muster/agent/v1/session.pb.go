@@ -1195,6 +1195,7 @@ type ConnectResponse struct {
 	//	*ConnectResponse_Services
 	//	*ConnectResponse_Configs
 	//	*ConnectResponse_RestartGuards
+	//	*ConnectResponse_StandbyImages
 	Message       isConnectResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1309,6 +1310,15 @@ func (x *ConnectResponse) GetRestartGuards() *RestartGuards {
 	return nil
 }
 
+func (x *ConnectResponse) GetStandbyImages() *StandbyImages {
+	if x != nil {
+		if x, ok := x.Message.(*ConnectResponse_StandbyImages); ok {
+			return x.StandbyImages
+		}
+	}
+	return nil
+}
+
 type isConnectResponse_Message interface {
 	isConnectResponse_Message()
 }
@@ -1353,6 +1363,11 @@ type ConnectResponse_RestartGuards struct {
 	RestartGuards *RestartGuards `protobuf:"bytes,30,opt,name=restart_guards,json=restartGuards,proto3,oneof"`
 }
 
+type ConnectResponse_StandbyImages struct {
+	// The images to pull ahead.
+	StandbyImages *StandbyImages `protobuf:"bytes,50,opt,name=standby_images,json=standbyImages,proto3,oneof"`
+}
+
 func (*ConnectResponse_Welcome) isConnectResponse_Message() {}
 
 func (*ConnectResponse_Assignments) isConnectResponse_Message() {}
@@ -1368,6 +1383,118 @@ func (*ConnectResponse_Services) isConnectResponse_Message() {}
 func (*ConnectResponse_Configs) isConnectResponse_Message() {}
 
 func (*ConnectResponse_RestartGuards) isConnectResponse_Message() {}
+
+func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
+
+// StandbyImages are all images that a node keeps for pods that may move to it. A session begins with none.
+type StandbyImages struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 64, and 1 MiB.
+	Images        []*StandbyImage `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StandbyImages) Reset() {
+	*x = StandbyImages{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StandbyImages) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StandbyImages) ProtoMessage() {}
+
+func (x *StandbyImages) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StandbyImages.ProtoReflect.Descriptor instead.
+func (*StandbyImages) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *StandbyImages) GetImages() []*StandbyImage {
+	if x != nil {
+		return x.Images
+	}
+	return nil
+}
+
+// StandbyImage is an image of a pod on another node.
+type StandbyImage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The full reference.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The pod's imageID if its imagePullPolicy is Always. A node with another image of that name pulls it again, once.
+	ImageId string `protobuf:"bytes,2,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
+	// The contents of the pod's pull secrets.
+	DockerConfigs [][]byte `protobuf:"bytes,3,rep,name=docker_configs,json=dockerConfigs,proto3" json:"docker_configs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StandbyImage) Reset() {
+	*x = StandbyImage{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StandbyImage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StandbyImage) ProtoMessage() {}
+
+func (x *StandbyImage) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StandbyImage.ProtoReflect.Descriptor instead.
+func (*StandbyImage) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *StandbyImage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StandbyImage) GetImageId() string {
+	if x != nil {
+		return x.ImageId
+	}
+	return ""
+}
+
+func (x *StandbyImage) GetDockerConfigs() [][]byte {
+	if x != nil {
+		return x.DockerConfigs
+	}
+	return nil
+}
 
 // Welcome says that the session is open.
 type Welcome struct {
@@ -1391,14 +1518,16 @@ type Welcome struct {
 	// The agent's next message is to be its Holdings: only then assignments come.
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
 	// The agent may send its node's facts again when they change.
-	TakesFacts    bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
+	// The coordinator knows nodes that run images. An older one treats them as nodes that refuse images.
+	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1539,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[15]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1552,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{15}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Welcome) GetOwner() string {
@@ -1496,6 +1625,13 @@ func (x *Welcome) GetTakesFacts() bool {
 	return false
 }
 
+func (x *Welcome) GetSupportsImages() bool {
+	if x != nil {
+		return x.SupportsImages
+	}
+	return false
+}
+
 // Assignments is what a node is to run.
 type Assignments struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1517,7 +1653,7 @@ type Assignments struct {
 
 func (x *Assignments) Reset() {
 	*x = Assignments{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1665,7 @@ func (x *Assignments) String() string {
 func (*Assignments) ProtoMessage() {}
 
 func (x *Assignments) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[16]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1678,7 @@ func (x *Assignments) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignments.ProtoReflect.Descriptor instead.
 func (*Assignments) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{16}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Assignments) GetRevision() int64 {
@@ -1615,7 +1751,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1763,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[17]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1776,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{17}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Assignment) GetPod() *v1.Pod {
@@ -1718,7 +1854,7 @@ type RestartGuards struct {
 
 func (x *RestartGuards) Reset() {
 	*x = RestartGuards{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1866,7 @@ func (x *RestartGuards) String() string {
 func (*RestartGuards) ProtoMessage() {}
 
 func (x *RestartGuards) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[18]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1879,7 @@ func (x *RestartGuards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartGuards.ProtoReflect.Descriptor instead.
 func (*RestartGuards) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestartGuards) GetPods() []*RestartGuard {
@@ -1774,7 +1910,7 @@ type RestartGuard struct {
 
 func (x *RestartGuard) Reset() {
 	*x = RestartGuard{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1922,7 @@ func (x *RestartGuard) String() string {
 func (*RestartGuard) ProtoMessage() {}
 
 func (x *RestartGuard) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[19]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +1935,7 @@ func (x *RestartGuard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartGuard.ProtoReflect.Descriptor instead.
 func (*RestartGuard) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestartGuard) GetUid() string {
@@ -1856,7 +1992,7 @@ type RestartBatch struct {
 
 func (x *RestartBatch) Reset() {
 	*x = RestartBatch{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1868,7 +2004,7 @@ func (x *RestartBatch) String() string {
 func (*RestartBatch) ProtoMessage() {}
 
 func (x *RestartBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[20]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1881,7 +2017,7 @@ func (x *RestartBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartBatch.ProtoReflect.Descriptor instead.
 func (*RestartBatch) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestartBatch) GetWords() []*RestartWord {
@@ -1914,7 +2050,7 @@ type RestartWord struct {
 
 func (x *RestartWord) Reset() {
 	*x = RestartWord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1926,7 +2062,7 @@ func (x *RestartWord) String() string {
 func (*RestartWord) ProtoMessage() {}
 
 func (x *RestartWord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[21]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1939,7 +2075,7 @@ func (x *RestartWord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartWord.ProtoReflect.Descriptor instead.
 func (*RestartWord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RestartWord) GetUid() string {
@@ -2004,7 +2140,7 @@ type HeldKey struct {
 
 func (x *HeldKey) Reset() {
 	*x = HeldKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2152,7 @@ func (x *HeldKey) String() string {
 func (*HeldKey) ProtoMessage() {}
 
 func (x *HeldKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[22]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2165,7 @@ func (x *HeldKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldKey.ProtoReflect.Descriptor instead.
 func (*HeldKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HeldKey) GetUid() string {
@@ -2059,7 +2195,7 @@ type StatusAck struct {
 
 func (x *StatusAck) Reset() {
 	*x = StatusAck{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2071,7 +2207,7 @@ func (x *StatusAck) String() string {
 func (*StatusAck) ProtoMessage() {}
 
 func (x *StatusAck) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[23]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2084,7 +2220,7 @@ func (x *StatusAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusAck.ProtoReflect.Descriptor instead.
 func (*StatusAck) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{23}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StatusAck) GetCommitted() []*HeldKey {
@@ -2122,7 +2258,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2270,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[24]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2283,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{24}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Network) GetPodCidr() string {
@@ -2207,7 +2343,7 @@ type NetworkNode struct {
 
 func (x *NetworkNode) Reset() {
 	*x = NetworkNode{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2355,7 @@ func (x *NetworkNode) String() string {
 func (*NetworkNode) ProtoMessage() {}
 
 func (x *NetworkNode) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[25]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2368,7 @@ func (x *NetworkNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkNode.ProtoReflect.Descriptor instead.
 func (*NetworkNode) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{25}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NetworkNode) GetNode() string {
@@ -2273,7 +2409,7 @@ type Services struct {
 
 func (x *Services) Reset() {
 	*x = Services{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2421,7 @@ func (x *Services) String() string {
 func (*Services) ProtoMessage() {}
 
 func (x *Services) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[26]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2434,7 @@ func (x *Services) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Services.ProtoReflect.Descriptor instead.
 func (*Services) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{26}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Services) GetFull() bool {
@@ -2342,7 +2478,7 @@ type NamedService struct {
 
 func (x *NamedService) Reset() {
 	*x = NamedService{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2354,7 +2490,7 @@ func (x *NamedService) String() string {
 func (*NamedService) ProtoMessage() {}
 
 func (x *NamedService) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[27]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2367,7 +2503,7 @@ func (x *NamedService) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedService.ProtoReflect.Descriptor instead.
 func (*NamedService) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{27}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NamedService) GetKey() *ObjectKey {
@@ -2401,7 +2537,7 @@ type Configs struct {
 
 func (x *Configs) Reset() {
 	*x = Configs{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2549,7 @@ func (x *Configs) String() string {
 func (*Configs) ProtoMessage() {}
 
 func (x *Configs) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[28]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2562,7 @@ func (x *Configs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Configs.ProtoReflect.Descriptor instead.
 func (*Configs) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{28}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Configs) GetFull() bool {
@@ -2470,7 +2606,7 @@ type ConfigObject struct {
 
 func (x *ConfigObject) Reset() {
 	*x = ConfigObject{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2482,7 +2618,7 @@ func (x *ConfigObject) String() string {
 func (*ConfigObject) ProtoMessage() {}
 
 func (x *ConfigObject) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[29]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2495,7 +2631,7 @@ func (x *ConfigObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigObject.ProtoReflect.Descriptor instead.
 func (*ConfigObject) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{29}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ConfigObject) GetKey() *ConfigKey {
@@ -2527,7 +2663,7 @@ type ConfigKey struct {
 
 func (x *ConfigKey) Reset() {
 	*x = ConfigKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2539,7 +2675,7 @@ func (x *ConfigKey) String() string {
 func (*ConfigKey) ProtoMessage() {}
 
 func (x *ConfigKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[30]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2552,7 +2688,7 @@ func (x *ConfigKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigKey.ProtoReflect.Descriptor instead.
 func (*ConfigKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{30}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ConfigKey) GetKind() string {
@@ -2589,7 +2725,7 @@ type ObjectKey struct {
 
 func (x *ObjectKey) Reset() {
 	*x = ObjectKey{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2601,7 +2737,7 @@ func (x *ObjectKey) String() string {
 func (*ObjectKey) ProtoMessage() {}
 
 func (x *ObjectKey) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[31]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2614,7 +2750,7 @@ func (x *ObjectKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectKey.ProtoReflect.Descriptor instead.
 func (*ObjectKey) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{31}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ObjectKey) GetNamespace() string {
@@ -2646,6 +2782,7 @@ type Ask struct {
 	//	*Ask_Follow
 	//	*Ask_Forward
 	//	*Ask_Evidence
+	//	*Ask_Image
 	Question      isAsk_Question `protobuf_oneof:"question"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2653,7 +2790,7 @@ type Ask struct {
 
 func (x *Ask) Reset() {
 	*x = Ask{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2665,7 +2802,7 @@ func (x *Ask) String() string {
 func (*Ask) ProtoMessage() {}
 
 func (x *Ask) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[32]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2678,7 +2815,7 @@ func (x *Ask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ask.ProtoReflect.Descriptor instead.
 func (*Ask) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{32}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Ask) GetId() uint64 {
@@ -2749,6 +2886,15 @@ func (x *Ask) GetEvidence() *EvidenceAsk {
 	return nil
 }
 
+func (x *Ask) GetImage() *ImageAsk {
+	if x != nil {
+		if x, ok := x.Question.(*Ask_Image); ok {
+			return x.Image
+		}
+	}
+	return nil
+}
+
 type isAsk_Question interface {
 	isAsk_Question()
 }
@@ -2783,6 +2929,11 @@ type Ask_Evidence struct {
 	Evidence *EvidenceAsk `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
 }
 
+type Ask_Image struct {
+	// An operation on the image store; to be answered through Interact, with the resulting images and then exit code 0.
+	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
+}
+
 func (*Ask_Logs) isAsk_Question() {}
 
 func (*Ask_Results) isAsk_Question() {}
@@ -2794,6 +2945,129 @@ func (*Ask_Follow) isAsk_Question() {}
 func (*Ask_Forward) isAsk_Question() {}
 
 func (*Ask_Evidence) isAsk_Question() {}
+
+func (*Ask_Image) isAsk_Question() {}
+
+// ImageAsk asks for an operation on the image store.
+type ImageAsk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Exactly one.
+	//
+	// Types that are valid to be assigned to Operation:
+	//
+	//	*ImageAsk_List
+	//	*ImageAsk_Pull
+	//	*ImageAsk_Import
+	//	*ImageAsk_Remove
+	Operation     isImageAsk_Operation `protobuf_oneof:"operation"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImageAsk) Reset() {
+	*x = ImageAsk{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImageAsk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImageAsk) ProtoMessage() {}
+
+func (x *ImageAsk) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
+func (*ImageAsk) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *ImageAsk) GetOperation() isImageAsk_Operation {
+	if x != nil {
+		return x.Operation
+	}
+	return nil
+}
+
+func (x *ImageAsk) GetList() bool {
+	if x != nil {
+		if x, ok := x.Operation.(*ImageAsk_List); ok {
+			return x.List
+		}
+	}
+	return false
+}
+
+func (x *ImageAsk) GetPull() string {
+	if x != nil {
+		if x, ok := x.Operation.(*ImageAsk_Pull); ok {
+			return x.Pull
+		}
+	}
+	return ""
+}
+
+func (x *ImageAsk) GetImport() bool {
+	if x != nil {
+		if x, ok := x.Operation.(*ImageAsk_Import); ok {
+			return x.Import
+		}
+	}
+	return false
+}
+
+func (x *ImageAsk) GetRemove() string {
+	if x != nil {
+		if x, ok := x.Operation.(*ImageAsk_Remove); ok {
+			return x.Remove
+		}
+	}
+	return ""
+}
+
+type isImageAsk_Operation interface {
+	isImageAsk_Operation()
+}
+
+type ImageAsk_List struct {
+	// List all images. Always true.
+	List bool `protobuf:"varint,1,opt,name=list,proto3,oneof"`
+}
+
+type ImageAsk_Pull struct {
+	// Pull this reference.
+	Pull string `protobuf:"bytes,2,opt,name=pull,proto3,oneof"`
+}
+
+type ImageAsk_Import struct {
+	// Import the archive that comes as stdin. Always true.
+	Import bool `protobuf:"varint,3,opt,name=import,proto3,oneof"`
+}
+
+type ImageAsk_Remove struct {
+	// Remove this reference or id.
+	Remove string `protobuf:"bytes,4,opt,name=remove,proto3,oneof"`
+}
+
+func (*ImageAsk_List) isImageAsk_Operation() {}
+
+func (*ImageAsk_Pull) isImageAsk_Operation() {}
+
+func (*ImageAsk_Import) isImageAsk_Operation() {}
+
+func (*ImageAsk_Remove) isImageAsk_Operation() {}
 
 // EvidenceAsk asks how the instances of a pod's containers have ended, and what led to it.
 type EvidenceAsk struct {
@@ -2808,7 +3082,7 @@ type EvidenceAsk struct {
 
 func (x *EvidenceAsk) Reset() {
 	*x = EvidenceAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2820,7 +3094,7 @@ func (x *EvidenceAsk) String() string {
 func (*EvidenceAsk) ProtoMessage() {}
 
 func (x *EvidenceAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[33]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2833,7 +3107,7 @@ func (x *EvidenceAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvidenceAsk.ProtoReflect.Descriptor instead.
 func (*EvidenceAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{33}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *EvidenceAsk) GetUid() string {
@@ -2871,7 +3145,7 @@ type ContainerEvidence struct {
 
 func (x *ContainerEvidence) Reset() {
 	*x = ContainerEvidence{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +3157,7 @@ func (x *ContainerEvidence) String() string {
 func (*ContainerEvidence) ProtoMessage() {}
 
 func (x *ContainerEvidence) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[34]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +3170,7 @@ func (x *ContainerEvidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEvidence.ProtoReflect.Descriptor instead.
 func (*ContainerEvidence) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{34}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ContainerEvidence) GetContainer() string {
@@ -2970,7 +3244,7 @@ type InstanceEnd struct {
 
 func (x *InstanceEnd) Reset() {
 	*x = InstanceEnd{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2982,7 +3256,7 @@ func (x *InstanceEnd) String() string {
 func (*InstanceEnd) ProtoMessage() {}
 
 func (x *InstanceEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[35]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2995,7 +3269,7 @@ func (x *InstanceEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceEnd.ProtoReflect.Descriptor instead.
 func (*InstanceEnd) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{35}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *InstanceEnd) GetAttempt() int32 {
@@ -3081,7 +3355,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3367,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[36]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3380,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{36}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -3144,7 +3418,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3156,7 +3430,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3169,7 +3443,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -3237,7 +3511,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3249,7 +3523,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3262,7 +3536,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -3331,7 +3605,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3617,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3630,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -3402,7 +3676,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3688,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3701,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -3472,7 +3746,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3758,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3771,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -3611,7 +3885,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3623,7 +3897,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3636,7 +3910,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -3664,7 +3938,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3950,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3963,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -3712,7 +3986,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3998,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +4011,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -3770,6 +4044,7 @@ type InteractRequest struct {
 	//	*InteractRequest_Taken
 	//	*InteractRequest_Connected
 	//	*InteractRequest_StdoutClosed
+	//	*InteractRequest_Image
 	Output        isInteractRequest_Output `protobuf_oneof:"output"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3777,7 +4052,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3789,7 +4064,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3802,7 +4077,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -3882,6 +4157,15 @@ func (x *InteractRequest) GetStdoutClosed() bool {
 	return false
 }
 
+func (x *InteractRequest) GetImage() *v1.Image {
+	if x != nil {
+		if x, ok := x.Output.(*InteractRequest_Image); ok {
+			return x.Image
+		}
+	}
+	return nil
+}
+
 type isInteractRequest_Output interface {
 	isInteractRequest_Output()
 }
@@ -3922,6 +4206,11 @@ type InteractRequest_StdoutClosed struct {
 	StdoutClosed bool `protobuf:"varint,21,opt,name=stdout_closed,json=stdoutClosed,proto3,oneof"`
 }
 
+type InteractRequest_Image struct {
+	// One result of an ImageAsk.
+	Image *v1.Image `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
+}
+
 func (*InteractRequest_Stdout) isInteractRequest_Output() {}
 
 func (*InteractRequest_Stderr) isInteractRequest_Output() {}
@@ -3935,6 +4224,8 @@ func (*InteractRequest_Taken) isInteractRequest_Output() {}
 func (*InteractRequest_Connected) isInteractRequest_Output() {}
 
 func (*InteractRequest_StdoutClosed) isInteractRequest_Output() {}
+
+func (*InteractRequest_Image) isInteractRequest_Output() {}
 
 // InteractResponse is what somebody says to a command.
 type InteractResponse struct {
@@ -3953,7 +4244,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4256,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4269,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -4049,7 +4340,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4061,7 +4352,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4074,7 +4365,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 // RenewRequest is one renewal. At most 4 KiB, results included.
@@ -4096,7 +4387,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4399,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4412,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -4172,7 +4463,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4184,7 +4475,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4197,7 +4488,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -4218,7 +4509,7 @@ var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\x88\x01\n" +
+	"\x1dmuster/agent/v1/session.proto\x12\x0fmuster.agent.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/event.proto\x1a\x15muster/v1/image.proto\x1a\x14muster/v1/node.proto\x1a\x13muster/v1/pod.proto\x1a\x15muster/v1/probe.proto\x1a\x17muster/v1/service.proto\x1a\x17muster/v1/records.proto\x1a\x15muster/v1/usage.proto\"\x88\x01\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x12\n" +
@@ -4302,7 +4593,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\b \x03(\x04R\vmemoryBytes\x120\n" +
 	"\x06probes\x18\t \x01(\v2\x18.muster.v1.ProbeLatenessR\x06probes\":\n" +
 	"\x03Bye\x123\n" +
-	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\xe9\x03\n" +
+	"\arestart\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arestart\"\xb2\x04\n" +
 	"\x0fConnectResponse\x124\n" +
 	"\awelcome\x18\x01 \x01(\v2\x18.muster.agent.v1.WelcomeH\x00R\awelcome\x12@\n" +
 	"\vassignments\x18\x02 \x01(\v2\x1c.muster.agent.v1.AssignmentsH\x00R\vassignments\x12;\n" +
@@ -4312,8 +4603,15 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\anetwork\x18\x05 \x01(\v2\x18.muster.agent.v1.NetworkH\x00R\anetwork\x127\n" +
 	"\bservices\x18\x06 \x01(\v2\x19.muster.agent.v1.ServicesH\x00R\bservices\x124\n" +
 	"\aconfigs\x18\a \x01(\v2\x18.muster.agent.v1.ConfigsH\x00R\aconfigs\x12G\n" +
-	"\x0erestart_guards\x18\x1e \x01(\v2\x1e.muster.agent.v1.RestartGuardsH\x00R\rrestartGuardsB\t\n" +
-	"\amessage\"\xf2\x02\n" +
+	"\x0erestart_guards\x18\x1e \x01(\v2\x1e.muster.agent.v1.RestartGuardsH\x00R\rrestartGuards\x12G\n" +
+	"\x0estandby_images\x182 \x01(\v2\x1e.muster.agent.v1.StandbyImagesH\x00R\rstandbyImagesB\t\n" +
+	"\amessage\"F\n" +
+	"\rStandbyImages\x125\n" +
+	"\x06images\x18\x01 \x03(\v2\x1d.muster.agent.v1.StandbyImageR\x06images\"d\n" +
+	"\fStandbyImage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\bimage_id\x18\x02 \x01(\tR\aimageId\x12%\n" +
+	"\x0edocker_configs\x18\x03 \x03(\fR\rdockerConfigs\"\x9b\x03\n" +
 	"\aWelcome\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x126\n" +
 	"\tlease_ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bleaseTtl\x12:\n" +
@@ -4330,7 +4628,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12!\n" +
 	"\fask_holdings\x18\t \x01(\bR\vaskHoldings\x12\x1f\n" +
 	"\vtakes_facts\x18) \x01(\bR\n" +
-	"takesFacts\"\xe7\x01\n" +
+	"takesFacts\x12'\n" +
+	"\x0fsupports_images\x182 \x01(\bR\x0esupportsImages\"\xe7\x01\n" +
 	"\vAssignments\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x12=\n" +
@@ -4414,7 +4713,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xe5\x02\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x98\x03\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04logs\x18\x02 \x01(\v2\x18.muster.agent.v1.LogsAskH\x00R\x04logs\x127\n" +
@@ -4422,9 +4721,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04exec\x18\x04 \x01(\v2\x18.muster.agent.v1.ExecAskH\x00R\x04exec\x124\n" +
 	"\x06follow\x18\x14 \x01(\v2\x1a.muster.agent.v1.FollowAskH\x00R\x06follow\x127\n" +
 	"\aforward\x18\x15 \x01(\v2\x1b.muster.agent.v1.ForwardAskH\x00R\aforward\x12:\n" +
-	"\bevidence\x18( \x01(\v2\x1c.muster.agent.v1.EvidenceAskH\x00R\bevidenceB\n" +
+	"\bevidence\x18( \x01(\v2\x1c.muster.agent.v1.EvidenceAskH\x00R\bevidence\x121\n" +
+	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05imageB\n" +
 	"\n" +
-	"\bquestion\"=\n" +
+	"\bquestion\"w\n" +
+	"\bImageAsk\x12\x14\n" +
+	"\x04list\x18\x01 \x01(\bH\x00R\x04list\x12\x14\n" +
+	"\x04pull\x18\x02 \x01(\tH\x00R\x04pull\x12\x18\n" +
+	"\x06import\x18\x03 \x01(\bH\x00R\x06import\x12\x18\n" +
+	"\x06remove\x18\x04 \x01(\tH\x00R\x06removeB\v\n" +
+	"\toperation\"=\n" +
 	"\vEvidenceAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\"\x9c\x02\n" +
@@ -4498,7 +4804,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\"?\n" +
 	"\vAnswerError\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\x93\x02\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xbd\x02\n" +
 	"\x0fInteractRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\x06stdout\x18\x02 \x01(\fH\x00R\x06stdout\x12\x18\n" +
@@ -4507,7 +4813,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\v2\x1c.muster.agent.v1.AnswerErrorH\x00R\x05error\x12\x16\n" +
 	"\x05taken\x18\x06 \x01(\rH\x00R\x05taken\x12\x1e\n" +
 	"\tconnected\x18\x14 \x01(\bH\x00R\tconnected\x12%\n" +
-	"\rstdout_closed\x18\x15 \x01(\bH\x00R\fstdoutClosedB\b\n" +
+	"\rstdout_closed\x18\x15 \x01(\bH\x00R\fstdoutClosed\x12(\n" +
+	"\x05image\x182 \x01(\v2\x10.muster.v1.ImageH\x00R\x05imageB\b\n" +
 	"\x06output\"\x87\x01\n" +
 	"\x10InteractResponse\x12\x16\n" +
 	"\x05stdin\x18\x01 \x01(\fH\x00R\x05stdin\x12#\n" +
@@ -4544,7 +4851,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -4561,58 +4868,62 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*UsageBatch)(nil),                // 12: muster.agent.v1.UsageBatch
 	(*Bye)(nil),                       // 13: muster.agent.v1.Bye
 	(*ConnectResponse)(nil),           // 14: muster.agent.v1.ConnectResponse
-	(*Welcome)(nil),                   // 15: muster.agent.v1.Welcome
-	(*Assignments)(nil),               // 16: muster.agent.v1.Assignments
-	(*Assignment)(nil),                // 17: muster.agent.v1.Assignment
-	(*RestartGuards)(nil),             // 18: muster.agent.v1.RestartGuards
-	(*RestartGuard)(nil),              // 19: muster.agent.v1.RestartGuard
-	(*RestartBatch)(nil),              // 20: muster.agent.v1.RestartBatch
-	(*RestartWord)(nil),               // 21: muster.agent.v1.RestartWord
-	(*HeldKey)(nil),                   // 22: muster.agent.v1.HeldKey
-	(*StatusAck)(nil),                 // 23: muster.agent.v1.StatusAck
-	(*Network)(nil),                   // 24: muster.agent.v1.Network
-	(*NetworkNode)(nil),               // 25: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 26: muster.agent.v1.Services
-	(*NamedService)(nil),              // 27: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 28: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 29: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 30: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 31: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 32: muster.agent.v1.Ask
-	(*EvidenceAsk)(nil),               // 33: muster.agent.v1.EvidenceAsk
-	(*ContainerEvidence)(nil),         // 34: muster.agent.v1.ContainerEvidence
-	(*InstanceEnd)(nil),               // 35: muster.agent.v1.InstanceEnd
-	(*ForwardAsk)(nil),                // 36: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 37: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 38: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 39: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 40: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 41: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 42: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 43: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 44: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 45: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 46: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 47: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 48: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 49: muster.agent.v1.RenewResponse
-	nil,                               // 50: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 51: muster.agent.v1.ConfigObject.DataEntry
-	(*v1.NodeFacts)(nil),              // 52: muster.v1.NodeFacts
-	(*v1.HeldStatus)(nil),             // 53: muster.v1.HeldStatus
-	(*timestamppb.Timestamp)(nil),     // 54: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 55: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 56: muster.v1.ProbeAttempt
-	(*v1.Event)(nil),                  // 57: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 58: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 59: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 60: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 61: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 62: muster.v1.FailoverClass
-	(*v1.Endpoint)(nil),               // 63: muster.v1.Endpoint
-	(*v1.ContainerTerminated)(nil),    // 64: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 65: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 66: muster.v1.TerminalSize
+	(*StandbyImages)(nil),             // 15: muster.agent.v1.StandbyImages
+	(*StandbyImage)(nil),              // 16: muster.agent.v1.StandbyImage
+	(*Welcome)(nil),                   // 17: muster.agent.v1.Welcome
+	(*Assignments)(nil),               // 18: muster.agent.v1.Assignments
+	(*Assignment)(nil),                // 19: muster.agent.v1.Assignment
+	(*RestartGuards)(nil),             // 20: muster.agent.v1.RestartGuards
+	(*RestartGuard)(nil),              // 21: muster.agent.v1.RestartGuard
+	(*RestartBatch)(nil),              // 22: muster.agent.v1.RestartBatch
+	(*RestartWord)(nil),               // 23: muster.agent.v1.RestartWord
+	(*HeldKey)(nil),                   // 24: muster.agent.v1.HeldKey
+	(*StatusAck)(nil),                 // 25: muster.agent.v1.StatusAck
+	(*Network)(nil),                   // 26: muster.agent.v1.Network
+	(*NetworkNode)(nil),               // 27: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 28: muster.agent.v1.Services
+	(*NamedService)(nil),              // 29: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 30: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 31: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 32: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 33: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 34: muster.agent.v1.Ask
+	(*ImageAsk)(nil),                  // 35: muster.agent.v1.ImageAsk
+	(*EvidenceAsk)(nil),               // 36: muster.agent.v1.EvidenceAsk
+	(*ContainerEvidence)(nil),         // 37: muster.agent.v1.ContainerEvidence
+	(*InstanceEnd)(nil),               // 38: muster.agent.v1.InstanceEnd
+	(*ForwardAsk)(nil),                // 39: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 40: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 41: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 42: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 43: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 44: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 45: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 46: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 47: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 48: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 49: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 50: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 51: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 52: muster.agent.v1.RenewResponse
+	nil,                               // 53: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 54: muster.agent.v1.ConfigObject.DataEntry
+	(*v1.NodeFacts)(nil),              // 55: muster.v1.NodeFacts
+	(*v1.HeldStatus)(nil),             // 56: muster.v1.HeldStatus
+	(*timestamppb.Timestamp)(nil),     // 57: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 58: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 59: muster.v1.ProbeAttempt
+	(*v1.Event)(nil),                  // 60: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 61: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 62: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 63: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 64: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 65: muster.v1.FailoverClass
+	(*v1.Endpoint)(nil),               // 66: muster.v1.Endpoint
+	(*v1.ContainerTerminated)(nil),    // 67: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 68: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 69: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 70: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -4621,103 +4932,107 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	11, // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
 	13, // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
 	12, // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	20, // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	22, // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,  // 7: muster.agent.v1.ConnectRequest.holdings:type_name -> muster.agent.v1.Holdings
-	52, // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
+	55, // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
 	6,  // 9: muster.agent.v1.Holdings.all:type_name -> muster.agent.v1.Holding
-	52, // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
-	53, // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
-	54, // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	55, // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
+	56, // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
+	57, // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	10, // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	55, // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	54, // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	56, // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	57, // 17: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	58, // 18: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	58, // 19: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	59, // 20: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	59, // 21: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	59, // 22: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	60, // 23: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	58, // 24: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
-	15, // 25: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
-	16, // 26: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	23, // 27: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	32, // 28: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	24, // 29: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	26, // 30: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	28, // 31: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	18, // 32: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
-	58, // 33: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	58, // 34: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	17, // 35: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	22, // 36: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
-	61, // 37: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	62, // 38: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	50, // 39: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	19, // 40: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
-	58, // 41: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
-	21, // 42: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
-	58, // 43: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
-	22, // 44: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
-	22, // 45: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
-	25, // 46: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	27, // 47: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	31, // 48: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	31, // 49: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	63, // 50: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	29, // 51: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	30, // 52: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	30, // 53: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	51, // 54: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	38, // 55: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	39, // 56: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	37, // 57: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	40, // 58: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	36, // 59: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	33, // 60: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
-	35, // 61: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	54, // 62: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	58, // 63: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	56, // 64: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	64, // 65: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	65, // 66: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	54, // 67: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	58, // 68: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	56, // 69: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	54, // 70: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	66, // 71: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	58, // 72: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	65, // 73: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	65, // 74: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	43, // 75: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	44, // 76: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	42, // 77: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	34, // 78: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	56, // 79: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	56, // 80: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	44, // 81: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	66, // 82: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	58, // 83: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,  // 84: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	58, // 85: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,  // 86: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,  // 87: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	4,  // 88: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	48, // 89: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	41, // 90: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	45, // 91: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,  // 92: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,  // 93: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	14, // 94: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	49, // 95: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	47, // 96: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	46, // 97: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	92, // [92:98] is the sub-list for method output_type
-	86, // [86:92] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	58, // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	57, // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	59, // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	60, // 17: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	61, // 18: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	61, // 19: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	62, // 20: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	62, // 21: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	62, // 22: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	63, // 23: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	61, // 24: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	17, // 25: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
+	18, // 26: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
+	25, // 27: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	34, // 28: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	26, // 29: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	28, // 30: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	30, // 31: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	20, // 32: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
+	15, // 33: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
+	16, // 34: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	61, // 35: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	61, // 36: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	19, // 37: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	24, // 38: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
+	64, // 39: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	65, // 40: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	53, // 41: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	21, // 42: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
+	61, // 43: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
+	23, // 44: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
+	61, // 45: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
+	24, // 46: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
+	24, // 47: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
+	27, // 48: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	29, // 49: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	33, // 50: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	33, // 51: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	66, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	31, // 53: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32, // 54: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32, // 55: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	54, // 56: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	41, // 57: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42, // 58: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40, // 59: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43, // 60: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39, // 61: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36, // 62: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	35, // 63: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38, // 64: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
+	57, // 65: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	61, // 66: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	59, // 67: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	67, // 68: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	68, // 69: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	57, // 70: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	61, // 71: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	59, // 72: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	57, // 73: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	69, // 74: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	61, // 75: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	68, // 76: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	68, // 77: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46, // 78: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47, // 79: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45, // 80: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37, // 81: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	59, // 82: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	59, // 83: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47, // 84: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	70, // 85: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	69, // 86: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	61, // 87: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,  // 88: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	61, // 89: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,  // 90: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,  // 91: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	4,  // 92: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51, // 93: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44, // 94: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48, // 95: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,  // 96: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,  // 97: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	14, // 98: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52, // 99: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50, // 100: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49, // 101: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	96, // [96:102] is the sub-list for method output_type
+	90, // [90:96] is the sub-list for method input_type
+	90, // [90:90] is the sub-list for extension type_name
+	90, // [90:90] is the sub-list for extension extendee
+	0,  // [0:90] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -4745,24 +5060,32 @@ func file_muster_agent_v1_session_proto_init() {
 		(*ConnectResponse_Services)(nil),
 		(*ConnectResponse_Configs)(nil),
 		(*ConnectResponse_RestartGuards)(nil),
+		(*ConnectResponse_StandbyImages)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[32].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[34].OneofWrappers = []any{
 		(*Ask_Logs)(nil),
 		(*Ask_Results)(nil),
 		(*Ask_Exec)(nil),
 		(*Ask_Follow)(nil),
 		(*Ask_Forward)(nil),
 		(*Ask_Evidence)(nil),
+		(*Ask_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[38].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[41].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[35].OneofWrappers = []any{
+		(*ImageAsk_List)(nil),
+		(*ImageAsk_Pull)(nil),
+		(*ImageAsk_Import)(nil),
+		(*ImageAsk_Remove)(nil),
+	}
+	file_muster_agent_v1_session_proto_msgTypes[41].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[44].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
 		(*AnswerRequest_Evidence)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[45].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -4770,8 +5093,9 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_Taken)(nil),
 		(*InteractRequest_Connected)(nil),
 		(*InteractRequest_StdoutClosed)(nil),
+		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[46].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[49].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -4782,7 +5106,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   52,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

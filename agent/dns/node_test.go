@@ -1,4 +1,4 @@
-package process
+package dns
 
 import (
 	"os"
@@ -31,7 +31,7 @@ func TestAPodIsToldOfResolversThatItCanReach(t *testing.T) {
 		"a file too large":                       {[]string{huge, none}, false, ""},
 		"its own network, only the second there": {[]string{none, real}, true, realText},
 	} {
-		if got := resolvConf(c.files, c.own); got != c.want {
+		if got := nodeResolv(c.files, c.own); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -1,0 +1,59 @@
+package agent
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// imageMode is what a node does with images. reason is set if it refuses them because they don't work.
+type imageMode struct{ mode, reason string }
+
+// resolveImages applies the setting --images to a runtime that runs images, or has a reason why it can't.
+func resolveImages(setting string, works bool, reason string) (imageMode, error) {
+	switch {
+	case works:
+		return imageMode{mode: spec.ImagesRun}, nil
+	case setting == spec.ImagesRun:
+		return imageMode{}, fmt.Errorf("--images run: %s", reason)
+	case setting == "":
+		return imageMode{spec.ImagesRefuse, reason}, nil
+	}
+	return imageMode{mode: setting}, nil
+}
+
+// hiddenPaths returns a function that lists what pods must not see: muster's directories and the node's registry credentials.
+func (a *Agent) hiddenPaths(dataDir string) (func() []string, error) {
+	var credentials []string
+	for _, path := range []string{a.cfg.RegistryConfig, a.cfg.RegistryAuth} {
+		if path == "" {
+			continue
+		}
+		abs, err := filepath.Abs(path)
+		if err != nil {
+			return nil, err
+		}
+		credentials = append(credentials, abs)
+	}
+	if fi, err := os.Stat(a.cfg.RegistryAuth); err == nil && fi.Mode()&0o004 != 0 {
+		a.cfg.Log.Warn("registry credentials are readable by all users: change the file's mode to 0600", "path", a.cfg.RegistryAuth)
+	}
+	machine := &datadir.Machine{Own: dataDir}
+	return func() []string { return slices.Concat(machine.Dirs(), credentials) }, nil
+}
+
+// nodeEvent returns a function that records an event about the node.
+func nodeEvent(recorder *event.Recorder, node string) func(warning bool, reason, message string) {
+	return func(warning bool, reason, message string) {
+		kind := spec.EventNormal
+		if warning {
+			kind = spec.EventWarning
+		}
+		recorder.Record(spec.ObjectRef{Kind: "Node", Name: node}, kind, reason, message)
+	}
+}
