@@ -238,6 +238,9 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		d.line(0, "Epoch", fmt.Sprint(p.GetEpoch()))
 	}
 	d.line(0, "Restart Policy", restartPolicy(p.GetSpec().GetRestartPolicy()))
+	if names := p.GetSpec().GetImagePullSecrets(); len(names) > 0 {
+		d.line(0, "Pull Secrets", names...)
+	}
 	seen := map[string]*musterv1.ContainerStatus{}
 	for _, cs := range slices.Concat(s.GetInitContainers(), s.GetContainers()) {
 		seen[cs.GetName()] = cs
@@ -311,8 +314,19 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	d.head(1, c.GetName())
 	if c.GetImage() != "" {
 		d.line(2, "Image", c.GetImage())
+		d.line(2, "Pull Policy", pullPolicy(c))
 	}
-	d.line(2, "Command", quoteArgs(append(slices.Clone(c.GetCommand()), c.GetArgs()...)))
+	if cs.GetImageId() != "" {
+		d.line(2, "Image ID", cs.GetImageId())
+	}
+	if len(c.GetCommand()) > 0 {
+		d.line(2, "Command", quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+	} else if len(c.GetArgs()) > 0 {
+		d.line(2, "Args", quoteArgs(c.GetArgs()))
+	}
+	if s := c.GetLifecycle().GetStopSignal(); s != "" {
+		d.line(2, "Stop Signal", s)
+	}
 	if cs.GetId() != "" {
 		d.line(2, "ID", cs.GetId())
 	}
@@ -330,6 +344,9 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	}
 	if r := c.GetLimits(); r.GetMilliCpu() != 0 || r.GetMemoryBytes() != 0 {
 		d.line(2, "Limits", resources(r))
+	}
+	if n := c.GetEphemeralStorageLimitBytes(); n > 0 {
+		d.line(2, "Ephemeral Storage", fmt.Sprintf("at most %.10gMi", float64(n)/(1<<20)))
 	}
 	for _, k := range probesOf(c) {
 		lines := []string{probeText(k.probe)}
@@ -532,7 +549,7 @@ func containerState(s *musterv1.ContainerState) []string {
 		}
 		lines := []string{fmt.Sprintf("Terminated: %s, %s, %s", t.GetReason(), how, when(t.GetFinishedAt()))}
 		if t.GetMessage() != "" {
-			lines = append(lines, t.GetMessage())
+			lines = append(lines, strings.Split(strings.TrimSpace(t.GetMessage()), "\n")...)
 		}
 		return lines
 	}

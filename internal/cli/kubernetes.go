@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"reflect"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // This file shows objects in the shape that Kubernetes gives them, so that the tools people have understand them. It
@@ -102,6 +104,8 @@ func podSpecFields(s *musterv1.PodSpec) fields {
 		set("containers", each(s.GetContainers(), containerFields)).
 		put("nodeSelector", s.GetNodeSelector()).
 		put("hostname", s.GetHostname()).
+		put("imagePullSecrets", each(s.GetImagePullSecrets(), func(name string) fields { return fields{"name": name} })).
+		set("enableServiceLinks", !s.GetDisableServiceLinks()).
 		put("dnsPolicy", s.GetDnsPolicy()).
 		put("dnsConfig", dnsFields(s.GetDnsConfig())).
 		put("readinessGates", each(s.GetReadinessGates(), func(g string) fields { return fields{"conditionType": g} })).
@@ -173,6 +177,9 @@ func containerSecurityFields(s *musterv1.ContainerSecurity) fields {
 func containerFields(c *musterv1.Container) fields {
 	f := fields{"name": c.GetName()}.
 		put("image", c.GetImage()).
+		put("imagePullPolicy", pullPolicy(c)).
+		set("terminationMessagePath", cmp.Or(c.GetTerminationMessagePath(), spec.DefaultTerminationMessagePath)).
+		set("terminationMessagePolicy", cmp.Or(c.GetTerminationMessagePolicy(), spec.TerminationMessageFile)).
 		put("command", c.GetCommand()).
 		put("args", c.GetArgs()).
 		put("workingDir", c.GetWorkingDir()).
@@ -181,7 +188,7 @@ func containerFields(c *musterv1.Container) fields {
 		put("ports", each(c.GetPorts(), func(p *musterv1.ContainerPort) fields {
 			return fields{"containerPort": p.GetNumber()}.put("name", p.GetName()).put("protocol", p.GetProtocol()).put("hostPort", p.GetHostPort())
 		})).
-		put("resources", fields{}.put("requests", resourceFields(c.GetRequests())).put("limits", resourceFields(c.GetLimits()))).
+		put("resources", fields{}.put("requests", resourceFields(c.GetRequests())).put("limits", limitFields(c))).
 		put("volumeMounts", each(c.GetMounts(), func(m *musterv1.VolumeMount) fields {
 			return fields{"name": m.GetVolume(), "mountPath": m.GetPath()}.put("subPath", m.GetSubPath()).put("readOnly", m.GetReadOnly())
 		})).
@@ -189,7 +196,10 @@ func containerFields(c *musterv1.Container) fields {
 		put("livenessProbe", probeFields(c.GetLiveness())).
 		put("readinessProbe", probeFields(c.GetReadiness())).
 		put("startupProbe", probeFields(c.GetStartup())).
-		put("lifecycle", fields{}.put("postStart", hookFields(c.GetLifecycle().GetPostStart())).put("preStop", hookFields(c.GetLifecycle().GetPreStop()))).
+		put("lifecycle", fields{}.
+			put("stopSignal", c.GetLifecycle().GetStopSignal()).
+			put("postStart", hookFields(c.GetLifecycle().GetPostStart())).
+			put("preStop", hookFields(c.GetLifecycle().GetPreStop()))).
 		put("restartPolicyRules", each(c.GetRestartRules(), func(r *musterv1.RestartRule) fields {
 			operator := "NotIn"
 			if r.GetIn() {
@@ -199,6 +209,22 @@ func containerFields(c *musterv1.Container) fields {
 		}))
 	if c.GetRestartPolicy() != musterv1.RestartPolicy_RESTART_POLICY_UNSPECIFIED {
 		f.set("restartPolicy", restartPolicy(c.GetRestartPolicy()))
+	}
+	return f
+}
+
+// pullPolicy returns a container's imagePullPolicy. Only a container with an image has a default.
+func pullPolicy(c *musterv1.Container) string {
+	if c.GetImage() != "" && c.GetImagePullPolicy() == "" {
+		return string(spec.DefaultPullPolicy(c.GetImage()))
+	}
+	return c.GetImagePullPolicy()
+}
+
+func limitFields(c *musterv1.Container) fields {
+	f := resourceFields(c.GetLimits())
+	if n := c.GetEphemeralStorageLimitBytes(); n != 0 {
+		f.set("ephemeral-storage", strconv.FormatInt(n, 10))
 	}
 	return f
 }
@@ -287,6 +313,7 @@ func portValue(p *musterv1.PortReference) any {
 func containerStatusFields(c *musterv1.ContainerStatus) fields {
 	return fields{"name": c.GetName(), "ready": c.GetReady(), "started": c.GetStarted(), "restartCount": c.GetRestarts(), "image": c.GetImage()}.
 		set("containerID", c.GetId()).
+		set("imageID", c.GetImageId()).
 		set("state", stateFields(c.GetState(), true)).
 		set("lastState", stateFields(c.GetLast(), false))
 }

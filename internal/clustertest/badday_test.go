@@ -139,7 +139,7 @@ func manifestsAreJudged(t *testing.T, c *Cluster) {
 		{"duplicate keys", pod("dup", ", command: [sleep, '2']"), 1, []string{`key "command" already set`}},
 		{"name: yes", pod("yes", ""), 1, []string{"metadata.name: Invalid value: true: must be a string"}},
 		{"empty", "---\n", 1, []string{"no object in it"}},
-		{"warnings alone", pod("warned", ", terminationMessagePath: /x"), 0, []string{"warning: spec.containers[0].terminationMessagePath"}},
+		{"warnings alone", pod("warned", ", resources: {requests: {ephemeral-storage: 1Gi}}"), 0, []string{"warning: spec.containers[0].resources.requests"}},
 		{"many", pod("bad", ", nope: 1, livenessProbe: {httpGet: {port: 99999}}") + "---\n" + pod("good", "") + "---\napiVersion: v9\nkind: Foo\n", 1,
 			[]string{"document 1: pod/bad: spec.containers[0].nope", "document 1: pod/bad: spec.containers[0].livenessProbe.httpGet.port", `document 3: kind: Unsupported value: "Foo"`}},
 	} {

@@ -64,7 +64,7 @@ func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
 		fmt.Fprintf(&containers, `,{"name":"C%d","tty":true}`, i)
 		fmt.Fprintf(&annotations, `,"a %d":""`, i)
 		fmt.Fprintf(&items, `,{"apiVersion":"v1","kind":"Pod","metadata":{"name":"P%d"},"a":1}`, i)
-		fmt.Fprintf(&warnings, `,{"name":"c%d","command":["x"],"imagePullPolicy":"Always"}`, i)
+		fmt.Fprintf(&warnings, `,{"name":"c%d","command":["x"],"resources":{"requests":{"ephemeral-storage":1}}}`, i)
 	}
 	pod := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","annotations":{"a":""%s}},"spec":{"containers":[{"name":"c"}%s]%s}}`
 	for name, text := range map[string]string{
@@ -100,7 +100,7 @@ func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
 func TestWarningsDoNotHideErrors(t *testing.T) {
 	var containers strings.Builder
 	for i := range 60 {
-		fmt.Fprintf(&containers, `{"name":"c%d","command":["x"],"imagePullPolicy":"Always"},`, i)
+		fmt.Fprintf(&containers, `{"name":"c%d","command":["x"],"resources":{"requests":{"ephemeral-storage":1}}},`, i)
 	}
 	text := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[` + containers.String() + `{"name":"c","command":["x"]%s}]}}`
 	o := one(t, fmt.Sprintf(text, ""), Options{})

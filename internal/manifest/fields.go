@@ -39,8 +39,8 @@ const (
 		"volumes.projected.sources.secret.items.path volumes.projected.sources.secret.items.mode " +
 		"dnsPolicy dnsConfig.nameservers dnsConfig.searches dnsConfig.options.name dnsConfig.options.value " +
 		"hostNetwork hostPID hostIPC shareProcessNamespace securityContext.runAsUser securityContext.runAsGroup securityContext.runAsNonRoot " +
-		"securityContext.supplementalGroups securityContext.fsGroup securityContext.seccompProfile.type"
-	podHarmless = "automountServiceAccountToken enableServiceLinks imagePullSecrets preemptionPolicy priorityClassName " +
+		"securityContext.supplementalGroups securityContext.fsGroup securityContext.seccompProfile.type enableServiceLinks imagePullSecrets.name"
+	podHarmless = "automountServiceAccountToken preemptionPolicy priorityClassName " +
 		"schedulerName serviceAccount serviceAccountName"
 
 	containerConverted = "name image command args workingDir restartPolicy " +
@@ -54,8 +54,8 @@ const (
 		"volumeMounts.name volumeMounts.mountPath volumeMounts.readOnly volumeMounts.subPath " +
 		"securityContext.runAsUser securityContext.runAsGroup securityContext.runAsNonRoot " +
 		"securityContext.readOnlyRootFilesystem securityContext.allowPrivilegeEscalation " +
-		"securityContext.capabilities.add securityContext.capabilities.drop securityContext.seccompProfile.type"
-	containerHarmless = "imagePullPolicy terminationMessagePath terminationMessagePolicy"
+		"securityContext.capabilities.add securityContext.capabilities.drop securityContext.seccompProfile.type " +
+		"lifecycle.stopSignal imagePullPolicy terminationMessagePath terminationMessagePolicy"
 
 	probeConverted = "initialDelaySeconds periodSeconds timeoutSeconds successThreshold failureThreshold terminationGracePeriodSeconds " +
 		"exec.command tcpSocket.host tcpSocket.port grpc.port grpc.service grpc.mode " +
@@ -116,7 +116,6 @@ func (f fieldUses) podSpec(at string) {
 	}
 	for _, c := range []string{at + ".containers", at + ".initContainers"} {
 		f.set(c, containerConverted, converted)
-		f.set(c, containerHarmless, harmless)
 		for _, k := range spec.ProbeKinds {
 			f.set(c+"."+k.String()+"Probe", probeConverted, converted)
 		}
@@ -142,6 +141,7 @@ func (f fieldUses) set(at, names string, u use) {
 var unset = map[string]string{
 	"spec.shareProcessNamespace": "false", "spec.setHostnameAsFQDN": "false", "spec.hostUsers": "true", "spec.priority": "0",
 	"spec.securityContext": "{}", "containers.securityContext": "{}", "initContainers.securityContext": "{}",
+	"spec.os": "{linux}", // Kubernetes requires it with lifecycle.stopSignal
 }
 
 var index = regexp.MustCompile(`\[[0-9]+\]$`)

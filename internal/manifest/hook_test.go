@@ -34,7 +34,7 @@ func TestHooksRunACommandSendAGETOrWait(t *testing.T) {
 	const at = "spec.containers[0].lifecycle"
 	for text, want := range map[string]string{
 		`{"preStop":{"tcpSocket":{"port":1}}}`:                  at + ".preStop.tcpSocket: Not built yet",
-		`{"stopSignal":"SIGINT"}`:                               at + ".stopSignal: Not built yet",
+		`{"stopSignal":"SIGFOO"}`:                               at + ".stopSignal: Unsupported value",
 		`{"preStop":{"sleep":{"seconds":9223372036854775807}}}`: at + ".preStop.sleep.seconds: Invalid value",
 		`{"preStart":{}}`:                                       at + ".preStart: Invalid value: unknown field",
 	} {

@@ -375,7 +375,8 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 						}
 					}
 					// The same without the last value: its parents alone make no difference.
-					if reflect.DeepEqual(got, parents(convert, fill, c.root)) && !strings.HasSuffix(path, "spec.hostUsers") { // true is no wish
+					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
+					if reflect.DeepEqual(got, parents(convert, fill, c.root)) && !defaultsToTrue {
 						t.Errorf("%s is dropped in silence", path)
 						return
 					}
@@ -463,6 +464,9 @@ func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
 		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
 		old.Spec.Volumes, pod.Spec.Volumes = kinds(old.Spec.Volumes), kinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
+		if len(found) == 0 { // a few fields may be set once
+			found = spec.ValidatePodUpdate(&pod, &old)
+		}
 		if len(found) != 1 || podFields[keys.ReplaceAllString(found[0].Path, "")] == 0 {
 			t.Errorf("%s: %v", path, lines(found))
 		}

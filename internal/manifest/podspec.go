@@ -58,6 +58,10 @@ func (d *decoder) podSpec(at string, k *corev1.PodSpec) spec.PodSpec {
 		NodeSelector: k.NodeSelector, Hostname: k.Hostname, HostNetwork: k.HostNetwork, HostPID: k.HostPID, HostIPC: k.HostIPC,
 		ShareProcessNamespace: k.ShareProcessNamespace != nil && *k.ShareProcessNamespace,
 		DNSPolicy:             string(k.DNSPolicy), DNS: dnsConfig(k.DNSConfig),
+		DisableServiceLinks: k.EnableServiceLinks != nil && !*k.EnableServiceLinks,
+	}
+	for _, s := range k.ImagePullSecrets {
+		out.ImagePullSecrets = append(out.ImagePullSecrets, s.Name)
 	}
 	if s := k.SecurityContext; s != nil {
 		out.Security = spec.PodSecurity{
@@ -138,10 +142,16 @@ func (d *decoder) container(at string, k *corev1.Container, initial bool) spec.C
 		Liveness:  d.probe(at+".livenessProbe", k.LivenessProbe),
 		Readiness: d.probe(at+".readinessProbe", k.ReadinessProbe),
 		Startup:   d.probe(at+".startupProbe", k.StartupProbe),
+
+		ImagePullPolicy:        spec.PullPolicy(k.ImagePullPolicy),
+		TerminationMessagePath: k.TerminationMessagePath, TerminationMessagePolicy: string(k.TerminationMessagePolicy),
 	}
 	out.EnvFrom = d.envFrom(at+".envFrom", k.EnvFrom)
 	if l := k.Lifecycle; l != nil {
 		out.PostStart, out.PreStop = d.hook(at+".lifecycle.postStart", l.PostStart), d.hook(at+".lifecycle.preStop", l.PreStop)
+		if l.StopSignal != nil {
+			out.StopSignal = string(*l.StopSignal)
+		}
 	}
 	for i := range k.Env {
 		out.Env = append(out.Env, d.env(fmt.Sprintf("%s.env[%d]", at, i), &k.Env[i]))
@@ -252,6 +262,10 @@ const (
 
 func (d *decoder) resources(at string, k *corev1.ResourceRequirements) spec.Resources {
 	out := spec.Resources{Requests: d.resourceList(at+".requests", k.Requests), Limits: d.resourceList(at+".limits", k.Limits)}
+	out.EphemeralStorageLimit = d.amount(at+".limits[ephemeral-storage]", k.Limits[corev1.ResourceEphemeralStorage], 0, maxMemory)
+	if _, given := k.Requests[corev1.ResourceEphemeralStorage]; given {
+		d.warn(at+".requests[ephemeral-storage]", "ignored: placement does not count disk space")
+	}
 	for _, x := range []struct {
 		name           corev1.ResourceName
 		request, limit int64
@@ -279,6 +293,7 @@ func (d *decoder) resourceList(at string, k corev1.ResourceList) spec.ResourceLi
 			out.MilliCPU = d.amount(path, q, resource.Milli, maxMilliCPU)
 		case corev1.ResourceMemory:
 			out.MemoryBytes = d.amount(path, q, 0, maxMemory)
+		case corev1.ResourceEphemeralStorage: // see resources
 		default:
 			d.notBuilt(path)
 		}

@@ -19,9 +19,8 @@ type difference struct {
 }
 
 var differences = []difference{
-	{false, "*.image", spec.Required, "the process runtime has no use for an image"},
-	{true, "*.command", spec.Required, "the process runtime runs commands of the node"},
-	{true, "*.command", spec.NotBuilt, "the process runtime can't know an image's entry point"},
+	{false, "*.image", spec.Required, "a container without an image runs a command of the node"},
+	{true, "*.command", spec.Required, "the same"},
 	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "a negative one means 1 s to Kubernetes; it can only be a mistake"},
 	{true, "*.volumeMounts.mountPath", spec.Invalid, "a relative path, one with .. and / itself are refused before anything is mounted there"},
 	{true, "*.resources.requests[cpu]", spec.NotBuilt, "a request of 0 beside a limit"},

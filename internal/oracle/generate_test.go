@@ -73,6 +73,10 @@ func (t draw) pod() *corev1.Pod {
 		p.Annotations = map[string]string{pick(t, []string{"note", "example.com/Note"}, []string{"", "a b", "x/y/z"}): "any thing"}
 	}
 	p.Spec = t.podSpec()
+	p.Spec.EnableServiceLinks = maybe(t, 30, func() bool { return t.some(50) })
+	if t.some(30) {
+		p.Spec.ImagePullSecrets = []corev1.LocalObjectReference{t.reference()}
+	}
 	if t.flaws == 0 {
 		mend(&p.Spec)
 	}
@@ -237,8 +241,13 @@ func (t draw) podSpec() corev1.PodSpec {
 
 func (t draw) container(name string, initial bool) corev1.Container {
 	c := corev1.Container{
-		Name: name, Image: pick(t, []string{"registry/web:1"}, []string{"", " web"}),
+		Name: name, Image: pick(t, []string{"registry/web:1", "web", "web:latest", "registry:5000/web"}, []string{"", " web"}),
 		Command: []string{"serve"}, WorkingDir: pick(t, []string{"", "", "/srv"}, nil),
+
+		ImagePullPolicy:        pick(t, []corev1.PullPolicy{"", "", "Always", "IfNotPresent", "Never"}, []corev1.PullPolicy{"always"}),
+		TerminationMessagePath: pick(t, []string{"", "/dev/termination-log", "/tmp/end"}, nil),
+		TerminationMessagePolicy: pick(t, []corev1.TerminationMessagePolicy{"", "File", "FallbackToLogsOnError"},
+			[]corev1.TerminationMessagePolicy{"Logs"}),
 	}
 	if t.some(30) {
 		c.Args = []string{"--port", "80"}

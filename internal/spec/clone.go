@@ -32,6 +32,7 @@ func (s PodSpec) Clone() PodSpec {
 		s.Volumes[i].EmptyDir, s.Volumes[i].Files = clonePtr(s.Volumes[i].EmptyDir), s.Volumes[i].Files.clone()
 	}
 	s.NodeSelector, s.DNS = maps.Clone(s.NodeSelector), s.DNS.clone()
+	s.ImagePullSecrets = slices.Clone(s.ImagePullSecrets)
 	sec := &s.Security
 	sec.RunAsUser, sec.RunAsGroup, sec.FSGroup = clonePtr(sec.RunAsUser), clonePtr(sec.RunAsGroup), clonePtr(sec.FSGroup)
 	sec.SupplementalGroups = slices.Clone(sec.SupplementalGroups)

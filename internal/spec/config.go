@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"path"
@@ -138,6 +139,12 @@ func ValidateSecret(s *Secret) []Finding {
 			if _, has := s.Data[k]; s.Type == kind && !has {
 				c.add("data["+k+"]", Required, nil, "")
 			}
+		}
+	}
+	for _, format := range []string{"dockerconfigjson", "dockercfg"} {
+		data, has := s.Data["."+format]
+		if has && s.Type == "kubernetes.io/"+format && json.Unmarshal(data, new(map[string]json.RawMessage)) != nil {
+			c.add("data[."+format+"]", Invalid, nil, "must be a JSON object")
 		}
 	}
 	return c.findings
@@ -327,6 +334,11 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 // Configs are the ConfigMaps and Secrets that the pod uses, each once, sorted.
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
+	for _, name := range p.Spec.ImagePullSecrets {
+		if subdomain(name) == "" { // Kubernetes accepts any name here
+			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
+		}
+	}
 	for _, c := range p.Spec.AllContainers() {
 		for _, e := range c.EnvFrom {
 			seen[ConfigKey{e.Kind, p.Namespace, e.Name}] = true

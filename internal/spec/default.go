@@ -59,6 +59,7 @@ func defaultPodSpec(s *PodSpec) {
 	}
 	defaultPlacement(s)
 	for _, c := range s.AllContainers() {
+		c.clearDefaults()
 		for j := range c.Ports {
 			if c.Ports[j].Protocol == "" {
 				c.Ports[j].Protocol = "TCP"

@@ -21,6 +21,8 @@ type InstanceEnd struct {
 	HookFailed bool `json:",omitempty"`
 	// Why it was asked to end; empty when it ended by itself.
 	Why string `json:",omitempty"`
+	// Hint is the agent's advice on a likely cause; mostly empty.
+	Hint string `json:",omitempty"`
 	// StopTime is when it was asked to end, Grace what it was given; zero when it ended by itself.
 	StopTime time.Time     `json:",omitzero"`
 	Grace    time.Duration `json:",omitempty"`

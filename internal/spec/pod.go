@@ -52,6 +52,10 @@ type PodSpec struct {
 	Affinity                  Affinity           `json:",omitzero"`
 	Tolerations               []Toleration       `json:",omitempty"`
 	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
+	// ImagePullSecrets name Secrets of the pod's namespace with registry credentials; at most 64.
+	ImagePullSecrets []string `json:",omitempty"`
+	// DisableServiceLinks is enableServiceLinks: false. It omits the variables that describe the namespace's Services.
+	DisableServiceLinks bool `json:",omitzero"`
 }
 
 // PodSecurity has what all containers of a pod run as, unless they say otherwise.
@@ -98,11 +102,13 @@ const (
 type Container struct {
 	// Name is a DNS-1123 label, unique in the pod.
 	Name string
-	// Image may be absent: the process runtime has no use for it.
+	// Image is empty for a command of the host.
 	Image string
+	// ImagePullPolicy is empty for the default; see PullPolicy.
+	ImagePullPolicy PullPolicy `json:",omitzero"`
 	// Command and Args form the argv; $(NAME) is expanded from Env.
 	Command, Args []string
-	// WorkingDir is "/" when empty.
+	// WorkingDir defaults to the image's, then to "/".
 	WorkingDir string
 	// EnvFrom are variables that Env overrides; a later one overrides an earlier one. At most 64.
 	EnvFrom   []EnvFrom `json:",omitempty"`
@@ -119,6 +125,10 @@ type Container struct {
 	// RestartRules are looked at before RestartPolicy, which must then be set. At most 20.
 	RestartRules []RestartRule
 	Security     ContainerSecurity `json:",omitzero"`
+	// StopSignal is a name such as "SIGQUIT". It defaults to the image's, then to SIGTERM.
+	StopSignal string `json:",omitzero"`
+	// TerminationMessagePath is empty for DefaultTerminationMessagePath, TerminationMessagePolicy for TerminationMessageFile.
+	TerminationMessagePath, TerminationMessagePolicy string `json:",omitzero"`
 }
 
 // Probe returns the container's probe of that kind, nil where it has none.
@@ -175,6 +185,8 @@ type Port struct {
 // Resources are requests; placement counts them against the node's allocatable. Limits are kept, and warned about.
 type Resources struct {
 	Requests, Limits ResourceList
+	// EphemeralStorageLimit limits the logs and the writable layer, in bytes; 0 means no limit. A pod that exceeds it is evicted.
+	EphemeralStorageLimit int64 `json:",omitzero"`
 }
 
 // ResourceList has the amounts of what a node gives. Zero means none asked for.

@@ -93,8 +93,10 @@ type Condition struct {
 type ContainerStatus struct {
 	Name string
 	// ID is the id of the newest instance, "process://…"; empty before the first.
-	ID       string
-	Image    string
+	ID    string
+	Image string
+	// ImageID is the image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
+	ImageID  string `json:",omitzero"`
 	Started  bool
 	Ready    bool
 	Restarts int32

@@ -56,8 +56,14 @@ var kubernetesNames = map[string]string{
 	"NodeTerm.Labels": "matchExpressions", "NodeTerm.Fields": "matchFields", "PreferredNodeTerm.Term": "preference",
 	"PodAffinity.Required": required[1:], "PodAffinity.Preferred": preferred[1:], "WeightedPodTerm.Term": "podAffinityTerm",
 	"PodTerm.Selector": "labelSelector", "PodTerm.AllNamespaces": "namespaceSelector", "SpreadConstraint.Selector": "labelSelector",
-	"Selector.Labels": "matchLabels", "Selector.Expressions": "matchExpressions",
+	"Container.StopSignal": "lifecycle.stopSignal", "PodSpec.DisableServiceLinks": "enableServiceLinks",
+	"Resources.EphemeralStorageLimit": "limits[ephemeral-storage]",
+	"Selector.Labels":                 "matchLabels", "Selector.Expressions": "matchExpressions",
 }
+
+// settable are the fields that an update may set if the pod lacks them. Older versions dropped them from a manifest with a warning, and
+// that manifest must still apply. They take effect at the next start of a container.
+var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
 // pathOf is the path of a struct's field.
 func pathOf(at string, t reflect.Type, field string) string {
@@ -124,7 +130,9 @@ func (d *changes) compare(at string, a, b reflect.Value) {
 			return
 		}
 		for i := range a.NumField() {
-			d.compare(pathOf(at, a.Type(), a.Type().Field(i).Name), a.Field(i), b.Field(i))
+			if name := a.Type().Field(i).Name; !slices.Contains(settable, name) || !a.Field(i).IsZero() {
+				d.compare(pathOf(at, a.Type(), name), a.Field(i), b.Field(i))
+			}
 		}
 	case reflect.Pointer:
 		if a.IsNil() != b.IsNil() {

@@ -331,12 +331,13 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 				c.add(p+"."+kind.String()+"Probe", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 			}
 		}
-		if k.PostStart != nil || k.PreStop != nil {
+		if k.PostStart != nil || k.PreStop != nil || k.StopSignal != "" {
 			c.add(p+".lifecycle", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 		}
 	}
 	c.hostPorts(at, s)
 	c.dns(at, s)
+	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
 }
 
 // name checks a label-like name that must be unique among seen.
@@ -400,16 +401,8 @@ func (c *checker) probesAndHooks(at string, k *Container, grace time.Duration) {
 }
 
 func (c *checker) container(at string, k *Container, volumes map[string]*Volume) {
-	if strings.TrimSpace(k.Image) != k.Image {
-		c.add(at+".image", Invalid, k.Image, "must not have leading or trailing whitespace")
-	}
-	if len(k.Command) == 0 {
-		if k.Image != "" {
-			c.add(at+".command", NotBuilt, nil, "the process runtime has no images, so it can't know the entry point of one: give the command")
-		} else {
-			c.add(at+".command", Required, nil, "")
-		}
-	}
+	c.image(at, k)
+	c.termination(at, k)
 	if k.WorkingDir != "" && !path.IsAbs(k.WorkingDir) {
 		c.add(at+".workingDir", Invalid, k.WorkingDir, "must be an absolute path")
 	}
@@ -546,6 +539,9 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 }
 
 func (c *checker) resources(at string, r *Resources) {
+	if r.EphemeralStorageLimit < 0 {
+		c.add(at+".limits[ephemeral-storage]", Invalid, r.EphemeralStorageLimit, "must be greater than or equal to 0")
+	}
 	for _, x := range []struct {
 		name           string
 		request, limit int64

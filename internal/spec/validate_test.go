@@ -219,7 +219,15 @@ func TestPodsAreRefusedFieldByField(t *testing.T) {
 			one := spec.Container{Name: "c", Command: []string{"x"}}
 			p.Spec.Containers = []spec.Container{one, one, {Command: []string{"x"}}, {Name: "C", Command: []string{"x"}}}
 		}, []string{`spec.containers[1].name: Duplicate value: "c"`, "spec.containers[2].name: Required value", `spec.containers[3].name: Invalid value: "C": ` + label}},
-		{"an image without a command", container(func(c *spec.Container) { c.Image, c.Command = "nginx", nil }), []string{c + "command: Not built yet: the process runtime has no images, so it can't know the entry point of one: give the command"}},
+		{"unknown policies and signal", container(func(c *spec.Container) {
+			c.ImagePullPolicy, c.StopSignal, c.TerminationMessagePath, c.TerminationMessagePolicy = "always", "QUIT", "/", "Logs"
+		}), []string{
+			c + `imagePullPolicy: Unsupported value: "always": supported values: "Always", "IfNotPresent", "Never"`,
+			c + `lifecycle.stopSignal: Unsupported value: "QUIT": must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`,
+			c + `terminationMessagePath: Invalid value: "/": must be the path of a file`,
+			c + `terminationMessagePolicy: Unsupported value: "Logs": supported values: "File", "FallbackToLogsOnError"`,
+		}},
+		{"an image without a command", container(func(c *spec.Container) { c.Image, c.Command = "nginx", nil }), nil},
 		{"no command", container(func(c *spec.Container) { c.Command = nil }), []string{c + "command: Required value"}},
 		{"working directory", container(func(c *spec.Container) { c.WorkingDir = "x" }), []string{c + `workingDir: Invalid value: "x": must be an absolute path`}},
 		{"env", container(func(c *spec.Container) {

@@ -19,6 +19,7 @@ func EvidenceToProto(e *spec.ContainerEvidence) *agentv1.ContainerEvidence {
 		one := &agentv1.InstanceEnd{
 			Attempt: end.Attempt, Terminated: terminatedToProto(&end.Terminated), Probe: probeKinds.to[end.Probe], HookFailed: end.HookFailed,
 			Why: end.Why, StopTime: stamp(end.StopTime), Grace: durationpb.New(end.Grace), MemoryBytes: end.MemoryBytes, MemoryTime: stamp(end.MemoryTime),
+			Hint: end.Hint,
 		}
 		for j := range end.Attempts {
 			one.Results = append(one.Results, ProbeAttemptToProto(id, &end.Attempts[j]))
@@ -46,6 +47,7 @@ func EvidenceFromProto(pb *agentv1.ContainerEvidence) (*spec.ContainerEvidence, 
 			Terminated: *p.terminated(field+".terminated", one.GetTerminated()), Attempt: one.GetAttempt(), Probe: p.anyKind(field+".probe", one.GetProbe()),
 			HookFailed: one.GetHookFailed(), Why: one.GetWhy(), StopTime: p.time(field+".stop_time", one.GetStopTime()),
 			Grace: p.duration(field+".grace", one.GetGrace()), MemoryBytes: one.GetMemoryBytes(), MemoryTime: p.time(field+".memory_time", one.GetMemoryTime()),
+			Hint: one.GetHint(),
 		}
 		if len(one.GetResults()) > spec.KeptEndAttempts {
 			return nil, fmt.Errorf("%s.results: %d, at most %d", field, len(one.GetResults()), spec.KeptEndAttempts)

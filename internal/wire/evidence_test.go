@@ -18,7 +18,7 @@ func TestEvidenceComesBackAsItWas(t *testing.T) {
 		Ends: []spec.InstanceEnd{
 			{Terminated: spec.Terminated{ExitCode: 1, Reason: "Error", ID: "h", StartedAt: at, FinishedAt: at}},
 			{Terminated: spec.Terminated{ExitCode: 137, Signal: 9, Message: "m", ID: "i", StartedAt: at, FinishedAt: at}, Attempt: 1, Probe: spec.Liveness,
-				HookFailed: true, Why: "w", StopTime: at, Grace: time.Second, Attempts: []spec.Attempt{attempt}, MemoryBytes: 5, MemoryTime: at},
+				HookFailed: true, Why: "w", Hint: "h", StopTime: at, Grace: time.Second, Attempts: []spec.Attempt{attempt}, MemoryBytes: 5, MemoryTime: at},
 		},
 		Results: []spec.ProbeAttempt{{ID: spec.ProbeID{Container: "c", Kind: spec.Readiness}, Attempt: attempt}},
 	}

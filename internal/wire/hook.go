@@ -24,10 +24,10 @@ func httpFromProto(pb *musterv1.HttpGetAction) *spec.HTTPAction {
 }
 
 func lifecycleToProto(c *spec.Container) *musterv1.Lifecycle {
-	if c.PostStart == nil && c.PreStop == nil {
+	if c.PostStart == nil && c.PreStop == nil && c.StopSignal == "" {
 		return nil
 	}
-	return &musterv1.Lifecycle{PostStart: hookToProto(c.PostStart), PreStop: hookToProto(c.PreStop)}
+	return &musterv1.Lifecycle{PostStart: hookToProto(c.PostStart), PreStop: hookToProto(c.PreStop), StopSignal: c.StopSignal}
 }
 
 func hookToProto(h *spec.Hook) *musterv1.Hook {

@@ -28,6 +28,7 @@ func podSpecToProto(s *spec.PodSpec) *musterv1.PodSpec {
 		NodeSelector: s.NodeSelector, ReadinessGates: s.ReadinessGates, Hostname: s.Hostname,
 		ShareProcessNamespace: s.ShareProcessNamespace, HostNetwork: s.HostNetwork, HostPid: s.HostPID, HostIpc: s.HostIPC,
 		DnsPolicy: s.DNSPolicy, DnsConfig: dnsToProto(s.DNS),
+		ImagePullSecrets: s.ImagePullSecrets, DisableServiceLinks: s.DisableServiceLinks,
 	}
 	for i := range s.InitContainers {
 		pb.InitContainers = append(pb.InitContainers, containerToProto(&s.InitContainers[i]))
@@ -63,6 +64,7 @@ func (p *parser) podSpec(field string, pb *musterv1.PodSpec) spec.PodSpec {
 		ShareProcessNamespace: pb.GetShareProcessNamespace(),
 		HostNetwork:           pb.GetHostNetwork(), HostPID: pb.GetHostPid(), HostIPC: pb.GetHostIpc(),
 		DNSPolicy: pb.GetDnsPolicy(), DNS: dnsFromProto(pb.GetDnsConfig()),
+		ImagePullSecrets: pb.GetImagePullSecrets(), DisableServiceLinks: pb.GetDisableServiceLinks(),
 	}
 	if sec := pb.GetSecurity(); sec != nil {
 		s.Security = spec.PodSecurity{
@@ -107,6 +109,8 @@ func containerToProto(c *spec.Container) *musterv1.Container {
 		Requests: resourcesToProto(c.Resources.Requests), Limits: resourcesToProto(c.Resources.Limits),
 		Liveness: probeToProto(c.Liveness), Readiness: probeToProto(c.Readiness), Startup: probeToProto(c.Startup),
 		RestartPolicy: restartPolicies.to[c.RestartPolicy], Lifecycle: lifecycleToProto(c),
+		ImagePullPolicy: string(c.ImagePullPolicy), EphemeralStorageLimitBytes: c.Resources.EphemeralStorageLimit,
+		TerminationMessagePath: c.TerminationMessagePath, TerminationMessagePolicy: c.TerminationMessagePolicy,
 	}
 	pb.EnvFrom = envFromsToProto(c.EnvFrom)
 	for i := range c.Env {
@@ -141,7 +145,11 @@ func (p *parser) container(field string, pb *musterv1.Container) spec.Container 
 		PostStart:     p.hook(field+".lifecycle.post_start", pb.GetLifecycle().GetPostStart()),
 		PreStop:       p.hook(field+".lifecycle.pre_stop", pb.GetLifecycle().GetPreStop()),
 		RestartPolicy: in(p, field+".restart_policy", restartPolicies, pb.GetRestartPolicy()),
+
+		ImagePullPolicy: spec.PullPolicy(pb.GetImagePullPolicy()), StopSignal: pb.GetLifecycle().GetStopSignal(),
+		TerminationMessagePath: pb.GetTerminationMessagePath(), TerminationMessagePolicy: pb.GetTerminationMessagePolicy(),
 	}
+	c.Resources.EphemeralStorageLimit = pb.GetEphemeralStorageLimitBytes()
 	c.EnvFrom = envFromsFromProto(pb.GetEnvFrom())
 	for _, e := range pb.GetEnv() {
 		c.Env = append(c.Env, envFromProto(e))
@@ -241,7 +249,7 @@ func PodStatusToProto(s *spec.PodStatus) *musterv1.PodStatus {
 func containerStatusesToProto(all []spec.ContainerStatus) (out []*musterv1.ContainerStatus) {
 	for _, c := range all {
 		out = append(out, &musterv1.ContainerStatus{
-			Name: c.Name, Id: c.ID, Image: c.Image, Started: c.Started, Ready: c.Ready, Restarts: c.Restarts,
+			Name: c.Name, Id: c.ID, Image: c.Image, ImageId: c.ImageID, Started: c.Started, Ready: c.Ready, Restarts: c.Restarts,
 			State: stateToProto(c.State), Last: stateToProto(c.Last),
 		})
 	}
@@ -270,7 +278,7 @@ func (p *parser) containerStatuses(field string, all []*musterv1.ContainerStatus
 	for _, c := range all {
 		at := field + "[" + c.GetName() + "]"
 		out = append(out, spec.ContainerStatus{
-			Name: c.GetName(), ID: c.GetId(), Image: c.GetImage(), Started: c.GetStarted(), Ready: c.GetReady(),
+			Name: c.GetName(), ID: c.GetId(), Image: c.GetImage(), ImageID: c.GetImageId(), Started: c.GetStarted(), Ready: c.GetReady(),
 			Restarts: c.GetRestarts(), State: p.state(at+".state", c.GetState()), Last: p.state(at+".last", c.GetLast()),
 		})
 	}

@@ -570,8 +570,12 @@ type PodSpec struct {
 	Tolerations []*Toleration `protobuf:"bytes,21,rep,name=tolerations,proto3" json:"tolerations,omitempty"`
 	// How like pods are spread; at most 16.
 	TopologySpreadConstraints []*TopologySpreadConstraint `protobuf:"bytes,22,rep,name=topology_spread_constraints,json=topologySpreadConstraints,proto3" json:"topology_spread_constraints,omitempty"`
-	unknownFields             protoimpl.UnknownFields
-	sizeCache                 protoimpl.SizeCache
+	// Names of Secrets in the pod's namespace with registry credentials; at most 64.
+	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
+	// Omits the variables NAME_SERVICE_HOST and NAME_SERVICE_PORT of the namespace's Services. Default false.
+	DisableServiceLinks bool `protobuf:"varint,24,opt,name=disable_service_links,json=disableServiceLinks,proto3" json:"disable_service_links,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PodSpec) Reset() {
@@ -728,6 +732,20 @@ func (x *PodSpec) GetTopologySpreadConstraints() []*TopologySpreadConstraint {
 		return x.TopologySpreadConstraints
 	}
 	return nil
+}
+
+func (x *PodSpec) GetImagePullSecrets() []string {
+	if x != nil {
+		return x.ImagePullSecrets
+	}
+	return nil
+}
+
+func (x *PodSpec) GetDisableServiceLinks() bool {
+	if x != nil {
+		return x.DisableServiceLinks
+	}
+	return false
 }
 
 // DnsConfig is added to what a pod's /etc/resolv.conf says.
@@ -1054,13 +1072,13 @@ type Container struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, unique in the pod.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// May be empty: the process runtime has no use for it.
+	// An image reference; empty runs a command of the host.
 	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
 	// The program and its first arguments; $(NAME) is expanded from env.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
 	// Further arguments, expanded likewise.
 	Args []string `protobuf:"bytes,4,rep,name=args,proto3" json:"args,omitempty"`
-	// Absolute; default "/".
+	// Absolute. Default: the image's, then "/".
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// At most 1,000 variables.
 	Env []*EnvVar `protobuf:"bytes,6,rep,name=env,proto3" json:"env,omitempty"`
@@ -1087,9 +1105,17 @@ type Container struct {
 	// Variables from all keys of ConfigMaps and Secrets, which env overrides; at most 64.
 	EnvFrom []*EnvFrom `protobuf:"bytes,17,rep,name=env_from,json=envFrom,proto3" json:"env_from,omitempty"`
 	// Unset: no hooks.
-	Lifecycle     *Lifecycle `protobuf:"bytes,20,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Lifecycle *Lifecycle `protobuf:"bytes,20,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
+	// "Always", "IfNotPresent" or "Never". Default: "Always" for the tag "latest" and without tag and digest, otherwise "IfNotPresent".
+	ImagePullPolicy string `protobuf:"bytes,21,opt,name=image_pull_policy,json=imagePullPolicy,proto3" json:"image_pull_policy,omitempty"`
+	// The file in which the container may leave a termination message. Default "/dev/termination-log".
+	TerminationMessagePath string `protobuf:"bytes,22,opt,name=termination_message_path,json=terminationMessagePath,proto3" json:"termination_message_path,omitempty"`
+	// "File" (default) or "FallbackToLogsOnError".
+	TerminationMessagePolicy string `protobuf:"bytes,23,opt,name=termination_message_policy,json=terminationMessagePolicy,proto3" json:"termination_message_policy,omitempty"`
+	// The pod is evicted when the container's logs and writable layer exceed this; 0 for no limit.
+	EphemeralStorageLimitBytes int64 `protobuf:"varint,24,opt,name=ephemeral_storage_limit_bytes,json=ephemeralStorageLimitBytes,proto3" json:"ephemeral_storage_limit_bytes,omitempty"`
+	unknownFields              protoimpl.UnknownFields
+	sizeCache                  protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -1246,6 +1272,34 @@ func (x *Container) GetLifecycle() *Lifecycle {
 		return x.Lifecycle
 	}
 	return nil
+}
+
+func (x *Container) GetImagePullPolicy() string {
+	if x != nil {
+		return x.ImagePullPolicy
+	}
+	return ""
+}
+
+func (x *Container) GetTerminationMessagePath() string {
+	if x != nil {
+		return x.TerminationMessagePath
+	}
+	return ""
+}
+
+func (x *Container) GetTerminationMessagePolicy() string {
+	if x != nil {
+		return x.TerminationMessagePolicy
+	}
+	return ""
+}
+
+func (x *Container) GetEphemeralStorageLimitBytes() int64 {
+	if x != nil {
+		return x.EphemeralStorageLimitBytes
+	}
+	return 0
 }
 
 // EnvFrom makes variables of the keys of a ConfigMap or Secret.
@@ -1465,7 +1519,9 @@ type Lifecycle struct {
 	// instance is killed. It may be done twice, should the agent restart meanwhile.
 	PostStart *Hook `protobuf:"bytes,1,opt,name=post_start,json=postStart,proto3" json:"post_start,omitempty"`
 	// Before an instance is asked to end, within its grace; not when it ends by itself, nor when the node's lease runs out.
-	PreStop       *Hook `protobuf:"bytes,2,opt,name=pre_stop,json=preStop,proto3" json:"pre_stop,omitempty"`
+	PreStop *Hook `protobuf:"bytes,2,opt,name=pre_stop,json=preStop,proto3" json:"pre_stop,omitempty"`
+	// The signal that stops the container, such as "SIGQUIT". Default: the image's, then "SIGTERM".
+	StopSignal    string `protobuf:"bytes,3,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1512,6 +1568,13 @@ func (x *Lifecycle) GetPreStop() *Hook {
 		return x.PreStop
 	}
 	return nil
+}
+
+func (x *Lifecycle) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
 }
 
 // Hook is one thing to do.
@@ -2513,7 +2576,9 @@ type ContainerStatus struct {
 	// What it does now.
 	State *ContainerState `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
 	// How the instance before it ended; unset before the first restart.
-	Last          *ContainerState `protobuf:"bytes,8,opt,name=last,proto3" json:"last,omitempty"`
+	Last *ContainerState `protobuf:"bytes,8,opt,name=last,proto3" json:"last,omitempty"`
+	// The image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
+	ImageId       string `protobuf:"bytes,9,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2602,6 +2667,13 @@ func (x *ContainerStatus) GetLast() *ContainerState {
 		return x.Last
 	}
 	return nil
+}
+
+func (x *ContainerStatus) GetImageId() string {
+	if x != nil {
+		return x.ImageId
+	}
+	return ""
 }
 
 // ContainerState is what a container does.
@@ -2818,7 +2890,7 @@ type ContainerTerminated struct {
 	Signal int32 `protobuf:"varint,2,opt,name=signal,proto3" json:"signal,omitempty"`
 	// For example "Completed", "Error", "LeaseExpired".
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence for people; mostly empty.
+	// The container's termination message (at most 4096 bytes), or why it could not start.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// When the instance was started.
 	StartedAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
@@ -5125,7 +5197,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xed\a\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xcf\b\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -5149,7 +5221,9 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"dns_config\x18\x0f \x01(\v2\x14.muster.v1.DnsConfigR\tdnsConfig\x12/\n" +
 	"\baffinity\x18\x14 \x01(\v2\x13.muster.v1.AffinityR\baffinity\x127\n" +
 	"\vtolerations\x18\x15 \x03(\v2\x15.muster.v1.TolerationR\vtolerations\x12c\n" +
-	"\x1btopology_spread_constraints\x18\x16 \x03(\v2#.muster.v1.TopologySpreadConstraintR\x19topologySpreadConstraints\x1a?\n" +
+	"\x1btopology_spread_constraints\x18\x16 \x03(\v2#.muster.v1.TopologySpreadConstraintR\x19topologySpreadConstraints\x12,\n" +
+	"\x12image_pull_secrets\x18\x17 \x03(\tR\x10imagePullSecrets\x122\n" +
+	"\x15disable_service_links\x18\x18 \x01(\bR\x13disableServiceLinks\x1a?\n" +
 	"\x11NodeSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
@@ -5184,7 +5258,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\f_run_as_userB\x0f\n" +
 	"\r_run_as_groupB\x12\n" +
 	"\x10_run_as_non_rootB\x1d\n" +
-	"\x1b_allow_privilege_escalation\"\x94\x06\n" +
+	"\x1b_allow_privilege_escalation\"\xfb\a\n" +
 	"\tContainer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05image\x18\x02 \x01(\tR\x05image\x12\x18\n" +
@@ -5205,7 +5279,11 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\rrestart_rules\x18\x0f \x03(\v2\x16.muster.v1.RestartRuleR\frestartRules\x128\n" +
 	"\bsecurity\x18\x10 \x01(\v2\x1c.muster.v1.ContainerSecurityR\bsecurity\x12-\n" +
 	"\benv_from\x18\x11 \x03(\v2\x12.muster.v1.EnvFromR\aenvFrom\x122\n" +
-	"\tlifecycle\x18\x14 \x01(\v2\x14.muster.v1.LifecycleR\tlifecycle\"e\n" +
+	"\tlifecycle\x18\x14 \x01(\v2\x14.muster.v1.LifecycleR\tlifecycle\x12*\n" +
+	"\x11image_pull_policy\x18\x15 \x01(\tR\x0fimagePullPolicy\x128\n" +
+	"\x18termination_message_path\x18\x16 \x01(\tR\x16terminationMessagePath\x12<\n" +
+	"\x1atermination_message_policy\x18\x17 \x01(\tR\x18terminationMessagePolicy\x12A\n" +
+	"\x1dephemeral_storage_limit_bytes\x18\x18 \x01(\x03R\x1aephemeralStorageLimitBytes\"e\n" +
 	"\aEnvFrom\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x12\n" +
@@ -5219,11 +5297,13 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x11ResourceReference\x12\x1c\n" +
 	"\tcontainer\x18\x01 \x01(\tR\tcontainer\x12\x1a\n" +
 	"\bresource\x18\x02 \x01(\tR\bresource\x12#\n" +
-	"\rdivisor_milli\x18\x03 \x01(\x03R\fdivisorMilli\"g\n" +
+	"\rdivisor_milli\x18\x03 \x01(\x03R\fdivisorMilli\"\x88\x01\n" +
 	"\tLifecycle\x12.\n" +
 	"\n" +
 	"post_start\x18\x01 \x01(\v2\x0f.muster.v1.HookR\tpostStart\x12*\n" +
-	"\bpre_stop\x18\x02 \x01(\v2\x0f.muster.v1.HookR\apreStop\"\xa5\x01\n" +
+	"\bpre_stop\x18\x02 \x01(\v2\x0f.muster.v1.HookR\apreStop\x12\x1f\n" +
+	"\vstop_signal\x18\x03 \x01(\tR\n" +
+	"stopSignal\"\xa5\x01\n" +
 	"\x04Hook\x12+\n" +
 	"\x04exec\x18\x01 \x01(\v2\x15.muster.v1.ExecActionH\x00R\x04exec\x125\n" +
 	"\bhttp_get\x18\x02 \x01(\v2\x18.muster.v1.HttpGetActionH\x00R\ahttpGet\x12.\n" +
@@ -5299,7 +5379,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"containers\x12\x14\n" +
 	"\x05fence\x18\t \x01(\tR\x05fence\x12C\n" +
 	"\x0finit_containers\x18\n" +
-	" \x03(\v2\x1a.muster.v1.ContainerStatusR\x0einitContainers\"\xf7\x01\n" +
+	" \x03(\v2\x1a.muster.v1.ContainerStatusR\x0einitContainers\"\x92\x02\n" +
 	"\x0fContainerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
@@ -5308,7 +5388,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x05ready\x18\x05 \x01(\bR\x05ready\x12\x1a\n" +
 	"\brestarts\x18\x06 \x01(\x05R\brestarts\x12/\n" +
 	"\x05state\x18\a \x01(\v2\x19.muster.v1.ContainerStateR\x05state\x12-\n" +
-	"\x04last\x18\b \x01(\v2\x19.muster.v1.ContainerStateR\x04last\"\xcd\x01\n" +
+	"\x04last\x18\b \x01(\v2\x19.muster.v1.ContainerStateR\x04last\x12\x19\n" +
+	"\bimage_id\x18\t \x01(\tR\aimageId\"\xcd\x01\n" +
 	"\x0eContainerState\x127\n" +
 	"\awaiting\x18\x01 \x01(\v2\x1b.muster.v1.ContainerWaitingH\x00R\awaiting\x127\n" +
 	"\arunning\x18\x02 \x01(\v2\x1b.muster.v1.ContainerRunningH\x00R\arunning\x12@\n" +

@@ -1744,7 +1744,9 @@ type Assignment struct {
 	// It has finished under this epoch: an agent that has nothing of it does not start it.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
 	// Its owner's restart guard is on: liveness restarts it only when RestartGuards say that it may.
-	Guarded       bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
+	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
+	// A failover moved the pod here, or created it as a replacement: its first start does not wait for a registry if the node has the image.
+	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1838,6 +1840,13 @@ func (x *Assignment) GetFinished() bool {
 func (x *Assignment) GetGuarded() bool {
 	if x != nil {
 		return x.Guarded
+	}
+	return false
+}
+
+func (x *Assignment) GetFailover() bool {
+	if x != nil {
+		return x.Failover
 	}
 	return false
 }
@@ -2471,7 +2480,9 @@ type NamedService struct {
 	// Its name and namespace.
 	Key *ObjectKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// By address.
-	Endpoints     []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// The ports that clients dial, in the Service's order; at most 100.
+	Ports         []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2516,6 +2527,13 @@ func (x *NamedService) GetKey() *ObjectKey {
 func (x *NamedService) GetEndpoints() []*v1.Endpoint {
 	if x != nil {
 		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *NamedService) GetPorts() []*v1.EndpointPort {
+	if x != nil {
+		return x.Ports
 	}
 	return nil
 }
@@ -3237,7 +3255,9 @@ type InstanceEnd struct {
 	// The memory that it was last seen with; 0 when that is not known.
 	MemoryBytes int64 `protobuf:"varint,9,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	// When that was.
-	MemoryTime    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=memory_time,json=memoryTime,proto3" json:"memory_time,omitempty"`
+	MemoryTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=memory_time,json=memoryTime,proto3" json:"memory_time,omitempty"`
+	// The agent's advice on a likely cause; mostly empty.
+	Hint          string `protobuf:"bytes,11,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3340,6 +3360,13 @@ func (x *InstanceEnd) GetMemoryTime() *timestamppb.Timestamp {
 		return x.MemoryTime
 	}
 	return nil
+}
+
+func (x *InstanceEnd) GetHint() string {
+	if x != nil {
+		return x.Hint
+	}
+	return ""
 }
 
 // ForwardAsk asks for a connection to a port of a pod.
@@ -4636,7 +4663,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vassignments\x18\x03 \x03(\v2\x1b.muster.agent.v1.AssignmentR\vassignments\x122\n" +
 	"\aremoved\x18\x04 \x03(\v2\x18.muster.agent.v1.HeldKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
-	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\"\x91\x03\n" +
+	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\"\xad\x03\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4648,7 +4675,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x12first_probe_handle\x18\x06 \x01(\rR\x10firstProbeHandle\x12E\n" +
 	"\brestarts\x18\a \x03(\v2).muster.agent.v1.Assignment.RestartsEntryR\brestarts\x12\x1a\n" +
 	"\bfinished\x18\b \x01(\bR\bfinished\x12\x18\n" +
-	"\aguarded\x18\x1e \x01(\bR\aguarded\x1a;\n" +
+	"\aguarded\x18\x1e \x01(\bR\aguarded\x12\x1a\n" +
+	"\bfailover\x18\x1f \x01(\bR\bfailover\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"B\n" +
@@ -4692,10 +4720,11 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\bservices\x18\x02 \x03(\v2\x1d.muster.agent.v1.NamedServiceR\bservices\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ObjectKeyR\aremoved\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"o\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\"\x9e\x01\n" +
 	"\fNamedService\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ObjectKeyR\x03key\x121\n" +
-	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\"\xa0\x01\n" +
+	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\x12-\n" +
+	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\"\xa0\x01\n" +
 	"\aConfigs\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x127\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1d.muster.agent.v1.ConfigObjectR\aobjects\x124\n" +
@@ -4740,7 +4769,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\frestart_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\vrestartTime\x123\n" +
 	"\abackoff\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\abackoff\x121\n" +
 	"\aresults\x18\x05 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12\x10\n" +
-	"\x03log\x18\x06 \x01(\fR\x03log\"\xc3\x03\n" +
+	"\x03log\x18\x06 \x01(\fR\x03log\"\xd7\x03\n" +
 	"\vInstanceEnd\x12\x18\n" +
 	"\aattempt\x18\x01 \x01(\x05R\aattempt\x12>\n" +
 	"\n" +
@@ -4756,7 +4785,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fmemory_bytes\x18\t \x01(\x03R\vmemoryBytes\x12;\n" +
 	"\vmemory_time\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"memoryTime\"2\n" +
+	"memoryTime\x12\x12\n" +
+	"\x04hint\x18\v \x01(\tR\x04hint\"2\n" +
 	"\n" +
 	"ForwardAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x12\n" +
@@ -4920,10 +4950,11 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*v1.Pod)(nil),                    // 64: muster.v1.Pod
 	(v1.FailoverClass)(0),             // 65: muster.v1.FailoverClass
 	(*v1.Endpoint)(nil),               // 66: muster.v1.Endpoint
-	(*v1.ContainerTerminated)(nil),    // 67: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 68: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 69: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 70: muster.v1.Image
+	(*v1.EndpointPort)(nil),           // 67: muster.v1.EndpointPort
+	(*v1.ContainerTerminated)(nil),    // 68: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 69: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 70: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 71: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -4979,60 +5010,61 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	33, // 50: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	33, // 51: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
 	66, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	31, // 53: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32, // 54: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32, // 55: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	54, // 56: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	41, // 57: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42, // 58: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40, // 59: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43, // 60: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39, // 61: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36, // 62: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
-	35, // 63: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38, // 64: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	57, // 65: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	61, // 66: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	59, // 67: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	67, // 68: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	68, // 69: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	57, // 70: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	61, // 71: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	59, // 72: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	57, // 73: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	69, // 74: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	61, // 75: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	68, // 76: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	68, // 77: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46, // 78: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47, // 79: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45, // 80: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37, // 81: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	59, // 82: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	59, // 83: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47, // 84: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	70, // 85: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	69, // 86: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	61, // 87: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,  // 88: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	61, // 89: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,  // 90: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,  // 91: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	4,  // 92: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51, // 93: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44, // 94: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48, // 95: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,  // 96: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,  // 97: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	14, // 98: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52, // 99: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50, // 100: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49, // 101: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	96, // [96:102] is the sub-list for method output_type
-	90, // [90:96] is the sub-list for method input_type
-	90, // [90:90] is the sub-list for extension type_name
-	90, // [90:90] is the sub-list for extension extendee
-	0,  // [0:90] is the sub-list for field type_name
+	67, // 53: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	31, // 54: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32, // 55: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32, // 56: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	54, // 57: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	41, // 58: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42, // 59: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40, // 60: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43, // 61: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39, // 62: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36, // 63: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	35, // 64: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38, // 65: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
+	57, // 66: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	61, // 67: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	59, // 68: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	68, // 69: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	69, // 70: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	57, // 71: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	61, // 72: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	59, // 73: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	57, // 74: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	70, // 75: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	61, // 76: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	69, // 77: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	69, // 78: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46, // 79: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47, // 80: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45, // 81: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37, // 82: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	59, // 83: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	59, // 84: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47, // 85: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	71, // 86: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	70, // 87: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	61, // 88: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,  // 89: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	61, // 90: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,  // 91: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,  // 92: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	4,  // 93: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51, // 94: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44, // 95: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48, // 96: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,  // 97: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,  // 98: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	14, // 99: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52, // 100: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50, // 101: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49, // 102: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	97, // [97:103] is the sub-list for method output_type
+	91, // [91:97] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }

@@ -1,0 +1,124 @@
+package spec
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// PullPolicy defines when a node contacts the registry of a container's image.
+type PullPolicy string
+
+// The pull policies.
+const (
+	// PullAlways resolves the reference before every start of the container.
+	PullAlways PullPolicy = "Always"
+	// PullIfNotPresent pulls only if the node lacks the image.
+	PullIfNotPresent PullPolicy = "IfNotPresent"
+	// PullNever waits until the node has the image.
+	PullNever PullPolicy = "Never"
+)
+
+// The default path and the policies of a termination message.
+const (
+	DefaultTerminationMessagePath    = "/dev/termination-log"
+	TerminationMessageFile           = "File"
+	TerminationMessageFallbackToLogs = "FallbackToLogsOnError"
+)
+
+// maxPullSecrets limits a pod's imagePullSecrets, since a pull may try each of them.
+const maxPullSecrets = 64
+
+// PullPolicy returns the container's imagePullPolicy or its default.
+func (c *Container) PullPolicy() PullPolicy {
+	return cmp.Or(c.ImagePullPolicy, DefaultPullPolicy(c.Image))
+}
+
+// DefaultPullPolicy returns Kubernetes' default: Always for the tag "latest" and for a reference with neither tag nor digest, otherwise
+// IfNotPresent.
+func DefaultPullPolicy(image string) PullPolicy {
+	name, _, hasDigest := strings.Cut(image, "@")
+	_, tag, hasTag := strings.Cut(path.Base(name), ":")
+	if tag == "latest" || image != "" && !hasTag && !hasDigest {
+		return PullAlways
+	}
+	return PullIfNotPresent
+}
+
+// DockerConfig returns the registry credentials in the data of a pull secret; nil if it has none.
+func DockerConfig(data map[string][]byte) []byte {
+	if config, ok := data[".dockerconfigjson"]; ok {
+		return config
+	}
+	return data[".dockercfg"]
+}
+
+// signalNames are the signals 1 to 31 of Linux on amd64 and arm64.
+var signalNames = strings.Fields(`HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN
+	TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS`)
+
+// The range of real-time signals, as glibc and container runtimes number them.
+const sigRTMin, sigRTMax = 34, 64
+
+var signals = func() map[string]int {
+	all := map[string]int{"SIGIOT": 6, "SIGCLD": 17, "SIGPOLL": 29, "SIGRTMIN": sigRTMin, "SIGRTMAX": sigRTMax}
+	for i, name := range signalNames {
+		all["SIG"+name] = i + 1
+	}
+	for n := 1; n <= sigRTMax-sigRTMin; n++ {
+		all["SIGRTMIN+"+strconv.Itoa(n)], all["SIGRTMAX-"+strconv.Itoa(n)] = sigRTMin+n, sigRTMax-n
+	}
+	return all
+}()
+
+// ParseSignal returns the number of a signal that is written as "SIGQUIT", "quit", "3" or "SIGRTMIN+3".
+func ParseSignal(s string) (int, error) {
+	if n, err := strconv.Atoi(s); err == nil && n >= 1 && n <= sigRTMax {
+		return n, nil
+	}
+	if n, ok := signals["SIG"+strings.TrimPrefix(strings.ToUpper(s), "SIG")]; ok {
+		return n, nil
+	}
+	return 0, fmt.Errorf("unknown signal %q", s)
+}
+
+// clearDefaults empties the fields that spell out their default. Objects from versions without these fields then stay equal to their
+// manifests, and keep their template hashes.
+func (c *Container) clearDefaults() {
+	if c.ImagePullPolicy == DefaultPullPolicy(c.Image) {
+		c.ImagePullPolicy = ""
+	}
+	if c.TerminationMessagePath == DefaultTerminationMessagePath {
+		c.TerminationMessagePath = ""
+	}
+	if c.TerminationMessagePolicy == TerminationMessageFile {
+		c.TerminationMessagePolicy = ""
+	}
+}
+
+func (c *checker) image(at string, k *Container) {
+	if strings.TrimSpace(k.Image) != k.Image {
+		c.add(at+".image", Invalid, k.Image, "must not have leading or trailing whitespace")
+	}
+	if len(k.Command) == 0 && k.Image == "" {
+		c.add(at+".command", Required, nil, "")
+	}
+	if !slices.Contains([]PullPolicy{PullAlways, PullIfNotPresent, PullNever}, k.PullPolicy()) {
+		c.add(at+".imagePullPolicy", NotSupported, string(k.ImagePullPolicy), `supported values: "Always", "IfNotPresent", "Never"`)
+	}
+}
+
+func (c *checker) termination(at string, k *Container) {
+	if k.StopSignal != "" && signals[k.StopSignal] == 0 {
+		c.add(at+".lifecycle.stopSignal", NotSupported, k.StopSignal, `must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`)
+	}
+	if p := k.TerminationMessagePath; p != "" && (path.Join("/", p) == "/" || strings.ContainsRune(p, 0)) {
+		c.add(at+".terminationMessagePath", Invalid, p, "must be the path of a file")
+	}
+	if p := k.TerminationMessagePolicy; p != "" && p != TerminationMessageFile && p != TerminationMessageFallbackToLogs {
+		c.add(at+".terminationMessagePolicy", NotSupported, p, `supported values: "File", "FallbackToLogsOnError"`)
+	}
+}
