@@ -303,18 +303,14 @@ func (a *Agent) Run(ctx context.Context) error {
 		MusterDirs: hidden,
 		Isolation:  info.Isolation, PodNetwork: flat != nil, HostAddress: flat == nil && keeper.Info().Node == 0, Limits: info.Limits, PodPIDs: cfg.PodPIDs, ProbeCPUWarning: cfg.ProbeCPUWarning,
 		Allocatable: spec.ResourceList{MilliCPU: int64(cpus()) * 1000, MemoryBytes: memoryBytes()},
-		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, dns.NodeResolv),
-		Dirs: func(r container.PodRef) (string, string, string) {
-			d := runtime.Dirs(r)
-			return d.Pod, d.Home, d.Tmp
-		},
+		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, dns.NodeResolv), ServiceLinks: names.ServiceLinks,
 	}, runner.Deps{
 		Runtime: runtime, Addresses: addresses, Ports: published(flat), Lease: leases, Prober: probes{parts.prober}, Events: recorder,
 		Spent: func(id spec.ProbeID) pod.Spent {
 			cpu, attempts := memory.Spent(id)
 			return pod.Spent{CPU: cpu, Attempts: attempts}
 		},
-		Attempts: memory.Last, Memory: meter.Memory, Failed: room.doubt,
+		Attempts: memory.Last, Memory: meter.Memory, Failed: func(error) { room.doubt() },
 		Notify: attempter.Notify,
 		Log:    log,
 	})

@@ -30,7 +30,7 @@ func mayAsk(flat *hostgw.Network, own func() netip.Addr) func(netip.Addr) bool {
 // tellNames hands what the coordinator says of Services to whoever answers for them.
 func tellNames(names *dns.Names) func(session.Services) {
 	return func(s session.Services) {
-		names.Update(dns.Update{Full: s.Full, Services: s.Services, Removed: s.Removed})
+		names.Update(dns.Update{Full: s.Full, Services: s.Services, Ports: s.Ports, Removed: s.Removed})
 	}
 }
 

@@ -32,13 +32,17 @@ type Names struct {
 	known bool
 	// all has the ready endpoints of each Service, by namespace and name.
 	all map[string]map[string][]spec.Endpoint
+	// ports has the ports of each Service that has any, by namespace and name.
+	ports map[string]map[string][]spec.EndpointPort
 	// hosts has the name of each address.
 	hosts map[netip.Addr]string
 }
 
 // NewNames knows nothing yet, and says so.
 func NewNames() *Names {
-	return &Names{all: map[string]map[string][]spec.Endpoint{}, hosts: map[netip.Addr]string{}}
+	return &Names{
+		all: map[string]map[string][]spec.Endpoint{}, ports: map[string]map[string][]spec.EndpointPort{}, hosts: map[netip.Addr]string{},
+	}
 }
 
 // Update is what has become of Services.
@@ -47,7 +51,9 @@ type Update struct {
 	Full bool
 	// Services are new or changed ones, with their ready endpoints. Nobody writes to them any more.
 	Services map[spec.ObjectName][]spec.Endpoint
-	Removed  []spec.ObjectName
+	// Ports are the ports that clients of those Services dial.
+	Ports   map[spec.ObjectName][]spec.EndpointPort
+	Removed []spec.ObjectName
 }
 
 // Update takes in what has become of Services.
@@ -55,13 +61,16 @@ func (n *Names) Update(u Update) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if u.Full {
+		clear(n.ports)
 		n.all, n.hosts, n.known = map[string]map[string][]spec.Endpoint{}, map[netip.Addr]string{}, true
 	}
 	for _, name := range u.Removed {
 		n.setLocked(name, nil, false)
+		n.setPortsLocked(name, nil)
 	}
 	for name, endpoints := range u.Services {
 		n.setLocked(name, endpoints, true)
+		n.setPortsLocked(name, u.Ports[name])
 	}
 }
 

@@ -15,5 +15,7 @@
 //	                          ▼
 //	           stopping: SIGTERM to all at once, then SIGKILL, sandbox removed ─▶ Stopped (final)
 //
+// Each start of a container with an image follows a PullImage action. A failed pull has its own back-off and is no restart.
+//
 // Rules of the form 8.3.1 in comments and tests are those of docs/probes.md.
 package pod

@@ -3,6 +3,7 @@ package pod
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -19,6 +20,8 @@ const (
 	stopSlack = 5 * time.Second
 	// maxText bounds what others say in a status or an event.
 	maxText = 1024
+	// maxMessages limits the termination messages of a pod, in equal shares for its containers, as the kubelet does.
+	maxMessages = 12 << 10
 )
 
 // Machine decides about one binding of one pod. It is not safe for concurrent use.
@@ -96,6 +99,7 @@ type container struct {
 	// trouble is why it can't be started now.
 	trouble spec.Waiting
 	retry   retry
+	pull    pull
 	due     bool
 	// owesMemory is set until the memory of the newest end is asked for.
 	owesMemory bool
@@ -177,8 +181,15 @@ func (m *Machine) Evict(why string) {
 	m.event(spec.EventWarning, ReasonEvicted, m.evicted, "")
 }
 
-// Idle tells whether no action is under way.
-func (m *Machine) Idle() bool { return len(m.inflight) == 0 }
+// Idle reports whether no action on the sandbox is under way. Pulls don't touch the sandbox.
+func (m *Machine) Idle() bool {
+	for _, a := range m.inflight {
+		if a.Kind != PullImage {
+			return false
+		}
+	}
+	return true
+}
 
 // Done tells how an action ended. Facts that are older than its end must not be given to Decide any more.
 func (m *Machine) Done(now time.Time, w Wanted, seq int, r Result) {
@@ -225,10 +236,18 @@ func (m *Machine) Done(now time.Time, w Wanted, seq int, r Result) {
 		}
 	case RunPostStart:
 		m.hooked(&w, c, a, r)
+	case PullImage:
+		m.pulled(now, w.Pod.Spec.Container(a.Container), c, r)
 	}
 }
 
 func (m *Machine) started(now time.Time, c *container, a Action, r Result, text string) {
+	if r.Failure == None || r.Failure == CannotStart {
+		c.ImageID, c.FailureHint = c.pull.imageID, r.FailureHint
+	}
+	if r.Failure != Fenced {
+		c.pull = pull{}
+	}
 	switch r.Failure {
 	case None:
 		m.event(spec.EventNormal, "Created", "Container created", a.Container)
@@ -298,6 +317,7 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 	}
 	if s.Known && !m.stopped {
 		m.observe(now, &w, &s)
+		m.hint()
 		m.markResets(&w)
 		m.markEnding(&w)
 		switch {
@@ -320,6 +340,7 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 	plan.StatusChanged = !reflect.DeepEqual(status, m.status)
 	m.status, plan.Status = status, status
 	plan.Stopped, plan.Fenced = m.stopped, m.fenced
+	plan.CancelPulls = w.stopping() || status.Phase.Final() || m.evicted != ""
 	if !m.stopped && !status.Phase.Final() {
 		m.planProbes(now, &w, &plan)
 	}
@@ -372,9 +393,27 @@ func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
 	}
 }
 
+// hint reports the FailureHint of instances that have exited with an error, once each.
+func (m *Machine) hint() {
+	for name, c := range m.containers {
+		if c.FailureHint == "" || c.running() || len(c.Ends) == 0 {
+			continue
+		}
+		if end := &c.Ends[len(c.Ends)-1]; end.Reason == "Error" && end.Signal == 0 && end.Why == "" {
+			m.event(spec.EventWarning, "FailureHint", c.FailureHint, name)
+			c.Ends = slices.Clone(c.Ends) // Memory shares the old array
+			c.Ends[len(c.Ends)-1].Hint = c.FailureHint
+		}
+		c.FailureHint = ""
+	}
+}
+
 // see takes in the state of an instance. Older instances than the one that is known are passed over.
 func (m *Machine) see(now time.Time, c *container, in Instance) {
 	in.StartedAt, in.FinishedAt = wall(in.StartedAt), wall(in.FinishedAt)
+	if share := maxMessages / len(m.containers); len(in.Message) > share {
+		in.Message = strings.ToValidUTF8(in.Message[:share], "")
+	}
 	if !in.Running && c.Reset == in.Attempt+1 && !c.Resetter {
 		in.Reason, in.Message = reasonRestartingAll, restartingAllText
 	}
@@ -486,10 +525,17 @@ func (m *Machine) planRun(now time.Time, w *Wanted, s *Seen, plan *Plan) {
 		}
 		return
 	}
+	m.planPulls(now, w, due, plan)
 	for _, sc := range due { // one after the other, in the order of the spec
 		c := m.containers[sc.Name]
 		if m.pending(StartContainer, "") {
 			return
+		}
+		if c.needsImage(w, sc) {
+			if m.pending(PullImage, sc.Name) && c.trouble.Reason == "" && !c.in(s) {
+				return // the first starts in a sandbox keep their order, unless one has failed
+			}
+			continue
 		}
 		if !m.mayRetry(now, &c.retry, plan) {
 			continue

@@ -18,6 +18,10 @@ type Wanted struct {
 	Blocked bool
 	// Guard is the restart guard of the pod's owner.
 	Guard Guard
+	// RunImages means that a container with an image needs it before each start.
+	RunImages bool
+	// Failover means that the pod has moved here from another node.
+	Failover bool
 }
 
 func (w *Wanted) stopping() bool { return w.Stop || w.Pod.Deleting() }
@@ -99,6 +103,8 @@ const (
 	RemoveSandbox
 	// RunPostStart does the postStart hook of Container for its instance ID. It ends with the instance, if not before.
 	RunPostStart
+	// PullImage makes the image of Container ready, by its pull policy. Plan.CancelPulls ends it.
+	PullImage
 )
 
 // String is the action in words.
@@ -114,6 +120,8 @@ func (k ActionKind) String() string {
 		return "remove sandbox"
 	case RunPostStart:
 		return "run postStart hook"
+	case PullImage:
+		return "pull image"
 	}
 	return "nothing"
 }
@@ -129,6 +137,8 @@ type Action struct {
 	Grace     time.Duration
 	// PreStop has the container's preStop hook done first, within Grace; of which MinGrace is left then in any case.
 	PreStop bool
+	// Urgent lets PullImage use the node's copy of the image if the registry is slow or down.
+	Urgent bool
 	// Why is for the log.
 	Why string
 }
@@ -148,6 +158,12 @@ const (
 	Fenced
 	// Other: it is tried again.
 	Other
+	// InvalidImage: the image reference can't be parsed.
+	InvalidImage
+	// ImageAbsent: the node lacks the image, and the pull policy is Never.
+	ImageAbsent
+	// Canceled: Plan.CancelPulls ended the pull.
+	Canceled
 )
 
 // Result is how an action ended.
@@ -157,6 +173,10 @@ type Result struct {
 	Text string
 	// Instance is the new one after StartContainer.
 	Instance Instance
+	// FailureHint is advice for the case that this instance fails; it may be empty.
+	FailureHint string
+	// ImageID is set after a successful PullImage.
+	ImageID string
 	// HookFailed tells of a preStop hook; the instance was stopped all the same.
 	HookFailed bool
 }
@@ -200,7 +220,9 @@ type Plan struct {
 	Stopped bool
 	// Fenced means that the lease has ended the pod: only an assignment by a newer session starts it again.
 	Fenced bool
-	Events []Event
+	// CancelPulls means that no container will start, so no image is needed.
+	CancelPulls bool
+	Events      []Event
 	// Probes are all rows that the prober should have now; Trigger are the ones of them to attempt at once.
 	Probes  []Probe
 	Trigger []Probe
@@ -225,6 +247,8 @@ type Memory struct {
 type ContainerMemory struct {
 	// Instance is the newest one, nil before the first.
 	Instance *Instance
+	// ImageID and FailureHint belong to the newest instance.
+	ImageID, FailureHint string `json:",omitempty"`
 	// Sandbox is when the sandbox was made that the newest instance was last seen in.
 	Sandbox time.Time
 	// Last is how the one before ended.

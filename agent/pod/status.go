@@ -38,6 +38,9 @@ func (m *Machine) describe(now time.Time, w *Wanted, s *Seen) spec.PodStatus {
 func (m *Machine) containerStatus(now time.Time, w *Wanted, sc *spec.Container, c *container) spec.ContainerStatus {
 	st := spec.ContainerStatus{Name: sc.Name, Image: sc.Image, Restarts: c.First, Started: c.started(sc), Ready: c.ready(sc)}
 	waiting := c.trouble
+	if c.pull.progress != "" {
+		waiting = spec.Waiting{Reason: cmp.Or(waiting.Reason, "ContainerCreating"), Message: c.pull.progress}
+	}
 	if c.Instance == nil {
 		if waiting.Reason == "" {
 			waiting.Reason = "ContainerCreating"
@@ -51,7 +54,7 @@ func (m *Machine) containerStatus(now time.Time, w *Wanted, sc *spec.Container, 
 		st.State.Waiting = &waiting
 		return st
 	}
-	st.ID, st.Restarts = c.Instance.ID, c.Instance.Attempt
+	st.ID, st.Restarts, st.ImageID = c.Instance.ID, c.Instance.Attempt, c.ImageID
 	if c.Last != nil {
 		st.Last.Terminated = c.Last
 	}

@@ -215,18 +215,14 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 func newBench(t *testing.T) *bench {
 	b := &bench{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]runner.ProbeRow{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.Spent{}, log: &lockedBuffer{}}
-	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full",
-		Dirs: func(ref container.PodRef) (string, string, string) {
-			d := fmt.Sprintf("/pods/%s-%d", ref.UID, ref.Epoch)
-			return d, d + "/home", d + "/tmp"
-		}}
+	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"}
 	return b
 }
 
 // start makes a runner and runs it; stop ends it as a kill of the agent would, but orderly.
 func (b *bench) start() {
 	b.t.Helper()
-	deps := runner.Deps{Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	deps := runner.Deps{Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func(error) { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
 	if b.published != nil {
 		deps.Ports = b
 	}

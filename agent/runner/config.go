@@ -44,7 +44,7 @@ const (
 	writers = 8
 	// resend is how long a status may go without an acknowledgement before it is said again.
 	resend = 10 * time.Second
-	// measureEvery is how often volumes with a size limit are measured; it is longer where measuring takes long, so that no
+	// measureEvery is how often disk use with a limit is measured; it is longer where measuring takes long, so that no
 	// more than a twentieth of the time goes to it.
 	measureEvery = 10 * time.Second
 	// maxHeld bounds the pods that are held, finished and stopping ones included. More are refused.
@@ -65,9 +65,9 @@ type Config struct {
 	StateDir string
 	// Node is the node's name, HostIP its address until SetHostIP.
 	Node, HostIP string
-	// Path is the PATH of containers: the agent's.
+	// Path is the PATH of containers without an image: the agent's.
 	Path string
-	// RunAsUID and RunAsGID are whom containers run as; both -1 for the agent's own user.
+	// RunAsUID and RunAsGID are whom containers without an image run as; both -1 for the agent's own user.
 	RunAsUID, RunAsGID int
 	// AllowPrivileged runs pods that ask for what spec.PodSpec.Privilege names, and lets pods mount any hostPath; without it only
 	// those below HostPathAllow.
@@ -95,8 +95,9 @@ type Config struct {
 	DNS func() string
 	// Resolv returns what a pod's /etc/resolv.conf has to say, empty for what the node's own says; it may be nil.
 	Resolv func(*spec.Pod) string
-	// Dirs returns a pod's own directory, HOME and TMPDIR; they exist once its sandbox does.
-	Dirs func(container.PodRef) (pod, home, tmp string)
+	// ServiceLinks returns the variables that describe the Services of a namespace, as "NAME=value". known is false until a coordinator
+	// has sent them. It must not block, and may be nil.
+	ServiceLinks func(namespace string) (links []string, known bool)
 }
 
 // Deps are the parts that a runner works with.
@@ -116,8 +117,9 @@ type Deps struct {
 	// when, 0 when that is not known. They must not block, nor call the runner back. Nil: nothing is kept of that.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	Memory   func(uid, container string) (memory int64, at time.Time)
-	// Failed is called when a pod or container could not be started. It must not block. May be nil.
-	Failed func()
+	// Failed is called when a pod or container could not be started, and when a pull found the disk full (syscall.ENOSPC). It must not
+	// block. May be nil.
+	Failed func(error)
 	// Notify makes the GET of a container's hook at a pod's address; agent/probe does. Nil: such hooks fail.
 	Notify func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
 	Log    *slog.Logger
@@ -219,6 +221,8 @@ type Assigned struct {
 	Guarded bool
 	// Finished: it has finished under this epoch, so that where nothing of it is held nothing starts.
 	Finished bool
+	// Failover means that the pod has moved here from another node.
+	Failover bool
 }
 
 // Assignments is what this node is to run, or how that has changed.

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,11 +26,12 @@ func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
 	var err, hookErr error
 	var made container.Pod
 	var started container.Container
+	var hint string
 	switch a.Kind {
 	case pod.EnsureSandbox:
 		made, err = r.ensure(ctx, h, &w)
 	case pod.StartContainer:
-		err = r.counted(ctx, func() error { started, err = r.start(ctx, h, &w, a); return err })
+		err = r.counted(ctx, func() error { started, hint, err = r.start(ctx, h, &w, a); return err })
 	case pod.RunPostStart:
 		err = r.hook(hook, h, w.Pod.Spec.Container(a.Container), a.ID, w.Pod.Spec.Container(a.Container).PostStart)
 	case pod.StopContainer:
@@ -54,13 +56,13 @@ func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
 		return
 	}
 	h.since = r.listing + 1 // what began to be listed before now may lack this
-	res := pod.Result{HookFailed: hookErr != nil}
+	res := pod.Result{HookFailed: hookErr != nil, FailureHint: hint}
 	switch {
 	case err != nil:
 		res.Failure, res.Text = failure(err), err.Error()
 		h.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
-			r.deps.Failed()
+			r.deps.Failed(err)
 		}
 		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "err", err)
 	case a.Kind == pod.EnsureSandbox:
@@ -115,15 +117,12 @@ func (r *Runner) ensure(ctx context.Context, h *held, w *pod.Wanted) (container.
 		return container.Pod{}, misconfigured{err}
 	}
 	cfg := container.PodConfig{
-		PodRef: h.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: s.Hostname, Grace: s.TerminationGrace, IP: r.hostIP(),
+		PodRef: h.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
 		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork, HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
-		Volumes: volumes(w.Pod, r.cfg.Isolation == isolationFull), Limits: podLimits(s, r.cfg.PodPIDs),
+		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.cfg.PodPIDs), UserNamespace: r.userNamespace(w.Pod),
 	}
 	if r.cfg.Resolv != nil {
 		cfg.Resolv = r.cfg.Resolv(w.Pod)
-	}
-	if cfg.Hostname == "" {
-		cfg.Hostname = w.Pod.Name
 	}
 	var err error
 	if !s.HostNetwork {
@@ -203,7 +202,8 @@ func (r *Runner) warnOfSharedPorts(h *held, p *spec.Pod) {
 		for _, port := range ports(p) {
 			if slices.Contains(ports(o.pod), port) {
 				r.record(h, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
-					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses", port, o.pod.Key())})
+					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses, or give pods their own networks "+
+						"(an agent of root with --network host-gw)", port, o.pod.Key())})
 				return
 			}
 		}
@@ -219,14 +219,19 @@ func ports(p *spec.Pod) (all []int32) {
 	return all
 }
 
-func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action) (container.Container, error) {
+// rootlessHint explains the usual failure of an image that expects to be root.
+const rootlessHint = "The container starts as root, but under an agent of an ordinary user it can't switch users or chown files: " +
+	"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
+
+// start starts an instance. hint is its pod.Result.FailureHint.
+func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
-	ip := h.seen.IP
+	ip, img := h.seen.IP, h.images[a.Container]
 	r.mu.Unlock()
 	sc := w.Pod.Spec.Container(a.Container)
-	cfg, skipped, err := r.containerConfig(w.Pod, h.ref, ip, sc, a.Attempt)
+	cfg, skipped, err := r.containerConfig(w.Pod, h.ref, ip, sc, img)
 	if err != nil {
-		return container.Container{}, fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
+		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
 	}
 	if len(skipped) > 0 {
 		r.mu.Lock()
@@ -240,10 +245,15 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 			continue
 		}
 		if err := r.project(ctx, h, w.Pod, v); err != nil {
-			return container.Container{}, err
+			return c, "", err
 		}
 	}
-	return r.deps.Runtime.StartContainer(ctx, h.ref, cfg)
+	if img != nil && cfg.UID == 0 && r.cfg.Isolation == isolationUser {
+		hint = rootlessHint
+	}
+	cfg.Attempt = a.Attempt
+	c, err = r.deps.Runtime.StartContainer(ctx, h.ref, cfg)
+	return c, hint, err
 }
 
 // misconfigured is errMisconfigured without its words.
@@ -259,22 +269,32 @@ type LogOptions struct {
 	Previous bool
 }
 
-// Logs writes what the newest instance of a container wrote, or the one before. ErrNotFound, ErrNotStarted, or the
-// runtime's errors.
+// Logs writes what the newest instance of a container wrote, or the one before. ErrNotFound, ErrNotStarted,
+// container.ErrNotRunning if a known cause keeps it from starting, or the runtime's errors.
 func (r *Runner) Logs(ctx context.Context, uid, name string, o LogOptions, w io.Writer) error {
 	c, err := r.find(uid, name)
 	if err != nil {
 		return err
 	}
-	id := c.ID
+	id, end := c.ID, cmp.Or(c.State.Terminated, c.Last.Terminated)
 	if o.Previous {
-		id = ""
-		if c.Last.Terminated != nil {
-			id = c.Last.Terminated.ID
+		if id, end = "", c.Last.Terminated; end != nil {
+			id = end.ID
 		}
 	}
-	if id == "" {
-		return fmt.Errorf("container %s: %w", name, ErrNotStarted)
+	switch waiting := c.State.Waiting; {
+	case id != "":
+		return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o.LogOptions, w)
+	case end != nil && end.Reason == pod.ReasonStartError:
+		return noLogError(fmt.Sprintf("container %s could not be started, so nothing ran and it has no log: %s", name, end.Message))
+	case waiting != nil && waiting.Message != "" && !o.Previous:
+		return noLogError(fmt.Sprintf("container %s is waiting to start: %s: %s", name, waiting.Reason, waiting.Message))
 	}
-	return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o.LogOptions, w)
+	return fmt.Errorf("container %s: %w", name, ErrNotStarted)
 }
+
+// noLogError is container.ErrNotRunning with the reason why a container has not run.
+type noLogError string
+
+func (e noLogError) Error() string { return string(e) }
+func (noLogError) Unwrap() error   { return container.ErrNotRunning }

@@ -1,8 +1,10 @@
 package runner
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,26 +14,85 @@ import (
 )
 
 // reserved are the variables that are muster's own: the guard knows a pod's processes by them.
-var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR"}
+var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// containerConfig puts together what an instance is started with. Its errors are for people; skipped are keys of ConfigMaps and
-// Secrets that could not be variables.
-func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, attempt int32) (cfg container.ContainerConfig, skipped []string, err error) {
-	cfg = container.ContainerConfig{Name: sc.Name, Attempt: attempt, WorkingDir: sc.WorkingDir, UID: r.cfg.RunAsUID, GID: r.cfg.RunAsGID}
-	if cfg.WorkingDir == "" {
-		cfg.WorkingDir = "/"
+// containerConfig returns what an instance is started with. img is nil for a command of the host. Its errors are for people; skipped are
+// keys of ConfigMaps and Secrets that could not be variables.
+func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
+	cfg container.ContainerConfig, skipped []string, err error,
+) {
+	limits, requests := sc.Resources.Limits, sc.Resources.Requests
+	cfg = container.ContainerConfig{
+		Name: sc.Name, WorkingDir: sc.WorkingDir,
+		Limits:                 container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes},
+		TerminationMessagePath: path.Join("/", cmp.Or(sc.TerminationMessagePath, spec.DefaultTerminationMessagePath)),
+		FallbackToLogs:         sc.TerminationMessagePolicy == spec.TerminationMessageFallbackToLogs,
 	}
-	podDir, home, tmp := r.cfg.Dirs(ref)
-	env := environment{index: map[string]int{}}
-	env.set("PATH", r.cfg.Path)
-	env.set("HOME", home)
-	env.set("TMPDIR", tmp)
-	if skipped, err = r.envFrom(p, sc, &env); err != nil {
+	if sc.StopSignal != "" {
+		if cfg.StopSignal, err = spec.ParseSignal(sc.StopSignal); err != nil {
+			return cfg, nil, fmt.Errorf("lifecycle.stopSignal: %w", err)
+		}
+	}
+	env := newEnvironment("MUSTER_POD_DIR=" + container.ImagePodDir)
+	if img == nil {
+		dirs := r.deps.Runtime.Dirs(ref)
+		env = newEnvironment("PATH="+r.cfg.Path, "HOME="+dirs.Home, "TMPDIR="+dirs.Tmp, "MUSTER_POD_DIR="+dirs.Pod)
+	}
+	if skipped, err = r.variables(p, ref, ip, sc, env); err != nil {
 		return cfg, nil, err
+	}
+	cfg.Env = env.list
+	for _, a := range slices.Concat(sc.Command, sc.Args) {
+		cfg.Argv = append(cfg.Argv, expand(a, env.get))
+	}
+	if err := r.secure(p, sc, &cfg); err != nil {
+		return cfg, nil, err
+	}
+	if img == nil {
+		err = r.applyHost(&cfg, p, sc)
+	} else {
+		cfg.Image = img.ID
+		err = applyImage(&cfg, p, sc, &img.Config)
+	}
+	mapped := img != nil && r.userNamespace(p)
+	if err == nil && mapped {
+		err = refuseUnmapped(&cfg)
+	}
+	if err != nil {
+		return cfg, nil, err
+	}
+	for _, m := range sc.Mounts {
+		mount, err := r.mount(p, m, mapped)
+		if err != nil {
+			return cfg, nil, err
+		}
+		cfg.Mounts = append(cfg.Mounts, mount)
+	}
+	return cfg, skipped, nil
+}
+
+// applyHost completes cfg for a command of the host.
+func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container) error {
+	if len(sc.Command) == 0 {
+		return errors.New("no command, and this node does not run images: set command, or start the agent with --images run")
+	}
+	env := newEnvironment("HOSTNAME=" + hostname(p))
+	env.add(cfg.Env...)
+	cfg.Env, cfg.WorkingDir = env.list, cmp.Or(cfg.WorkingDir, "/")
+	return r.applyHostUser(cfg, &p.Spec.Security, &sc.Security)
+}
+
+func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.Hostname, p.Name) }
+
+// variables adds the variables that $(NAME) can refer to. Later ones win: service links, envFrom, muster's own, env.
+func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, env *environment) ([]string, error) {
+	env.add(r.serviceLinks(p, ref)...)
+	skipped, err := r.envFrom(p, sc, env)
+	if err != nil {
+		return nil, err
 	}
 	env.set("MUSTER_EPOCH", strconv.FormatInt(ref.Epoch, 10))
 	env.set("MUSTER_POD_UID", ref.UID)
-	env.set("MUSTER_POD_DIR", podDir)
 	if r.cfg.DNS != nil {
 		if at := r.cfg.DNS(); at != "" {
 			env.set("MUSTER_DNS", at)
@@ -39,39 +100,35 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	}
 	for _, v := range sc.Env {
 		if slices.Contains(reserved, v.Name) {
-			return cfg, nil, fmt.Errorf("env %s: muster sets it", v.Name)
+			return nil, fmt.Errorf("env %s: muster sets it", v.Name)
 		}
 		value, ok, err := r.variable(p, ip, sc, &v, env.get)
 		if err != nil {
-			return cfg, nil, fmt.Errorf("env %s: %w", v.Name, err)
+			return nil, fmt.Errorf("env %s: %w", v.Name, err)
 		}
 		if strings.ContainsRune(value, 0) {
-			return cfg, nil, fmt.Errorf("env %s: has a zero byte", v.Name)
+			return nil, fmt.Errorf("env %s: has a zero byte", v.Name)
 		}
 		if ok {
 			env.set(v.Name, value)
 		}
 	}
-	cfg.Env = env.list
-	for _, a := range sc.Command {
-		cfg.Argv = append(cfg.Argv, expand(a, env.get))
+	return skipped, nil
+}
+
+// serviceLinks returns the pod's service links. After a restart of the agent, those of the pod's last start stand in until a coordinator
+// answers.
+func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	h := r.pods[ref]
+	if h == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
+		return nil
 	}
-	for _, a := range sc.Args {
-		cfg.Argv = append(cfg.Argv, expand(a, env.get))
+	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
+		h.links = links
 	}
-	if len(sc.Command) == 0 {
-		return cfg, nil, errors.New("no command: there is no image to take one from")
-	}
-	for _, m := range sc.Mounts {
-		mount, err := r.mount(p, m)
-		if err != nil {
-			return cfg, nil, err
-		}
-		cfg.Mounts = append(cfg.Mounts, mount)
-	}
-	limits, requests := sc.Resources.Limits, sc.Resources.Requests
-	cfg.Limits = container.Limits{MilliCPU: limits.MilliCPU, CPURequest: requests.MilliCPU, MemoryBytes: limits.MemoryBytes}
-	return cfg, skipped, r.secure(p, sc, &cfg)
+	return h.links
 }
 
 // variable is the value of a variable; false where it is optional and there is none.
@@ -93,6 +150,21 @@ func (r *Runner) variable(p *spec.Pod, ip string, sc *spec.Container, v *spec.En
 type environment struct {
 	list  []string
 	index map[string]int
+}
+
+func newEnvironment(pairs ...string) *environment {
+	e := &environment{index: map[string]int{}}
+	e.add(pairs...)
+	return e
+}
+
+// add sets variables that are written as NAME=value. It skips malformed ones.
+func (e *environment) add(pairs ...string) {
+	for _, pair := range pairs {
+		if name, value, ok := strings.Cut(pair, "="); ok && name != "" {
+			e.set(name, value)
+		}
+	}
 }
 
 func (e *environment) set(name, value string) {

@@ -66,7 +66,8 @@ func TestEnvironmentIsTheManifestsAndTheDefaultsAlone(t *testing.T) {
 	if refused != "" {
 		t.Fatal(refused)
 	}
-	want := []string{"PATH=/bin", "HOME=/root", "TMPDIR=/pods/u1-5/tmp", "MUSTER_EPOCH=5", "MUSTER_POD_UID=u1", "MUSTER_POD_DIR=/pods/u1-5",
+	want := []string{"HOSTNAME=pod-u1", "PATH=/bin", "HOME=/root", "TMPDIR=/pods/u1-5/tmp",
+		"MUSTER_POD_DIR=/pods/u1-5", "MUSTER_EPOCH=5", "MUSTER_POD_UID=u1",
 		"NAME=serve", "PORT=8080", "URL=http://serve:80/$(LATER)", "LATER=x", "POD_IP=127.77.1.1", "HOST_IP=127.0.0.1", "N=pod-u1", "NS=default", "U=u1",
 		"NODE=n1", "L=shop", "A=c", "RAW=pod-u1$x"}
 	if !slices.Equal(cfg.Env, want) {
@@ -216,6 +217,31 @@ func TestPodsShowTheNodesNewAddress(t *testing.T) {
 		}
 		if s := b.must("u2", 6).Status; s.HostIP != "192.0.2.8" || s.PodIP != "192.0.2.8" {
 			t.Errorf("a pod of the host's network shows host %s and pod %s, want 192.0.2.8", s.HostIP, s.PodIP)
+		}
+	})
+}
+
+func TestServiceLinksOutliveTheAgent(t *testing.T) {
+	const link = "DB_SERVICE_PORT=5432"
+	on(t, func(t *testing.T, b *bench) {
+		b.stop()
+		b.cfg.ServiceLinks = func(string) ([]string, bool) { return []string{link}, true }
+		b.start()
+		without := pod("b")
+		without.Spec.DisableServiceLinks = true
+		b.full(1, fast(pod("a"), 1), fast(without, 2))
+		b.settle(time.Second)
+		b.stop()
+		b.cfg.ServiceLinks = func(string) ([]string, bool) { return nil, false }
+		for _, id := range b.running() {
+			b.fake.Exit(id, 1)
+		}
+		b.start()
+		b.settle(time.Second)
+		for uid, want := range map[string]bool{"a": true, "b": false} {
+			if cfg, _ := b.fake.Config(uid, "web"); cfg.Attempt != 1 || slices.Contains(cfg.Env, link) != want {
+				t.Errorf("pod %s, attempt %d: %q", uid, cfg.Attempt, cfg.Env)
+			}
 		}
 	})
 }

@@ -2,7 +2,6 @@ package runner
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -18,12 +17,7 @@ func Question(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 // LocalEnvironment is what a container's commands would see where there is no pod: base, and above it the container's own
 // variables. field knows fields of pods; missing has the names of variables that are left out, as it does not know theirs.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
-	e := environment{index: map[string]int{}}
-	for _, v := range base {
-		if name, value, ok := strings.Cut(v, "="); ok {
-			e.set(name, value)
-		}
-	}
+	e := newEnvironment(base...)
 	for _, v := range sc.Env {
 		if slices.Contains(reserved, v.Name) {
 			missing = append(missing, v.Name)

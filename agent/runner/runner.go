@@ -65,6 +65,7 @@ type held struct {
 	machine    *pod.Machine
 	class      spec.FailoverClass
 	restarts   map[string]int32
+	failover   bool
 	stop       bool
 	stopReason string
 	// removed: no assignment set has it any more; it is forgotten when it has stopped.
@@ -96,6 +97,11 @@ type held struct {
 	weighAt time.Time
 	// hooks end the hooks that are under way, by instance.
 	hooks map[string]context.CancelFunc
+	// links are the service links of the last start.
+	links []string
+	// pulls cancel the newest pulls, and images are their results, by container.
+	pulls  map[string]context.CancelFunc
+	images map[string]*container.Image
 
 	dirty, saving bool
 	saveAfter     time.Time
@@ -131,6 +137,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 
 func (r *Runner) newHeld(ref container.PodRef, p *spec.Pod, class spec.FailoverClass) *held {
 	h := &held{ref: ref, pod: p, class: class, rows: map[spec.ProbeID]rowState{}, costs: map[string]*pod.ProbeCost{}, hooks: map[string]context.CancelFunc{}}
+	h.pulls, h.images = map[string]context.CancelFunc{}, map[string]*container.Image{}
 	r.pods[ref] = h
 	return h
 }
@@ -335,7 +342,7 @@ func (r *Runner) facts(h *held, p *container.Pod) pod.Seen {
 
 func instance(c *container.Container) pod.Instance {
 	return pod.Instance{ID: string(c.ID), Name: c.Name, Attempt: c.Attempt, Running: c.Running, StartedAt: c.StartedAt,
-		FinishedAt: c.FinishedAt, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason}
+		FinishedAt: c.FinishedAt, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason, Message: c.Message}
 }
 
 func same(a, b *pod.Seen) bool {
@@ -359,7 +366,8 @@ func (r *Runner) blocked(h *held) bool {
 }
 
 func (h *held) wanted(r *Runner) pod.Wanted {
-	return pod.Wanted{Pod: h.pod, HostIP: r.hostIP(), Stop: h.stop || h.removed, Guard: h.guard.wanted()}
+	return pod.Wanted{Pod: h.pod, HostIP: r.hostIP(), Stop: h.stop || h.removed, Guard: h.guard.wanted(),
+		RunImages: r.runsImages(), Failover: h.failover}
 }
 
 // stepLocked decides about one pod and sets the decision going.
@@ -403,12 +411,20 @@ func (r *Runner) stepLocked(h *held) {
 		poke(r.wake)
 	}
 	endHooks(h, &seen)
-	for _, a := range plan.Actions {
-		if a.Kind == pod.RunPostStart || a.Kind == pod.StopContainer {
-			r.hookLocked(h, w, a)
-			continue
+	if plan.CancelPulls {
+		for _, cancel := range h.pulls {
+			cancel()
 		}
-		r.wg.Go(func() { r.do(r.ctx, h, w, a) })
+	}
+	for _, a := range plan.Actions {
+		switch a.Kind {
+		case pod.RunPostStart, pod.StopContainer:
+			r.hookLocked(h, w, a)
+		case pod.PullImage:
+			r.pullLocked(h, w, a)
+		default:
+			r.wg.Go(func() { r.do(r.ctx, h, w, a) })
+		}
 	}
 	if h.stopped && h.durable && h.removed {
 		r.forgetLocked(h)
@@ -593,7 +609,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assigned) *held {
 		}
 	}
 	if h.machine == nil { // new, or an orphan no more
-		h.class, h.restarts = a.Class, a.Restarts
+		h.class, h.restarts, h.failover = a.Class, a.Restarts, a.Failover
 		h.machine = pod.New(a.Pod, nil, a.Restarts, true)
 	}
 	if a.Stop && !h.stop {

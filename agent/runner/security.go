@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -16,9 +17,25 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// secure fills in whom a container runs as and what it may do. Its errors are for people.
+// secure fills in what a container may see and do. Its errors are for people.
 func (r *Runner) secure(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
+	if !r.cfg.AllowPrivileged && r.cfg.MusterDirs != nil {
+		cfg.Hidden = r.cfg.MusterDirs()
+	}
+	cfg.AddCapabilities, cfg.DropCapabilities = cs.AddCapabilities, cs.DropCapabilities
+	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
+	cfg.NoNewPrivileges = !r.cfg.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
+	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
+	if r.cfg.Isolation == isolationNone && cfg.ReadOnlyRoot {
+		return errors.New("readOnlyRootFilesystem needs mount namespaces, which this node has not")
+	}
+	return nil
+}
+
+// applyHostUser sets the user and groups of a command of the host. cfg.Hidden must be set.
+func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
+	cfg.UID, cfg.GID = r.cfg.RunAsUID, r.cfg.RunAsGID
 	uid, gid := cmp.Or(cs.RunAsUser, ps.RunAsUser), cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
 	userField, groupField := "--run-as", "--run-as"
 	if uid != nil {
@@ -38,18 +55,10 @@ func (r *Runner) secure(p *spec.Pod, sc *spec.Container, cfg *container.Containe
 	if cfg.UID == os.Geteuid() && cfg.GID == os.Getegid() {
 		cfg.UID, cfg.GID = -1, -1
 	}
-	for _, g := range ps.SupplementalGroups {
-		cfg.Groups = append(cfg.Groups, int(g))
-	}
-	if ps.FSGroup != nil {
-		cfg.Groups = append(cfg.Groups, int(*ps.FSGroup))
-	}
+	cfg.Groups = podGroups(ps)
 	own := os.Geteuid()
 	if own != 0 && (cfg.UID >= 0 || len(cfg.Groups) > 0) {
 		return errors.New("runAsUser, runAsGroup, supplementalGroups or fsGroup: this agent is not root, so it runs containers as its own user only")
-	}
-	if !r.cfg.AllowPrivileged && r.cfg.MusterDirs != nil {
-		cfg.Hidden = r.cfg.MusterDirs()
 	}
 	if own == 0 && len(cfg.Hidden) > 0 {
 		groups := []identity{{groupField, int64(cfg.GID)}}
@@ -63,21 +72,42 @@ func (r *Runner) secure(p *spec.Pod, sc *spec.Container, cfg *container.Containe
 			return err
 		}
 	}
-	nonRoot := ps.RunAsNonRoot
-	if cs.RunAsNonRoot != nil {
-		nonRoot = *cs.RunAsNonRoot
-	}
-	if nonRoot && (cfg.UID == 0 || cfg.UID < 0 && own == 0) {
+	if runAsNonRoot(ps, cs) && (cfg.UID == 0 || cfg.UID < 0 && own == 0) {
 		return errors.New("runAsNonRoot: it would run as user 0")
 	}
-	cfg.AddCapabilities, cfg.DropCapabilities = cs.AddCapabilities, cs.DropCapabilities
-	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	cfg.NoNewPrivileges = !r.cfg.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
-	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
-	if r.cfg.Isolation == isolationNone && cfg.ReadOnlyRoot {
-		return errors.New("readOnlyRootFilesystem needs mount namespaces, which this node has not")
-	}
 	return nil
+}
+
+func runAsNonRoot(ps *spec.PodSecurity, cs *spec.ContainerSecurity) bool {
+	return *cmp.Or(cs.RunAsNonRoot, &ps.RunAsNonRoot)
+}
+
+// podGroups returns the supplemental groups that the manifest gives to all containers.
+func podGroups(ps *spec.PodSecurity) (groups []int) {
+	for _, g := range ps.SupplementalGroups {
+		groups = append(groups, int(g))
+	}
+	if ps.FSGroup != nil {
+		groups = append(groups, int(*ps.FSGroup))
+	}
+	return groups
+}
+
+// userNamespace reports whether the pod's images run in a user namespace of container.MappedIDs ids.
+func (r *Runner) userNamespace(p *spec.Pod) bool {
+	return r.runsImages() && p.Spec.NamesImage() && r.cfg.Isolation == isolationFull && !r.cfg.AllowPrivileged
+}
+
+// refuseUnmapped refuses ids that don't exist in the pod's user namespace.
+func refuseUnmapped(cfg *container.ContainerConfig) error {
+	what, id := "user %d (runAsUser, or the image's)", cfg.UID
+	if id < container.MappedIDs {
+		what, id = "group %d (runAsGroup, supplementalGroups, fsGroup, or the image's)", slices.Max(cfg.Groups)
+	}
+	if id < container.MappedIDs {
+		return nil
+	}
+	return fmt.Errorf(what+" is above %d, the highest id on a node without --allow-privileged-pods", id, container.MappedIDs-1)
 }
 
 // identity is a user or group that a container has, and the setting that it has it from.
@@ -129,7 +159,7 @@ func (r *Runner) refusePrivileges(p *spec.Pod) error {
 	if r.cfg.AllowPrivileged {
 		return nil
 	}
-	if what := p.Spec.Privilege(); what != "" {
+	if what := p.Spec.Privilege(r.runsImages()); what != "" {
 		return fmt.Errorf("%s: this node has no --allow-privileged-pods", what)
 	}
 	return nil
@@ -142,29 +172,23 @@ func podLimits(s *spec.PodSpec, pids int64) container.Limits {
 	return container.Limits{MilliCPU: podLimit(s, cpu), CPURequest: s.Requests().MilliCPU, MemoryBytes: podLimit(s, memory), PIDs: pids}
 }
 
-// podLimit is the most that the containers may use together of one resource: the sidecars with the containers, or with an
-// init container; 0, which is none, where one of them has no limit.
+// podLimit is the peak of the containers' limits of one resource; 0, which is none, if one of them has no limit.
 func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
-	var most, beside int64
-	for i := range s.InitContainers {
-		c := &s.InitContainers[i]
-		n := of(c.Resources.Limits)
-		if n == 0 {
-			return 0
-		}
-		if c.Sidecar() {
-			beside += n
-		} else {
-			most = max(most, beside+n)
+	limit := func(c *spec.Container) int64 { return of(c.Resources.Limits) }
+	if slices.ContainsFunc(s.AllContainers(), func(c *spec.Container) bool { return limit(c) == 0 }) {
+		return 0
+	}
+	return peak(s, limit)
+}
+
+// peak is the largest sum over containers that run together: the sidecars with the regular containers, or with an init container.
+func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
+	var most, sum int64
+	for i, c := range s.AllContainers() {
+		most = max(most, sum+of(c))
+		if i >= len(s.InitContainers) || c.Sidecar() {
+			sum += of(c)
 		}
 	}
-	sum := beside
-	for i := range s.Containers {
-		n := of(s.Containers[i].Resources.Limits)
-		if n == 0 {
-			return 0
-		}
-		sum += n
-	}
-	return max(most, sum)
+	return most
 }

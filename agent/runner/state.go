@@ -35,6 +35,8 @@ type record struct {
 	Stop, Removed bool
 	StopReason    string
 	Restarts      map[string]int32
+	Failover      bool       `json:",omitempty"`
+	ServiceLinks  []string   `json:",omitempty"`
 	Guard         *keptGuard `json:",omitempty"`
 	Memory        pod.Memory
 }
@@ -96,6 +98,7 @@ func (r *Runner) load() error {
 		h := r.newHeld(rec.Ref, rec.Pod, rec.Class)
 		h.stop, h.stopReason, h.removed, h.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
 		h.machine = pod.New(rec.Pod, &rec.Memory, rec.Restarts, rec.Class != spec.Fenced)
+		h.failover, h.links = rec.Failover, rec.ServiceLinks
 		h.guard.take(rec.Guard)
 		h.status, h.stopped, h.durable = rec.Memory.Status, rec.Memory.Stopped, rec.Memory.Stopped
 		if h.fenced = rec.Memory.Fenced; h.fenced {
@@ -193,7 +196,8 @@ func (r *Runner) erase(ref container.PodRef) bool {
 
 func (h *held) record() record {
 	return record{Version: stateVersion, Ref: h.ref, Pod: h.pod, Class: h.class, Stop: h.stop, Removed: h.removed,
-		StopReason: h.stopReason, Restarts: h.restarts, Guard: h.guard.record(), Memory: h.machine.Memory()}
+		StopReason: h.stopReason, Restarts: h.restarts, Failover: h.failover, ServiceLinks: h.links,
+		Guard: h.guard.record(), Memory: h.machine.Memory()}
 }
 
 // wroteLocked takes in how a write ended. What must be durable before it is said is said from here.

@@ -1,16 +1,13 @@
 package runner
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/datadir"
@@ -20,17 +17,21 @@ import (
 // isolationFull is a runtime with all namespaces.
 const isolationFull = "full"
 
+// isolationUser is the runtime of an ordinary user: a container has one user and one group.
+const isolationUser = "user"
+
 // isolationNone is a runtime without mount namespaces: its containers see the host's files and nothing else.
 const isolationNone = "none"
 
 // volumes are the directories that the pod's sandbox has. Where a runtime can't keep any in memory, Secrets are on disk.
-func volumes(p *spec.Pod, secretsInMemory bool) (all []container.PodVolume) {
+func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
+	secretsInMemory := r.cfg.Isolation == isolationFull
 	for _, v := range p.Spec.Volumes {
 		if v.EmptyDir == nil && v.Files == nil {
 			continue
 		}
 		gid := -1
-		if g := p.Spec.Security.FSGroup; g != nil {
+		if g := p.Spec.Security.FSGroup; g != nil && r.cfg.Isolation != isolationUser {
 			gid = int(*g)
 		}
 		if v.Files != nil {
@@ -42,81 +43,9 @@ func volumes(p *spec.Pod, secretsInMemory bool) (all []container.PodVolume) {
 	return all
 }
 
-// measure evicts pods whose volumes on disk have outgrown their limits.
-func (r *Runner) measure(ctx context.Context) {
-	wait := time.NewTimer(measureEvery)
-	defer wait.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-wait.C:
-		}
-		begun := time.Now()
-		for _, v := range r.limitedVolumes() {
-			used, err := r.deps.Runtime.VolumeUsage(ctx, v.ref, v.name, v.limit)
-			if err != nil {
-				if ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
-					r.deps.Log.Warn("volume not measured", "pod_uid", v.ref.UID, "err", err)
-				}
-				continue
-			}
-			if used > v.limit {
-				r.evict(v.ref, fmt.Sprintf("Usage of EmptyDir volume %q exceeds the limit %q.", v.name, bytesText(v.limit)))
-			}
-		}
-		wait.Reset(max(measureEvery, 20*time.Since(begun)))
-	}
-}
-
-// bytesText writes an amount with the largest unit that it is a whole number of.
-func bytesText(n int64) string {
-	units := [...]string{"", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"}
-	unit := 0
-	for ; n != 0 && n%1024 == 0; unit++ {
-		n /= 1024
-	}
-	return strconv.FormatInt(n, 10) + units[unit]
-}
-
-// limitedVolume is a volume on disk with a limit.
-type limitedVolume struct {
-	ref   container.PodRef
-	name  string
-	limit int64
-}
-
-func (r *Runner) limitedVolumes() (all []limitedVolume) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for ref, h := range r.pods {
-		if h.pod == nil || h.stopped || !h.seen.Exists || h.status.Phase.Final() {
-			continue
-		}
-		for _, v := range h.pod.Spec.Volumes {
-			if e := v.EmptyDir; e != nil && !e.Memory && e.SizeLimit > 0 {
-				all = append(all, limitedVolume{ref, v.Name, e.SizeLimit})
-			}
-		}
-	}
-	return all
-}
-
-func (r *Runner) evict(ref container.PodRef, why string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	h := r.pods[ref]
-	if h == nil || h.machine == nil {
-		return
-	}
-	r.deps.Log.Warn("pod evicted", "pod", h.pod.Key().String(), "epoch", ref.Epoch, "why", why)
-	h.machine.Evict(why)
-	r.saveLocked(h)
-	r.stepLocked(h)
-}
-
-// mount finds what a container's mount means here, and checks or makes a hostPath as its type says.
-func (r *Runner) mount(p *spec.Pod, m spec.Mount) (container.Mount, error) {
+// mount finds what a container's mount means here, and checks or makes a hostPath as its type says. mapped means that the container is
+// in the pod's user namespace.
+func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
 		return container.Mount{}, fmt.Errorf("volume %q is not declared", m.Volume)
@@ -130,7 +59,7 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount) (container.Mount, error) {
 		out.Volume, out.ReadOnly = v.Name, true
 	default:
 		var err error
-		if out.Source, out.Within, err = r.hostPath(&v); err != nil {
+		if out.Source, out.Within, err = r.hostPath(&v, mapped); err != nil {
 			return container.Mount{}, fmt.Errorf("volume %q: hostPath %s: %w", v.Name, v.HostPath, err)
 		}
 	}
@@ -162,7 +91,7 @@ func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, er
 
 // hostPath checks the path, or makes it where its type says so. It returns the allowed directory that the path must stay within,
 // empty where pods may mount any path.
-func (r *Runner) hostPath(v *spec.Volume) (path, within string, err error) {
+func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
 		return "", "", errors.New("must be an absolute path without . and ..")
 	}
@@ -186,7 +115,12 @@ func (r *Runner) hostPath(v *spec.Volume) (path, within string, err error) {
 		return "", "", err
 	}
 	defer root.Close()
-	return path, within, checkHostPath(root, name, v.HostPathType)
+	_, err = root.Lstat(name)
+	created := errors.Is(err, fs.ErrNotExist)
+	if err = checkHostPath(root, name, v.HostPathType); err == nil && created && mapped {
+		err = root.Lchown(name, container.FirstMappedID, container.FirstMappedID) // the container's root owns it, as in Kubernetes
+	}
+	return path, within, err
 }
 
 // allowed finds the outermost directory of --host-path-allow that has the path, and the path from there.

@@ -14,7 +14,9 @@ type Services struct {
 	Full bool
 	// Services are new or changed ones, with their ready endpoints.
 	Services map[spec.ObjectName][]spec.Endpoint
-	Removed  []spec.ObjectName
+	// Ports are the ports that clients of those Services dial.
+	Ports   map[spec.ObjectName][]spec.EndpointPort
+	Removed []spec.ObjectName
 }
 
 // Configs are the ConfigMaps and Secrets that pods here use, or how they have changed.
@@ -33,12 +35,12 @@ type servicesParts struct{ set Services }
 // gather adds one message, and tells whether it ends a set.
 func (p *servicesParts) gather(pb *agentv1.Services) bool {
 	if p.set.Services == nil {
-		p.set.Services = map[spec.ObjectName][]spec.Endpoint{}
+		p.set.Services, p.set.Ports = map[spec.ObjectName][]spec.Endpoint{}, map[spec.ObjectName][]spec.EndpointPort{}
 	}
 	p.set.Full = pb.GetFull()
 	for _, s := range pb.GetServices() {
-		name, endpoints := wire.NamedServiceFromProto(s)
-		p.set.Services[name] = endpoints
+		name, endpoints, ports := wire.NamedServiceFromProto(s)
+		p.set.Services[name], p.set.Ports[name] = endpoints, ports
 	}
 	for _, k := range pb.GetRemoved() {
 		name := spec.ObjectName{Namespace: k.GetNamespace(), Name: k.GetName()}

@@ -14,6 +14,12 @@ import (
 // maxSetBytes bounds one message of a set that comes in several; what is one object is sent whole.
 const maxSetBytes = 1 << 20
 
+// sentService is what an agent knows of a Service.
+type sentService struct {
+	ready []spec.Endpoint
+	ports []spec.EndpointPort
+}
+
 // services sends the ready endpoints of the Services that have changed since the last time, or of all.
 func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
@@ -39,11 +45,11 @@ func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *sessio
 		}
 		ready := slices.DeleteFunc(e.Endpoints, func(e spec.Endpoint) bool { return !e.Ready })
 		was, sent := s.sentServices[name]
-		if sent && slices.EqualFunc(was, ready, spec.Endpoint.Equal) {
+		if sent && slices.EqualFunc(was.ready, ready, spec.Endpoint.Equal) && slices.Equal(was.ports, e.Ports) {
 			continue
 		}
-		s.sentServices[name] = ready
-		pb := wire.NamedServiceToProto(name, ready)
+		s.sentServices[name] = sentService{ready, e.Ports}
+		pb := wire.NamedServiceToProto(name, ready, e.Ports)
 		n := proto.Size(pb)
 		if size > 0 && size+n > maxSetBytes {
 			if err := flush(true); err != nil {

@@ -75,7 +75,7 @@ type session struct {
 	sentNodes map[string]spec.NetworkNode // by name
 	sentOwn   netip.Prefix
 	// sentServices and sentConfigs are too: what the agent was told of Services, and the revisions of what its pods use.
-	sentServices map[spec.ObjectName][]spec.Endpoint
+	sentServices map[spec.ObjectName]sentService
 	sentConfigs  map[spec.ConfigKey]int64
 	sentGuards   []spec.PodGuard
 	sentSpare    bool
@@ -143,7 +143,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxOut),
 		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, marked: map[string]bool{},
-		sentServices: map[spec.ObjectName][]spec.Endpoint{}, sentConfigs: map[spec.ConfigKey]int64{},
+		sentServices: map[spec.ObjectName]sentService{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{},
 	}
 	d.admit(s)
@@ -482,6 +482,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	pb.Meta.Revision = p.PodRevision
 	a := &agentv1.Assignment{
 		Pod: pb, Epoch: p.Epoch, Class: wire.FailoverClassToProto(p.Binding.Class), FirstProbeHandle: handle,
+		Failover: p.Binding.Cause != spec.CauseScheduled,
 	}
 	if p.Stop != nil {
 		a.Stop, a.StopReason = true, p.Stop.Reason

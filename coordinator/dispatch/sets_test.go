@@ -54,6 +54,9 @@ func TestAnAgentHearsTheReadyEndpointsOfAllServicesAndTheirChanges(t *testing.T)
 				delete(known, k.GetName())
 			}
 			for _, s := range m.GetServices() {
+				if ports := s.GetPorts(); len(ports) != 1 || ports[0].GetPort() != 8080 {
+					t.Errorf("ports %v, want the target port", ports)
+				}
 				var ips []string
 				for _, e := range s.GetEndpoints() {
 					if !e.GetReady() || e.GetPod() != "" || e.GetNode() != "" || len(e.GetPorts()) != 1 || e.GetPorts()[0].GetPort() != 8080 {

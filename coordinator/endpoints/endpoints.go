@@ -272,7 +272,22 @@ func (e *entry) endpoints() spec.Endpoints {
 		return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Pod, b.Pod))
 	})}
 	out.Revision = max(e.revision, e.changed)
+	for _, p := range e.service.Spec.Ports {
+		out.Ports = append(out.Ports, spec.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: targetPort(&p, out.Endpoints)})
+	}
 	return out
+}
+
+// targetPort returns the number of a target port. The first endpoint resolves a named one; without endpoints it is the Service's port.
+func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
+	for i := range endpoints {
+		for _, has := range endpoints[i].Ports {
+			if has.Name == p.Name {
+				return has.Port
+			}
+		}
+	}
+	return cmp.Or(p.Target.Number, p.Port)
 }
 
 // Get returns the endpoints of one Service.

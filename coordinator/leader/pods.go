@@ -198,7 +198,7 @@ type choice struct {
 // waited for. A node that has been deleted has no facts.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
-	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: "scheduled", Instance: c.instance}
+	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
 	if p.Owner != nil {
 		b.Owner = p.Owner.UID
 	}

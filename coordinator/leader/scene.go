@@ -87,7 +87,7 @@ func lacks(f *spec.NodeFacts) (lacks placement.Need) {
 	for need, has := range map[placement.Need]bool{
 		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore,
 		placement.Mounts: f.Isolation != "none", placement.Root: f.Isolation == "full",
-		placement.Privilege: f.PrivilegedPods,
+		placement.Privilege: f.PrivilegedPods, placement.ImageRoot: f.PrivilegedPods || f.Images == spec.ImagesRun,
 	} {
 		if !has {
 			lacks |= need

@@ -8,6 +8,8 @@
 package placement
 
 import (
+	"cmp"
+
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -24,6 +26,8 @@ const (
 	Root
 	// Privilege: pods may have what spec.PodSpec.Privilege names.
 	Privilege
+	// ImageRoot: containers with an image may be root. The node runs images, or gives Privilege.
+	ImageRoot
 )
 
 // Node is a node as placement sees it.
@@ -76,7 +80,7 @@ type Pod struct {
 	Owner    string
 	Selector map[string]string
 	Needs    Need
-	// Privilege is the path of the first thing that it needs Privilege for.
+	// Privilege is the path of the first thing that it needs Privilege or ImageRoot for.
 	Privilege string
 	// HostPaths are the paths of the node that it mounts.
 	HostPaths []string
@@ -97,10 +101,14 @@ func PodOf(p *spec.Pod) Pod {
 	s := &p.Spec
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
-		Privilege: s.Privilege(), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations, Spread: s.TopologySpreadConstraints,
+		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations, Spread: s.TopologySpreadConstraints,
+	}
+	privilege := Privilege
+	if s.Privilege(true) == "" {
+		privilege = ImageRoot
 	}
 	for need, has := range map[Need]bool{
-		Images: s.NamesImage(), Mounts: s.NeedsMounts(), Root: s.NeedsRoot() != "", Privilege: out.Privilege != "",
+		Images: s.NamesImage(), Mounts: s.NeedsMounts(), Root: s.NeedsRoot() != "", privilege: out.Privilege != "",
 	} {
 		if has {
 			out.Needs |= need

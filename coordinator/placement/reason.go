@@ -50,7 +50,7 @@ var texts = [reasons]string{
 }
 
 // missing are the reasons for a need that a node lacks, in the order of the needs.
-var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege}
+var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege}
 
 // maxTaint bounds the text of a taint in an explanation, in bytes; maxParts how many reasons are told.
 const (

@@ -118,6 +118,9 @@ type Binding struct {
 	Instance, Owner string
 }
 
+// CauseScheduled is the Cause of a pod's first binding.
+const CauseScheduled = "scheduled"
+
 // Stop asks the holder of a binding to stop the pod and say so.
 type Stop struct {
 	Epoch int64

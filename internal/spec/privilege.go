@@ -20,7 +20,10 @@ const freeCapability = "NET_BIND_SERVICE"
 // Privilege says, by its path, the first thing that the pod asks for which only nodes that allow privileged pods give:
 // the node's namespaces, user or group 0, or a capability other than NET_BIND_SERVICE. Empty if there is none. hostPath
 // volumes are for the node to judge by their paths.
-func (s *PodSpec) Privilege() string {
+//
+// With runImages the node runs images in a user namespace. Id 0 and the default Capabilities are then no privilege for a container with
+// an image.
+func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:
 		return "spec.hostNetwork"
@@ -28,6 +31,8 @@ func (s *PodSpec) Privilege() string {
 		return "spec.hostPID"
 	case s.HostIPC:
 		return "spec.hostIPC"
+	case runImages && !slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image == "" }):
+		// The pod's ids reach no command of the host.
 	case isRoot(s.Security.RunAsUser):
 		return "spec.securityContext.runAsUser: 0"
 	case isRoot(s.Security.RunAsGroup):
@@ -37,23 +42,23 @@ func (s *PodSpec) Privilege() string {
 	case slices.Contains(s.Security.SupplementalGroups, 0):
 		return "spec.securityContext.supplementalGroups: 0"
 	}
-	if p := privilegeOf("spec.initContainers", s.InitContainers); p != "" {
+	if p := privilegeOf("spec.initContainers", s.InitContainers, runImages); p != "" {
 		return p
 	}
-	return privilegeOf("spec.containers", s.Containers)
+	return privilegeOf("spec.containers", s.Containers, runImages)
 }
 
-func privilegeOf(path string, containers []Container) string {
+func privilegeOf(path string, containers []Container, runImages bool) string {
 	for i := range containers {
-		sec := &containers[i].Security
-		if isRoot(sec.RunAsUser) {
+		sec, confined := &containers[i].Security, runImages && containers[i].Image != ""
+		if isRoot(sec.RunAsUser) && !confined {
 			return fmt.Sprintf("%s[%d].securityContext.runAsUser: 0", path, i)
 		}
-		if isRoot(sec.RunAsGroup) {
+		if isRoot(sec.RunAsGroup) && !confined {
 			return fmt.Sprintf("%s[%d].securityContext.runAsGroup: 0", path, i)
 		}
 		for _, c := range sec.AddCapabilities {
-			if c != freeCapability {
+			if c != freeCapability && (!confined || !slices.Contains(Capabilities, c)) {
 				return fmt.Sprintf("%s[%d].securityContext.capabilities.add: %s", path, i, c)
 			}
 		}

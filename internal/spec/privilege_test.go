@@ -23,7 +23,7 @@ func TestPrivilegesAreFoundByTheirPath(t *testing.T) {
 		"all of them":     {PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"ALL"}}}}}, "spec.containers[0].securityContext.capabilities.add: ALL"},
 		"what is dropped": {PodSpec{Containers: []Container{{Security: ContainerSecurity{DropCapabilities: []string{"ALL"}}}}}, ""},
 	} {
-		if got := c.spec.Privilege(); got != c.want {
+		if got := c.spec.Privilege(false); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}
@@ -32,7 +32,7 @@ func TestPrivilegesAreFoundByTheirPath(t *testing.T) {
 func TestTheUsualCapabilitiesArePrivilegesWhereAPodAddsThemButForPorts(t *testing.T) {
 	for _, c := range Capabilities {
 		s := PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{c}}}}}
-		if got := s.Privilege(); (got == "") != (c == "NET_BIND_SERVICE") {
+		if got := s.Privilege(false); (got == "") != (c == "NET_BIND_SERVICE") {
 			t.Errorf("%s: %q", c, got)
 		}
 	}

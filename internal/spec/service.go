@@ -45,6 +45,8 @@ type Endpoints struct {
 	Meta
 	// Endpoints are sorted by address.
 	Endpoints []Endpoint
+	// Ports are the ports that clients dial, in the Service's order. They are target ports, since no virtual address translates ports.
+	Ports []EndpointPort
 }
 
 // Endpoint is one pod behind a Service.

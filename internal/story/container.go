@@ -229,6 +229,9 @@ func (t *teller) attempt(sc *spec.Container, a spec.ProbeAttempt) {
 // ended tells how an instance ended, as what the story is about.
 func (t *teller) ended(sc *spec.Container, e *spec.InstanceEnd) {
 	kind, what := endKind(e)
+	if e.Reason == "StartError" && e.Message != "" {
+		what += " (" + e.Message + ")"
+	}
 	t.about(kind, e.FinishedAt, "container "+sc.Name+" "+what)
 	ends := t.ends(sc.Name)
 	for i := range ends {
@@ -243,7 +246,10 @@ func (t *teller) ended(sc *spec.Container, e *spec.InstanceEnd) {
 
 // end tells how one instance ended, step by step.
 func (t *teller) end(sc *spec.Container, e *spec.InstanceEnd) {
-	if !e.StartedAt.IsZero() {
+	if e.Hint != "" {
+		t.note("%s", e.Hint)
+	}
+	if !e.StartedAt.IsZero() && e.Reason != "StartError" {
 		t.step(Step{Time: e.StartedAt, Kind: Started, Container: sc.Name, Text: startedText(e.Attempt)})
 	}
 	p := sc.Probe(e.Probe)
@@ -266,8 +272,12 @@ func (t *teller) end(sc *spec.Container, e *spec.InstanceEnd) {
 		case e.HookFailed:
 			why = "its postStart hook failed; the agent's log says why"
 		}
+		signal := "SIGTERM"
+		if sc.Image != "" {
+			signal = "its stop signal"
+		}
 		t.step(Step{Time: e.StopTime, Kind: Kill, Container: sc.Name, Duration: e.Grace,
-			Text: fmt.Sprintf("asked to end (SIGTERM, and SIGKILL after %s): %s", long(e.Grace), why)})
+			Text: fmt.Sprintf("asked to end (%s, and SIGKILL after %s): %s", cmp.Or(sc.StopSignal, signal), long(e.Grace), why)})
 	}
 	if e.Reason == "OOMKilled" && e.MemoryBytes > 0 {
 		t.step(Step{Time: e.MemoryTime, Kind: Standing, Container: sc.Name, Text: "was last measured with " + bytesText(e.MemoryBytes) + " of memory in use"})
@@ -301,7 +311,7 @@ func (t *teller) endText(sc *spec.Container, e *spec.InstanceEnd) string {
 		}
 	}
 	if e.Message != "" {
-		text += ": " + e.Message
+		text += ": " + strings.Join(strings.Fields(e.Message), " ")
 	}
 	return text
 }

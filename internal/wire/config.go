@@ -48,17 +48,30 @@ func EndpointsToProto(e *spec.Endpoints) *musterv1.Endpoints {
 func endpointsToProto(all []spec.Endpoint) (out []*musterv1.Endpoint) {
 	for _, e := range all {
 		pb := &musterv1.Endpoint{Ip: e.IP, Ready: e.Ready, Pod: e.Pod, PodUid: e.PodUID, Hostname: e.Hostname, Node: e.Node}
-		for _, p := range e.Ports {
-			pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
-		}
+		pb.Ports = endpointPortsToProto(e.Ports)
 		out = append(out, pb)
 	}
 	return out
 }
 
+func endpointPortsToProto(all []spec.EndpointPort) (out []*musterv1.EndpointPort) {
+	for _, p := range all {
+		out = append(out, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
+	}
+	return out
+}
+
+func endpointPortsFromProto(all []*musterv1.EndpointPort) (out []spec.EndpointPort) {
+	for _, p := range all {
+		out = append(out, spec.EndpointPort{Name: p.GetName(), Protocol: p.GetProtocol(), Port: p.GetPort()})
+	}
+	return out
+}
+
 // NamedServiceToProto is what agents are told of a Service: its endpoints without pods and nodes.
-func NamedServiceToProto(name spec.ObjectName, ready []spec.Endpoint) *agentv1.NamedService {
+func NamedServiceToProto(name spec.ObjectName, ready []spec.Endpoint, ports []spec.EndpointPort) *agentv1.NamedService {
 	pb := &agentv1.NamedService{Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: endpointsToProto(ready)}
+	pb.Ports = endpointPortsToProto(ports)
 	for _, e := range pb.GetEndpoints() {
 		e.Pod, e.PodUid, e.Node = "", "", ""
 	}
@@ -66,16 +79,12 @@ func NamedServiceToProto(name spec.ObjectName, ready []spec.Endpoint) *agentv1.N
 }
 
 // NamedServiceFromProto is the inverse of NamedServiceToProto.
-func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, []spec.Endpoint) {
+func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, []spec.Endpoint, []spec.EndpointPort) {
 	var all []spec.Endpoint
 	for _, e := range pb.GetEndpoints() {
-		out := spec.Endpoint{IP: e.GetIp(), Ready: e.GetReady(), Hostname: e.GetHostname()}
-		for _, p := range e.GetPorts() {
-			out.Ports = append(out.Ports, spec.EndpointPort{Name: p.GetName(), Protocol: p.GetProtocol(), Port: p.GetPort()})
-		}
-		all = append(all, out)
+		all = append(all, spec.Endpoint{IP: e.GetIp(), Ready: e.GetReady(), Hostname: e.GetHostname(), Ports: endpointPortsFromProto(e.GetPorts())})
 	}
-	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, all
+	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, all, endpointPortsFromProto(pb.GetPorts())
 }
 
 // ConfigMapToProto converts a ConfigMap.

@@ -526,6 +526,13 @@ func (f *Fake) Config(uid, name string) (container.ContainerConfig, bool) {
 	return container.ContainerConfig{}, false
 }
 
+// PodConfig returns what an existing pod was made from.
+func (f *Fake) PodConfig(uid string) container.PodConfig {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.pods[uid].cfg
+}
+
 // Files are what one of a pod's volumes has, by path; nil without the pod.
 func (f *Fake) Files(ref container.PodRef, volume string) map[string]string {
 	f.mu.Lock()

@@ -1,0 +1,101 @@
+package pod
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// The waiting reasons of a container without its image, as the kubelet names them.
+const (
+	reasonErrImagePull     = "ErrImagePull"
+	reasonImagePullBackOff = "ImagePullBackOff"
+	reasonNeverPull        = "ErrImageNeverPull"
+	reasonInvalidImageName = "InvalidImageName"
+)
+
+// pullErrorShown is how long the status has ErrImagePull before it changes to ImagePullBackOff.
+const pullErrorShown = 3 * time.Second
+
+// pull is the image step of a container's next start. It is not persisted: a restarted agent pulls again at once.
+type pull struct {
+	// imageID is set once the image is ready. The start clears it, so every start applies the pull policy.
+	imageID string
+	// The next pull begins delay after failedAt. delay is 0 before the first failure.
+	failedAt time.Time
+	delay    time.Duration
+	progress string
+}
+
+// needsImage reports whether the container's next start still waits for its image.
+func (c *container) needsImage(w *Wanted, sc *spec.Container) bool {
+	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
+}
+
+// recovering reports whether the next start ends an outage that muster caused: a failover, the fence or a lost sandbox.
+func (c *container) recovering(w *Wanted) bool {
+	if c.Instance == nil {
+		return w.Failover
+	}
+	return !c.failed() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
+}
+
+// planPulls pulls the images of all due containers in parallel.
+func (m *Machine) planPulls(now time.Time, w *Wanted, due []*spec.Container, plan *Plan) {
+	for _, sc := range due {
+		c := m.containers[sc.Name]
+		if !c.needsImage(w, sc) || m.pending(PullImage, sc.Name) || !m.mayRetry(now, &c.retry, plan) {
+			continue
+		}
+		next, backOff := c.pull.failedAt.Add(c.pull.delay), c.pull.failedAt.Add(pullErrorShown)
+		switch {
+		case !now.Before(next):
+			m.act(plan, Action{Kind: PullImage, Container: sc.Name, Urgent: c.recovering(w)})
+			continue
+		case c.trouble.Reason != reasonErrImagePull:
+		case now.Before(backOff):
+			plan.recheck(backOff)
+		default:
+			text := fmt.Sprintf("Back-off pulling image %q", sc.Image)
+			c.trouble = spec.Waiting{Reason: reasonImagePullBackOff, Message: cut(text + ": " + c.trouble.Message)}
+			m.event(spec.EventNormal, "BackOff", text, sc.Name)
+		}
+		plan.recheck(next)
+	}
+}
+
+// pulled records the result of a PullImage action.
+func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Result) {
+	reason, event, text := reasonErrImagePull, "Failed", fmt.Sprintf("Failed to pull image %q: %s", sc.Image, r.Text)
+	message := r.Text
+	switch r.Failure {
+	case None:
+		if c.pull.delay > 0 {
+			c.trouble = spec.Waiting{}
+		}
+		c.pull = pull{imageID: r.ImageID}
+		return
+	case Canceled:
+		c.pull.progress = ""
+		return
+	case InvalidImage:
+		reason, event, text = reasonInvalidImageName, "InspectFailed", r.Text
+	case ImageAbsent:
+		message = fmt.Sprintf("Container image %q is not present with pull policy of Never", sc.Image)
+		reason, event, text = reasonNeverPull, reasonNeverPull, message
+	}
+	c.pull = pull{failedAt: now, delay: min(max(2*c.pull.delay, BackoffFirst), BackoffMax)}
+	c.trouble = spec.Waiting{Reason: reason, Message: cut(message)}
+	m.event(spec.EventWarning, event, cut(text), sc.Name)
+}
+
+// PullProgress sets the waiting message of a container while its image is pulled.
+func (m *Machine) PullProgress(name, text string) {
+	if m.pending(PullImage, name) {
+		m.containers[name].pull.progress = cut(text)
+	}
+}
+
+// RetryPull ends a container's pull back-off early, because the image or new credentials have arrived.
+func (m *Machine) RetryPull(name string) { m.containers[name].pull.failedAt = time.Time{} }

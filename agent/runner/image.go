@@ -1,0 +1,139 @@
+package runner
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// defaultPath is PATH in an image that sets none, as in Docker and containerd.
+	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	// maxImageGroups and maxImageVolumes limit what an image adds to a container. Real images have a few of each.
+	maxImageGroups, maxImageVolumes = 1024, 64
+)
+
+// applyImage completes cfg with an image's defaults, by the rules of the kubelet and containerd. On entry cfg has what the manifest gives:
+// Argv, Env, WorkingDir and StopSignal. The function is pure.
+func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
+	if len(sc.Command) == 0 {
+		entrypoint := img.Entrypoint
+		if slices.Equal(entrypoint, []string{""}) { // a Dockerfile's way to clear an inherited entry point
+			entrypoint = nil
+		}
+		if len(sc.Args) == 0 {
+			cfg.Argv = img.Cmd
+		}
+		cfg.Argv = slices.Concat(entrypoint, cfg.Argv)
+	}
+	if len(cfg.Argv) == 0 {
+		return errors.New("no command specified: the image has neither an entry point nor a command")
+	}
+	home, err := applyImageUser(cfg, &p.Spec.Security, &sc.Security, img)
+	if err != nil {
+		return err
+	}
+	env := newEnvironment("PATH="+defaultPath, "HOSTNAME="+hostname(p), "HOME="+home)
+	for _, v := range img.Env {
+		if name, _, _ := strings.Cut(v, "="); !slices.Contains(reserved, name) {
+			env.add(v)
+		}
+	}
+	env.add(cfg.Env...)
+	cfg.Env = env.list
+	cfg.WorkingDir = cmp.Or(cfg.WorkingDir, path.Join("/", img.WorkingDir))
+	if cfg.StopSignal == 0 && img.StopSignal != "" {
+		if cfg.StopSignal, err = spec.ParseSignal(img.StopSignal); err != nil {
+			return fmt.Errorf("stop signal of the image: %w; set lifecycle.stopSignal", err)
+		}
+	}
+	if len(img.Volumes) > maxImageVolumes {
+		return fmt.Errorf("the image declares %d volumes, at most %d", len(img.Volumes), maxImageVolumes)
+	}
+	for _, v := range img.Volumes {
+		v = path.Join("/", v)
+		mounted := slices.ContainsFunc(sc.Mounts, func(m spec.Mount) bool { return path.Clean(m.Path) == v })
+		if v != "/" && !mounted && !slices.Contains(cfg.ImageVolumes, v) {
+			cfg.ImageVolumes = append(cfg.ImageVolumes, v)
+		}
+	}
+	return nil
+}
+
+// applyImageUser sets UID, GID and Groups, and returns the user's home directory.
+func applyImageUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity, img *container.ImageConfig) (string, error) {
+	user, _, _ := strings.Cut(img.User, ":") // Kubernetes drops the image's group
+	if uid := cmp.Or(cs.RunAsUser, ps.RunAsUser); uid != nil {
+		user = strconv.FormatInt(*uid, 10)
+	}
+	u, ok := lookupUser(img.Passwd, cmp.Or(user, "0"))
+	if !ok {
+		return "", fmt.Errorf("the image's user %q is not in its /etc/passwd; set runAsUser", user)
+	}
+	if u.uid == 0 && runAsNonRoot(ps, cs) {
+		return "", errors.New("container has runAsNonRoot and image will run as root; set runAsUser to another user")
+	}
+	cfg.UID, cfg.GID = u.uid, u.gid
+	if gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup); gid != nil {
+		cfg.GID = int(*gid)
+	}
+	groups := []int{cfg.GID} // as after a login: a set-group-ID program can't drop the primary group
+	for f := range entries(img.Group) {
+		if gid, ok := parseID(f[2]); ok && u.name != "" && slices.Contains(strings.Split(f[3], ","), u.name) {
+			groups = append(groups, gid)
+		}
+	}
+	if len(groups) > maxImageGroups {
+		return "", fmt.Errorf("the image's user %q is in more than %d groups", u.name, maxImageGroups)
+	}
+	groups = append(groups, podGroups(ps)...)
+	slices.Sort(groups)
+	cfg.Groups = slices.Compact(groups)
+	return cmp.Or(u.home, "/"), nil
+}
+
+// account is an entry of /etc/passwd.
+type account struct {
+	name, home string
+	uid, gid   int
+}
+
+// lookupUser finds a user by name or number. A number needs no entry: its group is then 0.
+func lookupUser(passwd, user string) (account, bool) {
+	number, numeric := parseID(user)
+	for f := range entries(passwd) {
+		uid, uidOK := parseID(f[2])
+		gid, gidOK := parseID(f[3])
+		if uidOK && gidOK && (numeric && uid == number || !numeric && f[0] == user) {
+			return account{name: f[0], home: f[5], uid: uid, gid: gid}, true
+		}
+	}
+	return account{uid: number}, numeric
+}
+
+// parseID parses a user or group id in Kubernetes' range, 0 to 2^31-1.
+func parseID(s string) (int, bool) {
+	n, err := strconv.ParseUint(s, 10, 31)
+	return int(n), err == nil
+}
+
+// entries yields the fields of each line of /etc/passwd or /etc/group. Missing fields are empty.
+func entries(file string) iter.Seq[[7]string] {
+	return func(yield func([7]string) bool) {
+		for line := range strings.Lines(file) {
+			var fields [7]string
+			copy(fields[:], strings.SplitN(strings.TrimSpace(line), ":", len(fields)))
+			if !strings.HasPrefix(fields[0], "#") && !yield(fields) {
+				return
+			}
+		}
+	}
+}

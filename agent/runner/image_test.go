@@ -1,0 +1,109 @@
+package runner
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/containertest"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestImageConfigHasKubernetesMeaning(t *testing.T) {
+	type (
+		image = container.ImageConfig
+		sec   = spec.ContainerSecurity
+		list  = []string
+	)
+	// result has the compared parts of a container. A row states those that differ from the default.
+	type result struct {
+		Argv, Dir, Volumes string
+		UID, GID, Signal   int
+		Groups             []int
+		Env                map[string]string
+	}
+	asApp := func(r *result) { r.UID, r.GID, r.Groups, r.Env["HOME"] = 1000, 1001, []int{50, 1001}, "/home/app" }
+	for name, tt := range map[string]struct {
+		image image
+		pod   spec.PodSecurity
+		c     spec.Container
+		want  func(*result)
+		err   string
+	}{
+		"defaults":            {want: func(*result) {}},
+		"entry point and cmd": {image: image{Entrypoint: list{"entry"}}, want: func(r *result) { r.Argv = "entry cmd" }},
+		"cleared entry point": {image: image{Entrypoint: list{""}}, want: func(*result) {}},
+		"args replace cmd": {image: image{Entrypoint: list{"entry"}}, c: spec.Container{Args: list{"a"}},
+			want: func(r *result) { r.Argv = "entry a" }},
+		"command replaces both": {image: image{Entrypoint: list{"entry"}}, c: spec.Container{Command: list{"c"}},
+			want: func(r *result) { r.Argv = "c" }},
+		"nothing to run": {image: image{Cmd: list{}}, err: "no command specified"},
+		"only the manifest is expanded, with its own variables": {
+			image: image{Entrypoint: list{"$(B)"}, Env: list{"A=image", "B=image"}},
+			c:     spec.Container{Args: list{"$(A)", "$(B)", "$(PATH)"}, Env: []spec.EnvVar{{Name: "B", Value: "own"}}},
+			want:  func(r *result) { r.Argv, r.Env["A"], r.Env["B"] = "$(B) $(A) own $(PATH)", "image", "own" }},
+		"the image replaces defaults, not reserved variables": {
+			image: image{Env: list{"PATH=/p", "HOME=/h", "HOSTNAME=0.0.0.0", "MUSTER_EPOCH=9", "MUSTER_SANDBOX=x", "malformed"}},
+			want:  func(r *result) { r.Env["PATH"], r.Env["HOME"], r.Env["HOSTNAME"] = "/p", "/h", "0.0.0.0" }},
+		"user by name":             {image: image{User: "app"}, want: asApp},
+		"the group is dropped":     {image: image{User: "1000:staff"}, want: asApp},
+		"number without an entry":  {image: image{User: "1234:50"}, want: func(r *result) { r.UID, r.Env["HOME"] = 1234, "/" }},
+		"name without an entry":    {image: image{User: "ghost"}, err: `"ghost" is not in its /etc/passwd`},
+		"unknown group":            {image: image{User: "app:ghost"}, want: asApp},
+		"only a group":             {image: image{User: ":50"}, want: func(*result) {}},
+		"runAsUser wins":           {image: image{User: "ghost"}, pod: spec.PodSecurity{RunAsUser: new(int64(1000))}, want: asApp},
+		"runAsNonRoot with a name": {image: image{User: "app"}, pod: spec.PodSecurity{RunAsNonRoot: true}, want: asApp},
+		"runAsNonRoot with root":   {pod: spec.PodSecurity{RunAsNonRoot: true}, err: "image will run as root"},
+		"groups add up": {image: image{User: "app"}, c: spec.Container{Security: sec{RunAsGroup: new(int64(7))}},
+			pod:  spec.PodSecurity{RunAsGroup: new(int64(6)), SupplementalGroups: []int64{50, 8}, FSGroup: new(int64(9))},
+			want: func(r *result) { asApp(r); r.GID, r.Groups = 7, []int{7, 8, 9, 50} }},
+		"highest user":        {image: image{User: "65535"}, want: func(r *result) { r.UID, r.Env["HOME"] = 65535, "/" }},
+		"unmapped user":       {image: image{User: "65536"}, err: "user 65536"},
+		"unmapped group":      {pod: spec.PodSecurity{FSGroup: new(int64(70000))}, err: "group 70000"},
+		"relative directory":  {image: image{WorkingDir: "srv"}, want: func(r *result) { r.Dir = "/srv" }},
+		"workingDir wins":     {image: image{WorkingDir: "/srv"}, c: spec.Container{WorkingDir: "/w"}, want: func(r *result) { r.Dir = "/w" }},
+		"signal by name":      {image: image{StopSignal: "SIGWINCH"}, want: func(r *result) { r.Signal = 28 }},
+		"signal without SIG":  {image: image{StopSignal: "quit"}, want: func(r *result) { r.Signal = 3 }},
+		"signal by number":    {image: image{StopSignal: "9"}, want: func(r *result) { r.Signal = 9 }},
+		"real-time signal":    {image: image{StopSignal: "SIGRTMIN+3"}, want: func(r *result) { r.Signal = 37 }},
+		"signal out of range": {image: image{StopSignal: "65"}, err: `unknown signal "65"`},
+		"stopSignal wins":     {image: image{StopSignal: "65"}, c: spec.Container{StopSignal: "SIGINT"}, want: func(r *result) { r.Signal = 2 }},
+		"mounts replace volumes": {image: image{Volumes: list{"/data/", "cache", "/cache", "/"}},
+			c: spec.Container{Mounts: []spec.Mount{{Volume: "v", Path: "/data"}}}, want: func(r *result) { r.Volumes = "/cache" }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tt.image.Passwd = "#old:x:1000:5::/old:\nbroken\nroot:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh"
+			tt.image.Group = "staff:x:50:other,app\nempty:x:51:\napple:x:52:apple\n"
+			if tt.image.Cmd == nil {
+				tt.image.Cmd = list{"cmd"}
+			}
+			tt.c.Image = "app"
+			p := &spec.Pod{Meta: spec.Meta{Name: "web-0"}, Spec: spec.PodSpec{
+				Security: tt.pod, Containers: []spec.Container{tt.c}, Volumes: []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}},
+			}}
+			runtime := &containertest.Fake{Store: struct{ container.Images }{}}
+			r := &Runner{cfg: Config{Path: "/agent", Isolation: isolationFull}, deps: Deps{Runtime: runtime}}
+			cfg, _, err := r.containerConfig(p, container.PodRef{UID: "u", Epoch: 1}, "", &tt.c, &container.Image{Config: tt.image})
+			if err != nil || tt.err != "" {
+				if err == nil || tt.err == "" || !strings.Contains(err.Error(), tt.err) {
+					t.Fatalf("error %v, want %q", err, tt.err)
+				}
+				return
+			}
+			got := result{strings.Join(cfg.Argv, " "), cfg.WorkingDir, strings.Join(cfg.ImageVolumes, " "),
+				cfg.UID, cfg.GID, cfg.StopSignal, cfg.Groups, map[string]string{}}
+			for _, v := range cfg.Env {
+				name, value, _ := strings.Cut(v, "=")
+				got.Env[name] += value
+			}
+			want := result{Argv: "cmd", Dir: "/", Groups: []int{0}, Env: map[string]string{"PATH": defaultPath, "HOME": "/root",
+				"HOSTNAME": "web-0", "MUSTER_EPOCH": "1", "MUSTER_POD_UID": "u", "MUSTER_POD_DIR": container.ImagePodDir}}
+			tt.want(&want)
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Errorf("(-want +got):\n%s", diff)
+			}
+		})
+	}
+}

@@ -1,0 +1,207 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// urgentPullTimeout limits how long an urgent start waits for the registry if the node has the image. It is part of the failover time.
+	urgentPullTimeout = 500 * time.Millisecond
+	// A pull's progress is first reported after progressFirst, then in the status every progressEvery. Each report is a write to the store.
+	progressFirst, progressEvery = time.Second, 5 * time.Second
+	// imagePoll is how often a container in back-off checks the local store and its pull secrets.
+	imagePoll = time.Second
+)
+
+// runsImages reports whether containers run in their images. Otherwise all of them run commands of the host.
+func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
+
+// puller is one attempt to get a container's image.
+type puller struct {
+	r   *Runner
+	h   *held
+	pod *spec.Pod
+	sc  *spec.Container
+	// auth are the pull secrets, and stored is whether the node had the image, when the attempt began.
+	auth   []container.DockerConfig
+	stored bool
+}
+
+// pullLocked starts a PullImage action. It has no time limit and takes no start slot.
+func (r *Runner) pullLocked(h *held, w pod.Wanted, a pod.Action) {
+	if cancel := h.pulls[a.Container]; cancel != nil {
+		cancel() // the previous attempt still polls
+	}
+	ctx, cancel := context.WithCancel(r.ctx)
+	h.pulls[a.Container] = cancel
+	p := &puller{r: r, h: h, pod: w.Pod, sc: w.Pod.Spec.Container(a.Container)}
+	r.wg.Go(func() {
+		defer cancel()
+		img, err := p.ensure(ctx, a.Urgent)
+		res := p.result(ctx, &img, err)
+		p.update(func() {
+			h.images[a.Container] = &img
+			h.machine.Done(time.Now(), w, a.Seq, res)
+		})
+		if err != nil && res.Failure != pod.InvalidImage && p.awaitChange(ctx) {
+			p.update(func() { h.machine.RetryPull(a.Container) })
+		}
+	})
+}
+
+// update changes the pod's state under the lock and decides again. A canceled pull may outlive its pod.
+func (p *puller) update(change func()) {
+	p.r.mu.Lock()
+	defer p.r.mu.Unlock()
+	if p.r.pods[p.h.ref] == p.h {
+		change()
+		p.r.stepLocked(p.h)
+	}
+}
+
+func (p *puller) event(kind, reason, format string, args ...any) {
+	p.r.mu.Lock()
+	defer p.r.mu.Unlock()
+	p.r.record(p.h, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: p.sc.Name})
+}
+
+// ensure applies the pull policy.
+func (p *puller) ensure(ctx context.Context, urgent bool) (container.Image, error) {
+	ref, policy := p.sc.Image, p.sc.PullPolicy()
+	var missing []string
+	if p.auth, missing = p.r.pullSecrets(p.pod); len(missing) > 0 {
+		p.event(spec.EventWarning, "FailedToRetrieveImagePullSecret",
+			"Unable to retrieve some image pull secrets (%s); attempting to pull the image may not succeed.", strings.Join(missing, ", "))
+	}
+	local, err := p.r.deps.Runtime.Images().Find(ctx, ref, p.auth)
+	p.stored = err == nil
+	switch {
+	case p.stored && policy != spec.PullAlways:
+		p.event(spec.EventNormal, "Pulled", "Container image %q already present on machine", ref)
+		return local, nil
+	case policy == spec.PullNever, errors.Is(err, container.ErrInvalidImageName):
+		return container.Image{}, err
+	case !p.stored || !urgent:
+		return p.pull(ctx)
+	}
+	limited, cancel := context.WithTimeout(ctx, urgentPullTimeout)
+	defer cancel()
+	img, err := p.pull(limited)
+	if err == nil || ctx.Err() != nil {
+		return img, err
+	}
+	if limited.Err() != nil {
+		err = fmt.Errorf("the pull took more than %v", urgentPullTimeout)
+	}
+	p.event(spec.EventWarning, "PullSkipped", "Using the node's copy of image %q, since a failover does not wait for a registry: %v", ref, err)
+	return local, nil
+}
+
+func (p *puller) pull(ctx context.Context) (container.Image, error) {
+	p.event(spec.EventNormal, "Pulling", "Pulling image %q", p.sc.Image)
+	var (
+		latest atomic.Pointer[container.PullProgress]
+		wg     sync.WaitGroup
+	)
+	begun, done := time.Now(), make(chan struct{})
+	wg.Go(func() { p.reportProgress(&latest, done) })
+	img, err := p.r.deps.Runtime.Images().Pull(ctx, p.sc.Image, p.auth, func(now container.PullProgress) { latest.Store(&now) })
+	close(done)
+	wg.Wait()
+	if err == nil {
+		p.event(spec.EventNormal, "Pulled", "Successfully pulled image %q in %v. Image size: %d bytes.",
+			p.sc.Image, time.Since(begun).Round(time.Millisecond), img.SizeBytes)
+	}
+	return img, err
+}
+
+// reportProgress updates the waiting message until done is closed. Only the 1st, 4th, 16th … report is also an event, since a pod has a
+// small budget of events.
+func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], done <-chan struct{}) {
+	reports, nextEvent := 0, 1
+	for wait := progressFirst; ; wait = progressEvery {
+		select {
+		case <-done:
+			return
+		case <-time.After(wait):
+		}
+		text := fmt.Sprintf("Pulling image %q", p.sc.Image)
+		if now := latest.Load(); now != nil {
+			text += fmt.Sprintf(": %.1f of %.1f MB downloaded, %d of %d layers unpacked",
+				float64(now.Bytes)/1e6, float64(now.TotalBytes)/1e6, now.Layers, now.TotalLayers)
+			if reports++; reports == nextEvent {
+				nextEvent *= 4
+				p.event(spec.EventNormal, "Pulling", "%s", text)
+			}
+		}
+		p.update(func() { p.h.machine.PullProgress(p.sc.Name, text) })
+	}
+}
+
+// result classifies the end of an attempt, and reports a full disk to Deps.Failed.
+func (p *puller) result(ctx context.Context, img *container.Image, err error) pod.Result {
+	switch {
+	case err == nil && len(img.Digests) > 0:
+		return pod.Result{ImageID: img.Digests[0]}
+	case err == nil:
+		return pod.Result{ImageID: img.ID}
+	case ctx.Err() != nil:
+		return pod.Result{Failure: pod.Canceled}
+	case errors.Is(err, container.ErrInvalidImageName):
+		return pod.Result{Failure: pod.InvalidImage, Text: err.Error()}
+	case errors.Is(err, container.ErrNotFound) && p.sc.PullPolicy() == spec.PullNever:
+		return pod.Result{Failure: pod.ImageAbsent}
+	case errors.Is(err, syscall.ENOSPC):
+		if p.r.deps.Failed != nil {
+			p.r.deps.Failed(err)
+		}
+		err = fmt.Errorf("the disk of node %s is full: %w", p.r.cfg.Node, err)
+	case p.stored:
+		err = fmt.Errorf("%w (the node has this image: imagePullPolicy: IfNotPresent would use it)", err)
+	}
+	return pod.Result{Failure: pod.Other, Text: err.Error()}
+}
+
+// awaitChange blocks after a failed attempt, and reports whether the image has arrived or the pull secrets have changed.
+func (p *puller) awaitChange(ctx context.Context) bool {
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(imagePoll):
+		}
+		if auth, _ := p.r.pullSecrets(p.pod); !reflect.DeepEqual(auth, p.auth) {
+			return true
+		}
+		if !p.stored {
+			if _, err := p.r.deps.Runtime.Images().Find(ctx, p.sc.Image, p.auth); err == nil {
+				return true
+			}
+		}
+	}
+}
+
+// pullSecrets returns a pod's registry credentials, and the names of its pull secrets that are missing or have none.
+func (r *Runner) pullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
+	for _, name := range p.Spec.ImagePullSecrets {
+		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name}) // unknown counts as missing
+		if config := spec.DockerConfig(values); config != nil {
+			auth = append(auth, config)
+		} else if name != "" {
+			missing = append(missing, name)
+		}
+	}
+	return auth, missing
+}

@@ -1,0 +1,276 @@
+package runner_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// imageStore is a fake store. A reference's prefix chooses how its registry behaves: slow, down, full or private.
+type imageStore struct {
+	container.Images
+	local         sync.Map
+	pulls, active atomic.Int64
+}
+
+func testImage(id string) container.Image {
+	return container.Image{ID: id, Digests: []string{"repo@" + id}, Config: container.ImageConfig{Cmd: []string{"serve"}}}
+}
+
+func (s *imageStore) Find(_ context.Context, ref string, _ []container.DockerConfig) (container.Image, error) {
+	if ref != strings.ToLower(ref) {
+		return container.Image{}, container.ErrInvalidImageName
+	}
+	if _, ok := s.local.Load(ref); !ok {
+		return container.Image{}, container.ErrNotFound
+	}
+	return testImage("local"), nil
+}
+
+func (s *imageStore) Pull(ctx context.Context, ref string, auth []container.DockerConfig, progress func(container.PullProgress)) (
+	container.Image, error,
+) {
+	s.pulls.Add(1)
+	s.active.Add(1)
+	defer s.active.Add(-1)
+	switch name, _, _ := strings.Cut(ref, ":"); {
+	case name == "down":
+		return container.Image{}, errors.New("connection refused")
+	case name == "full":
+		return container.Image{}, syscall.ENOSPC
+	case name == "private" && len(auth) == 0:
+		return container.Image{}, errors.New("unauthorized")
+	case name == "slow":
+		progress(container.PullProgress{Bytes: 1e6, TotalBytes: 4e6, TotalLayers: 2})
+		select {
+		case <-ctx.Done():
+			return container.Image{}, ctx.Err()
+		case <-time.After(5 * time.Minute):
+		}
+	}
+	s.local.Store(ref, true)
+	return testImage("pulled"), nil
+}
+
+// withImages runs f in a bubble with a node that runs images. f starts the runner.
+func withImages(t *testing.T, f func(*testing.T, *bench, *imageStore)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		b, s := newBench(t), &imageStore{}
+		b.fake.Store = s
+		defer func() { b.stop() }()
+		f(t, b, s)
+	})
+}
+
+// imagePod returns the pod "a" with containers c0, c1 … of these images.
+func imagePod(images ...string) *spec.Pod {
+	p := pod("a")
+	p.Spec.Containers = nil
+	for i, image := range images {
+		p.Spec.Containers = append(p.Spec.Containers, spec.Container{Name: fmt.Sprint("c", i), Image: image})
+	}
+	return p
+}
+
+func (b *bench) run(p *spec.Pod) {
+	b.start()
+	b.full(1, fast(p, 1))
+}
+
+// wantAfter waits, and compares the waiting reason or else the imageID of each container of pod "a".
+func (b *bench) wantAfter(d time.Duration, want ...string) {
+	b.t.Helper()
+	b.settle(d)
+	var got []string
+	for _, c := range b.must("a", 1).Status.Containers {
+		if c.State.Waiting != nil {
+			got = append(got, c.State.Waiting.Reason)
+		} else {
+			got = append(got, c.ImageID)
+		}
+	}
+	if !slices.Equal(got, want) {
+		b.t.Fatalf("containers are %q, want %q", got, want)
+	}
+}
+
+func (b *bench) wantEvent(part string) {
+	b.t.Helper()
+	if !b.hasEvent(part) {
+		b.t.Errorf("no event with %q in %q", part, b.events)
+	}
+}
+
+func TestPullPolicyDecidesTheImage(t *testing.T) {
+	for name, tt := range map[string]struct {
+		image            string
+		policy           spec.PullPolicy
+		stored, failover bool
+		want, event      string
+	}{
+		"missing":       {image: "app:1", want: "repo@pulled", event: `Pulled Successfully pulled image "app:1"`},
+		"present":       {image: "app:1", stored: true, want: "repo@local", event: "already present on machine"},
+		"always":        {image: "app", stored: true, want: "repo@pulled", event: `Pulling Pulling image "app"`},
+		"always, down":  {image: "down", stored: true, want: "ErrImagePull", event: "IfNotPresent would use it"},
+		"always, slow":  {image: "slow", stored: true, want: "ContainerCreating"},
+		"never":         {image: "app", policy: spec.PullNever, want: "ErrImageNeverPull", event: "not present with pull policy of Never"},
+		"invalid":       {image: "App", want: "InvalidImageName", event: "InspectFailed"},
+		"full disk":     {image: "full", want: "ErrImagePull", event: "the disk of node n1 is full"},
+		"moved":         {image: "app", stored: true, failover: true, want: "repo@pulled"},
+		"moved, down":   {image: "down", stored: true, failover: true, want: "repo@local", event: "PullSkipped"},
+		"moved, slow":   {image: "slow", stored: true, failover: true, want: "repo@local", event: "took more than 500ms"},
+		"moved, absent": {image: "slow", failover: true, want: "ContainerCreating"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+				if tt.stored {
+					s.local.Store(tt.image, true)
+				}
+				a := fast(imagePod(tt.image), 1)
+				a.Pod.Spec.Containers[0].ImagePullPolicy, a.Failover = tt.policy, tt.failover
+				b.start()
+				b.full(1, a)
+				b.wantAfter(700*time.Millisecond, tt.want)
+				b.wantEvent(tt.event)
+				if got := b.failures.Load() > 0; got != (tt.image == "full") {
+					t.Errorf("Failed was called: %v", got)
+				}
+			})
+		})
+	}
+}
+
+func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
+	withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+		b.run(imagePod("down:1", "app:1"))
+		b.wantAfter(time.Second, "ErrImagePull", "repo@pulled")
+		for _, delay := range []time.Duration{10, 20, 40, 80, 160, 300, 300} {
+			b.wantAfter((delay-2)*time.Second, "ImagePullBackOff", "repo@pulled")
+			b.wantAfter(2*time.Second, "ErrImagePull", "repo@pulled")
+		}
+		b.wantEvent(`BackOff Back-off pulling image "down:1"`)
+		if err := b.r.Logs(t.Context(), "a", "c0", runner.LogOptions{}, io.Discard); !strings.Contains(fmt.Sprint(err), "connection refused") {
+			t.Errorf("logs: %v, want the pull's error", err)
+		}
+		s.local.Store("down:1", true)
+		b.wantAfter(2*time.Second, "repo@local", "repo@pulled")
+		if pulls, restarts := s.pulls.Load(), b.must("a", 1).Status.Containers[0].Restarts; pulls != 9 || restarts != 0 {
+			t.Errorf("%d pulls and %d restarts, want 9 and 0", pulls, restarts)
+		}
+	})
+}
+
+func TestLatePullSecretEndsTheBackOff(t *testing.T) {
+	withImages(t, func(_ *testing.T, b *bench, _ *imageStore) {
+		p := imagePod("private:1")
+		p.Spec.ImagePullSecrets = []string{"login"}
+		b.run(p)
+		b.wantAfter(time.Second, "ErrImagePull")
+		b.wantEvent("Warning FailedToRetrieveImagePullSecret Unable to retrieve some image pull secrets (login)")
+		b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{p.Configs()[0]: {".dockercfg": []byte("{}")}}})
+		b.wantAfter(2*time.Second, "repo@pulled")
+	})
+}
+
+func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
+	withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+		b.run(imagePod("slow", "app:1"))
+		b.wantAfter(4*time.Minute, "ContainerCreating", "ContainerCreating")
+		const progress = "1.0 of 4.0 MB downloaded, 0 of 2 layers unpacked"
+		shown, events := b.must("a", 1).Status.Containers[0].State.Waiting.Message, strings.Count(fmt.Sprint(b.events), progress)
+		if !strings.Contains(shown, progress) || events != 3 {
+			t.Errorf("message %q and %d progress events, want %q and 3", shown, events, progress)
+		}
+		b.wantAfter(2*time.Minute, "repo@pulled", "repo@pulled")
+		for _, id := range b.running() {
+			b.fake.Exit(id, 1)
+		}
+		b.wantAfter(2*time.Second, "ContainerCreating", "repo@local") // Always pulls again
+		b.full(1)
+		b.settle(time.Second)
+		if _, held := b.held("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
+			t.Errorf("after the deletion: held %v, %d pulls, events %q", held, s.active.Load(), b.events)
+		}
+	})
+}
+
+func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
+	withImages(t, func(_ *testing.T, b *bench, _ *imageStore) {
+		a := fenced(imagePod("slow"), 1)
+		b.start()
+		b.full(1, a)
+		b.wantAfter(6*time.Minute, "repo@pulled")
+		b.stop()
+		b.start()
+		b.wantAfter(time.Second, "repo@pulled")
+		b.fake.Die("a", "LeaseExpired")
+		b.wantAfter(time.Second, "LeaseExpired")
+		b.full(2, a)
+		b.wantAfter(time.Second, "repo@local")
+	})
+}
+
+func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
+	for name, tt := range map[string]struct {
+		set          func(*bench)
+		mapped, hint bool
+	}{
+		"default":       {set: func(*bench) {}, mapped: true},
+		"privileged":    {set: func(b *bench) { b.cfg.AllowPrivileged = true }},
+		"ordinary user": {set: func(b *bench) { b.cfg.Isolation = "user" }, hint: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withImages(t, func(t *testing.T, b *bench, _ *imageStore) {
+				tt.set(b)
+				p := imagePod("app")
+				p.Spec.Security = spec.PodSecurity{RunAsUser: new(int64), FSGroup: new(int64(5))}
+				b.run(p)
+				b.wantAfter(time.Second, "repo@pulled")
+				if got := b.fake.PodConfig("a").UserNamespace; got != tt.mapped {
+					t.Errorf("UserNamespace is %v", got)
+				}
+				b.fake.Exit(b.running()[0], 1)
+				b.settle(time.Second)
+				all, _ := b.r.Evidence(t.Context(), "a", "")
+				if hint := all[0].Ends[0].Hint; (hint != "") != tt.hint || b.hasEvent("can't switch users or chown") != tt.hint {
+					t.Errorf("hint %q, events %q", hint, b.events)
+				}
+			})
+		})
+	}
+	if _, refused := configOf(t, imagePod("app"), nil); !strings.Contains(refused, "this node does not run images") {
+		t.Errorf("without a store and a command: %q", refused)
+	}
+}
+
+func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("chown needs root")
+	}
+	dir := t.TempDir()
+	for path, want := range map[string]uint32{dir: 0, dir + "/new": container.FirstMappedID} {
+		p := imagePod("app")
+		p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: path, HostPathType: "DirectoryOrCreate"}}
+		p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
+		_, refused := configOf(t, p, func(b *bench) { b.fake.Store, b.cfg.HostPathAllow = &imageStore{}, []string{dir} })
+		var st syscall.Stat_t
+		if err := syscall.Stat(path, &st); err != nil || refused != "" || st.Uid != want {
+			t.Errorf("%s: owner %d, want %d; %v %s", path, st.Uid, want, err, refused)
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// storageUser is a snapshot of a pod whose disk use is measured.
+type storageUser struct {
+	ref       container.PodRef
+	spec      *spec.PodSpec
+	instances []pod.Instance
+}
+
+// measure evicts pods that use more disk space than their limits allow.
+func (r *Runner) measure(ctx context.Context) {
+	wait := time.NewTimer(measureEvery)
+	defer wait.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wait.C:
+		}
+		begun := time.Now()
+		for _, u := range r.storageUsers() {
+			if why := r.exceededLimit(ctx, u); why != "" {
+				r.evict(u.ref, why)
+			}
+		}
+		wait.Reset(max(measureEvery, 20*time.Since(begun)))
+	}
+}
+
+func (r *Runner) storageUsers() (all []storageUser) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for ref, h := range r.pods {
+		if h.pod != nil && !h.stopped && h.seen.Exists && !h.status.Phase.Final() {
+			all = append(all, storageUser{ref, &h.pod.Spec, slices.Clone(h.seen.Instances)})
+		}
+	}
+	return all
+}
+
+// exceededLimit returns the kubelet's eviction message for the first exceeded limit, in the kubelet's order: a volume's, the pod's, a
+// container's. It is empty if there is none. Only pods and volumes with a limit are measured.
+func (r *Runner) exceededLimit(ctx context.Context, u storageUser) (why string) {
+	podLimit := peak(u.spec, func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit })
+	var total int64
+	count := func(used int64, err error) int64 {
+		if err != nil {
+			if ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
+				r.deps.Log.Warn("disk use not measured", "pod_uid", u.ref.UID, "err", err)
+			}
+			return 0
+		}
+		total += used
+		return used
+	}
+	for _, v := range u.spec.Volumes {
+		e := v.EmptyDir
+		if e == nil || e.Memory || max(e.SizeLimit, podLimit) == 0 {
+			continue
+		}
+		if used := count(r.deps.Runtime.VolumeUsage(ctx, u.ref, v.Name, max(e.SizeLimit, podLimit))); e.SizeLimit > 0 && used > e.SizeLimit {
+			return fmt.Sprintf("Usage of EmptyDir volume %q exceeds the limit %q.", v.Name, bytesText(e.SizeLimit))
+		}
+	}
+	for _, in := range u.instances {
+		sc := u.spec.Container(in.Name)
+		if podLimit == 0 || sc == nil || !in.Running {
+			continue
+		}
+		limit := sc.Resources.EphemeralStorageLimit
+		if used := count(r.deps.Runtime.StorageUsage(ctx, container.ContainerID(in.ID), podLimit)); limit > 0 && used > limit {
+			why = fmt.Sprintf("Container %s exceeded its local ephemeral storage limit %q.", sc.Name, bytesText(limit))
+		}
+	}
+	if podLimit > 0 && total > podLimit {
+		return fmt.Sprintf("Pod ephemeral local storage usage exceeds the total limit of containers %s.", bytesText(podLimit))
+	}
+	return why
+}
+
+// bytesText writes an amount with the largest unit that it is a whole number of.
+func bytesText(n int64) string {
+	units := [...]string{"", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"}
+	unit := 0
+	for ; n != 0 && n%1024 == 0; unit++ {
+		n /= 1024
+	}
+	return strconv.FormatInt(n, 10) + units[unit]
+}
+
+func (r *Runner) evict(ref container.PodRef, why string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	h := r.pods[ref]
+	if h == nil || h.machine == nil {
+		return
+	}
+	r.deps.Log.Warn("pod evicted", "pod", h.pod.Key().String(), "epoch", ref.Epoch, "why", why)
+	h.machine.Evict(why)
+	r.saveLocked(h)
+	r.stepLocked(h)
+}

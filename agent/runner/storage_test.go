@@ -1,0 +1,30 @@
+package runner_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func TestPodAboveItsEphemeralStorageIsEvicted(t *testing.T) {
+	for want, used := range map[string]struct{ layer, volume int64 }{
+		"": {1024, 2048},
+		`Container c0 exceeded its local ephemeral storage limit "1Ki".`:               {1025, 0},
+		"Pod ephemeral local storage usage exceeds the total limit of containers 4Ki.": {1024, 2049},
+	} {
+		withImages(t, func(t *testing.T, b *bench, _ *imageStore) {
+			b.fake.Storage = func(container.ContainerID) int64 { return used.layer }
+			b.fake.Volumes = func(container.PodRef, string) int64 { return used.volume }
+			p := imagePod("app", "app")
+			p.Spec.Containers[0].Resources.EphemeralStorageLimit, p.Spec.Containers[1].Resources.EphemeralStorageLimit = 1024, 3072
+			p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}
+			b.run(p)
+			b.settle(15 * time.Second)
+			if s := b.must("a", 1).Status; s.Message != want || (s.Reason == "Evicted") != (want != "") {
+				t.Errorf("%s: %q, want %q", s.Reason, s.Message, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,55 @@
+package spec
+
+import "testing"
+
+func TestDefaultPullPolicyFollowsTheTag(t *testing.T) {
+	for image, want := range map[string]PullPolicy{
+		"nginx": PullAlways, "nginx:latest": PullAlways, "registry.example.com:5000/app": PullAlways, "app:latest@sha256:ab": PullAlways,
+		"nginx:1": PullIfNotPresent, "app@sha256:ab": PullIfNotPresent, "": PullIfNotPresent,
+	} {
+		if got := DefaultPullPolicy(image); got != want {
+			t.Errorf("%q: %s, want %s", image, got, want)
+		}
+	}
+}
+
+func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
+	stored := &Pod{Spec: PodSpec{RestartPolicy: RestartAlways, Containers: []Container{{Image: "nginx"}}}}
+	p := stored.Clone()
+	c := &p.Spec.Containers[0]
+	c.ImagePullPolicy, c.TerminationMessagePath, c.TerminationMessagePolicy = PullAlways, "/dev/termination-log", "File"
+	DefaultPod(p)
+	if got, want := TemplateHash(&PodTemplate{Spec: p.Spec}), "740tqzj7z"; got != want {
+		t.Errorf("template hash %s, was %s: Deployments would roll", got, want)
+	}
+	c.ImagePullPolicy, p.Spec.ImagePullSecrets = PullNever, []string{"login"}
+	if found := ValidatePodUpdate(stored, p); len(found) != 0 {
+		t.Errorf("setting fields that were dropped: %v", found)
+	}
+	if found := ValidatePodUpdate(p, stored); len(found) != 2 {
+		t.Errorf("changing them later: %v, want 2 findings", found)
+	}
+}
+
+func TestRootIsNoPrivilegeInAnImageThatRuns(t *testing.T) {
+	root := PodSecurity{RunAsUser: new(int64), FSGroup: new(int64)}
+	adds := func(image, capability string) Container {
+		return Container{Image: image, Security: ContainerSecurity{RunAsUser: new(int64), AddCapabilities: []string{capability}}}
+	}
+	for name, tt := range map[string]struct {
+		spec PodSpec
+		free bool
+	}{
+		"images alone":            {PodSpec{Security: root, Containers: []Container{adds("app", "CHOWN")}}, true},
+		"mixed, the image's root": {PodSpec{Containers: []Container{adds("app", "SETUID"), {}}}, true},
+		"mixed, the pod's root":   {PodSpec{Security: root, InitContainers: []Container{{}}, Containers: []Container{{Image: "app"}}}, false},
+		"mixed, the host's root":  {PodSpec{Containers: []Container{{Image: "app"}, adds("", "CHOWN")}}, false},
+		"beyond the default set":  {PodSpec{Containers: []Container{adds("app", "SYS_ADMIN")}}, false},
+		"all capabilities":        {PodSpec{Containers: []Container{adds("app", "ALL")}}, false},
+		"the node's namespaces":   {PodSpec{HostPID: true, Containers: []Container{{Image: "app"}}}, false},
+	} {
+		if run, ignore := tt.spec.Privilege(true), tt.spec.Privilege(false); (run == "") != tt.free || ignore == "" {
+			t.Errorf("%s: privilege %q if images run, otherwise %q", name, run, ignore)
+		}
+	}
+}
