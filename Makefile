@@ -12,6 +12,8 @@ e2e  := -parallel 7 ./internal/clustertest/...
 rest  = $$(go list ./... | grep -v /internal/clustertest)
 # An ordinary user who owns nothing.
 nobody := 65534
+# Where the images of real servers are cached.
+IMAGES ?= .cache/images
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -50,9 +52,18 @@ model: ## explore the fence's model: 300,000 seeded histories
 soak: build ## run everything long, 20 rounds of every failure among it
 	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 3h $(e2e)
 	MUSTER_ROUNDS=20 go test -count=1 -v -run NoOrphan ./agent/container/process
+	if [ "$$(id -u)" = 0 ]; then $(MAKE) soak-images; else echo 'not root: skipping soak-images'; fi
 	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=10m
+
+$(IMAGES)/built: internal/tools/images/build.sh $(wildcard internal/tools/images/*/*)
+	$< $(IMAGES)
+	touch $@
+
+.PHONY: soak-images
+soak-images: build $(IMAGES)/built ## as root: run nginx, redis, PostgreSQL, Java and Python in a cluster (needs mmdebstrap)
+	MUSTER_IMAGES=$(abspath $(IMAGES)) MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -timeout 30m -run RealServers $(e2e)
 
 .PHONY: crosscheck
 crosscheck: ## compare control groups with those of containerd/cgroups
@@ -79,6 +90,11 @@ bench-peers: build ## measure muster's prober beside the kubelet's own and black
 	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .
 	go build -o bin/bench-peers ./loadtest/peers
 	bin/bench-peers --write docs/performance.md $(PEERS)
+
+.PHONY: bench-images
+bench-images: build $(IMAGES)/built ## as root: compare muster with containerd, into docs/performance.md (needs mmdebstrap, containerd)
+	cd loadtest/peers/containerd && go build -tags supervisor_embedded -o $(CURDIR)/bin/bench-images .
+	bin/bench-images --images $(IMAGES) $(or $(BENCH),--write docs/performance.md)
 
 .PHONY: cover
 cover: ## write cover.out and show how much each package's tests cover

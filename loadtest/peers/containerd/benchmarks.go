@@ -1,0 +1,296 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/musterhq/muster/agent/cgroup"
+)
+
+const (
+	// repeats is the number of pods or containers in one sample.
+	repeats = 20
+	// settle is the time for work that a runtime does after it has answered, such as garbage collection.
+	settle = 500 * time.Millisecond
+	// jobTimeout ends a job that hangs.
+	jobTimeout = 10 * time.Minute
+
+	// Every container has these settings.
+	memoryLimit    = 256 << 20
+	milliCPU       = 1000
+	terminationLog = "/dev/termination-log"
+)
+
+// A driver has the operations that both runtimes implement. Images, pods and containers are identified by the IDs that it returns.
+type driver interface {
+	daemonPID() int
+	pull(ctx context.Context, ref string) (image string, err error)
+	createPod(ctx context.Context) (pod string, err error)
+	// removePod also removes the pod's containers.
+	removePod(ctx context.Context, pod string) error
+	start(ctx context.Context, pod, name, image string, argv ...string) (container string, err error)
+	kill(ctx context.Context, container string) error
+	// wait and exec fail unless the exit code is 0.
+	wait(ctx context.Context, container string) error
+	exec(ctx context.Context, container string, argv ...string) error
+}
+
+func checkExit(code int32) error {
+	if code != 0 {
+		return fmt.Errorf("exit code %d", code)
+	}
+	return nil
+}
+
+// drivers start a runtime, with its daemon in the given cgroup v2 directory. The runtime ends with the job's PID namespace.
+var drivers = map[string]func(ctx context.Context, j job, daemonCgroup string) (driver, error){
+	"muster": startMuster, "containerd": startContainerd,
+}
+
+var benchmarks = map[string]func(*bench, context.Context) error{
+	"pull": (*bench).measurePull, "container": (*bench).measureContainer, "exec": (*bench).measureExec, "memory": (*bench).measureMemory,
+}
+
+type bench struct {
+	job
+	driver
+	group cgroup.Group
+	// nginx is the ID of the image of all containers.
+	nginx   string
+	samples []sample
+}
+
+func runJob(ctx context.Context, arg string) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, jobTimeout)
+	defer cancel()
+	var b bench
+	if err := json.Unmarshal([]byte(arg), &b.job); err != nil {
+		return err
+	}
+	start, measure := drivers[b.Runtime], benchmarks[b.Benchmark]
+	if start == nil || measure == nil {
+		return errors.New("unknown runtime or benchmark: see --help")
+	}
+	mount, err := output(ctx, "findmnt", "-fno", "TARGET", "-t", "cgroup2")
+	if err != nil {
+		return fmt.Errorf("find the mount of cgroup v2: %w", err)
+	}
+	dir := mount + b.Cgroup
+	b.group = cgroup.Group{Unified: dir, Dirs: map[string]string{cgroup.CPUAcct: dir}}
+	if err := errors.Join(os.MkdirAll(dir+"/daemon", 0o755), os.MkdirAll(b.Dir, 0o711)); err != nil {
+		return err
+	}
+	if b.driver, err = start(ctx, b.job, dir+"/daemon"); err != nil {
+		return err
+	}
+	if b.Benchmark != "pull" {
+		if b.nginx, err = b.pull(ctx, b.image("nginx")); err != nil {
+			return err
+		}
+		if err := b.runPod(ctx, 3, b.runToExit); err != nil { // warm-up; containerd pulls its sandbox image here
+			return err
+		}
+	}
+	syscall.Sync()
+	time.Sleep(settle)
+	if err := measure(&b, ctx); err != nil {
+		return err
+	}
+	return json.NewEncoder(os.Stdout).Encode(b.samples)
+}
+
+func (b *bench) report(row string, value float64) { b.samples = append(b.samples, sample{row, value}) }
+
+// cost calls f n times, and returns the mean CPU time and elapsed time in milliseconds.
+func (b *bench) cost(n int, f func() error) (cpu, elapsed float64, err error) {
+	before, _, err := b.group.Used()
+	if err != nil {
+		return 0, 0, err
+	}
+	start := time.Now()
+	for range n {
+		if err := f(); err != nil {
+			return 0, 0, err
+		}
+	}
+	took := time.Since(start)
+	time.Sleep(settle)
+	after, _, err := b.group.Used()
+	return (after - before).Seconds() * 1000 / float64(n), took.Seconds() * 1000 / float64(n), err
+}
+
+func (b *bench) measurePull(ctx context.Context) error {
+	cpu, elapsed, err := b.cost(1, func() error {
+		_, err := b.pull(ctx, b.image("nginx"))
+		if err == nil {
+			_, err = b.pull(ctx, b.image("postgres"))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	out, err := output(ctx, "du", "-sxm", b.Dir)
+	if err != nil {
+		return err
+	}
+	var disk float64
+	_, err = fmt.Sscan(out, &disk)
+	b.report("pull and unpack nginx and PostgreSQL: CPU, s", cpu/1000)
+	b.report("pull and unpack: elapsed, s", elapsed/1000)
+	b.report("disk for both images, MiB", disk)
+	return err
+}
+
+// A containerRun starts a container in a pod and returns after its end.
+type containerRun func(ctx context.Context, pod, name string) error
+
+func (b *bench) runToExit(ctx context.Context, pod, name string) error {
+	id, err := b.start(ctx, pod, name, b.nginx, "true")
+	if err != nil {
+		return err
+	}
+	return b.wait(ctx, id)
+}
+
+func (b *bench) runAndKill(ctx context.Context, pod, name string) error {
+	id, err := b.start(ctx, pod, name, b.nginx, "sleep", "infinity")
+	if err != nil {
+		return err
+	}
+	return b.kill(ctx, id)
+}
+
+// runPod creates a pod with one container, runs n more containers in it one after the other, and removes it.
+func (b *bench) runPod(ctx context.Context, n int, run containerRun) error {
+	pod, _, err := b.startIdlePod(ctx)
+	if err != nil {
+		return err
+	}
+	for i := range n {
+		if err := run(ctx, pod, fmt.Sprint("c", i)); err != nil {
+			return err
+		}
+	}
+	return b.removePod(ctx, pod)
+}
+
+// measureContainer subtracts the cost of a small pod from that of a large one. muster removes a container only with its pod,
+// and the difference includes that work.
+func (b *bench) measureContainer(ctx context.Context) error {
+	podCPU, podElapsed, podErr := b.cost(repeats, func() error { return b.runPod(ctx, 0, nil) })
+	killCPU, killElapsed, killErr := b.cost(1, func() error { return b.runPod(ctx, repeats, b.runAndKill) })
+	exitCPU, _, exitErr := b.cost(1, func() error { return b.runPod(ctx, repeats, b.runToExit) })
+	b.report("a pod with one container: CPU, ms", podCPU)
+	b.report("one more container, stopped: CPU, ms", (killCPU-podCPU)/repeats)
+	b.report("one more container, stopped: elapsed, ms", (killElapsed-podElapsed)/repeats)
+	b.report("one more container, exits by itself: CPU, ms", (exitCPU-podCPU)/repeats)
+	return errors.Join(podErr, killErr, exitErr)
+}
+
+func (b *bench) startIdlePod(ctx context.Context) (pod, container string, err error) {
+	if pod, err = b.createPod(ctx); err != nil {
+		return "", "", err
+	}
+	container, err = b.start(ctx, pod, "main", b.nginx, "sleep", "infinity")
+	return pod, container, err
+}
+
+func (b *bench) measureExec(ctx context.Context) error {
+	pod, container, err := b.startIdlePod(ctx)
+	if err != nil {
+		return err
+	}
+	time.Sleep(settle)
+	cpu, elapsed, err := b.cost(5*repeats, func() error { return b.exec(ctx, container, "true") })
+	if err != nil {
+		return err
+	}
+	b.report("exec of `true`: CPU, ms", cpu)
+	b.report("exec of `true`: elapsed, ms", elapsed)
+	return b.removePod(ctx, pod)
+}
+
+func (b *bench) measureMemory(ctx context.Context) error {
+	before, err := memory(b.daemonPID(), "Anonymous:")
+	if err != nil {
+		return err
+	}
+	pods := make([]string, repeats)
+	for i := range pods {
+		if pods[i], _, err = b.startIdlePod(ctx); err != nil {
+			return err
+		}
+	}
+	time.Sleep(10 * settle)
+	after, err := memory(b.daemonPID(), "Anonymous:")
+	if err != nil {
+		return err
+	}
+	helpers, err := b.helperMemory()
+	if err != nil {
+		return err
+	}
+	b.report("private memory per pod: its helper processes, MiB", helpers/repeats)
+	b.report("private memory per pod: growth of the daemon, MiB", (after-before)/repeats)
+	b.report("private memory per pod: both, MiB", (helpers+after-before)/repeats)
+	for _, pod := range pods {
+		err = errors.Join(err, b.removePod(ctx, pod))
+	}
+	return err
+}
+
+// helperMemory is the private memory of all the runtime's processes except the daemon and the containers' commands, in MiB.
+// It fails if one of them is outside the control group, because its CPU time would be missing from the results.
+func (b *bench) helperMemory() (sum float64, err error) {
+	members, err := b.group.Processes()
+	if err != nil {
+		return 0, err
+	}
+	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
+	if err != nil {
+		return 0, err
+	}
+	for _, file := range files {
+		var pid int
+		if _, err := fmt.Sscanf(file, "/proc/%d/", &pid); err != nil {
+			return 0, err
+		}
+		argv, err := os.ReadFile(file)
+		switch {
+		case err != nil:
+			return 0, err
+		case pid == 1 || pid == os.Getpid() || len(argv) == 0: // the job's shell, the job, a zombie
+		case !slices.Contains(members, pid):
+			return 0, fmt.Errorf("process %q is outside the control group", argv)
+		case pid != b.daemonPID() && !strings.HasPrefix(string(argv), "sleep\x00"):
+			private, err := memory(pid, "Private_")
+			if err != nil {
+				return 0, err
+			}
+			sum += private
+		}
+	}
+	return sum, nil
+}
+
+// memory is the sum of the fields of a process's smaps_rollup that start with prefix, in MiB.
+func memory(pid int, prefix string) (sum float64, err error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
+	for line := range strings.Lines(string(text)) {
+		var field string
+		var kib float64
+		if _, err := fmt.Sscan(line, &field, &kib); err == nil && strings.HasPrefix(field, prefix) {
+			sum += kib / 1024
+		}
+	}
+	return sum, err
+}
