@@ -11,14 +11,14 @@ import (
 // CgroupDir is where a container with an image sees its own control groups.
 const CgroupDir = "/sys/fs/cgroup"
 
-// enterGroups moves the child into control groups, given by their files cgroup.procs.
-func (c *childCalls) enterGroups(files []string) error {
-	for _, f := range files {
+// enterGroups moves the child into the container's control groups.
+func (c *initConfig) enterGroups(child *childCalls) error {
+	for _, f := range c.Cgroups {
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return errors.New("enter control group " + f + ": " + err.Error())
 		}
-		c.add("enter control group "+f, unix.SYS_WRITE, fd, "0", 1)
+		child.add("enter control group "+f, unix.SYS_WRITE, fd, "0", 1)
 	}
 	return nil
 }

@@ -2,14 +2,19 @@ package supervisor
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"iter"
 	"os"
+	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,9 +25,111 @@ const maxExecs = 64
 // envExec marks the processes of one exec.
 const envExec = "MUSTER_EXEC"
 
+// execServer runs probes, hooks and "muster exec" in a container. It is a child of the init, and has the container's namespaces, limits
+// and rights, so an exec costs only a fork.
+type execServer struct {
+	conf initConfig
+
+	mu      sync.Mutex
+	execs   int
+	execSeq int
+}
+
+// runExecServer serves the connections that the supervisor passes, and kills the container when the supervisor is gone.
+func runExecServer() int {
+	p := &execServer{}
+	unix.SetNonblock(initCtlFD, true)
+	ctl, err := os.NewFile(initCtlFD, "control").SyscallConn()
+	if err != nil || p.conf.read() != nil {
+		return 1
+	}
+	ignoreChildren()
+	for {
+		packet, err := readControl(ctl, make([]byte, 1))
+		if err != nil {
+			break
+		}
+		if packet.fd >= 0 {
+			go p.serve(packet.fd)
+		}
+	}
+	// In a PID namespace of the container or the pod, the kernel does this. The init stays until the end, to keep the orphans.
+	init := os.Getppid()
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // otherwise the init has ended
+		unix.Kill(init, unix.SIGSTOP)
+		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
+		unix.Kill(init, unix.SIGKILL)
+	}
+	return 1
+}
+
+// ignoreChildren leaves SIGCHLD to the kernel, which does nothing with it: who waits for a child needs no signal, and the main
+// thread would be woken by it for each exec.
+func ignoreChildren() {
+	var byDefault [4]uintptr // a struct sigaction: handler, flags, restorer, mask
+	// A handler that stays costs time, nothing else.
+	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&byDefault)), 0, 8, 0, 0)
+}
+
+// fork starts a command in the container's working directory.
+func (p *execServer) fork(argv, env []string, files [3]uintptr, sys *syscall.SysProcAttr) (int, error) {
+	c := &p.conf
+	if len(argv) == 0 {
+		return 0, errors.New("no command")
+	}
+	dir := cmp.Or(c.WorkingDir, "/")
+	path, err := lookPath(argv[0], dir, env)
+	if err != nil {
+		return 0, err
+	}
+	// The slack is the thread's, and a child has that of the thread that forked it.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(c.slack), 0, 0, 0)
+	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: files[:], Sys: sys})
+	if err != nil {
+		if serr := unix.Access(dir+"/", unix.X_OK); serr != nil {
+			return 0, errors.New("working directory " + dir + ": " + serr.Error())
+		}
+		return 0, errors.New("exec " + strconv.Quote(argv[0]) + ": " + err.Error())
+	}
+	return pid, nil
+}
+
+const notInPath = ": executable file not found in $PATH"
+
+// searchPath returns the files that a command without a slash can mean, in the order of PATH.
+func searchPath(name, dir string, env []string) (files []string) {
+	for _, e := range env {
+		if path, ok := strings.CutPrefix(e, "PATH="); ok {
+			files = filepath.SplitList(path)
+		}
+	}
+	for i, d := range files {
+		if !filepath.IsAbs(d) {
+			d = filepath.Join(dir, d)
+		}
+		files[i] = filepath.Join(d, name)
+	}
+	return files
+}
+
+// lookPath finds a command that this process may execute.
+func lookPath(name, dir string, env []string) (string, error) {
+	if strings.Contains(name, "/") {
+		return name, nil // the kernel resolves it in the working directory
+	}
+	for _, file := range searchPath(name, dir, env) {
+		if fi, err := os.Stat(file); err == nil && !fi.IsDir() && unix.Access(file, unix.X_OK) == nil {
+			return file, nil
+		}
+	}
+	return "", errors.New("exec " + strconv.Quote(name) + notInPath)
+}
+
 // serve answers ExecRequests on a connection from the agent, one after another, until it ends. The end of the
 // connection kills a command that still runs.
-func (p *initProcess) serve(fd int) {
+func (p *execServer) serve(fd int) {
 	unix.SetNonblock(fd, true)
 	conn := os.NewFile(uintptr(fd), "exec")
 	defer conn.Close()
@@ -81,7 +188,7 @@ const quick = 20 * time.Millisecond
 
 // exec runs one command and returns as soon as it has ended, whoever still holds its pipes. It waits in one system call
 // for the command's end, its output, and the end of the connection.
-func (p *initProcess) exec(req *ExecRequest, conn int) (ExecReply, error) {
+func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	start := time.Now()
 	var out, errs capture
 	if err := out.open(req.OutputLimit); err != nil {
@@ -108,7 +215,7 @@ func (p *initProcess) exec(req *ExecRequest, conn int) (ExecReply, error) {
 }
 
 // mark is a new mark for the processes of an exec.
-func (p *initProcess) mark() string {
+func (p *execServer) mark() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.execSeq++
@@ -126,7 +233,7 @@ type running struct {
 }
 
 // await waits for the end of a command, and kills it when its time is over or nobody waits any more.
-func (p *initProcess) await(run *running) (ExecReply, error) {
+func (p *execServer) await(run *running) (ExecReply, error) {
 	defer unix.Close(run.pidfd)
 	if run.start.IsZero() {
 		run.start = time.Now()
@@ -186,7 +293,7 @@ func (p *initProcess) await(run *running) (ExecReply, error) {
 // killExec kills a command and what came from it: its descendants, its session, and whatever carries its marker in its
 // environment. Only a process that left all three (a daemon that also replaced its environment by an exec) goes on; it
 // ends with the container.
-func (p *initProcess) killExec(pid int, marker string) {
+func (p *execServer) killExec(pid int, marker string) {
 	unix.Kill(-pid, unix.SIGKILL)
 	killUntilNone(killTimeout, func() iter.Seq[int] {
 		in := map[int]bool{pid: true}

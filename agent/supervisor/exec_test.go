@@ -50,7 +50,7 @@ func TestACommandThatEndedInTimeCountsAsEndedHoweverLateThatIsSeen(t *testing.T)
 		var times uint64
 		unix.RawSyscall(unix.SYS_READ, uintptr(over), uintptr(unsafe.Pointer(&times)), unsafe.Sizeof(times))
 	})
-	if reply, err := new(initProcess).await(&run); err != nil || reply.ExitCode != 0 {
+	if reply, err := new(execServer).await(&run); err != nil || reply.ExitCode != 0 {
 		t.Errorf("got %+v, %v", reply, err)
 	}
 }

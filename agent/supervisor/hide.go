@@ -18,13 +18,13 @@ type mounted struct {
 }
 
 func mountTable() ([]mounted, error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
+	text, err := readText("/proc/self/mountinfo")
 	if err != nil {
 		return nil, err
 	}
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	var all []mounted
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(text) {
 		f := strings.Fields(line)
 		if len(f) < 5 {
 			continue

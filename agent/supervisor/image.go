@@ -114,7 +114,7 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 			return os.NewSyscallError("create the writable layer", err)
 		}
 	}
-	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777)); err != nil {
+	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777|0o755)); err != nil {
 		return os.NewSyscallError("set the owner of /", err)
 	}
 	// Without "volatile" the end of each container syncs the whole file system. A writable layer is never used again after a crash.

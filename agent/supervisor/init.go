@@ -2,394 +2,260 @@ package supervisor
 
 import (
 	"errors"
-	"io"
-	"iter"
 	"os"
-	"os/signal"
-	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// The packets between a supervisor and a container's setup and init: a letter, then fields. The supervisor does not trust the init.
-const (
-	ctlForked  = 'F' // the sender becomes the init, and has set its PDEATHSIG
-	ctlGo      = 'G' // start the main process
-	ctlConn    = 'C' // serve execs on the connection that comes along
-	ctlKill    = 'K' // kill every process of the container, which has no PID namespace of its own
-	ctlStarted = 'S' // a pidfd of the main process comes along
-	ctlRefused = 'R' // 1: why the container cannot start
-	ctlExited  = 'X' // 1: exit code, 2: signal
-	maxCtl     = 2 << 10
-)
+// The init is process 1 of a container. It starts the command, forwards signals to it, reaps orphans, and reports the command's exit.
+// It starts the exec server when the first exec arrives.
+//
+// The init is a fork of the setup that never calls exec, so it has no working Go runtime, and it discards the memory that it has
+// inherited. The functions marked nosplit run in it. They must not allocate, lock, store pointers or use global variables.
 
-// The descriptors of a setup process. The init inherits the first two.
-const (
-	initCtlFD = 3 + iota
-	initConfFD
-	podUsersFD
-	hostPathUsersFD
-)
-
-// killTimeout limits the wait for killed processes.
-const killTimeout = 5 * time.Second
-
-// initConfig is the input of setup and init, in a memory file.
-type initConfig struct {
-	StartConfig
-	isolation     Isolation
-	pids          pidNamespace
-	hostname      string
-	workDir, temp string
-	// slack is the timer slack in ns that containers get: the init itself lives with more of it.
-	slack int
+// initPlan is what the init does before its main loop.
+type initPlan struct {
+	// flags are for clone(2).
+	flags uintptr
+	// confine runs in the init, then command in its child, and announce in the init again.
+	confine, command, announce childCalls
+	// mainFD receives a pidfd of the command.
+	mainFD *int32
+	// report is a pipe for failure. It closes when the command runs.
+	report  [2]int
+	failure childFailure
 }
 
-func (c *initConfig) encode() []byte {
-	var w body
-	w.nested(1, c.StartConfig.encode)
-	w.str(2, string(c.isolation))
-	w.str(3, c.hostname)
-	w.str(4, c.workDir)
-	w.str(5, c.temp)
-	w.int(6, int64(c.slack))
-	w.int(7, int64(c.pids))
-	return w.b
+// initState is all that the init uses in its main loop. It is in a mapping of its own, outside the Go heap.
+type initState struct {
+	// main and server are pids; server is 0 while there is none.
+	main, server uintptr
+	// program, argv and env are the arguments of execveat(2) for the exec server.
+	program, argv, env uintptr
+	// events are a signalfd and the control socket.
+	events   [2]unix.PollFd
+	signal   unix.SignalfdSiginfo
+	exit     exitPacket
+	pause    unix.Timespec
+	zero     uint64 // an empty string, and an empty signal set
+	pageSize uintptr
+	// garbage are the address ranges of the Go runtime.
+	garbage [32][2]uintptr
 }
 
-// read decodes the file at initConfFD.
-func (c *initConfig) read() error {
-	var st unix.Stat_t
-	if err := unix.Fstat(initConfFD, &st); err != nil {
-		return os.NewSyscallError("read config", err)
-	}
-	b := make([]byte, st.Size)
-	if _, err := unix.Pread(initConfFD, b, 0); err != nil {
-		return os.NewSyscallError("read config", err)
-	}
-	return c.decode(b)
+// exitPacket is ctlExited.
+type exitPacket struct {
+	kind   [4]byte
+	status uint32
 }
 
-func (c *initConfig) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			if err := c.StartConfig.decode(f.val); err != nil {
-				return err
-			}
-		case 2:
-			c.isolation = Isolation(f.str())
-		case 3:
-			c.hostname = f.str()
-		case 4:
-			c.workDir = f.str()
-		case 5:
-			c.temp = f.str()
-		case 6:
-			c.slack = int(f.int())
-		case 7:
-			c.pids = pidNamespace(f.int())
-		}
-	}
-	return f.err
-}
-
-// initProcess is the init of one container instance. Its main thread forks the container's main process and then does
-// nothing but wait, with __WNOTHREAD: the kernel gives orphans to a process's main thread, and children of other threads
-// (the execs) don't wake it. So an exec costs no signal and no second thread.
-type initProcess struct {
-	conf initConfig
-	ctl  syscall.RawConn
-	main int
-
-	mu      sync.Mutex
-	execs   int
-	execSeq int
-}
-
-// forwarded are the signals that go to the container's main process.
-var forwarded = []os.Signal{
-	unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH, unix.SIGABRT, unix.SIGALRM,
-}
-
-type exitStatus struct {
-	code, signal int32
-	cpu          time.Duration
-}
-
-func statusOf(ws syscall.WaitStatus, ru *syscall.Rusage) exitStatus {
-	s := exitStatus{cpu: time.Duration(ru.Utime.Nano() + ru.Stime.Nano())}
-	if ws.Signaled() {
-		s.signal = int32(ws.Signal())
-		s.code = 128 + s.signal
-	} else {
-		s.code = int32(ws.ExitStatus())
-	}
-	return s
-}
-
-func runInit() int {
-	if unix.Gettid() != os.Getpid() {
-		os.Stderr.WriteString("init: not on the main thread, which the kernel gives orphans to\n")
-		return 1
-	}
-	ctl, err := os.NewFile(initCtlFD, "control").SyscallConn()
+// newInitState prepares the state. maps is this process's /proc/self/maps, read before this call.
+func newInitState(server *program, maps string) (*initState, error) {
+	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" stands for a null pointer
+	const word = int(unsafe.Sizeof(uintptr(0)))
+	head := int(unsafe.Sizeof(initState{}))
+	text := head + word*len(lists)
+	memory, err := unix.Mmap(-1, 0, text+len(strings.Join(lists, "\x00")), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
-		return 1
+		return nil, os.NewSyscallError("mmap", err)
 	}
-	p := &initProcess{ctl: ctl}
-	signals := make(chan os.Signal, 16)
-	signal.Notify(signals, forwarded...)
-	if kind, _, err := p.receive(); err != nil || kind != ctlGo {
-		return 1
-	}
-	ignoreChildren()
-	if err := p.startMain(); err != nil {
-		sendRefusal(err)
-		return 1
-	}
-	go p.control()
-	go passSignals(signals, p.main)
-	return p.reap()
-}
-
-// startMain starts the container's main process from this goroutine's thread, which never ends.
-func (p *initProcess) startMain() (err error) {
-	c := &p.conf
-	if err := c.read(); err != nil {
-		return err
-	}
-	unix.Close(initConfFD)
-	pidfd := -1
-	sys := &syscall.SysProcAttr{Setsid: true, PidFD: &pidfd}
-	if c.pids != pidsOfContainer {
-		sys.Pdeathsig = syscall.SIGKILL
-		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-			return os.NewSyscallError("become subreaper", err)
+	pointers := unsafe.Slice((*uintptr)(unsafe.Pointer(&memory[head])), len(lists))
+	for i, s := range lists {
+		if s != "" {
+			pointers[i] = address(&memory[text])
+			text += copy(memory[text:], s) + 1
 		}
 	}
-	if p.main, err = p.fork(c.Argv, c.Env, [3]uintptr{0, 1, 2}, sys); err != nil {
-		return err
-	}
-	defer unix.Close(pidfd)
-	return unix.Sendmsg(initCtlFD, []byte{ctlStarted}, unix.UnixRights(pidfd), nil, unix.MSG_NOSIGNAL)
-}
-
-// fork starts a command in the container's working directory.
-func (p *initProcess) fork(argv, env []string, files [3]uintptr, sys *syscall.SysProcAttr) (int, error) {
-	c := &p.conf
-	if len(argv) == 0 {
-		return 0, errors.New("no command")
-	}
-	dir := c.WorkingDir
-	if dir == "" {
-		dir = "/"
-	}
-	path, err := lookPath(argv[0], dir, env)
+	signals, err := unix.Signalfd(-1, &unix.Sigset_t{Val: [16]uint64{allSignals}}, unix.SFD_CLOEXEC|unix.SFD_NONBLOCK)
 	if err != nil {
-		return 0, err
+		return nil, os.NewSyscallError("signalfd", err)
 	}
-	// The slack is the thread's, and a child has that of the thread that forked it.
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(c.slack), 0, 0, 0)
-	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: files[:], Sys: sys})
-	if err != nil {
-		if fi, serr := os.Stat(dir); serr != nil {
-			return 0, errors.New("working directory: " + serr.Error())
-		} else if !fi.IsDir() {
-			return 0, errors.New("working directory " + dir + ": not a directory")
-		} else if serr := unix.Access(dir, unix.X_OK); serr != nil {
-			return 0, errors.New("working directory " + dir + ": " + serr.Error())
-		}
-		return 0, errors.New("exec " + strconv.Quote(argv[0]) + ": " + err.Error())
+	s := (*initState)(unsafe.Pointer(&memory[0]))
+	*s = initState{
+		program: uintptr(server.fd), argv: address(&pointers[0]), env: address(&pointers[len(server.argv)+1]),
+		events: [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
+		exit:   exitPacket{kind: [4]byte{ctlExited}}, pause: unix.Timespec{Nsec: 100e6}, pageSize: uintptr(os.Getpagesize()),
 	}
-	return pid, nil
+	copy(s.garbage[:], anonymousRanges(maps))
+	return s, nil
 }
 
-// lookPath finds a command as a shell would, in the command's own PATH and directory, with the rights of the container's user.
-func lookPath(name, dir string, env []string) (string, error) {
-	if strings.Contains(name, "/") {
-		return name, nil // the kernel resolves it in the working directory
-	}
-	path := ""
-	for _, e := range env {
-		if v, ok := strings.CutPrefix(e, "PATH="); ok {
-			path = v
+// anonymousRanges returns the writable mappings without a name, which leaves out the stack with the command line.
+func anonymousRanges(maps string) (all [][2]uintptr) {
+	for line := range strings.Lines(maps) {
+		if f := strings.Fields(line); len(f) == 5 && f[1] == "rw-p" {
+			from, to, _ := strings.Cut(f[0], "-")
+			start, _ := strconv.ParseUint(from, 16, 64)
+			end, _ := strconv.ParseUint(to, 16, 64)
+			all = append(all, [2]uintptr{uintptr(start), uintptr(end)})
 		}
 	}
-	denied := false
-	for _, d := range filepath.SplitList(path) {
-		if !filepath.IsAbs(d) {
-			d = filepath.Join(dir, d)
-		}
-		file := filepath.Join(d, name)
-		fi, err := os.Stat(file)
-		if err != nil || fi.IsDir() {
-			continue
-		}
-		if unix.Access(file, unix.X_OK) == nil {
-			return file, nil
-		}
-		denied = true
-	}
-	if denied {
-		return "", errors.New("exec " + strconv.Quote(name) + ": permission denied")
-	}
-	return "", errors.New("exec " + strconv.Quote(name) + ": executable file not found in $PATH")
+	return all
 }
 
-// reap collects what becomes a zombie until the main process does, and kills what is left.
-func (p *initProcess) reap() int {
+// start forks the init. It returns when the command runs, or with the reason why it can't.
+func (p *initPlan) start(s *initState) error {
+	errno := p.fork(s)
+	runtime.KeepAlive(p)
+	if errno != 0 {
+		return os.NewSyscallError("start the init", errno)
+	}
+	unix.Close(p.report[1])
+	f := &p.failure
+	if n, _ := unix.Read(p.report[0], unsafe.Slice((*byte)(unsafe.Pointer(f)), unsafe.Sizeof(*f))); n > 0 {
+		return errors.New(f.String())
+	}
+	return nil
+}
+
+// fork returns in the setup only.
+//
+//go:nosplit
+//go:norace
+//go:noinline
+func (p *initPlan) fork(s *initState) syscall.Errno {
+	if pid, errno := raw(unix.SYS_CLONE, p.flags|uintptr(unix.SIGCHLD), 0, 0, 0, 0); pid != 0 {
+		return errno
+	}
+	p.run(&p.confine)
+	pid, errno := raw(unix.SYS_CLONE, unix.CLONE_PIDFD|uintptr(unix.SIGCHLD), 0, uintptr(unsafe.Pointer(p.mainFD)), 0, 0)
+	if errno != 0 {
+		p.fail("start the command", errno)
+	}
+	if s.main = pid; pid == 0 {
+		p.run(&p.command) // ends with an exec or a failure
+	}
+	p.run(&p.announce)
+	s.discardGarbage()
 	for {
-		var ws syscall.WaitStatus
-		var ru syscall.Rusage
-		pid, err := syscall.Wait4(-1, &ws, unix.WNOTHREAD, &ru)
-		if err != nil && err != syscall.EINTR {
-			return 1 // without children there is nothing to be init of
-		}
-		if pid != p.main || err != nil {
-			continue
-		}
-		if p.conf.pids != pidsOfContainer {
-			p.killAll()
-		}
-		s := statusOf(ws, &ru)
-		sendControl(ctlExited, func(w *body) {
-			w.int(1, int64(s.code))
-			w.int(2, int64(s.signal))
-		})
-		return 0 // and with PID 1 goes its whole namespace
+		s.handleEvent()
 	}
 }
 
-// ignoreChildren leaves SIGCHLD to the kernel, which does nothing with it: who waits for a child needs no signal, and the main
-// thread would be woken by it for each exec.
-func ignoreChildren() {
-	var byDefault [4]uintptr // a struct sigaction: handler, flags, restorer, mask
-	// A handler that stays costs time, nothing else.
-	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&byDefault)), 0, 8, 0, 0)
-}
-
-// passSignals sends what this process receives to a child, which is not reaped before this process ends.
-func passSignals(from <-chan os.Signal, child int) {
-	for s := range from {
-		if sig, ok := s.(syscall.Signal); ok {
-			unix.Kill(child, sig)
+// run makes the calls, and exits if one fails.
+//
+//go:nosplit
+//go:norace
+func (p *initPlan) run(c *childCalls) {
+	for i := 0; i < len(c.calls); i++ {
+		call := &c.calls[i]
+		if call.trap == giveUp {
+			p.fail(call.what, 0)
+		}
+		switch _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); {
+		case errno == 0, errno == call.tolerate:
+		case call.condition:
+			i++
+		default:
+			p.fail(call.what, errno)
 		}
 	}
 }
 
-// killAll kills everything below this subreaper.
-func (p *initProcess) killAll() {
-	self := os.Getpid()
-	killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(self) })
+//go:nosplit
+//go:norace
+func (p *initPlan) fail(what string, errno syscall.Errno) {
+	p.failure.errno = errno
+	for i := range min(len(what), len(p.failure.what)) {
+		p.failure.what[i] = what[i]
+	}
+	raw(unix.SYS_WRITE, uintptr(p.report[1]), uintptr(unsafe.Pointer(&p.failure)), unsafe.Sizeof(p.failure), 0, 0)
+	raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 }
 
-// control does what the supervisor says; without a supervisor nothing of the container goes on.
-func (p *initProcess) control() {
+// discardGarbage frees the inherited memory, except for the pages around the current stack frame.
+//
+//go:nosplit
+//go:norace
+func (s *initState) discardGarbage() {
+	var local byte
+	page := uintptr(unsafe.Pointer(&local)) &^ (s.pageSize - 1)
+	for i := range s.garbage {
+		start, end := s.garbage[i][0], s.garbage[i][1]
+		if below := min(end, page-s.pageSize); start < below {
+			raw(unix.SYS_MADVISE, start, below-start, unix.MADV_DONTNEED, 0, 0)
+		}
+		if above := max(start, page+2*s.pageSize); above < end {
+			raw(unix.SYS_MADVISE, above, end-above, unix.MADV_DONTNEED, 0, 0)
+		}
+	}
+}
+
+// handleEvent waits for a signal or, while there is no exec server, for the control socket.
+//
+//go:nosplit
+//go:norace
+func (s *initState) handleEvent() {
+	events := uintptr(1)
+	if s.events[1].Revents = 0; s.server == 0 {
+		events = 2
+	}
+	raw(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&s.events)), events, 0, 0, 0)
+	_, errno := raw(unix.SYS_READ, uintptr(s.events[0].Fd), uintptr(unsafe.Pointer(&s.signal)), unsafe.Sizeof(s.signal), 0, 0)
+	switch {
+	case errno == 0 && s.signal.Signo == uint32(unix.SIGCHLD):
+		s.reap()
+	case errno == 0:
+		raw(unix.SYS_KILL, s.main, uintptr(s.signal.Signo), 0, 0, 0)
+	}
+	if s.events[1].Revents != 0 {
+		s.startServer()
+	}
+}
+
+//go:nosplit
+//go:norace
+func (s *initState) reap() {
+	const anyChild = ^uintptr(0)
 	for {
-		kind, fd, err := p.receive()
-		if err != nil {
-			if p.conf.pids != pidsOfContainer {
-				unix.Kill(p.main, unix.SIGKILL)
-				p.killAll()
-			}
-			os.Exit(1)
-		}
-		switch kind {
-		case ctlConn:
-			if fd >= 0 {
-				go p.serve(fd)
-			}
-		case ctlKill:
-			p.killAll()
+		switch pid, errno := raw(unix.SYS_WAIT4, anyChild, uintptr(unsafe.Pointer(&s.exit.status)), unix.WNOHANG, 0, 0); {
+		case errno != 0 || pid == 0:
+			return
+		case pid == s.main:
+			raw(unix.SYS_WRITE, initCtlFD, uintptr(unsafe.Pointer(&s.exit)), unsafe.Sizeof(s.exit), 0, 0)
+			raw(unix.SYS_EXIT_GROUP, 0, 0, 0, 0, 0)
+		case pid == s.server:
+			s.serverFailed()
 		}
 	}
 }
 
-func sendControl(kind byte, fill func(*body)) {
-	w := body{b: []byte{kind}}
-	fill(&w)
-	unix.Send(initCtlFD, w.b, unix.MSG_NOSIGNAL)
+//go:nosplit
+//go:norace
+func (s *initState) startServer() {
+	pid, errno := raw(unix.SYS_CLONE, uintptr(unix.SIGCHLD), 0, 0, 0, 0)
+	if s.server = pid; errno != 0 {
+		s.serverFailed()
+	} else if pid == 0 {
+		zero := uintptr(unsafe.Pointer(&s.zero))
+		raw(unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, zero, 0, signalSetSize, 0)
+		raw(unix.SYS_DUP3, 0, 1, 0, 0, 0) // nothing of the server goes to the container's log
+		raw(unix.SYS_DUP3, 0, 2, 0, 0, 0)
+		raw(unix.SYS_EXECVEAT, s.program, zero, s.argv, s.env, unix.AT_EMPTY_PATH)
+		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
+	}
 }
 
-func sendRefusal(err error) {
-	text := err.Error()
-	sendControl(ctlRefused, func(w *body) { w.str(1, strings.ToValidUTF8(text[:min(len(text), maxCtl/2)], "?")) })
+// serverFailed pauses, so that a container at its limit of memory or processes causes no busy loop.
+//
+//go:nosplit
+//go:norace
+func (s *initState) serverFailed() {
+	s.server = 0
+	raw(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&s.pause)), 0, 0, 0, 0)
 }
 
-// receive returns the kind of the next packet and the descriptor that came along, -1 without one.
-func (p *initProcess) receive() (kind byte, fd int, err error) {
-	var b [16]byte
-	packet, err := readControl(p.ctl, b[:])
-	return packet.kind, packet.fd, err
+//go:nosplit
+//go:norace
+func raw(trap, a1, a2, a3, a4, a5 uintptr) (uintptr, syscall.Errno) {
+	result, _, errno := syscall.RawSyscall6(trap, a1, a2, a3, a4, a5, 0)
+	return result, errno
 }
 
-// controlPacket is a packet of the control socket.
-type controlPacket struct {
-	kind byte
-	body []byte
-	// fd is the descriptor that came along, or -1. sender is a pid, if the socket has SO_PASSCRED.
-	fd, sender int
-}
-
-// readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
-func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	var oob [64]byte
-	var n, oobn int
-	rerr := conn.Read(func(fd uintptr) bool {
-		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.
-		for err = unix.ECONNRESET; err == unix.ECONNRESET; {
-			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
-		}
-		return err != unix.EAGAIN
-	})
-	if err = errors.Join(rerr, err); err != nil {
-		return p, err
-	}
-	fd := takeFD(oob[:oobn])
-	if n == 0 {
-		unix.Close(fd)
-		return p, io.EOF
-	}
-	p = controlPacket{kind: buf[0], body: buf[1:n], fd: fd}
-	if messages, _ := unix.ParseSocketControlMessage(oob[:oobn]); len(messages) > 0 {
-		if sender, err := unix.ParseUnixCredentials(&messages[0]); err == nil {
-			p.sender = int(sender.Pid)
-		}
-	}
-	return p, nil
-}
-
-// takeFD returns the descriptor in a control message, closed on exec, or -1.
-func takeFD(oob []byte) int {
-	msgs, err := unix.ParseSocketControlMessage(oob)
-	if err != nil {
-		return -1
-	}
-	fd := -1
-	for i := range msgs {
-		fds, err := unix.ParseUnixRights(&msgs[i])
-		if err != nil {
-			continue
-		}
-		for _, f := range fds {
-			unix.CloseOnExec(f)
-			if fd < 0 {
-				fd = f
-			} else {
-				unix.Close(f)
-			}
-		}
-	}
-	return fd
-}
+func address[T any](p *T) uintptr { return uintptr(unsafe.Pointer(p)) }

@@ -18,7 +18,7 @@ const streams = 3
 
 // interact runs one command on the descriptors that come over the connection, and returns once it has ended, whoever still
 // holds them. The end of the connection kills it with all that came from it.
-func (p *initProcess) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
+func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
 	if err := writeFrame(conn, msgOK, nil); err != nil {
 		return ExecReply{}, err
 	}

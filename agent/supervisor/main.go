@@ -21,8 +21,8 @@ func init() {
 // args, such as os.Args[:1] or {"muster", "pod-supervisor"}; it starts its children with it, from /proc/self/exe.
 //
 //	pod DATA POD_DIR            supervise one pod; says "ok" or what is wrong on descriptor 3 and closes it
-//	setup DATA POD_UID NAME     prepare a container instance and start its init; only the supervisor calls it
-//	init DATA POD_UID NAME      the init of a container instance; only the setup calls it
+//	init DATA POD_UID NAME      set up a container instance and fork its init; only the supervisor calls it
+//	exec DATA POD_UID NAME      be its exec server; only the init calls it
 //	hold                        keep a namespace of a pod; only the supervisor calls it
 //	image DIR ISOLATION ID IDS  print why images can't run here, or nothing; see TryImageCommand
 //	isolation                   print full, user or none
@@ -34,11 +34,11 @@ func Main(self, args []string) int {
 	switch {
 	case len(args) == 3 && args[0] == "pod":
 		return runPod(self, args[1], args[2])
-	case len(args) == 4 && args[0] == "init":
-		return runInit()
+	case len(args) == 4 && args[0] == "exec":
+		return runExecServer()
 	case len(args) == 1 && args[0] == "hold":
 		return runHolder()
-	case len(args) == 4 && args[0] == "setup":
+	case len(args) == 4 && args[0] == "init":
 		return runSetup(self, args[1:])
 	case len(args) == 5 && args[0] == "image":
 		first, _ := strconv.Atoi(args[3])

@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"iter"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"sync"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -208,7 +210,7 @@ func (p *pod) reap() {
 					in.status = statusOf(ws, &ru)
 				}
 			}
-			in.unreaped.Done()
+			defer in.unreaped.Done() // after its orphans
 		}
 		p.mu.Unlock()
 	}
@@ -323,7 +325,7 @@ func (p *pod) serve(c *net.UnixConn) {
 			os.Exit(0)
 		case reqAttach:
 			if err = p.attach(f.body, c); err == nil {
-				return // the init serves it now
+				return // the exec server has it now
 			}
 		case reqWatch:
 			p.watch(c)
@@ -425,6 +427,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, mainFD: -1, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
+		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // of an init that never reports
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
 	if cfg.Image != nil {
@@ -540,7 +543,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	if err := writeAll(conffd, conf.encode()); err != nil {
 		return err
 	}
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return os.NewSyscallError("socketpair", err)
 	}
@@ -602,10 +605,10 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.marks(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; an init with coarse timers spends half as
+	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; an exec server with coarse timers spends half as
 	// much on an exec. The container gets the slack that this process was given.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(Slack), 0, 0, 0)
-	argv := append(slices.Clip(p.self), "setup", p.data, p.rec.UID, in.rec.Name)
+	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.fenced || p.removing {
@@ -678,7 +681,7 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 3 { // forked, started, exited: more is not read from an init that the container controls
+	for i := range 4 { // forked, main, started, exited: the container can write here too, so no more is read
 		packet, err := readControl(conn, buf)
 		if err != nil {
 			return
@@ -689,7 +692,6 @@ func (in *instance) listen() {
 		}
 		p.mu.Unlock()
 		unix.Close(packet.fd)
-		f := fields{rest: packet.body}
 		switch packet.kind {
 		case ctlForked:
 			if i > 0 {
@@ -701,25 +703,11 @@ func (in *instance) listen() {
 		case ctlStarted:
 			in.begun(nil)
 		case ctlRefused:
-			text := "no reason given"
-			for f.next() {
-				if f.tag == 1 {
-					text = f.str()
-				}
-			}
-			in.begun(refusal(CodeCannotStart, text))
+			in.begun(refusal(CodeCannotStart, strings.ToValidUTF8(string(packet.body), "?")))
 		case ctlExited:
-			var s exitStatus
-			for f.next() {
-				switch f.tag {
-				case 1:
-					s.code = int32(f.int())
-				case 2:
-					s.signal = int32(f.int())
-				}
-			}
+			status := binary.NativeEndian.Uint32(buf[unsafe.Offsetof(exitPacket{}.status):])
 			p.mu.Lock()
-			in.status, in.told = s, true
+			in.status, in.told = statusOf(syscall.WaitStatus(status), &syscall.Rusage{}), true
 			p.mu.Unlock()
 		}
 	}
@@ -822,27 +810,10 @@ func (in *instance) termLocked() {
 	}
 }
 
-// kill ends every process of the instance.
+// kill ends the init. The other processes end with its PID namespace, or as orphans in reap.
 func (in *instance) kill() {
-	p := in.pod
-	if p.rec.pids() != pidsOfContainer {
-		if in.ctl != nil {
-			go in.ctl.Write([]byte{ctlKill}) // blocks while the init does not read, at most until watch closes the socket
-		}
-		select {
-		case <-in.done:
-			return
-		case <-time.After(time.Second): // a stopped init: do its work
-		}
-		p.mu.Lock()
-		pid := in.pid
-		p.mu.Unlock()
-		if pid > 0 {
-			killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(pid) })
-		}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	in.pod.mu.Lock()
+	defer in.pod.mu.Unlock()
 	in.killLocked()
 }
 
@@ -935,8 +906,7 @@ func (p *pod) remove() {
 	p.endHolder()
 }
 
-// attach hands the connection to the instance's init, which serves execs on it. An instance that is starting is waited for: its
-// record says from the start on that it runs, and who follows the records may ask before the init has told of it.
+// attach hands the connection to the instance's exec server. It waits for an instance that is starting.
 func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	name, inst, _, err := decodeTarget(b)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -99,6 +100,22 @@ func readSmall(path string, buf []byte) (int, error) {
 	return unix.Read(fd, buf)
 }
 
+// readText reads a whole file. Unlike os.ReadFile it does not start Go's poller, which a short-lived process can do without.
+func readText(path string) (string, error) {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return "", &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	defer unix.Close(fd)
+	for b := make([]byte, 0, 4096); ; b = slices.Grow(b, 1) {
+		n, err := unix.Read(fd, b[len(b):cap(b)])
+		if n <= 0 {
+			return string(b), err
+		}
+		b = b[:len(b)+n]
+	}
+}
+
 // BootID is the kernel's id of this boot.
 var BootID = sync.OnceValue(func() string {
 	var buf [64]byte
@@ -112,6 +129,9 @@ var BootID = sync.OnceValue(func() string {
 // CloseInheritedOnExec keeps the descriptors that this process has from its parent from the processes that it starts. Call it before
 // any is started.
 func CloseInheritedOnExec() {
+	if unix.CloseRange(3, math.MaxInt32, unix.CLOSE_RANGE_CLOEXEC) == nil { // since Linux 5.11
+		return
+	}
 	for _, fd := range numbers("/proc/self/fd") {
 		if fd > 2 {
 			unix.CloseOnExec(fd)
@@ -147,7 +167,7 @@ func Stats() []Stat {
 	return all
 }
 
-// descendants are the living processes below root, root itself left out.
+// descendants are the living processes below root, except for the caller.
 func descendants(root int) iter.Seq[int] {
 	all := Stats()
 	below := map[int]bool{root: true}
@@ -161,7 +181,7 @@ func descendants(root int) iter.Seq[int] {
 	}
 	var out []int
 	for _, s := range all {
-		if below[s.PID] && s.PID != root && !s.Dead() {
+		if below[s.PID] && s.PID != root && s.PID != os.Getpid() && !s.Dead() {
 			out = append(out, s.PID)
 		}
 	}

@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -18,56 +19,114 @@ const maxOpenFiles = 1 << 20
 // runSetup builds a container's mount namespace, starts its init as a child of the supervisor, and exits. Everything that needs
 // privileges happens here. The init has the rights of the container and no more, because the container can take control of it.
 func runSetup(self, args []string) int {
-	if err := setUp(slices.Concat(self, []string{"init"}, args)); err != nil {
-		sendRefusal(err)
+	if err := setUp(slices.Concat(self, []string{"exec"}, args)); err != nil {
+		text := err.Error()
+		sendControl(ctlRefused, text[:min(len(text), maxCtl-1)])
 		return 1
 	}
+	sendControl(ctlStarted, "")
 	return 0
 }
 
-func setUp(argv []string) error {
+func setUp(serverArgv []string) error {
 	var c initConfig
 	if err := c.read(); err != nil {
 		return err
 	}
-	inherit(initCtlFD)
-	inherit(initConfFD)
 	// The host's files are opened first: the mounts may hide them.
-	child := newChildCalls()
-	if err := child.enterGroups(c.Cgroups); err != nil {
-		return err
-	}
-	init, err := openProgram(argv, c.Image != nil)
+	maps, err := readText("/proc/self/maps")
 	if err != nil {
-		return errors.New("open the init's program: " + err.Error())
-	}
-	if err := c.giveOutput(); err != nil {
 		return err
 	}
-	if err := c.isolate(child); err != nil {
+	server, err := openProgram(serverArgv, maps, c.Image != nil)
+	if err != nil {
+		return errors.New("open the exec server's program: " + err.Error())
+	}
+	state, err := newInitState(server, maps)
+	if err != nil {
 		return err
 	}
-	if err := c.confine(child); err != nil {
+	plan := &initPlan{flags: unix.CLONE_PARENT}
+	if err := unix.Pipe2(plan.report[:], unix.O_CLOEXEC); err != nil {
+		return os.NewSyscallError("pipe", err)
+	}
+	init := &plan.confine
+	init.calls = make([]childCall, 0, 160)
+	init.blockSignals(allSignals)
+	init.resetSignals()
+	c.giveOutput(init)
+	for _, step := range []func(*childCalls) error{c.enterGroups, c.isolate, c.confine} {
+		if err := step(init); err != nil {
+			return err
+		}
+	}
+	// Other processes can inspect the init from here on, so it keeps no descriptor of the host's directories.
+	init.closeOthers(append(server.inherited, server.fd, int(state.events[0].Fd), plan.report[1])...)
+	init.add("allow access to /proc/1", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1)
+	c.planStart(plan)
+	if err := c.planCommand(&plan.command, plan.report[1]); err != nil {
 		return err
 	}
-	flags := uintptr(unix.CLONE_PARENT)
-	if c.pids == pidsOfContainer { // otherwise the init has to outlive the supervisor, to kill the container's processes
-		flags |= unix.CLONE_NEWPID
-		child.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
+	return plan.start(state)
+}
+
+// planStart ties the init to the supervisor, and lets it wait for the permission to start the command.
+func (c *initConfig) planStart(plan *initPlan) {
+	init := &plan.confine
+	if c.pids == pidsOfContainer {
+		plan.flags |= unix.CLONE_NEWPID
+		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
+	} else { // the init outlives the supervisor, until its exec server has killed the container's processes
+		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
-	child.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
-	child.add("start the init", unix.SYS_EXECVEAT, init.fd, "", init.argv, init.env, unix.AT_EMPTY_PATH)
-	return child.run(flags)
+	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
+	init.add("wait for the supervisor", unix.SYS_READ, initCtlFD, unsafe.Pointer(new(byte)), 1)
+
+	rights := unix.UnixRights(0)
+	plan.mainFD = (*int32)(unsafe.Pointer(&rights[unix.CmsgLen(0)]))
+	message := &unix.Msghdr{Iov: &unix.Iovec{Base: new(byte(ctlMain)), Len: 1}, Iovlen: 1, Control: &rights[0]}
+	message.SetControllen(len(rights))
+	plan.announce.add("report to the supervisor", unix.SYS_SENDMSG, initCtlFD, unsafe.Pointer(message))
+	plan.announce.add("report to the setup", unix.SYS_CLOSE, plan.report[1])
+}
+
+// planCommand adds the calls that execute the container's command.
+func (c *initConfig) planCommand(main *childCalls, report int) error {
+	if len(c.Argv) == 0 {
+		return errors.New("no command")
+	}
+	name, dir := c.Argv[0], cmp.Or(c.WorkingDir, "/")
+	what := "exec " + strconv.Quote(name)
+	if slices.ContainsFunc(slices.Concat(c.Argv, c.Env), func(s string) bool { return strings.ContainsRune(s, 0) }) {
+		return errors.New(what + ": an argument or a variable has a zero byte")
+	}
+	main.closeOthers(report)
+	main.add("start a session", unix.SYS_SETSID)
+	main.add("set timer slack", unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack)
+	if c.pids != pidsOfContainer {
+		main.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
+	}
+	main.add("working directory "+dir, unix.SYS_CHDIR, dir)
+	main.blockSignals(0)
+	argv, env := cStrings(c.Argv), cStrings(c.Env)
+	if strings.Contains(name, "/") {
+		main.add(what, unix.SYS_EXECVE, name, argv, env)
+		return nil
+	}
+	for _, file := range searchPath(name, dir, c.Env) {
+		main.add("", unix.SYS_FACCESSAT, unix.AT_FDCWD, file, unix.X_OK).condition = true
+		main.add(what, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // a directory
+	}
+	main.add(what+notInPath, giveUp)
+	return nil
 }
 
 // giveOutput lets the container open /dev/stdout and /dev/stderr by name, also after its entry point has switched to another user.
-func (c *initConfig) giveOutput() error {
+func (c *initConfig) giveOutput(child *childCalls) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
-		if err := errors.Join(unix.Fchmod(fd, 0o666), unix.Fchown(fd, c.nodeID(c.UID), -1)); err != nil {
-			return errors.New("give stdout and stderr to the container's user: " + err.Error())
-		}
+		child.add("set the mode of the output", unix.SYS_FCHMOD, fd, 0o666)
+		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), -1)
 	}
-	return nil
 }
 
 // isolate sets the host name and makes the mounts. It leaves /proc to the child, which is in the container's PID namespace.
@@ -167,14 +226,20 @@ func (c *initConfig) switchUser(child *childCalls) {
 	child.add("switch to user "+strconv.Itoa(c.UID), unix.SYS_SETRESUID, c.UID, c.UID, c.UID)
 }
 
-// setCapabilities replaces the inheritable and ambient capabilities. The exec then gives user 0 the bounding set, and any other user
-// the ambient set (capabilities(7)).
+// setCapabilities leaves the child what an exec would give it: user 0 the bounding set, other users the ambient set.
 func (c *initConfig) setCapabilities(child *childCalls) error {
 	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
 		return os.NewSyscallError("capget", err)
 	}
-	sets[0].Inheritable, sets[1].Inheritable = uint32(c.AmbientCapabilities), uint32(c.AmbientCapabilities>>32)
+	keep := c.AmbientCapabilities
+	if c.UID == 0 || c.UID < 0 && os.Geteuid() == 0 {
+		keep = ^c.DropCapabilities
+	}
+	for i := range sets {
+		permitted := sets[i].Permitted & uint32(keep>>(32*i))
+		sets[i] = unix.CapUserData{Permitted: permitted, Effective: permitted, Inheritable: uint32(c.AmbientCapabilities >> (32 * i))}
+	}
 	child.add("set capabilities", unix.SYS_CAPSET, unsafe.Pointer(header), unsafe.Pointer(sets))
 	for n := range 64 {
 		if c.AmbientCapabilities&(1<<n) != 0 {
@@ -188,53 +253,43 @@ func (c *initConfig) setCapabilities(child *childCalls) error {
 type program struct {
 	fd        int
 	argv, env []string
+	inherited []int
 }
 
 // openProgram opens this binary so that it can be executed under another root. A build with cgo needs the host's dynamic loader and
-// libraries, which an image lacks: it gets them as descriptors.
-func openProgram(argv []string, inImage bool) (p program, err error) {
-	p = program{argv: argv, env: os.Environ()}
-	if p.fd, err = unix.Open(selfExe, unix.O_PATH|unix.O_CLOEXEC, 0); err != nil || !inImage {
+// libraries, which an image lacks: it gets those that maps names as descriptors.
+func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
+	p = &program{argv: argv, env: os.Environ()}
+	p.inherit(initCtlFD)
+	p.inherit(initConfFD)
+	if p.fd, err = unix.Open(selfExe, unix.O_PATH|unix.O_CLOEXEC, 0); err != nil || !inImage || !strings.Contains(maps, "/ld-") {
 		return p, err
 	}
-	if path, err := os.Readlink(selfExe); err == nil && !strings.HasSuffix(path, " (deleted)") {
-		if p.fd, err = readOnlyTree(path); err != nil { // the container reaches the file through /proc/1/exe
-			return p, err
-		}
-	}
 	var preload []string
-	for _, path := range sharedLibraries() {
-		fd, err := readOnlyTree(path)
-		if err != nil {
-			return p, err
+	for line := range strings.Lines(maps) {
+		f := strings.Fields(line)
+		if len(f) != 6 || f[1] != "r-xp" || !strings.Contains(filepath.Base(f[5]), ".so") {
+			continue
 		}
-		if strings.HasPrefix(filepath.Base(path), "ld-") {
-			p.argv = slices.Insert(p.argv, 1, inherit(p.fd))
+		fd, err := readOnlyTree(f[5])
+		if err != nil {
+			return nil, err
+		}
+		if strings.HasPrefix(filepath.Base(f[5]), "ld-") {
+			p.argv = slices.Insert(p.argv, 1, p.inherit(p.fd))
 			p.fd = fd
 		} else {
-			preload = append(preload, inherit(fd))
+			preload = append(preload, p.inherit(fd))
 		}
 	}
-	if len(preload) > 0 {
-		p.env = append(p.env, "LD_PRELOAD="+strings.Join(preload, ":"))
-	}
+	p.env = append(p.env, "LD_PRELOAD="+strings.Join(preload, ":"))
 	return p, nil
 }
 
-// sharedLibraries returns the paths of the loader and the libraries of this process; none for a static binary.
-func sharedLibraries() (paths []string) {
-	maps, _ := os.ReadFile("/proc/self/maps")
-	for line := range strings.Lines(string(maps)) {
-		if f := strings.Fields(line); len(f) == 6 && f[1] == "r-xp" && strings.Contains(filepath.Base(f[5]), ".so") {
-			paths = append(paths, f[5])
-		}
-	}
-	return paths
-}
-
-// inherit keeps a descriptor open in the init, and returns its path there.
-func inherit(fd int) string {
+// inherit keeps a descriptor open for the program, and returns its path there.
+func (p *program) inherit(fd int) string {
 	unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0)
+	p.inherited = append(p.inherited, fd)
 	return fdPath(fd)
 }
 

@@ -59,6 +59,7 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		n, _ := marked(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")
 	})
+	b.exec(main.ID, "true") // starts the exec server, which stays
 	before := living()
 	ctx := t.Context()
 	kinds := []struct {

@@ -619,7 +619,7 @@ func TestWhyACommandCannotStart(t *testing.T) {
 		{"not in PATH", container.ContainerConfig{Argv: []string{"no-such-program"}}, `exec "no-such-program": executable file not found in $PATH`},
 		{"missing file", container.ContainerConfig{Argv: []string{"/no/such"}}, `exec "/no/such": no such file or directory`},
 		{"not executable", container.ContainerConfig{Argv: []string{"/etc/passwd"}}, `exec "/etc/passwd": permission denied`},
-		{"missing directory", container.ContainerConfig{Argv: []string{"true"}, WorkingDir: "/no/such"}, "working directory: stat /no/such: no such file"},
+		{"missing directory", container.ContainerConfig{Argv: []string{"true"}, WorkingDir: "/no/such"}, "working directory /no/such: no such file"},
 		{"missing mount", container.ContainerConfig{Argv: []string{"true"}, Mounts: []container.Mount{{Source: "/no/such", Target: "/no/such"}}}, "/no/such"},
 		{"no command", container.ContainerConfig{}, "no command"},
 	} {
@@ -721,11 +721,12 @@ func TestContainersKeepTheirTimersPrecision(t *testing.T) {
 func TestSignalsReachTheMainProcess(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
+	b.needs("user")
 	c := b.sh("trap 'echo usr1' USR1; trap 'echo hup' HUP; echo ready; while :; do sleep 0.01; done")
 	b.until("the traps", func() bool { return b.log(c.ID) == "ready\n" })
-	b.exec(c.ID, "kill -USR1 $PPID")
+	b.exec(c.ID, "kill -USR1 1")
 	b.until("the first signal", func() bool { return strings.HasSuffix(b.log(c.ID), "usr1\n") })
-	b.exec(c.ID, "kill -HUP $PPID")
+	b.exec(c.ID, "kill -HUP 1")
 	b.until("the second signal", func() bool { return b.log(c.ID) == "ready\nusr1\nhup\n" })
 }
 

@@ -1,0 +1,176 @@
+package supervisor
+
+import (
+	"errors"
+	"io"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The packets between a supervisor and a container's setup, init and exec server begin with a letter. The supervisor does not trust
+// the last two.
+const (
+	ctlForked  = 'F' // from the init, which has set its PDEATHSIG
+	ctlGo      = 'G' // to the init: start the command
+	ctlMain    = 'M' // from the init, with a pidfd of the command
+	ctlStarted = 'S' // from the setup
+	ctlRefused = 'R' // from the setup, followed by the reason
+	ctlConn    = 'C' // to the exec server, with a connection to serve
+	ctlExited  = 'X' // from the init: see exitPacket
+	maxCtl     = 1 << 10
+)
+
+// The descriptors of a setup process. The init inherits the first two.
+const (
+	initCtlFD = 3 + iota
+	initConfFD
+	podUsersFD
+	hostPathUsersFD
+)
+
+// killTimeout limits the wait for killed processes.
+const killTimeout = 5 * time.Second
+
+// initConfig is the input of the setup and the exec server, in a memory file.
+type initConfig struct {
+	StartConfig
+	isolation     Isolation
+	pids          pidNamespace
+	hostname      string
+	workDir, temp string
+	// slack is the timer slack in ns that containers get: the init itself lives with more of it.
+	slack int
+}
+
+func (c *initConfig) encode() []byte {
+	var w body
+	w.nested(1, c.StartConfig.encode)
+	w.str(2, string(c.isolation))
+	w.str(3, c.hostname)
+	w.str(4, c.workDir)
+	w.str(5, c.temp)
+	w.int(6, int64(c.slack))
+	w.int(7, int64(c.pids))
+	return w.b
+}
+
+// read decodes the file at initConfFD.
+func (c *initConfig) read() error {
+	var st unix.Stat_t
+	if err := unix.Fstat(initConfFD, &st); err != nil {
+		return os.NewSyscallError("read config", err)
+	}
+	b := make([]byte, st.Size)
+	if _, err := unix.Pread(initConfFD, b, 0); err != nil {
+		return os.NewSyscallError("read config", err)
+	}
+	return c.decode(b)
+}
+
+func (c *initConfig) decode(b []byte) error {
+	f := fields{rest: b}
+	for f.next() {
+		switch f.tag {
+		case 1:
+			if err := c.StartConfig.decode(f.val); err != nil {
+				return err
+			}
+		case 2:
+			c.isolation = Isolation(f.str())
+		case 3:
+			c.hostname = f.str()
+		case 4:
+			c.workDir = f.str()
+		case 5:
+			c.temp = f.str()
+		case 6:
+			c.slack = int(f.int())
+		case 7:
+			c.pids = pidNamespace(f.int())
+		}
+	}
+	return f.err
+}
+
+type exitStatus struct {
+	code, signal int32
+	cpu          time.Duration
+}
+
+func statusOf(ws syscall.WaitStatus, ru *syscall.Rusage) exitStatus {
+	s := exitStatus{cpu: time.Duration(ru.Utime.Nano() + ru.Stime.Nano())}
+	if ws.Signaled() {
+		s.signal = int32(ws.Signal())
+		s.code = 128 + s.signal
+	} else {
+		s.code = int32(ws.ExitStatus())
+	}
+	return s
+}
+
+func sendControl(kind byte, text string) {
+	unix.Send(initCtlFD, append([]byte{kind}, text...), unix.MSG_NOSIGNAL)
+}
+
+// controlPacket is a packet of the control socket.
+type controlPacket struct {
+	kind byte
+	body []byte
+	// fd is the descriptor that came along, or -1. sender is a pid, if the socket has SO_PASSCRED.
+	fd, sender int
+}
+
+// readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
+func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
+	var oob [64]byte
+	var n, oobn int
+	rerr := conn.Read(func(fd uintptr) bool {
+		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.
+		for err = unix.ECONNRESET; err == unix.ECONNRESET || err == unix.EINTR; {
+			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
+		}
+		return err != unix.EAGAIN
+	})
+	if err = errors.Join(rerr, err); err != nil {
+		return p, err
+	}
+	fd := takeFD(oob[:oobn])
+	if n == 0 {
+		unix.Close(fd)
+		return p, io.EOF
+	}
+	p = controlPacket{kind: buf[0], body: buf[1:n], fd: fd}
+	if messages, _ := unix.ParseSocketControlMessage(oob[:oobn]); len(messages) > 0 {
+		if sender, err := unix.ParseUnixCredentials(&messages[0]); err == nil {
+			p.sender = int(sender.Pid)
+		}
+	}
+	return p, nil
+}
+
+// takeFD returns the descriptor in a control message, closed on exec, or -1.
+func takeFD(oob []byte) int {
+	msgs, err := unix.ParseSocketControlMessage(oob)
+	if err != nil {
+		return -1
+	}
+	fd := -1
+	for i := range msgs {
+		fds, err := unix.ParseUnixRights(&msgs[i])
+		if err != nil {
+			continue
+		}
+		for _, f := range fds {
+			unix.CloseOnExec(f)
+			if fd < 0 {
+				fd = f
+			} else {
+				unix.Close(f)
+			}
+		}
+	}
+	return fd
+}
