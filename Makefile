@@ -27,6 +27,10 @@ build: ## build bin/muster, with the tiny binary in it
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
 	go build -ldflags '-s -w' -tags supervisor_embedded -o bin/muster ./cmd/muster
 
+.PHONY: build-arm64
+build-arm64: ## check that the supervisor and the agent compile for arm64
+	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
+
 .PHONY: demo
 demo: build ## show a cluster, a failing probe and a dying node on this machine
 	sh deploy/examples/demo.sh
@@ -136,5 +140,5 @@ tools-ci: ## install what CI needs beside Go and make, with apt-get
 	internal/tools/install.sh
 
 .PHONY: ci
-ci: ## what has to pass: test, lint, cross-check, oracle, seeded faults, fuzzing, generated code, API, race detector, model, and an ordinary user's run
-	internal/tools/ci.sh test lint crosscheck oracle mutants fuzz gen-check proto-check test-race model test-user
+ci: ## what has to pass: test, lint, cross-check, oracle, seeded faults, fuzzing, generated code, API, race detector, model, arm64, and an ordinary user's run
+	internal/tools/ci.sh test lint crosscheck oracle mutants fuzz gen-check proto-check test-race model build-arm64 test-user

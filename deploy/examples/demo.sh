@@ -1,6 +1,7 @@
 #!/bin/sh
-# Shows muster at work on this machine: three nodes, the examples beside this script, a container that fails its probe,
-# and a node that dies. Exits non-zero when the pods are not elsewhere in time. Leaves nothing behind, also on Ctrl-C.
+# Shows muster at work on this machine: a registry, three nodes, the examples in this directory, a container that fails
+# its probe, and a node that dies.
+# Exits non-zero when the pods are not elsewhere in time. Leaves nothing behind, also on Ctrl-C.
 # "make demo" builds bin/muster and runs it.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -30,21 +31,25 @@ fail() {
 	echo 'demo: bin/muster is missing: run "make build" first' >&2
 	exit 1
 }
-# Not below /tmp: pods have a /tmp of their own, and would not see the sample there.
+# Not below /tmp: pods without an image have a /tmp of their own, and would not see the sample there.
 base=${TMPDIR:-/var/tmp}
 case $base/ in /tmp/*) base=/var/tmp ;; esac
 dir=$(mktemp -d "$base/muster-demo.XXXXXX")
 PATH=$dir/bin:$PWD/bin:$PATH
 export PATH
-dev=
+dev= registry=
+# stop PID: ends a child process, if there is one, and waits for it.
+stop() {
+	[ -n "$1" ] || return 0
+	kill -TERM "$1" 2>/dev/null || true
+	wait "$1" || true
+}
 finish() {
 	status=$?
 	trap '' INT TERM HUP
 	trap - EXIT
-	if [ -n "$dev" ]; then
-		kill -TERM "$dev" 2>/dev/null || true
-		wait "$dev" || true
-	fi
+	stop "$dev"
+	stop "$registry"
 	muster dev cleanup --data-dir "$dir/dev" >/dev/null || status=1
 	rm -rf "$dir"
 	exit "$status"
@@ -54,25 +59,6 @@ trap 'exit 130' INT
 trap 'exit 143' TERM HUP
 CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' go build -o "$dir/bin/sample" ./deploy/examples/sample
 
-say "A coordinator and three agents start, each a process of its own"
-printf '$ muster dev --nodes 3\n'
-muster dev --nodes 3 --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
-dev=$!
-export MUSTER_CONFIG="$dir/dev/client.yaml"
-now
-deadline=$((now + 6000))
-until grep -q '^muster is ready' "$dir/out"; do
-	kill -0 "$dev" 2>/dev/null || fail "muster dev has ended"
-	now
-	[ "$now" -lt "$deadline" ] || fail "not ready within a minute"
-	sleep 0.1
-done
-run muster get nodes
-
-# pods lists NAME NODE PHASE READY RESTARTS IP, a pod a line.
-pods() {
-	muster get pods "$@" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.phase} {.status.conditions[?(@.type=="Ready")].status} {.status.containerStatuses[0].restartCount} {.status.podIP}{"\n"}{end}'
-}
 # until_true SECONDS COMMAND…: polls.
 until_true() {
 	now
@@ -85,6 +71,43 @@ until_true() {
 		sleep 0.1
 	done
 }
+
+say "A registry starts on this machine, with an image of the sample program"
+printf '$ sample registry\n'
+sample registry >"$dir/registry" &
+registry=$!
+until_true 60 test -s "$dir/registry"
+cat "$dir/registry"
+mkdir -p "$dir/certs.d/registry.example.com"
+printf 'server = "%s"\n' "$(cat "$dir/registry")" >"$dir/certs.d/registry.example.com/hosts.toml"
+
+dev_ready() {
+	kill -0 "$dev" 2>/dev/null || fail "muster dev has ended"
+	grep -q '^muster is ready' "$dir/out"
+}
+start_dev() {
+	printf '$ muster dev --nodes 3 %s\n' "$*"
+	: >"$dir/out"
+	muster dev --nodes 3 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
+	dev=$!
+	until_true 60 dev_ready
+}
+say "A coordinator and three agents start, each a process of its own"
+export MUSTER_CONFIG="$dir/dev/client.yaml"
+start_dev --registry-config "$dir/certs.d"
+no_images=$(muster get node node-1 -o 'jsonpath={.status.muster.no_images}')
+if [ -n "$no_images" ]; then
+	say "This machine can't run images, so the pods run the sample program on the host"
+	printf '%s\n' "$no_images"
+	stop "$dev"
+	start_dev --images ignore
+fi
+run muster get nodes
+
+# pods lists NAME NODE PHASE READY RESTARTS IP, a pod a line.
+pods() {
+	muster get pods "$@" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.phase} {.status.conditions[?(@.type=="Ready")].status} {.status.containerStatuses[0].restartCount} {.status.podIP}{"\n"}{end}'
+}
 all_ready() { [ "$(pods | awk '$3 == "Running" && $4 == "True"' | wc -l)" -eq 7 ]; }
 
 say "The examples are applied"
@@ -92,6 +115,7 @@ run muster apply -f deploy/examples/web.yaml,deploy/examples/echo.yaml,deploy/ex
 until_true 60 all_ready
 run muster get pods -o wide
 run muster get probes
+[ -n "$no_images" ] || run muster image list
 
 say "A container fails its liveness probe and is started again"
 web=$(pods -l app=web | awk '{ print $1; exit }')

@@ -15,6 +15,7 @@ spec:
       terminationGracePeriodSeconds: 2
       containers:
       - name: echo
+        image: registry.example.com/sample:1
         command: [sample, echo]
         env:
         - name: PORT

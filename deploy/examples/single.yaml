@@ -9,6 +9,7 @@ spec:
   terminationGracePeriodSeconds: 2
   containers:
   - name: counter
+    image: registry.example.com/sample:1
     command: [sample, counter]
     env:
     - name: NODE_NAME

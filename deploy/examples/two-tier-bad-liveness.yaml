@@ -25,6 +25,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: front
+        image: registry.example.com/sample:1
         command: [sample, front]
         env:
         - name: PORT

@@ -42,6 +42,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: back
+        image: registry.example.com/sample:1
         command: [sample, back]
         env:
         - name: PORT
@@ -96,6 +97,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: front
+        image: registry.example.com/sample:1
         command: [sample, front]
         env:
         - name: PORT

@@ -16,6 +16,7 @@ spec:
       terminationGracePeriodSeconds: 2
       containers:
       - name: web
+        image: registry.example.com/sample:1
         command: [sample, web]
         env:
         - name: POD_IP

@@ -15,6 +15,7 @@ spec:
       terminationGracePeriodSeconds: 2
       containers:
       - name: worker
+        image: registry.example.com/sample:1
         command: [sample, worker]
         livenessProbe:
           exec: {command: [sample, check]}

@@ -33,7 +33,9 @@ func sample(t *testing.T) string {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "sample")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", path, "github.com/musterhq/muster/deploy/examples/sample").CombinedOutput(); err != nil {
+	build := exec.CommandContext(t.Context(), "go", "build", "-o", path, "github.com/musterhq/muster/deploy/examples/sample")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // its image has no C library
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the sample: %v\n%s", err, out)
 	}
 	return path

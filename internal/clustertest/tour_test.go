@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/agent/supervisor"
 )
 
 // tour is a user who follows the README, in a shell of their own.
@@ -172,7 +174,7 @@ func TestTheTourOfTheREADMEWorksAsItStandsThere(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := os.RemoveAll(clone); err != nil {
+		if err := supervisor.RemoveAll(clone); err != nil {
 			t.Error(err)
 		}
 	})
@@ -202,7 +204,7 @@ func TestTheTourOfTheREADMEWorksAsItStandsThere(t *testing.T) {
 		"PATH=" + filepath.Join(clone, "bin") + ":" + os.Getenv("PATH"), "HOME=" + filepath.Join(clone, "home"), "TMPDIR=" + os.TempDir(),
 	}}
 	lines := u.lines()
-	if len(lines) < 15 || !strings.HasPrefix(lines[0], "make build") || !strings.HasPrefix(lines[1], "go build -o bin/sample") {
+	if len(lines) < 15 || !strings.HasPrefix(lines[0], "make build") || !strings.HasPrefix(lines[1], "CGO_ENABLED=0 go build -o bin/sample") {
 		t.Fatalf("the tour begins with %q", lines[:2])
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -9,6 +9,9 @@
 //	sample back       serve HTTP on $POD_IP:$PORT for who knows the token in $TOKEN_FILE: $GREETING
 //	sample front      serve HTTP on $POD_IP:$PORT: what the back end at $BACKEND, NAME:PORT, says
 //	sample get URL    print what a URL answers; exit 1 unless it is a 2xx
+//	sample env        print the environment
+//	sample image      write the examples' image to stdout, for "muster image import -"; its only file is this program
+//	sample registry   serve that image from a registry on loopback, and print the registry's URL
 package main
 
 import (
@@ -22,6 +25,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -57,12 +61,19 @@ func run(ctx context.Context, args []string) error {
 		return back(ctx)
 	case "front":
 		return front(ctx)
+	case "env":
+		fmt.Println(strings.Join(os.Environ(), "\n"))
+		return nil
+	case "image":
+		return saveImage(os.Stdout)
+	case "registry":
+		return serveImage(ctx)
 	case "get":
 		if len(args) == 2 {
 			return get(ctx, args[1])
 		}
 	}
-	return errors.New("usage: sample web|echo|worker|check|counter|back|front|get URL")
+	return errors.New("usage: sample web|echo|worker|check|counter|back|front|env|image|registry|get URL")
 }
 
 // address is where to listen: the pod's own address, so that two pods of a node may use one port.
