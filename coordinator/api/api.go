@@ -128,6 +128,7 @@ func New(cfg Config, deps Deps) *API {
 func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterPodServiceServer(s, &podService{API: a})
 	musterv1.RegisterNodeServiceServer(s, &nodeService{API: a})
+	musterv1.RegisterImageServiceServer(s, &imageService{API: a})
 	musterv1.RegisterEventServiceServer(s, &eventService{API: a})
 	musterv1.RegisterDeploymentServiceServer(s, &deploymentService{API: a})
 	musterv1.RegisterPodDisruptionBudgetServiceServer(s, &budgetService{API: a})

@@ -45,6 +45,10 @@ var (
 	ErrCannotStart   = errors.New("cannot start")
 	ErrCannotConnect = errors.New("cannot connect")
 	ErrUnsupported   = errors.New("not supported by the node")
+	// ErrImageNotFound, ErrImageInUse and ErrImageFailed are the errors of a node's image store.
+	ErrImageNotFound = errors.New("image not found")
+	ErrImageInUse    = errors.New("image is in use")
+	ErrImageFailed   = errors.New("image operation failed")
 	// ErrTooManyCopies means that enough snapshots are being sent.
 	ErrTooManyCopies = errors.New("too many snapshots at a time")
 	// ErrNotBuilt means that a request asks for something that is not built yet.
@@ -81,6 +85,9 @@ var table = []struct {
 	{ErrCannotStart, codes.FailedPrecondition, reason.CannotStart},
 	{ErrCannotConnect, codes.FailedPrecondition, reason.CannotConnect},
 	{ErrUnsupported, codes.FailedPrecondition, reason.Unsupported},
+	{ErrImageNotFound, codes.NotFound, reason.ImageNotFound},
+	{ErrImageInUse, codes.FailedPrecondition, reason.ImageInUse},
+	{ErrImageFailed, codes.FailedPrecondition, reason.ImageFailed},
 	{ErrTooManyCopies, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{ErrNotBuilt, codes.Unimplemented, "NOT_BUILT"},
 	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},

@@ -87,34 +87,40 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 	return err
 }
 
-// execStart is what a call wants, its first message.
-func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, error) {
-	type first struct {
-		m   *musterv1.ExecPodRequest
+// firstMessage receives the first message of a stream within startTimeout.
+func firstMessage[M any](recv func() (*M, error)) (*M, error) {
+	type result struct {
+		m   *M
 		err error
 	}
-	c := make(chan first, 1)
+	c := make(chan result, 1)
 	go func() { // ends with the stream
-		m, err := stream.Recv()
-		c <- first{m, err}
+		m, err := recv()
+		c <- result{m, err}
 	}()
 	select {
 	case <-time.After(startTimeout):
 		return nil, status.Errorf(codes.DeadlineExceeded, "nothing was said within %v", startTimeout)
-	case f := <-c:
-		start := f.m.GetStart()
-		switch n := len(start.GetCommand()); {
-		case f.err != nil:
-			return nil, f.err
-		case start == nil:
-			return nil, invalid("start", "required in the first message")
-		case n == 0 || start.GetCommand()[0] == "":
-			return nil, invalid("start.command", "required")
-		case n > maxCommand:
-			return nil, invalid("start.command", fmt.Sprintf("%d words, at most %d", n, maxCommand))
-		}
-		return start, nil
+	case r := <-c:
+		return r.m, r.err
 	}
+}
+
+// execStart is what a call wants, its first message.
+func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, error) {
+	m, err := firstMessage(stream.Recv)
+	start := m.GetStart()
+	switch n := len(start.GetCommand()); {
+	case err != nil:
+		return nil, err
+	case start == nil:
+		return nil, invalid("start", "required in the first message")
+	case n == 0 || start.GetCommand()[0] == "":
+		return nil, invalid("start.command", "required")
+	case n > maxCommand:
+		return nil, invalid("start.command", fmt.Sprintf("%d words, at most %d", n, maxCommand))
+	}
+	return start, nil
 }
 
 // execContainer is the container that is named, or else the first.

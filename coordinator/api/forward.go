@@ -81,30 +81,17 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 
 // forwardStart is what a call wants, its first message.
 func forwardStart(stream musterv1.PodService_PortForwardPodServer) (*musterv1.PortForwardStart, error) {
-	type first struct {
-		m   *musterv1.PortForwardPodRequest
-		err error
+	m, err := firstMessage(stream.Recv)
+	start := m.GetStart()
+	switch {
+	case err != nil:
+		return nil, err
+	case start == nil:
+		return nil, invalid("start", "required in the first message")
+	case start.GetPort() < 1 || start.GetPort() > 65535:
+		return nil, invalid("start.port", fmt.Sprintf("%d: must be between 1 and 65535", start.GetPort()))
 	}
-	c := make(chan first, 1)
-	go func() { // ends with the stream
-		m, err := stream.Recv()
-		c <- first{m, err}
-	}()
-	select {
-	case <-time.After(startTimeout):
-		return nil, status.Errorf(codes.DeadlineExceeded, "nothing was said within %v", startTimeout)
-	case f := <-c:
-		start := f.m.GetStart()
-		switch {
-		case f.err != nil:
-			return nil, f.err
-		case start == nil:
-			return nil, invalid("start", "required in the first message")
-		case start.GetPort() < 1 || start.GetPort() > 65535:
-			return nil, invalid("start.port", fmt.Sprintf("%d: must be between 1 and 65535", start.GetPort()))
-		}
-		return start, nil
-	}
+	return start, nil
 }
 
 // hearForward passes on what the caller sends, until there is no more of it.

@@ -106,6 +106,12 @@ var methods = map[string]class{
 	"/muster.v1.NodeService/UpdateNode": write,
 	"/muster.v1.NodeService/DeleteNode": administer, // it revokes a certificate, and lets another machine take the name
 
+	"/muster.v1.ImageService/ListImages": read,
+	"/muster.v1.ImageService/PullImage":  write, // a pod can do the same
+	// These two change what the pods of other people run.
+	"/muster.v1.ImageService/ImportImages": administer,
+	"/muster.v1.ImageService/RemoveImage":  administer,
+
 	"/muster.v1.EventService/GetEvent":         read,
 	"/muster.v1.EventService/ListEvents":       read,
 	"/muster.v1.EventService/WatchEvents":      read,

@@ -131,7 +131,7 @@ func newRoot(w World) *cobra.Command {
 		}},
 		{"cluster", "The cluster:", []*cobra.Command{
 			statusCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o), taintCommand(o), tokenCommand(o),
-			configCommand(o), snapshotCommand(o), loadtestCommand(o), versionCommand(o),
+			imageCommand(o), configCommand(o), snapshotCommand(o), loadtestCommand(o), versionCommand(o),
 		}},
 		{"unbuilt", "Not built yet:", unbuiltCommands()},
 	}

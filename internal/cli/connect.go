@@ -96,6 +96,7 @@ type client struct {
 	target      clientconfig.Context
 	pods        musterv1.PodServiceClient
 	nodes       musterv1.NodeServiceClient
+	images      musterv1.ImageServiceClient
 	deployments musterv1.DeploymentServiceClient
 	services    musterv1.ServiceServiceClient
 	endpoints   musterv1.EndpointsServiceClient
@@ -174,6 +175,7 @@ func (o *options) connect() (*client, error) {
 		conn: conn, target: target,
 		pods:        musterv1.NewPodServiceClient(conn),
 		nodes:       musterv1.NewNodeServiceClient(conn),
+		images:      musterv1.NewImageServiceClient(conn),
 		deployments: musterv1.NewDeploymentServiceClient(conn),
 		services:    musterv1.NewServiceServiceClient(conn),
 		endpoints:   musterv1.NewEndpointsServiceClient(conn),
@@ -218,8 +220,11 @@ func (e *serverError) GRPCStatus() *status.Status { return status.Convert(e.err)
 
 func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		ctx, cancel := context.WithTimeout(ctx, callLimit)
-		defer cancel()
+		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may take long; the agent ends one that stalls
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, callLimit)
+			defer cancel()
+		}
 		if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
 			return &serverError{target, err}
 		}

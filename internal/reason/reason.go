@@ -29,6 +29,10 @@ const (
 	DisruptionBudget = "DISRUPTION_BUDGET"
 	NoOtherNode      = "NO_OTHER_NODE"
 	Finished         = "FINISHED"
+	// ImageFailed is any error of a node's image store other than ImageNotFound and ImageInUse.
+	ImageFailed   = "IMAGE_FAILED"
+	ImageNotFound = "IMAGE_NOT_FOUND"
+	ImageInUse    = "IMAGE_IN_USE"
 )
 
 // Domain is the domain of muster's reasons.
