@@ -40,6 +40,7 @@ import (
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
+	"github.com/musterhq/muster/agent/standby"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/usage"
 	"github.com/musterhq/muster/internal/datadir"
@@ -235,8 +236,11 @@ func (a *Agent) Run(ctx context.Context) error {
 	if flat != nil {
 		defer flat.Close()
 	}
+	inventory := &inventory{
+		free: func() uint64 { return freeBytes(filepath.Join(dir.Path(), "images")) }, event: nodeEvent(recorder, cfg.Node), changed: room.changed,
+	}
 	runtime, runImages, err := a.newRuntime(ctx, runtimeDeps{
-		dataDir: dir.Path(), supervisor: tiny, guard: keeper, flat: flat, events: recorder,
+		dataDir: dir.Path(), supervisor: tiny, guard: keeper, flat: flat, inventory: inventory,
 	})
 	if err != nil {
 		return err
@@ -256,6 +260,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if images.reason != "" {
 		log.Warn("this node can't run images and refuses pods that have one", "reason", images.reason)
 	}
+	ahead := standby.New(runtime.Images(), inventory.event, log)
 	hidden, err := a.hiddenPaths(dir.Path())
 	if err != nil {
 		return err
@@ -300,8 +305,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	parts.runner, err = runner.New(runner.Config{
 		StateDir: filepath.Join(dir.Path(), "state", "pods"), Node: cfg.Node, HostIP: ip.String(), Path: os.Getenv("PATH"),
 		RunAsUID: uid, RunAsGID: gid, AllowPrivileged: cfg.AllowPrivilegedPods, HostPathAllow: cfg.HostPathAllow,
-		MusterDirs: hidden,
-		Isolation:  info.Isolation, PodNetwork: flat != nil, HostAddress: flat == nil && keeper.Info().Node == 0, Limits: info.Limits, PodPIDs: cfg.PodPIDs, ProbeCPUWarning: cfg.ProbeCPUWarning,
+		MusterDirs: hidden, RefuseImages: images.refusal(),
+		Isolation: info.Isolation, PodNetwork: flat != nil, HostAddress: flat == nil && keeper.Info().Node == 0, Limits: info.Limits, PodPIDs: cfg.PodPIDs, ProbeCPUWarning: cfg.ProbeCPUWarning,
 		Allocatable: spec.ResourceList{MilliCPU: int64(cpus()) * 1000, MemoryBytes: memoryBytes()},
 		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, dns.NodeResolv), ServiceLinks: names.ServiceLinks,
 	}, runner.Deps{
@@ -331,9 +336,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	parts.session = session.New(session.Config{
 		Node: cfg.Node, Life: leases.Life(), Version: version.Version,
-		Facts: a.facts(address, listens, mode, info, images, keeper, room, leases.Life().Instance), FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed, Network: networkTold(flat, resolver, log), Services: tellNames(names),
+		Facts: a.facts(address, listens, mode, info, images, inventory, keeper, room, leases.Life().Instance), FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed, Network: networkTold(flat, resolver, log), Services: tellNames(names),
 	}, session.Deps{
 		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
+		Images: runtime.Images(), Standby: ahead.Set,
 	})
 	if err := errors.Join(watchSession(measured, parts.session.Up), measured.Certificate(holder)); err != nil {
 		return err
@@ -394,7 +400,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return address.Run(ctx) })
 	g.Go(func() error { return room.Run(ctx) })
 	if images.mode == spec.ImagesRun {
+		inventory.refresh(ctx, runtime.Images(), ahead.Keeps) // before the first session reports it
 		g.Go(func() error { return runImages(ctx) })
+		g.Go(func() error { return ahead.Run(ctx) })
+		g.Go(func() error { return inventory.run(ctx, runtime.Images(), ahead.Keeps) })
 	}
 	g.Go(func() error { return parts.prober.Run(ctx) })
 	g.Go(func() error { return parts.runner.Run(ctx) })
@@ -442,7 +451,7 @@ func newInstance() string {
 
 // facts says what is true of the node now.
 func (a *Agent) facts(
-	address *address, listens func() datadir.Addresses, mode string, info container.Info, images imageMode,
+	address *address, listens func() datadir.Addresses, mode string, info container.Info, images imageMode, inventory *inventory,
 	keeper *guard.Client, room *room, instance string,
 ) func() spec.NodeFacts {
 	var uts unix.Utsname
@@ -461,6 +470,7 @@ func (a *Agent) facts(
 			Version: version.Version, OS: "linux", Arch: arch, Kernel: kernel, Network: mode,
 			PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: mayMount, CannotStart: room.Why(),
 		}
+		f.StoredImages, f.NoSpaceFor = inventory.facts()
 		if mode == spec.NetworkHostGW {
 			f.MaxPods = network.MaxPods
 		}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,6 +14,14 @@ import (
 
 // imageMode is what a node does with images. reason is set if it refuses them because they don't work.
 type imageMode struct{ mode, reason string }
+
+// refusal returns why the node refuses images; empty if it runs or ignores them.
+func (m imageMode) refusal() string {
+	if m.mode != spec.ImagesRefuse {
+		return ""
+	}
+	return cmp.Or(m.reason, "its agent runs with --images refuse")
+}
 
 // resolveImages applies the setting --images to a runtime that runs images, or has a reason why it can't.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {

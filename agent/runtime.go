@@ -11,7 +11,6 @@ import (
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -35,7 +34,21 @@ type runtimeDeps struct {
 	supervisor supervisorCommand
 	guard      *guard.Client
 	flat       *hostgw.Network
-	events     *event.Recorder
+	inventory  *inventory
+}
+
+// observedStore reports the result of every pull, whether for a pod, ahead of a failover, or for "muster image pull".
+type observedStore struct {
+	*image.Store
+	pulled func(ref string, err error)
+}
+
+func (s observedStore) Pull(
+	ctx context.Context, ref string, auth []container.DockerConfig, progress func(container.PullProgress),
+) (container.Image, error) {
+	img, err := s.Store.Pull(ctx, ref, auth, progress)
+	s.pulled(ref, err)
+	return img, err
 }
 
 // newRuntime builds the container runtime. If it runs images, the caller must call runImages, which blocks until its context ends.
@@ -58,13 +71,13 @@ func (a *Agent) newRuntime(ctx context.Context, deps runtimeDeps) (_ container.R
 	}
 	if a.cfg.Images == "" || a.cfg.Images == spec.ImagesRun {
 		store, err := image.New(image.Config{
-			Dir: filepath.Join(deps.dataDir, "images"), Log: a.cfg.Log, Event: nodeEvent(deps.events, a.cfg.Node),
+			Dir: filepath.Join(deps.dataDir, "images"), Log: a.cfg.Log, Event: deps.inventory.event,
 			RegistryConfig: a.cfg.RegistryConfig, RegistryAuth: a.cfg.RegistryAuth, InsecureRegistries: a.cfg.InsecureRegistries,
 		})
 		if err != nil {
 			return nil, nil, err
 		}
-		cfg.Images, runImages = store, store.Run
+		cfg.Images, runImages = observedStore{store, deps.inventory.pulled}, store.Run
 	}
 	runtime, err := process.New(ctx, cfg)
 	if err != nil {

@@ -331,7 +331,8 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	local := localAddresses()
 	lead = leader.New(leader.Config{AgentGrace: c.cfg.AgentGrace, LeaseTTL: c.cfg.LeaseTTL, PodCIDR: c.cfg.PodCIDR, Now: c.now}, leader.Deps{
 		Store: records, Cache: cache, Fleet: seen, Leases: leases, Guards: askGuard, Witnesses: witnesses(gossip, local), Members: members(gossip),
-		Local: local, Rejoin: gossip.Rejoin, Events: recorder, Held: guards.Why, Restored: window, Suffix: suffix, Log: log, Metrics: metrics, Traces: &traces{followed.Tracer("coordinator")},
+		StandbyChanged: func(nodes []string) { sessions.Wake(nodes) },
+		Local:          local, Rejoin: gossip.Rejoin, Events: recorder, Held: guards.Why, Restored: window, Suffix: suffix, Log: log, Metrics: metrics, Traces: &traces{followed.Tracer("coordinator")},
 	})
 	if err := errors.Join(watchBrake(measured, lead.Frozen), measured.Certificate(holder)); err != nil {
 		return err
@@ -343,7 +344,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 		Store: records, Cache: cache, Leases: leases, Probes: table, Usage: used, Endpoints: behind, Events: writer, Authority: authority,
 		Guards:    guards,
 		Restored:  window,
-		Delivered: lead.Delivered, Log: log,
+		Delivered: lead.Delivered, StandbyImages: lead.StandbyImages, Log: log,
 	})
 	// Another run comes back on the ports of this one, also where they were free ones.
 	c.cfg.Listen, c.cfg.HTTPListen = withPort(c.cfg.Listen, at(listener.Addr())), withPort(c.cfg.HTTPListen, at(web.Addr()))

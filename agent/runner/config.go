@@ -76,6 +76,8 @@ type Config struct {
 	// MusterDirs returns the directories of muster on this machine. Without AllowPrivileged no pod runs as an owner of one, mounts one, or
 	// sees one. Nil: there are none.
 	MusterDirs func() []string
+	// RefuseImages, if set, is the reason why no container with an image starts. Such a pod may be bound from before the agent's restart.
+	RefuseImages string
 	// Isolation is the runtime's; with "none" mounts that need a mount namespace are refused.
 	Isolation string
 	// PodNetwork gives pods network namespaces of their own.

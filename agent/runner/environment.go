@@ -21,6 +21,9 @@ var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUS
 func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {
+	if sc.Image != "" && r.cfg.RefuseImages != "" {
+		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
+	}
 	limits, requests := sc.Resources.Limits, sc.Resources.Requests
 	cfg = container.ContainerConfig{
 		Name: sc.Name, WorkingDir: sc.WorkingDir,

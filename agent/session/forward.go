@@ -9,9 +9,9 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 )
 
-// forward makes one connection to a port of a pod for whoever has asked, through a stream of its own. What is not read or
-// written by one end holds up the other; the end of one direction leaves the other standing.
-func (o *open) forward(ctx context.Context, id uint64, q *agentv1.ForwardAsk) {
+// exchange answers a question through an Interact stream of its own, with flow control in both directions. handle reads the caller's
+// input and writes the output. Its context ends with the stream, and its error is sent to the caller.
+func (o *open) exchange(ctx context.Context, id uint64, handle func(context.Context, *inbox, *interactWriter) error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := o.client.Interact(ctx)
@@ -43,7 +43,7 @@ func (o *open) forward(ctx context.Context, id uint64, q *agentv1.ForwardAsk) {
 		}
 	}()
 	_ = w.send(&agentv1.InteractRequest{}) // names the question
-	if err := o.connect(ctx, q, in, w); err != nil {
+	if err := handle(ctx, in, w); err != nil {
 		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: answerError(err)}})
 	}
 	w.close()

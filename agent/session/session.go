@@ -25,6 +25,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/standby"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
@@ -201,7 +202,10 @@ type Deps struct {
 	Events Events
 	// Usage may be nil; then nothing is said of it.
 	Usage Usage
-	Log   *slog.Logger
+	// Images is nil on a node that runs no images. Otherwise Standby receives all images to pull ahead, and must not block.
+	Images  container.Images
+	Standby func([]standby.Image)
+	Log     *slog.Logger
 }
 
 // Session is the agent's side of all its sessions, one after the other.
@@ -350,6 +354,10 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 		ClusterID: welcome.GetClusterId(), Generation: welcome.GetGeneration(), GossipKey: welcome.GetGossipKey(),
 		GossipSeeds: welcome.GetGossipSeeds(), LeaseTTL: welcome.GetLeaseTtl().AsDuration(),
 	})
+	if s.deps.Images != nil && !welcome.GetSupportsImages() {
+		s.deps.Log.Warn("the coordinator is too old for images and places no pods with an image here: upgrade it")
+	}
+	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
 		// Looked up now, as Welcome is the word of a coordinator that certainly serves.
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: holdings(s.deps.Pods.Holdings(ctx))}}); err != nil {
@@ -539,6 +547,8 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 				return fmt.Errorf("restart guards: %w", err)
 			}
 			o.deps.Pods.Guard(guards)
+		case *agentv1.ConnectResponse_StandbyImages:
+			o.setStandby(m.StandbyImages)
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(keys(m.StatusAck.GetCommitted()), keys(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
@@ -751,8 +761,12 @@ func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
 		o.interact(ctx, ask.GetId(), q)
 		return
 	}
+	if q := ask.GetImage(); q != nil {
+		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.image(ctx, q, in, w) })
+		return
+	}
 	if q := ask.GetForward(); q != nil {
-		o.forward(ctx, ask.GetId(), q)
+		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.connect(ctx, q, in, w) })
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)

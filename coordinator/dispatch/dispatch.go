@@ -84,6 +84,8 @@ type Deps struct {
 	Restored *restored.Window
 	// Guards may be nil: then no restart is guarded.
 	Guards Guards
+	// StandbyImages returns the images that a node should pull ahead; Wake signals a change. It may be nil.
+	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is told when an agent was sent a binding for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
 	Log       *slog.Logger
@@ -103,6 +105,8 @@ type Dispatch struct {
 	bound    map[spec.ObjectName]string          // node of each binding
 	names    map[string]spec.ObjectName          // by pod uid
 	uids     map[spec.ObjectName]string
+	// routes has each node's facts, as far as the pod network depends on them.
+	routes map[string]routeFacts
 	// indexed is the revision that the indexes are of; moved is closed and replaced when that rises.
 	indexed  int64
 	moved    chan struct{}
@@ -120,6 +124,7 @@ func New(cfg Config, deps Deps) *Dispatch {
 		bound:    map[spec.ObjectName]string{},
 		names:    map[string]spec.ObjectName{},
 		uids:     map[spec.ObjectName]string{},
+		routes:   map[string]routeFacts{},
 		moved:    make(chan struct{}),
 		statuses: newStatusQueues(),
 		opening:  make(places, openAtOnce),
@@ -166,12 +171,16 @@ func (d *Dispatch) index(v *store.View) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	clear(d.byNode)
+	clear(d.routes)
 	d.bound = make(map[spec.ObjectName]string, v.Len(store.Bindings))
 	d.names = make(map[string]spec.ObjectName, v.Len(store.Pods))
 	d.uids = make(map[spec.ObjectName]string, v.Len(store.Pods))
 	for rec := range v.All(store.Pods) {
 		pod := rec.Value.(*spec.Pod)
 		d.names[pod.UID], d.uids[pod.Key()] = pod.Key(), pod.UID
+	}
+	for rec := range v.All(store.NodeFacts) {
+		d.routeChangedLocked(rec.Key.Name, rec)
 	}
 	for rec := range v.All(store.Bindings) {
 		d.bindLocked(spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}, rec.Value.(*spec.Binding).Node)
@@ -325,6 +334,9 @@ func (d *Dispatch) apply(changes store.Changes) {
 				s.wake() // whether a node's pods use it is looked up there
 			}
 		case store.NodeNetworks, store.NodeFacts:
+			if c.Key.Family == store.NodeFacts && !d.routeChangedLocked(c.Key.Name, c.Record) {
+				continue
+			}
 			for _, s := range d.sessions {
 				if s.inNetwork {
 					s.mark(c.Key.Name)

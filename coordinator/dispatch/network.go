@@ -15,6 +15,21 @@ import (
 // nodesChunk is how many nodes go into one message about the network.
 const nodesChunk = 2000
 
+// routeFacts are the facts of a node that its peers route by.
+type routeFacts struct{ address, network string }
+
+// routeChangedLocked records a node's facts, nil if they were deleted, and reports whether its peers are affected. Facts change with each
+// pull, and that must not wake all sessions.
+func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
+	if rec == nil {
+		delete(d.routes, node)
+		return true
+	}
+	facts, before := rec.Value.(*spec.NodeFacts), d.routes[node]
+	d.routes[node] = routeFacts{facts.Address, facts.Network}
+	return d.routes[node] != before
+}
+
 // mark notes that a node's part of the network may have changed; "" stands for all nodes.
 func (s *session) mark(node string) {
 	s.mu.Lock()

@@ -79,6 +79,7 @@ type session struct {
 	sentConfigs  map[spec.ConfigKey]int64
 	sentGuards   []spec.PodGuard
 	sentSpare    bool
+	sentStandby  *agentv1.StandbyImages
 
 	// old are the old bindings from before this session that its agent has not named yet. They are owned by the receiving goroutine.
 	old map[instance]store.Key
@@ -165,7 +166,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		_, ask = d.deps.Restored.Pending(d.deps.Cache.View())
 	}
 	welcome := &agentv1.Welcome{
-		AskHoldings: ask, TakesFacts: true,
+		AskHoldings: ask, TakesFacts: true, SupportsImages: true,
 		Owner: d.cfg.Owner, LeaseTtl: durationpb.New(opened.TTL), RenewEvery: durationpb.New(opened.RenewEvery),
 		ClusterId: d.cfg.ClusterID, Generation: d.cfg.Generation, Version: d.cfg.Version,
 		GossipKey: d.cfg.GossipKey, GossipSeeds: d.cfg.GossipSeeds(),
@@ -197,6 +198,9 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return err
 	}
 	if err := d.guards(stream, s); err != nil {
+		return err
+	}
+	if err := d.standby(stream, s); err != nil {
 		return err
 	}
 	leave()
@@ -383,6 +387,9 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 			}
 			if err == nil {
 				err = d.guards(stream, s)
+			}
+			if err == nil {
+				err = d.standby(stream, s)
 			}
 		}
 		if err != nil {

@@ -108,6 +108,8 @@ type Deps struct {
 	// Held says why restarts of a Deployment are held, by its uid, empty when they are not; or that this is not known yet. It
 	// may be nil.
 	Held func(uid string) (why string, known bool)
+	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
+	StandbyChanged func(nodes []string)
 	// Restored may be nil: then no store comes from a snapshot.
 	Restored *restored.Window
 	Suffix   func() string
@@ -153,6 +155,7 @@ type Leader struct {
 	accepted  map[int64]bool          // epochs whose second instance somebody has accepted
 	avoid     map[spec.ObjectName]avoided
 	tests     map[string]*test
+	standby   map[string][]spec.StandbyImage // by node
 }
 
 type avoided struct {
@@ -359,6 +362,9 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	if err := l.deps.Cache.Wait(ctx, term.Revision); err != nil {
 		return nil // the term has ended
 	}
+	var standby sync.WaitGroup
+	defer standby.Wait()
+	standby.Go(func() { l.runStandby(ctx) })
 	t := l.newTerm(ctx)
 	defer t.testing.Wait()
 	defer func() {

@@ -131,7 +131,7 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 	for _, c := range wanted {
 		names = append(names, c.pod.Key())
 		p := placement.PodOf(c.pod.Pod)
-		p.Not = c.from
+		p.Not, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
 		if a, ok := t.avoid[p.Name]; ok && now < a.until {
 			p.Not = a.node
 			recheck = min(recheck, a.until)

@@ -63,6 +63,7 @@ func placeNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
 		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Facts.CannotStart,
 		Lacks: lacks(n.Facts), AnyHostPath: n.Facts.PrivilegedPods, HostPaths: n.Facts.HostPathAllow,
+		NoImages: n.Facts.NoImages, Images: n.Facts.StoredImages, NoSpaceFor: n.Facts.NoSpaceFor,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
 		Allocatable: n.Facts.Allocatable, MaxPods: int(n.Facts.MaxPods), Bound: boundTo(pods, nil),
 	}
@@ -85,7 +86,7 @@ func boundTo(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []place
 // lacks is what pods may need and do not get on a node.
 func lacks(f *spec.NodeFacts) (lacks placement.Need) {
 	for need, has := range map[placement.Need]bool{
-		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore,
+		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, placement.RunImages: f.Images == spec.ImagesRun,
 		placement.Mounts: f.Isolation != "none", placement.Root: f.Isolation == "full",
 		placement.Privilege: f.PrivilegedPods, placement.ImageRoot: f.PrivilegedPods || f.Images == spec.ImagesRun,
 	} {

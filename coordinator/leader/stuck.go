@@ -1,23 +1,26 @@
 package leader
 
 import (
+	"slices"
+
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unstick asks the holders of pods that wait to start on a node where none can to give them up: they are then placed elsewhere.
+// unstick stops pods that wait for disk space on their node, so that they are placed elsewhere.
 func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
+	var reasons []string
 	var txns []store.Txn
 	for _, n := range nodes {
 		// The pods of a lost node move by themselves.
-		if n.Facts == nil || n.Facts.CannotStart == "" || n.Verdict() == spec.VerdictLost {
+		if n.Facts == nil || n.Facts.CannotStart == "" && len(n.Facts.NoSpaceFor) == 0 || n.Verdict() == spec.VerdictLost {
 			continue
 		}
 		for _, p := range perNode[n.Name] {
-			if p.Stop == nil && !p.Deleting() && neverStarted(p) {
-				stuck, txns = append(stuck, p), append(txns, stop(p, stopStuck))
+			if why := stuckOn(n.Facts, p); why != "" {
+				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stop(p, stopStuck))
 			}
 		}
 	}
@@ -27,8 +30,27 @@ func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 			continue
 		}
 		t.deps.Log.Info("pod has to leave a node where it can't start", "pod", p.Key().String(), "node", p.Node())
-		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "CannotStart", "Leaves "+p.Node()+", which can't start pods")
+		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "CannotStart", "Leaves "+p.Node()+", which "+reasons[i])
 	}
+}
+
+// stuckOn returns what keeps a pod from starting on a node, as a predicate of that node; empty if the pod should stay.
+func stuckOn(node *spec.NodeFacts, p *fleet.Pod) string {
+	h := p.Current()
+	switch {
+	case p.Stop != nil || p.Deleting() || h == nil || h.Status.Phase.Final():
+		return ""
+	case node.CannotStart != "" && neverStarted(p):
+		return "can't start pods"
+	case p.Spec.RestartPolicy != spec.RestartAlways && !neverStarted(p): // its other containers must not run twice
+		return ""
+	}
+	for _, c := range slices.Concat(h.Status.InitContainers, h.Status.Containers) {
+		if sc := p.Spec.Container(c.Name); c.ID == "" && sc != nil && slices.Contains(node.NoSpaceFor, spec.NormalizeImage(sc.Image)) {
+			return "has no space left for image " + sc.Image
+		}
+	}
+	return ""
 }
 
 // neverStarted reports whether the holder of a pod says that no container of it has started under the present binding.

@@ -20,12 +20,14 @@ type rank struct {
 }
 
 // wanted is, of a rank, what is preferred: nobody's last choice, then what the user prefers: no taints, the labels of nodes
-// and the pods near, an even spread.
+// and the pods near, an even spread. Images come first if they can't be pulled, and last for a pod that moves.
 type wanted struct {
-	last    bool
-	against int32 // taints that are not tolerated but in need
-	wish    int64 // weights of what is preferred, negative
-	skew    int64 // like pods in the same domains
+	unusable bool // an image is missing that must not be pulled
+	pulls    bool // a pod that moves would wait for a pull
+	last     bool
+	against  int32 // taints that are not tolerated but in need
+	wish     int64 // weights of what is preferred, negative
+	skew     int64 // like pods in the same domains
 }
 
 // standing is, of a rank, how a node stands: the fewest pods of the same owner, then the least loaded, then the fewest pods.
@@ -35,7 +37,7 @@ type standing struct {
 }
 
 func (f *fleet) rank(s *search, n *node) rank {
-	return rank{wanted: s.prefers(n.index, n.last), standing: n.stands(s.owner), index: n.index}
+	return rank{wanted: s.prefers(n.index, n.last), standing: s.stands(n), index: n.index}
 }
 
 // prefers is what is wanted of a node whatever pods are near.
@@ -45,7 +47,19 @@ func (s *search) prefers(node int32, last bool) wanted {
 		p := s.preferences[node]
 		w.against, w.wish = p.against, -int64(p.wish)
 	}
+	if s.images.missingOn(node) {
+		w = s.images.wanted(w)
+		w.last = w.last || s.images.lowOnSpace[node]
+	}
 	return w
+}
+
+// stands is a node's standing for the pods of this search.
+func (s *search) stands(n *node) standing {
+	if s.images.missingOn(n.index) {
+		return s.images.standing(n.stands(s.owner))
+	}
+	return n.stands(s.owner)
 }
 
 func (n *node) stands(owner int32) standing {
@@ -68,17 +82,28 @@ func compare(a, b *rank) int {
 
 func (a *wanted) compare(b *wanted) int {
 	switch {
+	case a.unusable != b.unusable:
+		return falseFirst(a.unusable, b.unusable)
 	case a.last != b.last:
-		if b.last {
-			return -1
-		}
-		return 1
+		return falseFirst(a.last, b.last)
 	case a.against != b.against:
 		return cmp.Compare(a.against, b.against)
 	case a.wish != b.wish:
 		return cmp.Compare(a.wish, b.wish)
+	case a.skew != b.skew:
+		return cmp.Compare(a.skew, b.skew)
 	}
-	return cmp.Compare(a.skew, b.skew)
+	return falseFirst(a.pulls, b.pulls)
+}
+
+func falseFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
 }
 
 func (a *standing) compare(b *standing) int {
@@ -101,6 +126,7 @@ type fleet struct {
 	log    []int32 // the nodes that were given pods, one after the other
 	all    *order  // of all nodes, for nobody's pods; nil before the first scan
 	writer writer
+	images imageIndex
 	// avoidable is whether any node has a PreferNoSchedule taint, lasts whether any is a last choice.
 	avoidable, lasts bool
 	neighbourhood
@@ -128,6 +154,7 @@ type search struct {
 	seen        []rank            // a heap of what has been, and fits as far as is known
 	whys        map[string]string // why the shape fitted nowhere, by Pod.Not
 	whyAt       int               // when as many pods had been placed
+	images      *imagePenalty     // nil for pods without images
 	near
 	scanned
 }
@@ -159,6 +186,7 @@ func newFleet(nodes []Node, pods []Pod) *fleet {
 	for i, n := range f.nodes {
 		n.index = int32(i)
 	}
+	f.images = newImageIndex(f.nodes, pods)
 	if f.asked {
 		f.meet()
 	}
@@ -217,6 +245,7 @@ func (f *fleet) search(p *Pod) *search {
 		f.shapes[string(f.writer.b)] = s
 		st := f.begin(p)
 		s.start, s.preferences = st.ranks, st.preferences
+		f.preferImages(s, p)
 		f.acquaint(s, p)
 	}
 	f.notice(s, p)
@@ -304,8 +333,7 @@ func (f *fleet) why(s *search, p *Pod) string {
 
 // pop takes the least rank that is known.
 func (s *search) pop() (rank, bool) {
-	if len(s.start) > 0 && (len(s.seen) == 0 || compare(&s.start[0], &s.seen[0]) < 0) {
-		first := s.start[0]
+	if first, ok := s.nextUnseen(); ok && (len(s.seen) == 0 || compare(&first, &s.seen[0]) < 0) {
 		s.start = s.start[1:]
 		return first, true
 	}

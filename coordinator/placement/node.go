@@ -62,15 +62,20 @@ func (n *node) holds(ports []spec.HostPort) bool {
 	return slices.ContainsFunc(ports, func(p spec.HostPort) bool { return n.ports[p] })
 }
 
-// weigh notes the load: the share of the node that is asked for, in thousandths, of its dearest resource.
+// weigh notes the load.
 func (n *node) weigh() {
-	share := func(free, all int64) int64 {
+	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
+}
+
+// share returns the larger of two requests as a share of the node, in thousandths.
+func (n *node) share(milliCPU, memoryBytes int64) int64 {
+	of := func(part, all int64) int64 {
 		if all <= 0 {
 			return 0
 		}
-		return (all - free) * 1000 / all
+		return part * 1000 / all
 	}
-	n.load = max(share(n.free.MilliCPU, n.Allocatable.MilliCPU), share(n.free.MemoryBytes, n.Allocatable.MemoryBytes))
+	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
 // bars says why a pod does not fit, of what does not change while pods are placed.
@@ -86,6 +91,8 @@ func (n *node) bars(p *Pod) reason {
 		return noNetwork
 	case p.Needs&n.Lacks != 0:
 		return missing[bits.TrailingZeros8(uint8(p.Needs&n.Lacks))]
+	case n.noSpaceFor(p) != "":
+		return noImageSpace
 	case !n.AnyHostPath && slices.ContainsFunc(p.HostPaths, n.shuts):
 		return noHostPath
 	case len(p.HostPorts) > 0 && n.SharesNetwork && !p.HostNetwork:

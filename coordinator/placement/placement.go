@@ -4,7 +4,7 @@
 //
 // Rules that only get stricter while pods are placed (resources, taints, anti-affinity) are looked up in an index of the
 // nodes, best first; see index.go. Rules that also ease (affinity to pods, topology spread) and wishes that change are
-// looked at on every node; see near.go.
+// looked at on every node; see near.go. images.go and standby.go keep pulls out of a failover.
 package placement
 
 import (
@@ -18,7 +18,7 @@ type Need uint8
 
 // What only some nodes give.
 const (
-	// Images: pods that name an image run there.
+	// Images: the node runs images, or ignores them.
 	Images Need = 1 << iota
 	// Mounts: the kernel gives containers mount namespaces.
 	Mounts
@@ -28,6 +28,8 @@ const (
 	Privilege
 	// ImageRoot: containers with an image may be root. The node runs images, or gives Privilege.
 	ImageRoot
+	// RunImages: the node runs images. A container without a command needs that.
+	RunImages
 )
 
 // Node is a node as placement sees it.
@@ -43,6 +45,11 @@ type Node struct {
 	LastChoice bool
 	// Lacks is what pods may need and do not get here.
 	Lacks Need
+	// NoImages is the reason why it can't run images; empty if it can, or if a setting turns them off.
+	NoImages string
+	// Images are stored there. NoSpaceFor are those that recently did not fit on its disk.
+	Images     []spec.NodeImage
+	NoSpaceFor []string
 	// AnyHostPath is a node on which pods may mount any path of it; else those at and below HostPaths.
 	AnyHostPath bool
 	HostPaths   []string
@@ -92,6 +99,11 @@ type Pod struct {
 	Affinity    *spec.Affinity
 	Tolerations []spec.Toleration
 	Spread      []spec.SpreadConstraint
+	// Images are the full references of its images, sorted. NeverPull is set if one of them has the pull policy Never.
+	Images    []string
+	NeverPull bool
+	// Moving is set for a pod that ran on another node, so a pull would prolong its downtime.
+	Moving bool
 	// Not is a node that it must not go to; empty for none.
 	Not string
 }
@@ -114,6 +126,7 @@ func PodOf(p *spec.Pod) Pod {
 			out.Needs |= need
 		}
 	}
+	out.setImages(s)
 	if p.Owner != nil {
 		out.Owner = p.Owner.UID
 	}

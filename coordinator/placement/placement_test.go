@@ -268,7 +268,8 @@ func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 	want := Pod{
 		Name: spec.ObjectName{Namespace: "n", Name: "p"}, Requests: spec.ResourceList{MilliCPU: 4, MemoryBytes: 6},
 		Owner: "o", Selector: map[string]string{"a": "b"}, HostNetwork: true,
-		Needs: Images | Root | Privilege, Privilege: "spec.hostNetwork", HostPaths: []string{"/srv"},
+		Needs: Images | RunImages | Root | Privilege, Privilege: "spec.hostNetwork", HostPaths: []string{"/srv"},
+		Images: []string{"docker.io/library/x:latest"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -21,6 +21,8 @@ const (
 	noMounts
 	notRoot
 	noPrivilege
+	noCommand
+	noImageSpace
 	noHostPath
 	noHostPorts
 	notSelected
@@ -46,11 +48,12 @@ var texts = [reasons]string{
 	portTaken: "host port taken", notSelected: "without the labels of nodeSelector", notMatched: "not matched by node affinity",
 	full: "full of pods", noCPU: "insufficient cpu", noMemory: "insufficient memory",
 	apart: "near pods of its anti-affinity", avoided: "near pods whose anti-affinity means it", alone: "not near pods of its affinity",
-	noDomain: "without the labels of topologySpreadConstraints", skewed: "beyond maxSkew of topologySpreadConstraints",
+	noCommand: "ignores images (--images=ignore) and a container has no command",
+	noDomain:  "without the labels of topologySpreadConstraints", skewed: "beyond maxSkew of topologySpreadConstraints",
 }
 
 // missing are the reasons for a need that a node lacks, in the order of the needs.
-var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege}
+var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand}
 
 // maxTaint bounds the text of a taint in an explanation, in bytes; maxParts how many reasons are told.
 const (
@@ -59,7 +62,9 @@ const (
 )
 
 // ofNode reports whether the text of a reason depends on the node.
-func (r reason) ofNode() bool { return r == tainted || r == cannotStart }
+func (r reason) ofNode() bool {
+	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
+}
 
 // text is the reason in a few words, with what it is about. n is needed for reasons that are ofNode.
 func (r reason) text(n *node, p *Pod) string {
@@ -68,6 +73,12 @@ func (r reason) text(n *node, p *Pod) string {
 	}
 	if r == cannotStart {
 		return "can't start pods: " + n.CannotStart
+	}
+	if r == noImages && n.NoImages != "" {
+		return "can't run images (" + n.NoImages + ")"
+	}
+	if r == noImageSpace {
+		return "with no space left for image " + n.noSpaceFor(p)
 	}
 	if r != tainted {
 		return texts[r]

@@ -17,8 +17,8 @@ type scanned struct {
 
 // order is nodes as they stand, the best first.
 type order struct {
-	owner int32
-	nodes []int32
+	standing func(*node) standing
+	nodes    []int32
 	// standings are the nodes', by index, as the order has them; logged is how much of the fleet's log is in it.
 	standings []standing
 	logged    int
@@ -37,7 +37,7 @@ func (o *order) follow(f *fleet) {
 			continue // it is barred
 		}
 		// How it stands only rises, so it comes further behind.
-		o.standings[i] = f.nodes[i].stands(o.owner)
+		o.standings[i] = o.standing(f.nodes[i])
 		behind, _ := slices.BinarySearchFunc(o.nodes[from+1:], i, o.compare)
 		copy(o.nodes[from:], o.nodes[from+1:from+1+behind])
 		o.nodes[from+behind] = i
@@ -74,7 +74,7 @@ func (f *fleet) arrange(s *search, p *Pod) {
 		return
 	}
 	if f.all == nil {
-		f.all = &order{owner: none, standings: make([]standing, len(f.nodes)), logged: len(f.log)}
+		f.all = &order{standing: (&search{owner: none}).stands, standings: make([]standing, len(f.nodes)), logged: len(f.log)}
 		for i, n := range f.nodes {
 			f.all.nodes, f.all.standings[i] = append(f.all.nodes, int32(i)), n.stands(none)
 		}
@@ -82,14 +82,14 @@ func (f *fleet) arrange(s *search, p *Pod) {
 	}
 	f.all.follow(f)
 	// The order for nobody's pods is that for the owner's, but for the nodes that have some: they come behind.
-	o := &order{owner: s.owner, nodes: make([]int32, 0, len(f.nodes)), standings: make([]standing, len(f.nodes)), logged: len(f.log)}
+	o := &order{standing: s.stands, nodes: make([]int32, 0, len(f.nodes)), standings: make([]standing, len(f.nodes)), logged: len(f.log)}
 	var behind []int32
 	for _, i := range f.all.nodes {
 		n := f.nodes[i]
 		if n.bars(p) != fits {
 			continue
 		}
-		o.standings[i] = n.stands(s.owner)
+		o.standings[i] = s.stands(n)
 		if o.standings[i].owned > 0 {
 			behind = append(behind, i)
 		} else {
@@ -101,6 +101,9 @@ func (f *fleet) arrange(s *search, p *Pod) {
 	}
 	slices.SortFunc(behind, o.compare)
 	o.nodes = append(o.nodes, behind...)
+	if s.images != nil && len(s.images.holders) > 0 {
+		slices.SortFunc(o.nodes, o.compare)
+	}
 	s.order = o
 }
 

@@ -177,6 +177,9 @@ func (w *writer) shape(p *Pod, neighbours bool) {
 		w.num(int64(port.Number))
 	}
 	w.list(p.HostPaths)
+	w.list(p.Images)
+	w.bool(p.NeverPull)
+	w.bool(p.Moving)
 	w.affinity(p.Affinity)
 	w.tolerations(p.Tolerations)
 	w.spread(p.Spread)

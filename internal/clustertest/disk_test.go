@@ -14,13 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestPodsDoNotWaitForANodeWhoseDiskIsFull(t *testing.T) {
+// startWithSmallDisk starts two nodes for a parallel test, and returns the data directory of node-2, which has 96 MiB.
+func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
+	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("only root can mount a file system")
 	}
 	Binary(t)
 	t.Parallel()
-	c := Start(t, 1)
+	c := Start(t, 1, opts...)
 	dir := c.dataDir("node-2")
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -36,6 +38,11 @@ func TestPodsDoNotWaitForANodeWhoseDiskIsFull(t *testing.T) {
 	})
 	c.StartAgent("node-2", "--probe-history-mib=0", "--token="+strings.TrimSpace(c.Muster("token", "create")))
 	c.Eventually(30*time.Second, "both nodes are Ready", func() bool { return len(c.ReadyNodes()) == 2 })
+	return c, dir
+}
+
+func TestPodsDoNotWaitForANodeWhoseDiskIsFull(t *testing.T) {
+	c, dir := startWithSmallDisk(t)
 	pod := func(name, node string) string {
 		return fmt.Sprintf(`apiVersion: v1
 kind: Pod

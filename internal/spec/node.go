@@ -79,6 +79,19 @@ type NodeImage struct {
 	SizeBytes int64
 }
 
+// MaxStandbyImages limits the images that one node pulls ahead. The other half of MaxNodeImages is for its own pods.
+const MaxStandbyImages = MaxNodeImages / 2
+
+// StandbyImage is an image that a node keeps for a pod on another node.
+type StandbyImage struct {
+	// Name is the full reference.
+	Name string
+	// ImageID is the pod's imageID if its pull policy is Always, since such a tag is expected to change.
+	ImageID string
+	// PullSecrets are the pod's.
+	PullSecrets []ConfigKey
+}
+
 // Verdict is what the leader believes of a node.
 type Verdict string
 

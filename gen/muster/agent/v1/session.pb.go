@@ -1389,7 +1389,7 @@ func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 // StandbyImages are all images that a node keeps for pods that may move to it. A session begins with none.
 type StandbyImages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 64, and 1 MiB.
+	// At most 64 different names, and 1 MiB.
 	Images        []*StandbyImage `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

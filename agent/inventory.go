@@ -1,0 +1,145 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// inventoryPause merges changes of the image store, since each report is a write to etcd.
+	inventoryPause = 250 * time.Millisecond
+	// noSpaceTime is how long a node declines an image that did not fit on its disk. It accepts the image earlier once freedEnough bytes
+	// were freed.
+	noSpaceTime = 5 * time.Minute
+	freedEnough = 2 * minFree
+)
+
+// inventory has the facts about a node's images: which are stored, and which did not fit. It is safe for concurrent use.
+type inventory struct {
+	// free returns the free bytes of the store's file system.
+	free  func() uint64
+	event func(warning bool, reason, message string)
+	// changed is signalled when facts has a new result.
+	changed chan struct{}
+
+	mu      sync.Mutex
+	stored  []spec.NodeImage
+	noSpace []failedPull // oldest first
+}
+
+// failedPull is a pull that filled the disk, with the free bytes after its cleanup.
+type failedPull struct {
+	image string
+	at    time.Time
+	free  uint64
+}
+
+// facts returns NodeFacts.StoredImages and NoSpaceFor.
+func (v *inventory) facts() (stored []spec.NodeImage, noSpaceFor []string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, f := range v.noSpace {
+		noSpaceFor = append(noSpaceFor, f.image)
+	}
+	return v.stored, noSpaceFor
+}
+
+// pulled records the result of a pull.
+func (v *inventory) pulled(ref string, err error) {
+	full := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	if err != nil && !full {
+		return
+	}
+	image := spec.NormalizeImage(ref)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.forgetLocked(func(f failedPull) bool { return f.image == image })
+	if full {
+		v.noSpace = append(v.noSpace, failedPull{image, time.Now(), v.free()})
+		v.noSpace = v.noSpace[max(0, len(v.noSpace)-spec.MaxNoSpaceFor):]
+		v.event(true, "NoSpaceForImage", fmt.Sprintf("The disk is too full for image %q, so its pods go to other nodes: %v", ref, err))
+		signal(v.changed)
+	}
+}
+
+func (v *inventory) forgetLocked(match func(failedPull) bool) {
+	before := len(v.noSpace)
+	if v.noSpace = slices.DeleteFunc(v.noSpace, match); len(v.noSpace) < before {
+		signal(v.changed)
+	}
+}
+
+// run follows the store until ctx ends. onStandby reports whether an image is kept for pods of other nodes.
+func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
+	for sleep(ctx, inventoryPause) {
+		select {
+		case <-ctx.Done():
+		case <-store.Changes():
+		case <-time.After(recheckEvery):
+		}
+		v.refresh(ctx, store, onStandby)
+	}
+	return nil
+}
+
+func (v *inventory) refresh(ctx context.Context, store container.Images, onStandby func(name string) bool) {
+	images, err := store.List(ctx)
+	stored := reportedImages(images, onStandby)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err == nil && !reflect.DeepEqual(stored, v.stored) {
+		v.stored = stored
+		signal(v.changed)
+	}
+	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
+}
+
+// reportedImages selects the images for NodeFacts: first those that pods need, then the largest. The result does not depend on the time
+// of their last use, so a steady node reports no changes.
+func reportedImages(images []container.Image, onStandby func(name string) bool) (reported []spec.NodeImage) {
+	slices.SortFunc(images, func(a, b container.Image) int {
+		return cmp.Or(cmp.Compare(b.SizeBytes, a.SizeBytes), cmp.Compare(a.ID, b.ID))
+	})
+	var needed, others []spec.NodeImage
+	for _, image := range images {
+		entry := spec.NodeImage{Names: slices.Concat(image.Digests, image.Tags), SizeBytes: image.SizeBytes}
+		if image.InUse || slices.ContainsFunc(entry.Names, onStandby) {
+			needed = append(needed, entry)
+		} else {
+			others = append(others, entry)
+		}
+	}
+	left := spec.MaxNodeImageBytes
+	for _, entry := range slices.Concat(needed, others) {
+		size := 0
+		for _, name := range entry.Names {
+			size += len(name)
+		}
+		if size > 0 && size <= left && len(reported) < spec.MaxNodeImages {
+			reported, left = append(reported, entry), left-size
+		}
+	}
+	slices.SortFunc(reported, func(a, b spec.NodeImage) int { return slices.Compare(a.Names, b.Names) })
+	return reported
+}
+
+// freeBytes returns the free space of a directory's file system; 0 if it is unknown.
+func freeBytes(dir string) uint64 {
+	var fs unix.Statfs_t
+	if unix.Statfs(dir, &fs) != nil {
+		return 0
+	}
+	return fs.Bavail * uint64(fs.Bsize)
+}

@@ -1,0 +1,135 @@
+// Package standby pulls the images of pods that may move to this node, so that a failover does not wait for a registry. The coordinator
+// chooses the images.
+package standby
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+)
+
+const (
+	// touchEvery is how often a stored image is looked up. That counts as a use, which keeps it from garbage collection.
+	touchEvery = time.Minute
+	// The pause after a failed pull doubles from minBackoff to maxBackoff, as for a pod's own image.
+	minBackoff, maxBackoff = 10 * time.Second, 5 * time.Minute
+)
+
+// Image is an image to keep on the node.
+type Image struct {
+	// Name is the full reference.
+	Name string
+	// ImageID, if set, is the ID or a digest reference of what the pod runs. If the stored image is another one, Name is pulled once more.
+	ImageID string
+	// Auth has the pod's pull secrets. They are kept in memory only.
+	Auth []container.DockerConfig
+}
+
+// Store is the part of container.Images that a Puller uses.
+type Store interface {
+	Find(ctx context.Context, ref string, auth []container.DockerConfig) (container.Image, error)
+	Pull(ctx context.Context, ref string, auth []container.DockerConfig, progress func(container.PullProgress)) (container.Image, error)
+}
+
+// Puller pulls images, one at a time. It is safe for concurrent use.
+type Puller struct {
+	store   Store
+	event   func(warning bool, reason, message string)
+	log     *slog.Logger
+	changed chan struct{}
+
+	mu      sync.Mutex
+	entries []*entry
+}
+
+// entry is an image with its schedule, which belongs to Run.
+type entry struct {
+	Image
+	due     time.Time
+	backoff time.Duration
+	pulled  bool
+}
+
+// New returns a Puller without images. event records an event about the node, and must not block.
+func New(store Store, event func(warning bool, reason, message string), log *slog.Logger) *Puller {
+	return &Puller{store: store, event: event, log: log, changed: make(chan struct{}, 1)}
+}
+
+// Set replaces the images. It does not block, and a running pull continues. Unchanged images keep their back-off.
+func (p *Puller) Set(images []Image) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	entries := make([]*entry, len(images))
+	for i, image := range images {
+		entries[i] = &entry{Image: image}
+		if j := slices.IndexFunc(p.entries, func(e *entry) bool { return reflect.DeepEqual(e.Image, image) }); j >= 0 {
+			entries[i] = p.entries[j]
+		}
+	}
+	p.entries = entries
+	select {
+	case p.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Keeps reports whether a full reference is among the images.
+func (p *Puller) Keeps(name string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.ContainsFunc(p.entries, func(e *entry) bool { return e.Name == name })
+}
+
+// Run pulls until ctx ends.
+func (p *Puller) Run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		var due <-chan time.Time
+		e := p.next()
+		if e != nil {
+			due = time.After(time.Until(e.due))
+		}
+		select {
+		case <-ctx.Done():
+		case <-p.changed:
+		case <-due:
+			pause := p.ensure(ctx, e)
+			e.due = time.Now().Add(pause)
+		}
+	}
+	return nil
+}
+
+// next returns the entry that is due first; nil if there is none.
+func (p *Puller) next() *entry {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.entries) == 0 {
+		return nil
+	}
+	return slices.MinFunc(p.entries, func(a, b *entry) int { return a.due.Compare(b.due) })
+}
+
+// ensure pulls an image unless it is stored, and returns the time until the next check.
+func (p *Puller) ensure(ctx context.Context, e *entry) time.Duration {
+	stored, err := p.store.Find(ctx, e.Name, e.Auth)
+	if err == nil && (e.ImageID == "" || e.pulled || e.ImageID == stored.ID || slices.Contains(stored.Digests, e.ImageID)) {
+		return touchEvery
+	}
+	if _, err := p.store.Pull(ctx, e.Name, e.Auth, nil); err != nil {
+		if ctx.Err() == nil {
+			p.log.Warn("image not pulled ahead", "image", e.Name, "err", err)
+			p.event(true, "FailedPullAhead", fmt.Sprintf("Failed to pull image %q for pods that may move here: %v", e.Name, err))
+		}
+		e.backoff = min(max(2*e.backoff, minBackoff), maxBackoff)
+		return e.backoff
+	}
+	e.pulled, e.backoff = true, 0
+	p.event(false, "PulledAhead", fmt.Sprintf("Pulled image %q for pods that may move here", e.Name))
+	return touchEvery
+}

@@ -1,0 +1,39 @@
+package dispatch
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// standby sends the images that the node should pull ahead, if they have changed. Of the pods' Secrets it sends only the registry
+// credentials in their pull secrets.
+func (d *Dispatch) standby(stream agentv1.AgentService_ConnectServer, s *session) error {
+	if d.deps.StandbyImages == nil {
+		return nil
+	}
+	v, m, size := d.deps.Cache.View(), &agentv1.StandbyImages{}, 0
+	var dropped []string
+	for _, image := range d.deps.StandbyImages(s.node) {
+		pb := &agentv1.StandbyImage{Name: image.Name, ImageId: image.ImageID}
+		for _, key := range image.PullSecrets {
+			if values, _, ok := config(v, key); ok && spec.DockerConfig(values()) != nil {
+				pb.DockerConfigs = append(pb.DockerConfigs, spec.DockerConfig(values()))
+			}
+		}
+		if n := proto.Size(pb); size+n <= maxSetBytes {
+			m.Images, size = append(m.Images, pb), size+n
+		} else {
+			dropped = append(dropped, image.Name)
+		}
+	}
+	if proto.Equal(m, s.sentStandby) || s.sentStandby == nil && len(m.GetImages())+len(dropped) == 0 {
+		return nil
+	}
+	if len(dropped) > 0 {
+		d.deps.Log.Warn("images are not pulled ahead: the node's pull secrets exceed 1 MiB", "node", s.node, "images", dropped)
+	}
+	s.sentStandby = m
+	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_StandbyImages{StandbyImages: m}})
+}

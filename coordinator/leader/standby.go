@@ -1,0 +1,170 @@
+package leader
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/placement"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// The pause after choosing standby nodes is at least standbyPause, and standbyPauseFactor times as long as the choice took. So a large
+// fleet that changes all the time costs at most 5 % of a core.
+const (
+	standbyPause       = 200 * time.Millisecond
+	standbyPauseFactor = 20
+)
+
+// StandbyImages returns the images that a node should pull ahead of a failover. The caller must not change the result.
+func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.standby[node]
+}
+
+// runStandby keeps StandbyImages up to date until ctx ends. It runs outside the leader's loop, which it would delay. Nothing is stored:
+// the next leader prefers the nodes that have the images.
+func (l *Leader) runStandby(ctx context.Context) {
+	var chosen map[groupKey]string
+	for seen := (&store.View{}); ctx.Err() == nil; {
+		changed, start := l.deps.Cache.Changed(), l.cfg.Now()
+		v := l.deps.Cache.View()
+		if fleetChanged(v, seen) && (len(chosen) > 0 || runsImages(v)) {
+			chosen = l.chooseStandbys(chosen)
+		}
+		seen = v
+		select {
+		case <-ctx.Done():
+		case <-time.After(max(standbyPause, standbyPauseFactor*(l.cfg.Now()-start))):
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		}
+	}
+}
+
+func fleetChanged(v, earlier *store.View) bool {
+	for _, f := range []store.Family{store.Bindings, store.PodStatuses, store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeNetworks} {
+		for range v.Since(earlier, f) {
+			return true
+		}
+	}
+	return false
+}
+
+func runsImages(v *store.View) bool {
+	for rec := range v.All(store.NodeFacts) {
+		if rec.Value.(*spec.NodeFacts).Images == spec.ImagesRun {
+			return true
+		}
+	}
+	return false
+}
+
+// chooseStandbys updates StandbyImages, and returns the standby node of each group.
+func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
+	var nodes []placement.Node
+	var pods []fleet.Pod
+	l.deps.Fleet.Look(func(f *fleet.Sight) { // only copy under the lock
+		nodes, pods = l.outlook.scene.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
+		for i, p := range f.Pods {
+			pods[i] = *p
+		}
+	})
+	all := groupPods(pods)
+	groups := make([]placement.Group, len(all))
+	for i, g := range all {
+		groups[i] = placement.Group{Pod: placement.PodOf(g.newest.Pod), Nodes: g.nodes, Standby: previous[g.key]}
+	}
+	chosen, images := map[groupKey]string{}, map[string][]spec.StandbyImage{}
+	for i, node := range placement.Standbys(nodes, groups) {
+		if node != "" {
+			chosen[all[i].key], images[node] = node, appendImages(images[node], all[i].newest)
+		}
+	}
+	l.mu.Lock()
+	before := l.standby
+	l.standby = images
+	l.mu.Unlock()
+	var changed []string
+	for i := range nodes {
+		if name := nodes[i].Name; !reflect.DeepEqual(before[name], images[name]) {
+			changed = append(changed, name)
+		}
+	}
+	if l.deps.StandbyChanged != nil {
+		l.deps.StandbyChanged(changed)
+	}
+	return chosen
+}
+
+// groupKey identifies pods that share a standby node: those of one owner and template, or one bare pod.
+type groupKey struct{ uid, template string }
+
+type podGroup struct {
+	key   groupKey
+	nodes []string
+	// newest is the pod with the latest binding.
+	newest *fleet.Pod
+}
+
+// groupPods groups the pods that run images. A pod counts once a container has started, so a misspelled image fails on one node only.
+func groupPods(pods []fleet.Pod) (groups []*podGroup) {
+	byKey := map[groupKey]*podGroup{}
+	for i := range pods {
+		p := &pods[i]
+		h := p.Current()
+		if h == nil || h.Status.Phase.Final() || p.Deleting() || !p.Spec.NamesImage() || !startedImage(&h.Status) {
+			continue
+		}
+		key := groupKey{uid: p.UID}
+		if p.Owner != nil {
+			key = groupKey{p.Owner.UID, p.Labels[spec.LabelTemplateHash]}
+		}
+		g := byKey[key]
+		if g == nil {
+			g = &podGroup{key: key, newest: p}
+			byKey[key], groups = g, append(groups, g)
+		}
+		g.nodes = append(g.nodes, p.Node())
+		if p.Epoch > g.newest.Epoch {
+			g.newest = p
+		}
+	}
+	return groups
+}
+
+func startedImage(s *spec.PodStatus) bool {
+	started := func(c spec.ContainerStatus) bool { return c.ImageID != "" }
+	return slices.ContainsFunc(s.Containers, started) || slices.ContainsFunc(s.InitContainers, started)
+}
+
+// appendImages adds the images that a pod has started and may pull, without duplicates.
+func appendImages(images []spec.StandbyImage, p *fleet.Pod) []spec.StandbyImage {
+	var secrets []spec.ConfigKey
+	for _, name := range p.Spec.ImagePullSecrets {
+		secrets = append(secrets, spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
+	}
+	for _, status := range slices.Concat(p.Held.Status.InitContainers, p.Held.Status.Containers) {
+		c := p.Spec.Container(status.Name)
+		if c == nil || status.ImageID == "" || c.PullPolicy() == spec.PullNever {
+			continue
+		}
+		image := spec.StandbyImage{Name: spec.NormalizeImage(c.Image), PullSecrets: secrets}
+		if c.PullPolicy() == spec.PullAlways {
+			image.ImageID = status.ImageID
+		}
+		same := func(i spec.StandbyImage) bool {
+			return i.Name == image.Name && i.ImageID == image.ImageID && slices.Equal(i.PullSecrets, secrets)
+		}
+		if !slices.ContainsFunc(images, same) {
+			images = append(images, image)
+		}
+	}
+	return images
+}

@@ -1,0 +1,148 @@
+package placement
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// pullHandicap is the price of a pull, in pods: a node without a pod's images ranks as if it had this many more such pods. So new
+	// pods prefer the nodes with their images, until those are that far ahead of the others.
+	pullHandicap = 3
+	// fewHolders is the largest number of nodes with a pod's images that a search ranks at its start. If there are more, the search soon
+	// meets one in the index.
+	fewHolders = 256
+)
+
+func (p *Pod) setImages(s *spec.PodSpec) {
+	for _, c := range s.AllContainers() {
+		if c.Image == "" {
+			continue
+		}
+		p.Images = append(p.Images, spec.NormalizeImage(c.Image))
+		p.NeverPull = p.NeverPull || c.PullPolicy() == spec.PullNever
+		if len(c.Command) == 0 {
+			p.Needs |= RunImages
+		}
+	}
+	slices.Sort(p.Images)
+	p.Images = slices.Compact(p.Images)
+}
+
+// noSpaceFor returns an image of the pod that did not fit on the node's disk; empty if there is none.
+func (n *node) noSpaceFor(p *Pod) string {
+	for _, image := range n.NoSpaceFor {
+		if slices.Contains(p.Images, image) {
+			return image
+		}
+	}
+	return ""
+}
+
+// imageIndex finds the nodes that store the images of the pods to place. Nodes are given by their index.
+type imageIndex struct {
+	// nodes has the sorted holders of each image. It also caches those of several images, under their names joined by spaces.
+	nodes map[string][]int32
+	// lowOnSpace marks the nodes where a pull recently failed on a full disk.
+	lowOnSpace []bool
+}
+
+func newImageIndex(nodes []*node, pods []Pod) imageIndex {
+	x := imageIndex{nodes: map[string][]int32{}}
+	for i := range pods {
+		for _, image := range pods[i].Images {
+			x.nodes[image] = nil
+		}
+	}
+	if len(x.nodes) == 0 {
+		return x
+	}
+	x.lowOnSpace = make([]bool, len(nodes))
+	for _, n := range nodes {
+		x.lowOnSpace[n.index] = len(n.NoSpaceFor) > 0
+		for _, image := range n.Images {
+			for _, name := range image.Names {
+				if holders, wanted := x.nodes[name]; wanted {
+					x.nodes[name] = append(holders, n.index)
+				}
+			}
+		}
+	}
+	return x
+}
+
+// holders returns the nodes that store all of one or more images, sorted. The caller must not change the result.
+func (x *imageIndex) holders(images []string) []int32 {
+	key := strings.Join(images, " ")
+	all, cached := x.nodes[key]
+	if !cached {
+		all = slices.Clone(x.nodes[images[0]])
+		for _, image := range images[1:] {
+			all = slices.DeleteFunc(all, func(node int32) bool { return !contains(x.nodes[image], node) })
+		}
+		x.nodes[key] = all
+	}
+	return all
+}
+
+func contains(sorted []int32, node int32) bool {
+	_, found := slices.BinarySearch(sorted, node)
+	return found
+}
+
+// imagePenalty worsens the rank of nodes that lack an image of a pod. Its methods wanted and standing keep the order of those nodes.
+type imagePenalty struct {
+	holders           []int32
+	lowOnSpace        []bool
+	neverPull, moving bool
+	// load is that of pullHandicap pods.
+	load int64
+}
+
+// missingOn reports whether the penalty, which may be nil, applies to a node.
+func (p *imagePenalty) missingOn(node int32) bool { return p != nil && !contains(p.holders, node) }
+
+func (p *imagePenalty) wanted(w wanted) wanted {
+	w.unusable, w.pulls = p.neverPull, p.moving
+	return w
+}
+
+func (p *imagePenalty) standing(s standing) standing {
+	s.load += p.load
+	s.pods += pullHandicap
+	return s
+}
+
+// preferImages sets up a new search to prefer the nodes with the pod's images.
+func (f *fleet) preferImages(s *search, p *Pod) {
+	if len(p.Images) == 0 {
+		return
+	}
+	holders := f.images.holders(p.Images)
+	s.images = &imagePenalty{holders: holders, lowOnSpace: f.images.lowOnSpace, neverPull: p.NeverPull, moving: p.Moving}
+	if len(holders) > 0 {
+		s.images.load = f.nodes[holders[0]].share(pullHandicap*p.Requests.MilliCPU, pullHandicap*p.Requests.MemoryBytes)
+	}
+	if len(holders) <= fewHolders {
+		for _, i := range holders {
+			s.push(f.rank(s, f.nodes[i]))
+		}
+	}
+}
+
+// nextUnseen returns the best rank that a node in s.start can have. Where preferImages has ranked the holders, only nodes with the
+// penalty remain. This keeps a search for a rare image from visiting the whole fleet.
+func (s *search) nextUnseen() (rank, bool) {
+	for ; len(s.start) > 0; s.start = s.start[1:] {
+		r := s.start[0]
+		if s.images == nil || len(s.images.holders) > fewHolders {
+			return r, true
+		}
+		if s.images.missingOn(r.index) {
+			return rank{s.images.wanted(r.wanted), s.images.standing(r.standing), r.index}, true
+		}
+	}
+	return rank{}, false
+}

@@ -1,0 +1,157 @@
+package placement
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// storing returns a Ready node with images, and with pods of an owner.
+func storing(name string, pods int, owner string, images ...string) Node {
+	n := ready(name)
+	n.Images = []spec.NodeImage{{Names: images}}
+	for range pods {
+		n.Bound = append(n.Bound, Bound{Owner: owner})
+	}
+	return n
+}
+
+func noSpaceFor(image string) func(*Node) { return func(n *Node) { n.NoSpaceFor = []string{image} } }
+
+func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
+	app, a, holder := []string{"app"}, ready("a"), storing("b", 0, "", "app")
+	for name, tt := range map[string]struct {
+		nodes []Node
+		pod   Pod
+		want  string // the nodes of several such pods
+	}{
+		"new pods don't pile up":   {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
+		"nor those with requests":  {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
+		"new replicas spread":      {[]Node{a, holder}, Pod{Images: app, Owner: "o"}, "b a b a"},
+		"all images count":         {[]Node{storing("a", 0, "", "app"), storing("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
+		"moving pods fill holders": {[]Node{a, storing("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a"},
+		"moving replicas spread over holders": {
+			[]Node{a, storing("b", 1, "o", "app"), storing("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
+		"policy Never takes a last choice": {
+			[]Node{a, with(holder, func(n *Node) { n.LastChoice = true })}, Pod{Images: app, Owner: "o", NeverPull: true}, "b b"},
+		"a full disk is the last choice for a pull": {[]Node{with(a, noSpaceFor("big")), storing("b", 9, "")}, Pod{Images: app}, "b a"},
+		"a full disk runs what it has":              {[]Node{a, with(holder, noSpaceFor("big"))}, Pod{Images: app}, "b"},
+		"a full disk runs host commands":            {[]Node{with(a, noSpaceFor("big")), holder}, Pod{}, "a b"},
+	} {
+		round := NewRound(tt.nodes, []Pod{tt.pod})
+		var got []string
+		for range strings.FieldsSeq(tt.want) {
+			got = append(got, round.Place(&tt.pod).Node)
+		}
+		if strings.Join(got, " ") != tt.want {
+			t.Errorf("%s: got %v, want %s", name, got, tt.want)
+		}
+	}
+}
+
+func TestPlacementExplainsWhyAnImageFitsNowhere(t *testing.T) {
+	p := PodOf(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app"}}}})
+	got := Place([]Node{
+		with(ready("a"), func(n *Node) { n.Lacks, n.NoImages = Images|RunImages, "no overlayfs" }),
+		with(ready("b"), func(n *Node) { n.Lacks = RunImages }),
+		with(ready("c"), noSpaceFor("docker.io/library/app:latest")),
+	}, []Pod{p})[0].Why
+	const want = "0/3 nodes fit: 1 can't run images (no overlayfs), 1 ignores images (--images=ignore) and a container has no command, " +
+		"1 with no space left for image docker.io/library/app:latest"
+	if got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		nodes, pods := draw(t)
+		images := rapid.SampledFrom([][]string{nil, {"x"}, {"y"}, {"x", "y"}})
+		for i := range nodes {
+			nodes[i].Images = []spec.NodeImage{{Names: images.Draw(t, "stored")}}
+			nodes[i].NoSpaceFor = rapid.SampledFrom([][]string{nil, nil, {"y"}}).Draw(t, "no space")
+		}
+		for i := range rapid.SampledFrom([]int{0, 0, 0, fewHolders + 1}).Draw(t, "more holders") {
+			nodes = append(nodes, storing(fmt.Sprint("m", i), 5, "a", "x"))
+		}
+		spread := rapid.SampledFrom([][]spec.SpreadConstraint{
+			nil, {{MaxSkew: 1, TopologyKey: "disk", WhenUnsatisfiable: spec.ScheduleAnyway, Selector: &spec.Selector{}}},
+		}).Draw(t, "spread")
+		for i := range pods {
+			p, kind := &pods[i], rapid.IntRange(0, 2).Draw(t, "urgency")
+			p.Images, p.Moving, p.NeverPull, p.Spread = images.Draw(t, "images"), kind == 1, kind == 2, spread
+		}
+		if diff := cmp.Diff(plainly(nodes, pods), Place(nodes, pods)); diff != "" {
+			t.Fatal(diff)
+		}
+	})
+}
+
+func TestStandbyIsAnotherNodeThatThePodCouldMoveTo(t *testing.T) {
+	holder := storing("b", 0, "", "app")
+	for name, tt := range map[string]struct {
+		change         func(*Node)
+		previous, want string
+	}{
+		"it has the image":     {func(*Node) {}, "", "b"},
+		"the previous stays":   {func(*Node) {}, "c", "c"},
+		"the pod moved there":  {func(*Node) {}, "a", "b"},
+		"lost":                 {func(n *Node) { n.Ready = false }, "b", "c"},
+		"cordoned":             {func(n *Node) { n.Cordoned = true }, "b", "c"},
+		"tainted":              {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.NoSchedule}} }, "b", "c"},
+		"less preferred":       {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.PreferNoSchedule}} }, "b", "c"},
+		"full of pods":         {func(n *Node) { n.MaxPods = 0 }, "b", "c"},
+		"ignores images":       {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
+		"the image didn't fit": {noSpaceFor("app"), "b", "c"},
+	} {
+		nodes := []Node{storing("a", 1, "", "app"), with(holder, tt.change), ready("c")}
+		if got := Standbys(nodes, []Group{{Pod{Images: []string{"app"}}, []string{"a"}, tt.previous}})[0]; got != tt.want {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestStandbyImagesOfANodeAreLimited(t *testing.T) {
+	var groups []Group
+	for i := range spec.MaxStandbyImages + 1 {
+		groups = append(groups, Group{Pod: Pod{Images: []string{fmt.Sprint(i)}}})
+	}
+	got := Standbys([]Node{ready("a")}, append(groups, groups[0]))[spec.MaxStandbyImages-1:]
+	if diff := cmp.Diff([]string{"a", "", "a"}, got); diff != "" {
+		t.Errorf("the last image within the limit, one more, and the first again:\n%s", diff)
+	}
+}
+
+// BenchmarkImages has 5,000 nodes and 150,000 pods, in 15,000 groups with an image each.
+func BenchmarkImages(b *testing.B) {
+	nodes, groups := make([]Node, 5000), make([]Group, 15_000)
+	for i := range nodes {
+		nodes[i] = with(ready(fmt.Sprint("n", i)), func(n *Node) { n.MaxPods = 100 })
+	}
+	var moving []Pod
+	for i := range groups {
+		g := &groups[i]
+		g.Pod = Pod{Owner: fmt.Sprint(i), Images: []string{fmt.Sprint("registry.example.com/app:", i)}, Moving: true}
+		for j := range 10 {
+			n := &nodes[(i*10+j)%len(nodes)]
+			n.Bound, n.Images = append(n.Bound, Bound{Owner: g.Pod.Owner}), append(n.Images, spec.NodeImage{Names: g.Pod.Images})
+			g.Nodes = append(g.Nodes, n.Name)
+		}
+		moving = append(moving, g.Pod)
+	}
+	b.Run("standbys", func(b *testing.B) {
+		for b.Loop() {
+			Standbys(nodes, groups)
+		}
+	})
+	b.Run("move 1000 pods", func(b *testing.B) {
+		for b.Loop() {
+			Place(nodes, moving[:1000])
+		}
+	})
+}

@@ -1,0 +1,120 @@
+package placement
+
+import (
+	"hash/crc32"
+	"iter"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Group is a set of running pods with the same images and placement rules, such as the replicas of one template.
+type Group struct {
+	// Pod is one of them. It has at least one image.
+	Pod Pod
+	// Nodes are the nodes that they run on.
+	Nodes []string
+	// Standby is the previous result for this group; empty for none.
+	Standby string
+}
+
+// Standbys chooses for each group a node that pulls its images ahead of a failover; "" if there is none. The node runs images, fits the
+// pod, and has no pod of the group, so a move to it keeps the replicas spread. Rules about other pods are not applied, since they depend
+// on which node is lost. A node gets at most spec.MaxStandbyImages different images.
+//
+// Among the nodes that the pod prefers most, the previous standby comes first, then nodes that have the images.
+func Standbys(nodes []Node, groups []Group) []string {
+	pods := make([]Pod, len(groups))
+	for i := range groups {
+		pods[i] = Pod{Images: groups[i].Pod.Images}
+	}
+	s := standbys{fleet: newFleet(nodes, pods), byName: make(map[string]*node, len(nodes)), assigned: map[*node]map[string]bool{}}
+	for _, n := range s.nodes {
+		s.byName[n.Name] = n
+	}
+	chosen := make([]string, len(groups))
+	for i := range groups {
+		n := s.choose(&groups[i])
+		if n == nil {
+			continue
+		}
+		chosen[i] = n.Name
+		if s.assigned[n] == nil {
+			s.assigned[n] = map[string]bool{}
+		}
+		for _, image := range groups[i].Pod.Images {
+			s.assigned[n][image] = true
+		}
+	}
+	return chosen
+}
+
+// standbys is the state of one call of Standbys.
+type standbys struct {
+	*fleet
+	byName   map[string]*node
+	assigned map[*node]map[string]bool
+}
+
+func (s *standbys) choose(g *Group) (best *node) {
+	p := g.Pod
+	p.Needs |= RunImages
+	occupied := make(map[string]bool, len(g.Nodes))
+	for _, name := range g.Nodes {
+		occupied[name] = true
+	}
+	var ideal, most wanted
+	if p.Affinity != nil {
+		for _, term := range p.Affinity.Node.Preferred {
+			ideal.wish -= int64(term.Weight)
+		}
+	}
+	holders := s.images.holders(p.Images)
+	for n := range s.candidates(g, holders) {
+		if n.bars(&p) != fits || n.lacksRoom(&p) != fits || occupied[n.Name] || s.overLimit(n, p.Images) {
+			continue
+		}
+		preferred := n.preference(&p)
+		w := wanted{last: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), against: preferred.against, wish: -int64(preferred.wish)}
+		if best == nil || w.compare(&most) < 0 {
+			best, most = n, w
+		}
+		if most == ideal {
+			break
+		}
+	}
+	return best
+}
+
+// candidates yields the previous standby, the holders, and then all nodes. It starts at a hash of the images, so that groups with the
+// same images share a pull, and the others are spread over the fleet.
+func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
+	return func(yield func(*node) bool) {
+		if n := s.byName[g.Standby]; n != nil && !yield(n) {
+			return
+		}
+		var hash uint32
+		for _, image := range g.Pod.Images {
+			hash = crc32.Update(hash, crc32.IEEETable, []byte(image))
+		}
+		for i := range holders {
+			if !yield(s.nodes[holders[(int(hash)+i)%len(holders)]]) {
+				return
+			}
+		}
+		for i := range s.nodes {
+			if !yield(s.nodes[(int(hash)+i)%len(s.nodes)]) {
+				return
+			}
+		}
+	}
+}
+
+func (s *standbys) overLimit(n *node, images []string) bool {
+	count := len(s.assigned[n])
+	for _, image := range images {
+		if !s.assigned[n][image] {
+			count++
+		}
+	}
+	return count > spec.MaxStandbyImages
+}
