@@ -131,6 +131,7 @@ func TestImageWithAMissingFileIsDroppedAtStart(t *testing.T) {
 }
 
 func TestKillAtAnyMomentLeavesNoPartialImage(t *testing.T) {
+	t.Parallel()
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	var layers []v1.Layer
 	for i := range 3 {

@@ -26,7 +26,7 @@ const maxArchiveImages = 1000
 var errUnnamed = errors.New(`an image in the archive has no name; save it by name, as in "docker save NAME:TAG"`)
 
 // Import implements container.Images. All pods may use imported images, and garbage collection keeps them. Images for other
-// platforms are skipped, unless there is no other. After an error, the images that were already complete stay.
+// platforms are skipped; it is an error if none remains. After an error, the images that were already complete stay.
 func (s *Store) Import(ctx context.Context, r io.Reader) ([]container.Image, error) {
 	return s.importStream(ctx, r, "")
 }
@@ -159,6 +159,9 @@ func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, st
 	if img.entries != nil {
 		return (&resolver{source: a}).choose(ctx, img.entries)
 	}
+	if len(img.saved.Layers) > maxLayers {
+		return nil, "", errTooManyLayers
+	}
 	config, err := a.read(img.saved.Config)
 	if err != nil {
 		return nil, "", err
@@ -168,7 +171,7 @@ func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, st
 	if want, err := v1.NewHash("sha256:" + digits); err == nil && want.String() != digestOf(config) {
 		return nil, "", fmt.Errorf("digest mismatch: the configuration is %s, want %s", digestOf(config), want)
 	}
-	meta, err := parseConfig(config, make([]v1.Descriptor, min(len(img.saved.Layers), maxArchiveFiles)))
+	meta, err := parseConfig(config, make([]v1.Descriptor, len(img.saved.Layers)))
 	return meta, "", err
 }
 

@@ -41,14 +41,14 @@ func gzipOf(data []byte) []byte {
 func TestImportReadsEachFormat(t *testing.T) {
 	img := imageOf(t, "same", "same")
 	saved := imagetest.Archive(t, "app:1", img)
-	foreign := forOtherCPU(img)
+	mips := forOtherCPU(img)
 	for name, data := range map[string][]byte{
 		"docker save": saved,
 		"gzip":        gzipOf(saved),
 		"zstd":        zstdOf(saved),
 		"OCI":         layoutTar(t, annotated(img, refName, "app:1")),
 		"containerd":  layoutTar(t, annotated(indexOf(mutate.IndexAddendum{Add: img}), containerdName, "docker.io/library/app:1")),
-		"platforms":   layoutTar(t, annotated(foreign, refName, "aaa:1"), annotated(foreign, refName, "app:1"), annotated(img, refName, "app:1")),
+		"platforms":   layoutTar(t, annotated(mips, refName, "aaa:1"), annotated(mips, refName, "app:1"), annotated(img, refName, "app:1")),
 		"linked layer": imagetest.Tar(t,
 			file{Name: "./a/layer.tar", Content: string(imagetest.Tar(t, file{Name: "f", Content: "same"}))},
 			file{Name: "./b/layer.tar -> ../a/layer.tar"},

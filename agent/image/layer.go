@@ -3,14 +3,12 @@ package image
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/musterhq/muster/agent/image/unpack"
+	"github.com/musterhq/muster/agent/supervisor"
 )
 
 // layer is a directory of layers/. Its content depends on the layers below it, so the chain ID identifies it. Store.mu guards the fields.
@@ -131,22 +129,8 @@ func (s *Store) tempFile() (*os.File, error) {
 // deleteFiles deletes entries of layers/. After a failure the next start tries again.
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
-		if err := removeTree(s.path(name)); err != nil {
+		if err := supervisor.RemoveAll(s.path(name)); err != nil {
 			s.cfg.Log.Warn("image files not deleted", "err", err)
 		}
 	}
-}
-
-// removeTree is os.RemoveAll for trees with read-only or unreadable directories.
-func removeTree(root string) error {
-	if err := os.RemoveAll(root); !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.IsDir() {
-			return os.Chmod(path, 0o700)
-		}
-		return err
-	})
-	return errors.Join(err, os.RemoveAll(root))
 }

@@ -25,6 +25,7 @@ func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(dat
 
 // The expected trees follow from layer.md of the OCI image specification. Where it is silent, they follow docs/images.md.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
+	t.Parallel()
 	const gone = ""
 	layer := func(files ...file) []v1.Layer { return []v1.Layer{imagetest.Layer(t, files...)} }
 	names := func(names ...string) []v1.Layer {
@@ -61,18 +62,19 @@ func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 		"empty layer twice":            {slices.Concat(names(), names("x"), names()), tree{"x": "644"}},
 		"same layer twice":             {slices.Concat(names("x"), names(".wh.x"), names("x")), tree{"x": "644"}},
 
-		"directory becomes file":    {names("data"), tree{"data": "644", "data/old": gone}},
-		"file becomes directory":    {names("a/", "a/x"), tree{"a": "dir 755", "a/x": "644"}},
-		"link becomes directory":    {names("lib/", "lib/x"), tree{"lib": "dir 755", "lib/x": "644"}},
-		"link becomes file":         {names("lib"), tree{"lib": "644"}},
-		"directory becomes link":    {names("data/x", "data -> tmp", "data/y"), tree{"data": "-> tmp", "data/old": gone, "tmp/y": "644"}},
-		"parents are not listed":    {names("tmp/x", "data/x", "d/x"), tree{"tmp/x": "644", "data/x": "644", "d": "dir 755", "d/x": "644"}},
-		"parent is a link":          {names("lib/x"), tree{"usr/lib/x": "644"}},
-		"parent is a dangling link": {names("usr/l -> /tmp/d", "usr/l/x"), tree{"usr/l": "-> /tmp/d", "tmp/d": "dir 755", "tmp/d/x": "644"}},
-		"names are not clean":       {names("../tmp/up", "/abs", "./dot"), tree{"tmp/up": "644", "abs": "644", "dot": "644"}},
-		"long name":                 {names(long), tree{long: "644"}},
+		"directory becomes file": {names("data"), tree{"data": "644", "data/old": gone}},
+		"file becomes directory": {names("a/", "a/x"), tree{"a": "dir 755", "a/x": "644"}},
+		"link becomes directory": {names("lib/", "lib/x"), tree{"lib": "dir 755", "lib/x": "644"}},
+		"link becomes file":      {names("lib"), tree{"lib": "644"}},
+		"directory becomes link": {names("data/x", "data -> tmp", "data/y"), tree{"data": "-> tmp", "data/old": gone, "tmp/y": "644"}},
+		"unlisted parents":       {names("tmp/x", "data/x", "d/x"), tree{"tmp/x": "644", "data/x": "644", "d": "dir 755", "d/x": "644"}},
+		"parent is a link":       {names("lib/x"), tree{"usr/lib/x": "644"}},
+		"parent link dangles":    {names("usr/l -> /tmp/d", "usr/l/x"), tree{"usr/l": "-> /tmp/d", "tmp/d": "dir 755", "tmp/d/x": "644"}},
+		"names are not clean":    {names("../tmp/up", "/abs", "./dot"), tree{"tmp/up": "644", "abs": "644", "dot": "644"}},
+		"long name":              {names(long), tree{long: "644"}},
 
 		"hard link to a lower file": {names("c => a"), tree{"c": "644 linked"}},
+		"hard link to a device":     {layer(file{Name: "x", Type: tar.TypeBlock}, file{Name: "y => x"}), nil},
 		"hard link to itself":       {names("x", "x => x"), tree{"x": "644"}},
 		"one hard link is removed":  {names(".wh.a"), tree{"a": gone}},
 		"one hard link is replaced": {names("a"), tree{"a": "644"}},
@@ -99,7 +101,8 @@ func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 		"passwd is a pipe": {layer(file{Name: "etc/passwd", Type: tar.TypeFifo}), tree{"etc": "dir 755", "etc/passwd": "fifo 644"}},
 		"mode of the root": {slices.Concat(layer(file{Name: "./", Mode: 0o555}), names("x")), tree{".": "dir 555", "x": "644"}},
 		"locked directories": {
-			slices.Concat(layer(file{Name: "d/", Mode: syscall.S_IFDIR}, file{Name: "d/e/", Mode: 0o555}, file{Name: "d/e/x"}), names("d/e/y")),
+			slices.Concat(layer(file{Name: "d/", Mode: syscall.S_IFDIR}, file{Name: "d/e/", Mode: 0o555}, file{Name: "d/e/x"}),
+				names("d/e/y")),
 			tree{"d": "dir 0", "d/e": "dir 555", "d/e/x": "644", "d/e/y": "644"},
 		},
 	} {

@@ -28,7 +28,10 @@ const (
 	maxManifests = 16
 )
 
-var errPlatform = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
+var (
+	errTooManyLayers = fmt.Errorf("the image has too many layers; the limit is %d", maxLayers)
+	errPlatform      = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
+)
 
 // source is a registry or an archive. Its content is not verified yet.
 type source interface {
@@ -162,7 +165,7 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	case file.RootFS.Type != "layers" && file.RootFS.Type != "":
 		return nil, fmt.Errorf("invalid image configuration: unknown rootfs.type %.100q", file.RootFS.Type)
 	case len(blobs) > maxLayers:
-		return nil, fmt.Errorf("the image has %d layers; the limit is %d", len(blobs), maxLayers)
+		return nil, errTooManyLayers
 	case len(blobs) != len(file.RootFS.DiffIDs):
 		return nil, fmt.Errorf("the manifest has %d layers, but the configuration has %d", len(blobs), len(file.RootFS.DiffIDs))
 	}

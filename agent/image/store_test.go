@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
+	"github.com/musterhq/muster/agent/supervisor"
 )
 
 type file = imagetest.File
@@ -53,7 +54,7 @@ func wantIs(t testing.TB, err, want error) {
 
 func newStore(t testing.TB) *Store {
 	s := must(New(Config{Dir: t.TempDir()}))
-	t.Cleanup(func() { removeTree(s.cfg.Dir) })
+	t.Cleanup(func() { supervisor.RemoveAll(s.cfg.Dir) })
 	return s
 }
 

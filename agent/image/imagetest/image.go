@@ -98,7 +98,8 @@ func BusyBox(t testing.TB, config Config, extra ...File) v1.Image {
 		File{Name: "tmp/", Mode: 0o1777},
 		File{Name: "root/", Mode: 0o700},
 		File{Name: "home/app/", UID: 1000, GID: 1000},
-		File{Name: "etc/passwd", Content: "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"},
+		File{Name: "etc/passwd", Content: "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n" +
+			"nobody:x:65534:65534::/:/bin/false\n"},
 		File{Name: "etc/group", Content: "root:x:0:\nstaff:x:50:app\napp:x:1000:\nnogroup:x:65534:\n"},
 	)...)}
 	if len(extra) > 0 {

@@ -108,7 +108,9 @@ func plainHTTPError(host string) error {
 // Try calls pull with each server and each matching credential until a call succeeds. version is the tag or digest to request.
 // Mirrors come before the registry; the pod's secrets come before the node's credentials and anonymous access. syscall.ENOSPC ends
 // the attempts. The error has the failure of each server.
-func (c *Client) Try(ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error) error {
+func (c *Client) Try(
+	ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error,
+) error {
 	endpoints, err := c.endpoints(ref.Host)
 	if err != nil {
 		return err

@@ -117,7 +117,8 @@ func TestCredentialsAreTriedInOrder(t *testing.T) {
 func TestTokensAreFetchedAndRenewed(t *testing.T) {
 	var valid atomic.Int32
 	tokens, _ := serve(t, nil, func(w http.ResponseWriter, r *http.Request) {
-		if _, password, _ := r.BasicAuth(); password == "wrong" || r.FormValue("scope") != "repository:app:pull" || r.FormValue("service") != "a,b" {
+		_, password, _ := r.BasicAuth()
+		if password == "wrong" || r.FormValue("scope") != "repository:app:pull" || r.FormValue("service") != "a,b" {
 			w.WriteHeader(http.StatusUnauthorized)
 			return
 		}
@@ -140,7 +141,7 @@ func TestRedirectsKeepCredentialsAndTLS(t *testing.T) {
 	open, server := serve(t, &tls.Config{}, echo)
 	locked, _ := serve(t, &tls.Config{}, demandPassword(echo))
 	plain, _ := serve(t, nil, echo)
-	cfg := Config{HostsDir: writeFiles(t, "_default/ca.pem", certificate(server), "_default/hosts.toml", "ca = 'ca.pem'\nheader.x-key = 'k'")}
+	cfg := Config{HostsDir: writeFiles(t, "_default/ca", certificate(server), "_default/hosts.toml", "ca = 'ca'\nheader.x-key = 'k'")}
 	for target, want := range map[string]string{
 		"https://" + open:   `served / auth="" key=""`,
 		"https://" + locked: "unauthorized",

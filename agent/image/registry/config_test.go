@@ -15,7 +15,7 @@ func TestInvalidNamesAreRefused(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for _, name := range []string{"", "App", "a:", "a:-1", "a//b", "a/../b", "../a", "a b", "https://host/a", "a@sha256:1", "a:1:2", digest} {
+	for _, name := range []string{"", "App", "a:", "a:-1", "a//b", "a/../b", "../a", "a b", "http://h/a", "a@sha256:1", "a:1:2", digest} {
 		if _, err := ParseReference(name); !errors.Is(err, container.ErrInvalidImageName) {
 			t.Errorf("%q: got %v, want an invalid name", name, err)
 		}

@@ -87,7 +87,9 @@ func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 		return err
 	}
 	name = path.Join(dir, base)
-	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock {
+	linksToDevice := h.Typeflag == tar.TypeLink && e.added[path.Clean("/"+h.Linkname)] == tar.TypeChar
+	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock || linksToDevice {
+		e.markAdded(name, tar.TypeChar)
 		return os.RemoveAll(name) // the device is skipped, but it still replaces a lower file
 	}
 	e.markAdded(name, h.Typeflag)
