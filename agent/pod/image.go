@@ -18,6 +18,9 @@ const (
 // pullErrorShown is how long the status has ErrImagePull before it changes to ImagePullBackOff.
 const pullErrorShown = 3 * time.Second
 
+// failoverRecovery is how long restarts count as part of a failover. A pod that has moved often crashes until its dependencies are back.
+const failoverRecovery = 5 * time.Minute
+
 // pull is the image step of a container's next start. It is not persisted: a restarted agent pulls again at once.
 type pull struct {
 	// imageID is set once the image is ready. The start clears it, so every start applies the pull policy.
@@ -34,11 +37,19 @@ func (c *container) needsImage(w *Wanted, sc *spec.Container) bool {
 }
 
 // recovering reports whether the next start ends an outage that muster caused: a failover, the fence or a lost sandbox.
-func (c *container) recovering(w *Wanted) bool {
+func (m *Machine) recovering(now time.Time, w *Wanted, c *container) bool {
+	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
+		return true
+	}
 	if c.Instance == nil {
 		return w.Failover
 	}
 	return !c.failed() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
+}
+
+// keepsOrder reports whether later containers wait for this one's pull. The first starts in a sandbox keep their order until one fails.
+func (c *container) keepsOrder(s *Seen) bool {
+	return !c.in(s) && c.trouble.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }
 
 // planPulls pulls the images of all due containers in parallel.
@@ -51,7 +62,7 @@ func (m *Machine) planPulls(now time.Time, w *Wanted, due []*spec.Container, pla
 		next, backOff := c.pull.failedAt.Add(c.pull.delay), c.pull.failedAt.Add(pullErrorShown)
 		switch {
 		case !now.Before(next):
-			m.act(plan, Action{Kind: PullImage, Container: sc.Name, Urgent: c.recovering(w)})
+			m.act(plan, Action{Kind: PullImage, Container: sc.Name, Urgent: m.recovering(now, w, c)})
 			continue
 		case c.trouble.Reason != reasonErrImagePull:
 		case now.Before(backOff):

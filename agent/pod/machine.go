@@ -532,8 +532,8 @@ func (m *Machine) planRun(now time.Time, w *Wanted, s *Seen, plan *Plan) {
 			return
 		}
 		if c.needsImage(w, sc) {
-			if m.pending(PullImage, sc.Name) && c.trouble.Reason == "" && !c.in(s) {
-				return // the first starts in a sandbox keep their order, unless one has failed
+			if m.pending(PullImage, sc.Name) && c.keepsOrder(s) {
+				return
 			}
 			continue
 		}

@@ -60,6 +60,9 @@ func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
 	switch {
 	case err != nil:
 		res.Failure, res.Text = failure(err), err.Error()
+		if _, cause, ok := strings.Cut(res.Text, container.ErrCannotStart.Error()+": "); ok && res.Failure == pod.CannotStart {
+			res.Text = cause // the status already names the container and the failed start
+		}
 		h.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
 			r.deps.Failed(err)

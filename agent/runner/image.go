@@ -37,7 +37,7 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 	if len(cfg.Argv) == 0 {
 		return errors.New("no command specified: the image has neither an entry point nor a command")
 	}
-	home, err := applyImageUser(cfg, &p.Spec.Security, &sc.Security, img)
+	home, err := applyImageUser(cfg, p, sc, img)
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,8 @@ func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container,
 }
 
 // applyImageUser sets UID, GID and Groups, and returns the user's home directory.
-func applyImageUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity, img *container.ImageConfig) (string, error) {
+func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) (string, error) {
+	ps, cs := &p.Spec.Security, &sc.Security
 	user, _, _ := strings.Cut(img.User, ":") // Kubernetes drops the image's group
 	if uid := cmp.Or(cs.RunAsUser, ps.RunAsUser); uid != nil {
 		user = strconv.FormatInt(*uid, 10)

@@ -225,6 +225,21 @@ func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
 	})
 }
 
+func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
+	withImages(t, func(_ *testing.T, b *bench, s *imageStore) {
+		s.local.Store("down", true)
+		a := fast(imagePod("down"), 1)
+		a.Failover = true
+		b.start()
+		b.full(1, a)
+		b.wantAfter(time.Second, "repo@local")
+		b.fake.Exit(b.running()[0], 1)
+		b.wantAfter(time.Hour, "repo@local")
+		b.fake.Exit(b.running()[0], 1)
+		b.wantAfter(time.Second, "ErrImagePull")
+	})
+}
+
 func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 	for name, tt := range map[string]struct {
 		set          func(*bench)

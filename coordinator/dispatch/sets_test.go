@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -142,5 +143,13 @@ func TestANodeIsToldOnlyWhatItsPodsAreMadeOfAndBeforeThem(t *testing.T) {
 	w.put(key(store.ConfigMaps, "cfg"), nil)
 	if m := a.recv().GetConfigs(); text(m) != "no ConfigMap default/cfg" {
 		t.Fatalf("told of %q after a deletion", text(m))
+	}
+}
+
+func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
+	for cause, want := range map[string]bool{spec.CauseScheduled: false, "web-node-1-7": true} {
+		if got := assignment(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{Cause: cause}}, 0).GetFailover(); got != want {
+			t.Errorf("cause %s: failover is %v", cause, got)
+		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"
@@ -77,4 +78,16 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
+	root := spec.ContainerSecurity{RunAsUser: new(int64)}
+	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
+	for facts, want := range map[*spec.NodeFacts]bool{
+		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
+	} {
+		if got := placement.PodOf(p).Needs&lacks(facts) == 0; got != want {
+			t.Errorf("images %s, privileged %v: fits is %v", facts.Images, facts.PrivilegedPods, got)
+		}
+	}
 }

@@ -346,7 +346,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 		d.line(2, "Limits", resources(r))
 	}
 	if n := c.GetEphemeralStorageLimitBytes(); n > 0 {
-		d.line(2, "Ephemeral Storage", fmt.Sprintf("at most %.10gMi", float64(n)/(1<<20)))
+		d.line(2, "Disk Limit", fmt.Sprintf("ephemeral-storage %.1fMi", float64(n)/(1<<20)))
 	}
 	for _, k := range probesOf(c) {
 		lines := []string{probeText(k.probe)}

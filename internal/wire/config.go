@@ -82,7 +82,8 @@ func NamedServiceToProto(name spec.ObjectName, ready []spec.Endpoint, ports []sp
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, []spec.Endpoint, []spec.EndpointPort) {
 	var all []spec.Endpoint
 	for _, e := range pb.GetEndpoints() {
-		all = append(all, spec.Endpoint{IP: e.GetIp(), Ready: e.GetReady(), Hostname: e.GetHostname(), Ports: endpointPortsFromProto(e.GetPorts())})
+		ports := endpointPortsFromProto(e.GetPorts())
+		all = append(all, spec.Endpoint{IP: e.GetIp(), Ready: e.GetReady(), Hostname: e.GetHostname(), Ports: ports})
 	}
 	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, all, endpointPortsFromProto(pb.GetPorts())
 }

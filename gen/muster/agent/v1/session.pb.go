@@ -1745,7 +1745,7 @@ type Assignment struct {
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
 	// Its owner's restart guard is on: liveness restarts it only when RestartGuards say that it may.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
-	// A failover moved the pod here, or created it as a replacement: its first start does not wait for a registry if the node has the image.
+	// The pod has moved here from another node: its start does not wait for a registry if the node has the image.
 	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
