@@ -203,6 +203,9 @@ func (g Group) Remove(within time.Duration) error {
 }
 
 func remove(dir string) error {
+	if unix.Rmdir(dir) == nil { // saves listing the many files of a leaf
+		return nil
+	}
 	below, err := groupsIn(dir)
 	for _, name := range below {
 		err = errors.Join(err, remove(filepath.Join(dir, name)))

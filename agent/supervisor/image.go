@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -44,7 +45,7 @@ func imageMounts(c *initConfig) error {
 	if err != nil {
 		return err
 	}
-	if err := c.Image.mount(c.temp, c.isolation, podUsersFD); err != nil {
+	if err := c.Image.mount(filepath.Dir(c.temp), c.isolation, podUsersFD); err != nil {
 		return err
 	}
 	if err := c.systemMounts(); err != nil {
@@ -81,7 +82,7 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount creates a writable layer in dir, mounts it with the image's layers over dir, and makes that the working directory. users is
+// mount creates a writable layer in an instance's dir, mounts it with the image's layers over dir, and makes that the working directory. users is
 // the user namespace for Image.Users.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
@@ -108,11 +109,9 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if err := unix.Stat(i.Layers[0], &top); err != nil {
 		return os.NewSyscallError("open the top layer", err)
 	}
-	upper, work := fdPath(own)+"/upper", fdPath(own)+"/work"
-	for _, dir := range []string{upper, work} {
-		if err := unix.Mkdir(dir, 0o700); err != nil {
-			return os.NewSyscallError("create the writable layer", err)
-		}
+	upper, work := filepath.Join(fdPath(own), upperDir), filepath.Join(fdPath(own), tmpDir)
+	if err := unix.Mkdir(upper, 0o700); err != nil {
+		return os.NewSyscallError("create the writable layer", err)
 	}
 	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777|0o755)); err != nil {
 		return os.NewSyscallError("set the owner of /", err)
@@ -302,7 +301,7 @@ func makePath(path string, isDir bool, links int) error {
 // tryImage mounts an empty image in dir, and prints the reason if this machine can't. It runs in the namespaces of a setup process.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
-	err := errors.Join(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755))
+	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), makeShared(filepath.Join(dir, tmpDir)))
 	users := -1
 	if err == nil && ids.Size > 0 {
 		users, err = newUserNamespace(self, ids.podMap())

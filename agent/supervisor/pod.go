@@ -760,6 +760,7 @@ func (in *instance) watch() {
 	case <-time.After(time.Second):
 	}
 	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
+	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), upperDir))
 }
 
 func (in *instance) begun(err error) {

@@ -28,6 +28,7 @@ const (
 	OldLogFile      = "log.1"
 	TerminationFile = "termination-log"
 	tmpDir          = "tmp"
+	upperDir        = "upper"
 )
 
 // maxRecord bounds a record file, in bytes.
@@ -333,7 +334,8 @@ func (s *SupervisorRecord) Alive() bool {
 	return err == nil && st.StartTime == s.StartTime && !st.Dead()
 }
 
-// Write replaces the record of the instance in the pod's directory.
+// Write stores the record of the instance in the pod's directory. It appends, which is much cheaper than replacing the file: the last
+// value of a name counts. The start and the end fit in one block, so readers see each write whole.
 func (c *ContainerRecord) Write(podDir string) error {
 	var l lines
 	l.str("name", c.Name)
@@ -341,6 +343,8 @@ func (c *ContainerRecord) Write(podDir string) error {
 	l.int("attempt", int64(c.Attempt))
 	if c.Running {
 		l.int("running", 1)
+	} else {
+		l.int("running", 0)
 	}
 	l.time("started", c.Started)
 	l.time("finished", c.Finished)
@@ -350,7 +354,13 @@ func (c *ContainerRecord) Write(podDir string) error {
 	l.int("dropped", c.DroppedLines)
 	l.str("image", c.Image)
 	l.bool("fallbacktologs", c.FallbackToLogs)
-	return l.write(filepath.Join(podDir, InstanceDir(c.Name, c.Instance), StateFile))
+	l.str("end", ".")
+	f, err := os.OpenFile(filepath.Join(podDir, InstanceDir(c.Name, c.Instance), StateFile), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(l.b)
+	return errors.Join(err, f.Close())
 }
 
 // ReadContainerRecords reads the newest instance of each container from a pod's directory, in order of their names. It

@@ -81,7 +81,7 @@ func groupMounts(g cgroup.Group) (all []supervisor.Mount) {
 		all = append(all, supervisor.Mount{Source: dir, Target: filepath.Join(supervisor.CgroupDir, name), ReadOnly: true})
 	}
 	for controller, dir := range g.Dirs {
-		if dir != g.Unified {
+		if dir != g.Unified && controller != cgroup.Freezer {
 			add(dir, controller)
 		}
 	}
@@ -120,6 +120,9 @@ func (r *Runtime) dropGroup(p *pod) error {
 		return nil
 	}
 	g := r.cfg.Cgroups.Pod(groupName(p))
+	if g.Remove(0) == nil { // the usual case: the groups are empty
+		return nil
+	}
 	if err := g.Kill(killLimit); err != nil {
 		return fmt.Errorf("kill what is left in its control group: %w", err)
 	}
