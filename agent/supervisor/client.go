@@ -166,7 +166,7 @@ type ExecConn struct {
 	in   *bufio.Reader
 }
 
-// Attach connects to an instance's init.
+// Attach connects to an instance's exec server.
 func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, error) {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {

@@ -25,6 +25,8 @@ type initPlan struct {
 	flags uintptr
 	// confine runs in the init, then command in its child, and announce in the init again.
 	confine, command, announce childCalls
+	// commandIsInit swaps the two: process 1 executes the command, and its child only starts the exec server.
+	commandIsInit bool
 	// mainFD receives a pidfd of the command.
 	mainFD *int32
 	// report is a pipe for failure. It closes when the command runs.
@@ -34,7 +36,7 @@ type initPlan struct {
 
 // initState is all that the init uses in its main loop. It is in a mapping of its own, outside the Go heap.
 type initState struct {
-	// main and server are pids; server is 0 while there is none.
+	// main and server are the pids of the children, 0 for none.
 	main, server uintptr
 	// program, argv and env are the arguments of execveat(2) for the exec server.
 	program, argv, env uintptr
@@ -128,7 +130,7 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 	if errno != 0 {
 		p.fail("start the command", errno)
 	}
-	if s.main = pid; pid == 0 {
+	if s.main = pid; (pid == 0) != p.commandIsInit {
 		p.run(&p.command) // ends with an exec or a failure
 	}
 	p.run(&p.announce)
@@ -201,7 +203,7 @@ func (s *initState) handleEvent() {
 	switch {
 	case errno == 0 && s.signal.Signo == uint32(unix.SIGCHLD):
 		s.reap()
-	case errno == 0:
+	case errno == 0 && s.main != 0:
 		raw(unix.SYS_KILL, s.main, uintptr(s.signal.Signo), 0, 0, 0)
 	}
 	if s.events[1].Revents != 0 {

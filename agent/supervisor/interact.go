@@ -13,7 +13,7 @@ import (
 )
 
 // An interactive command has the descriptors of whoever asks for it as its own: pipes, or a terminal. They come after the
-// request, with one byte, once the init has said that it knows the request; their order is that of the command's.
+// request, with one byte, once the exec server has said that it knows the request; their order is that of the command's.
 const streams = 3
 
 // interact runs one command on the descriptors that come over the connection, and returns once it has ended, whoever still

@@ -496,7 +496,7 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := prune(cfg.Name); err != nil {
+	if err := in.prune(); err != nil {
 		return nil, err
 	}
 	dir := filepath.Join(podDir, InstanceDir(cfg.Name, cfg.Instance))
@@ -808,6 +808,8 @@ func (in *instance) term() {
 func (in *instance) termLocked() {
 	if in.mainFD >= 0 {
 		unix.PidfdSendSignal(in.mainFD, in.stopSignal, nil, 0)
+	} else if in.pid > 0 { // the command is process 1
+		unix.Kill(in.pid, in.stopSignal)
 	}
 }
 
@@ -942,36 +944,18 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	return nil
 }
 
-// prune removes the instances of a container but the newest, so that with the next one there are two.
-func prune(name string) error {
-	entries, err := os.ReadDir(ContainersDir)
-	if err != nil {
-		if os.IsNotExist(err) {
-			return nil
-		}
-		return err
+// prune removes the directories of the container's older instances, except for the previous one.
+func (in *instance) prune() error {
+	if in.before == nil {
+		return nil
 	}
-	var old []string
-	var newest string
-	var last record
-	for _, e := range entries {
-		if n, _, ok := strings.Cut(e.Name(), "_"); !ok || n != name {
-			continue
-		}
-		r, err := readRecord(filepath.Join(ContainersDir, e.Name(), StateFile))
-		if err == nil && (newest == "" || r.follows(last)) {
-			newest, last = e.Name(), r
-		}
-		old = append(old, e.Name())
-	}
-	for _, o := range old {
-		if o != newest {
-			if err := RemoveAll(filepath.Join(ContainersDir, o)); err != nil {
-				return err
-			}
+	old, err := filepath.Glob(InstanceDir(in.rec.Name, "*"))
+	for _, dir := range old {
+		if dir != InstanceDir(in.rec.Name, in.before.rec.Instance) {
+			err = errors.Join(err, RemoveAll(dir))
 		}
 	}
-	return nil
+	return err
 }
 
 func writeAll(fd int, b []byte) error {

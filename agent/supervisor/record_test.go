@@ -2,7 +2,6 @@ package supervisor
 
 import (
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 )
@@ -26,11 +25,5 @@ func TestTheNewestInstanceIsTheLastAttemptWhateverTheClockSaid(t *testing.T) {
 	all, err := ReadContainerRecords(".")
 	if err != nil || len(all) != 2 || all[0].Name != "web-2" || all[1].Instance != "10-c" {
 		t.Errorf("records %+v, %v", all, err)
-	}
-	if err := prune("web"); err != nil {
-		t.Fatal(err)
-	}
-	if left, _ := filepath.Glob(InstanceDir("web", "*")); len(left) != 1 || left[0] != InstanceDir("web", "10-c") {
-		t.Errorf("left are %q", left)
 	}
 }

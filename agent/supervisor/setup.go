@@ -16,6 +16,9 @@ import (
 // maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. Docker has made this value common.
 const maxOpenFiles = 1 << 20
 
+// initPrograms are commands of images that must be process 1 themselves. s6-overlay's /init refuses to run otherwise.
+var initPrograms = []string{"init", "s6-svscan", "tini", "tini-static"}
+
 // runSetup builds a container's mount namespace, starts its init as a child of the supervisor, and exits. Everything that needs
 // privileges happens here. The init has the rights of the container and no more, because the container can take control of it.
 func runSetup(self, args []string) int {
@@ -63,10 +66,10 @@ func setUp(serverArgv []string) error {
 	// Other processes can inspect the init from here on, so it keeps no descriptor of the host's directories.
 	init.closeOthers(append(server.inherited, server.fd, int(state.events[0].Fd), plan.report[1])...)
 	init.add("allow access to /proc/1", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1)
-	c.planStart(plan)
 	if err := c.planCommand(&plan.command, plan.report[1]); err != nil {
 		return err
 	}
+	c.planStart(plan)
 	return plan.start(state)
 }
 
@@ -75,6 +78,7 @@ func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
+		plan.commandIsInit = c.Image != nil && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init outlives the supervisor, until its exec server has killed the container's processes
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
@@ -86,7 +90,9 @@ func (c *initConfig) planStart(plan *initPlan) {
 	plan.mainFD = (*int32)(unsafe.Pointer(&rights[unix.CmsgLen(0)]))
 	message := &unix.Msghdr{Iov: &unix.Iovec{Base: new(byte(ctlMain)), Len: 1}, Iovlen: 1, Control: &rights[0]}
 	message.SetControllen(len(rights))
-	plan.announce.add("report to the supervisor", unix.SYS_SENDMSG, initCtlFD, unsafe.Pointer(message))
+	if !plan.commandIsInit {
+		plan.announce.add("report to the supervisor", unix.SYS_SENDMSG, initCtlFD, unsafe.Pointer(message))
+	}
 	plan.announce.add("report to the setup", unix.SYS_CLOSE, plan.report[1])
 }
 
@@ -125,7 +131,7 @@ func (c *initConfig) planCommand(main *childCalls, report int) error {
 func (c *initConfig) giveOutput(child *childCalls) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
 		child.add("set the mode of the output", unix.SYS_FCHMOD, fd, 0o666)
-		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), -1)
+		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), c.nodeID(c.GID))
 	}
 }
 

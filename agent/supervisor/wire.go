@@ -100,7 +100,8 @@ func (w *body) strs(tag byte, vs []string) {
 
 func (w *body) int(tag byte, v int64) {
 	if v != 0 {
-		w.raw(tag, binary.AppendVarint(nil, v))
+		var buf [binary.MaxVarintLen64]byte
+		w.raw(tag, binary.AppendVarint(buf[:0], v))
 	}
 }
 
@@ -117,7 +118,7 @@ func (w *body) time(tag byte, t time.Time) {
 }
 
 func (w *body) nested(tag byte, fill func(*body)) {
-	var in body
+	in := body{b: make([]byte, 0, 192)} // room for a container's record or a mount
 	fill(&in)
 	w.raw(tag, in.b)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/agent/guard"
 )
 
-// A container's init dies with the thread that started it, and reaps on the one it was started with: the main one.
+// A container's init dies with the thread that started it, so that must be the main thread.
 func init() { runtime.LockOSThread() }
 
 func main() { os.Exit(guard.Tiny(os.Args[:1], os.Args[1:])) }

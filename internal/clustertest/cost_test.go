@@ -233,7 +233,7 @@ func testCheapPods(t *testing.T, c *Cluster) {
 		}
 		time.Sleep(5 * time.Second)
 	}
-	supervisors, inits := own("pod"), append(own("init"), own("hold")...)
+	supervisors, inits := own("pod"), append(own("init"), own("exec")...)
 	if len(supervisors) != pods || len(inits) != 2*pods {
 		t.Fatalf("%d supervisors, and %d inits and holders, of %d pods", len(supervisors), len(inits), pods)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
 // These tests are the rows of the comparison with runc in docs/containers.md.
@@ -34,7 +35,7 @@ func asUser(c *container.ContainerConfig) {
 
 func TestStandardStreamsCanBeOpenedByName(t *testing.T) {
 	withAndWithoutImage(t, func(t *testing.T, b *bench) {
-		const script = "cat /dev/stdin && : > /dev/stderr && test -O /dev/stdout && echo out > /dev/stdout"
+		const script = "cat /dev/stdin && : > /dev/stderr && test -O /dev/stdout -a -G /dev/stdout && echo out > /dev/stdout"
 		b.expect(script, "out", asUser)
 		c := b.sh("sleep 3600", asUser)
 		if got := b.exec(c.ID, script); got != "out\n" {
@@ -175,5 +176,46 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	b.until("the trap", func() bool { return b.log(c.ID) == "ready\n" })
 	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
 		t.Errorf("ended with %+v, %v; want exit code 5", b.find(c.ID), err)
+	}
+}
+
+func TestInitOfAnImageIsProcess1(t *testing.T) {
+	t.Parallel()
+	b := newImageBench(t, userNamespace)
+	init := imagetest.File{Name: "init", Mode: 0o755, Content: "#!/bin/sh\ntrap 'exit 5' TERM; echo $$; while :; do sleep 0.01; done"}
+	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
+	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
+	b.until("its pid", func() bool { return b.log(c.ID) != "" })
+	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); pid != "1\n" || name != "init\n" {
+		t.Errorf("its pid is %q, and an exec sees %q as process 1", pid, name)
+	}
+	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
+		t.Errorf("ended with %+v, %v; want exit code 5", b.find(c.ID), err)
+	}
+}
+
+func TestExecWorksAfterItsServerWasKilled(t *testing.T) {
+	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+		c := b.sh("cd $MUSTER_POD_DIR; until test -e go; do sleep 0.01; done; p=$(cat server); kill -9 $p; " +
+			"while test -e /proc/$p; do sleep 0.01; done; echo killed; sleep 3600")
+		b.exec(c.ID, "echo $PPID > $MUSTER_POD_DIR/server")
+		if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		b.until("the kill", func() bool { return b.log(c.ID) == "killed\n" })
+		if got := b.exec(c.ID, "echo again"); got != "again\n" {
+			t.Errorf("got %q", got)
+		}
+	})
+}
+
+func TestInitKeepsAlmostNoMemory(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.needs("user")
+	c := b.sh("sleep 3600")
+	kib, err := strconv.Atoi(strings.TrimSpace(b.exec(c.ID, "grep ^Anonymous /proc/1/smaps_rollup | tr -cd 0-9")))
+	if pages := kib << 10 / os.Getpagesize(); err != nil || pages > 40 {
+		t.Errorf("the init has %d pages, %v; a Go runtime has more than 100", pages, err)
 	}
 }

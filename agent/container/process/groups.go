@@ -85,21 +85,33 @@ func groupMounts(g cgroup.Group) (all []supervisor.Mount) {
 			add(dir, controller)
 		}
 	}
-	switch {
-	case len(all) == 0 && g.Unified != "":
-		add(g.Unified, "")
-	case len(all) > 0 && exists(ownCPUSet()): // with version 1, Java ignores all limits unless it finds this controller too
-		add(ownCPUSet(), "cpuset")
+	if len(all) == 0 {
+		if g.Unified != "" {
+			add(g.Unified, "")
+		}
+		return all
+	}
+	// With version 1, Java ignores all limits unless it finds these controllers too.
+	for _, controller := range []string{"cpuset", cgroup.CPUAcct} {
+		if own, dir := g.Dirs[controller], agentGroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
+			add(dir, controller)
+		}
 	}
 	return all
 }
 
-// ownCPUSet is this process's group in the cpuset hierarchy of version 1. Containers stay in it.
-var ownCPUSet = sync.OnceValue(func() string {
-	groups, _ := os.ReadFile("/proc/self/cgroup")
-	_, rest, _ := strings.Cut(string(groups), ":cpuset:")
-	path, _, _ := strings.Cut(rest, "\n")
-	return filepath.Join(supervisor.CgroupDir, "cpuset", path)
+// agentGroups has this process's groups of version 1 by controller. A container stays in them where it has none of its own.
+var agentGroups = sync.OnceValue(func() map[string]string {
+	text, _ := os.ReadFile("/proc/self/cgroup")
+	dirs := map[string]string{}
+	for line := range strings.Lines(string(text)) {
+		if f := strings.SplitN(strings.TrimSpace(line), ":", 3); len(f) == 3 {
+			for controller := range strings.SplitSeq(f[1], ",") {
+				dirs[controller] = filepath.Join(supervisor.CgroupDir, controller, f[2])
+			}
+		}
+	}
+	return dirs
 })
 
 // hurry lets the killed containers of a pod end without their CPU limits, all of them if none is named. A container's next start limits

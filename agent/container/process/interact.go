@@ -22,7 +22,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	if err != nil {
 		return 0, fmt.Errorf("exec: %w", err)
 	}
-	// A connection of its own: the init serves one command at a time on each.
+	// A connection of its own: the exec server runs one command at a time on each.
 	conn, err := p.client.Attach(ctx, name, instance)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, p.ended(ctx, err))
@@ -86,7 +86,7 @@ func open(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, 
 	}
 	for i, f := range s.theirs {
 		if err == nil && (i > 0 || s.in != nil) { // not /dev/null
-			err = f.Chown(int(owner.Uid), -1)
+			err = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
 	}
 	if err != nil {

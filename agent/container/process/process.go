@@ -1,4 +1,4 @@
-// Package process is the embedded container runtime: host programs in pods, each pod under a tiny supervisor that
+// Package process is the embedded container runtime: images and host programs in pods, each pod under a tiny supervisor that
 // outlives the agent. It answers for finding supervisors again, for driving them, and for leaving nothing behind when
 // one has died; what a supervisor does is agent/supervisor's. It does not decide what runs.
 //
@@ -1064,6 +1064,13 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.ended(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
+	if errors.Is(err, unix.EPIPE) { // the exec server ended while the connection was idle; the init starts another one
+		conn.Close()
+		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
+			return supervisor.ExecReply{}, p.ended(ctx, err)
+		}
+		reply, err = conn.Exec(bounded, req)
+	}
 	var e *supervisor.Error
 	if err == nil || errors.As(err, &e) {
 		p.giveBack(name, instance, conn)
@@ -1076,8 +1083,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 	return supervisor.ExecReply{}, p.ended(ctx, err)
 }
 
-// ended says what an exec without an answer means. The init serves a connection as long as the container lives, so a
-// broken one means that it does not.
+// ended says what an exec without an answer means. A broken connection usually means that the container has ended.
 func (p *pod) ended(ctx context.Context, err error) error {
 	var e *supervisor.Error
 	switch {
@@ -1086,7 +1092,7 @@ func (p *pod) ended(ctx context.Context, err error) error {
 	case errors.As(err, &e):
 		return p.translate(err)
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("the container's init does not answer: %w", container.ErrTimeout)
+		return fmt.Errorf("the container's exec server does not answer: %w", container.ErrTimeout)
 	}
 	return fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 }

@@ -106,7 +106,7 @@ func (p process) role(c claim) role {
 		switch {
 		case i >= 1 && i <= 2 && next && a == "guard":
 			return roleGuard
-		case i >= 1 && i <= 2 && next && (a == "pod" || a == "hold" || a == "init"):
+		case i >= 1 && i <= 2 && next && (a == "pod" || a == "hold" || a == "init" || a == "exec"):
 			return rolePod
 		case i == 1 && (a == "agent" || a == "coordinator"):
 			for j, flag := range p.argv[2:] {
