@@ -210,13 +210,13 @@ func (b *bench) measureExec(ctx context.Context) error {
 		return err
 	}
 	time.Sleep(settle)
-	cpu, elapsed, err := b.cost(5*repeats, func() error { return b.exec(ctx, container, "true") })
-	if err != nil {
-		return err
-	}
-	b.report("exec of `true`: CPU, ms", cpu)
-	b.report("exec of `true`: elapsed, ms", elapsed)
-	return b.removePod(ctx, pod)
+	exec := func() error { return b.exec(ctx, container, "true") }
+	firstCPU, _, firstErr := b.cost(1, exec)
+	cpu, elapsed, err := b.cost(5*repeats, exec)
+	b.report("a container's first exec of `true`: CPU, ms", firstCPU)
+	b.report("each later exec: CPU, ms", cpu)
+	b.report("each later exec: elapsed, ms", elapsed)
+	return errors.Join(firstErr, err, b.removePod(ctx, pod))
 }
 
 func (b *bench) measureMemory(ctx context.Context) error {
@@ -224,24 +224,29 @@ func (b *bench) measureMemory(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	pods := make([]string, repeats)
-	for i := range pods {
-		if pods[i], _, err = b.startIdlePod(ctx); err != nil {
+	measure := func(row string) error {
+		time.Sleep(10 * settle)
+		daemon, daemonErr := memory(b.daemonPID(), "Anonymous:")
+		helpers, err := b.helperMemory()
+		b.report(row+": helper processes, MiB", helpers/repeats)
+		b.report(row+": with the daemon's growth, MiB", (helpers+daemon-before)/repeats)
+		return errors.Join(daemonErr, err)
+	}
+	var pods, containers [repeats]string
+	for i := range repeats {
+		if pods[i], containers[i], err = b.startIdlePod(ctx); err != nil {
 			return err
 		}
 	}
-	time.Sleep(10 * settle)
-	after, err := memory(b.daemonPID(), "Anonymous:")
-	if err != nil {
+	if err := measure("private memory per pod"); err != nil {
 		return err
 	}
-	helpers, err := b.helperMemory()
-	if err != nil {
-		return err
+	for _, container := range slices.Repeat(containers[:], 10) {
+		if err := b.exec(ctx, container, "true"); err != nil {
+			return err
+		}
 	}
-	b.report("private memory per pod: its helper processes, MiB", helpers/repeats)
-	b.report("private memory per pod: growth of the daemon, MiB", (after-before)/repeats)
-	b.report("private memory per pod: both, MiB", (helpers+after-before)/repeats)
+	err = measure("the same after 10 execs")
 	for _, pod := range pods {
 		err = errors.Join(err, b.removePod(ctx, pod))
 	}
