@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
 // left is what is there of the cluster's pods though no pod should be: processes, mounts, control groups, directories.
@@ -23,6 +25,11 @@ func (c *Cluster) left(uids []string) (all []string) {
 		if err == nil && (inCluster("MUSTER_POD_DIR") || inCluster("MUSTER_SANDBOX")) {
 			cmd, _ := os.ReadFile(d + "/cmdline")
 			all = append(all, fmt.Sprintf("process %s: %q", filepath.Base(d), cmd))
+		}
+	}
+	for node := range c.procs {
+		for _, pid := range c.find(func(argv []string) bool { return mentions(argv, filepath.Join(c.dataDir(node), "pods")) }) {
+			all = append(all, fmt.Sprintf("supervisor or init %d", pid))
 		}
 	}
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
@@ -172,16 +179,47 @@ func (c *Cluster) allRunning() bool {
 
 func TestPodsThatComeAndGoLeaveNothing(t *testing.T) {
 	const pods = 200
-	times := 1
+	Start(t, 2).comeAndGo(sleepers("many", pods), pods)
+}
+
+func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
+	Binary(t)
+	pods := 20
 	if rounds(t) >= 20 {
+		pods = 200
+	}
+	// Each container leaves a locked directory in its writable layer, a file in an image volume, and a process in another session.
+	image := imagetest.NewRegistry(t).Push(t, "app:1", imagetest.BusyBox(t, imagetest.Config{
+		Cmd:     []string{"sh", "-ec", "mkdir -p /a/b; chmod 0 /a; touch /data/f; setsid sleep 1000000 & touch /ready; exec sleep 1000000"},
+		Volumes: map[string]struct{}{"/data": {}},
+	}))
+	c := Start(t, 2, WithImages("--allow-privileged-pods=false", "--run-as="))
+	withImage := strings.NewReplacer(`command: [sleep, "1000000"]`, "image: "+image, `["true"]`, "[test, -e, /ready]")
+	c.comeAndGo(withImage.Replace(sleepers("many", pods)), pods)
+
+	// A leaked reference would keep the image in use.
+	c.Eventually(30*time.Second, "the image's layers are removed", func() bool {
+		_, _ = c.Try("image", "remove", image)
+		layers, _ := filepath.Glob(c.Dir + "/node-*/images/layers/*/bin")
+		return len(layers) == 0 && len(c.nodesWith(image)) == 0
+	})
+}
+
+// comeAndGo creates and deletes a Deployment from sleepers, 10 times in "make soak", and checks that nothing is left of its pods.
+func (c *Cluster) comeAndGo(manifest string, pods int) {
+	c.t.Helper()
+	times := 1
+	if rounds(c.t) >= 20 {
 		times = 10
 	}
-	c := Start(t, 2)
+	if pods > 100 { // one exec probe per pod and second would overload small machines
+		manifest = strings.Replace(manifest, "periodSeconds: 1", "periodSeconds: 5", 1)
+	}
 	for i := range times {
-		c.Apply(strings.Replace(sleepers("many", pods), "periodSeconds: 1", "periodSeconds: 5", 1)) // 200 commands a second are more than some machines can
-		up := c.Eventually(2*time.Minute, "the pods run", func() bool { return c.running("app=many", pods) })
+		c.Apply(manifest)
+		up := c.Eventually(2*time.Minute, "the pods run", func() bool { return c.running("", pods) })
 		start := time.Now()
 		c.mustLeaveNothing()
-		t.Logf("round %d: %d pods ready after %v, gone after %v", i+1, pods, up.Round(time.Millisecond), time.Since(start).Round(time.Millisecond))
+		c.t.Logf("round %d: %d pods ready after %.1fs, gone after %.1fs", i+1, pods, up.Seconds(), time.Since(start).Seconds())
 	}
 }
