@@ -237,7 +237,8 @@ func (a *Agent) Run(ctx context.Context) error {
 		defer flat.Close()
 	}
 	inventory := &inventory{
-		free: func() uint64 { return freeBytes(filepath.Join(dir.Path(), "images")) }, event: nodeEvent(recorder, cfg.Node), changed: room.changed,
+		free:  func() uint64 { return freeBytes(filepath.Join(dir.Path(), "images")) },
+		event: nodeEvent(recorder, cfg.Node), changed: room.changed,
 	}
 	runtime, runImages, err := a.newRuntime(ctx, runtimeDeps{
 		dataDir: dir.Path(), supervisor: tiny, guard: keeper, flat: flat, inventory: inventory,
@@ -336,7 +337,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	parts.session = session.New(session.Config{
 		Node: cfg.Node, Life: leases.Life(), Version: version.Version,
-		Facts: a.facts(address, listens, mode, info, images, inventory, keeper, room, leases.Life().Instance), FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed, Network: networkTold(flat, resolver, log), Services: tellNames(names),
+		Facts: a.facts(address, listens, mode, info, images, inventory, keeper, room, leases.Life().Instance), FactsChanged: room.changed,
+		Moved: address.lost, Dial: dial, Welcomed: talk.welcomed,
+		Network: networkTold(flat, resolver, log), Services: tellNames(names),
 	}, session.Deps{
 		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
 		Images: runtime.Images(), Standby: ahead.Set,

@@ -332,7 +332,8 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	lead = leader.New(leader.Config{AgentGrace: c.cfg.AgentGrace, LeaseTTL: c.cfg.LeaseTTL, PodCIDR: c.cfg.PodCIDR, Now: c.now}, leader.Deps{
 		Store: records, Cache: cache, Fleet: seen, Leases: leases, Guards: askGuard, Witnesses: witnesses(gossip, local), Members: members(gossip),
 		StandbyChanged: func(nodes []string) { sessions.Wake(nodes) },
-		Local:          local, Rejoin: gossip.Rejoin, Events: recorder, Held: guards.Why, Restored: window, Suffix: suffix, Log: log, Metrics: metrics, Traces: &traces{followed.Tracer("coordinator")},
+		Local:          local, Rejoin: gossip.Rejoin, Events: recorder, Held: guards.Why, Restored: window, Suffix: suffix, Log: log,
+		Metrics: metrics, Traces: &traces{followed.Tracer("coordinator")},
 	})
 	if err := errors.Join(watchBrake(measured, lead.Frozen), measured.Certificate(holder)); err != nil {
 		return err

@@ -29,7 +29,9 @@ func (s *fakeStore) Find(_ context.Context, ref string, _ []container.DockerConf
 	return container.Image{Digests: []string{"old"}}, nil
 }
 
-func (s *fakeStore) Pull(_ context.Context, ref string, auth []container.DockerConfig, _ func(container.PullProgress)) (container.Image, error) {
+func (s *fakeStore) Pull(
+	_ context.Context, ref string, auth []container.DockerConfig, _ func(container.PullProgress),
+) (container.Image, error) {
 	s.pulls = append(s.pulls, fmt.Sprintf("%s@%v", ref, time.Since(s.start)))
 	time.Sleep(time.Second)
 	if ref == "private" && len(auth) == 0 {

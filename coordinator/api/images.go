@@ -133,7 +133,8 @@ func (s *imageService) ask(
 		return nil, fmt.Errorf("images are %w: %s", ErrUnsupported, cmp.Or(facts.NoImages, "its agent runs with --images "+facts.Images))
 	}
 	size, done := 0, false
-	err = s.deps.Sessions.Exec(ctx, node, &agentv1.Ask{Question: &agentv1.Ask_Image{Image: q}}, input, func(m *agentv1.InteractRequest) error {
+	ask := &agentv1.Ask{Question: &agentv1.Ask_Image{Image: q}}
+	err = s.deps.Sessions.Exec(ctx, node, ask, input, func(m *agentv1.InteractRequest) error {
 		switch out := m.GetOutput().(type) {
 		case *agentv1.InteractRequest_Image:
 			if size += proto.Size(m); size > maxImageList {

@@ -161,7 +161,8 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "the node's runtimes: process (cri is not built yet)")
 	s.images.add(f)
 	f.StringSliceVar(&s.labels, "labels", nil, "the node's labels, k=v, besides kubernetes.io/hostname, os and arch")
-	f.StringVar(&s.runAs, "run-as", "", "the user that containers without an image run as unless they say otherwise (default: nobody as root, else the agent's own)")
+	f.StringVar(&s.runAs, "run-as", "", "the user that containers without an image run as unless they say otherwise "+
+		"(default: nobody as root, else the agent's own)")
 	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false, "pods may ask for user and group 0, for capabilities besides NET_BIND_SERVICE, for the host's namespaces, and for any hostPath; their set-user-ID programs work")
 	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil, "directories that every pod's hostPath may be in")
 	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "processes and threads that a pod may have, where the agent may make control groups; 0: no limit")

@@ -50,7 +50,8 @@ func TestImagePodsOfALostNodeRunElsewhereWithoutTheRegistry(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
-	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "ro/", Mode: 0o555}, imagetest.File{Name: "ro/f"}))
+	readOnly := []imagetest.File{{Name: "ro/", Mode: 0o555}, {Name: "ro/f"}} // for the cleanup of an ordinary user
+	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever, readOnly...))
 	c := Start(t, 4, WithImages())
 	c.Apply(fmt.Sprintf(`apiVersion: v1
 kind: Secret
@@ -77,7 +78,7 @@ stringData: {.dockerconfigjson: %q}
 	})
 	killed := time.Now()
 	c.KillMachine(from)
-	c.Eventually(20*time.Second, "the pod runs on "+standby, func() bool { p := c.Pod("app"); return p.Spec.NodeName == standby && p.Ready() })
+	c.Eventually(20*time.Second, "it runs on "+standby, func() bool { p := c.Pod("app"); return p.Spec.NodeName == standby && p.Ready() })
 	t.Logf("ready elsewhere %v after the node's death; the target is 4s", time.Since(killed).Round(time.Millisecond))
 	close(back)
 	c.Eventually(30*time.Second, "a third node has the image", func() bool { return len(c.nodesWith(image)) == 3 })
@@ -91,7 +92,8 @@ func TestImageCommandManagesTheImagesOfNodes(t *testing.T) {
 	const imported = "registry.example.com/imported:1"
 	noise := make([]byte, 4<<20) // more than all flow control windows together
 	rand.Read(noise)
-	archive := string(imagetest.Archive(t, imported, imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)})))
+	large := imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "noise", Content: string(noise)})
+	archive := string(imagetest.Archive(t, imported, large))
 	c := Start(t, 2, WithImages())
 	c.StartAgent("node-3", "--images=ignore")
 	c.Eventually(30*time.Second, "node-3 is Ready", func() bool { return len(c.ReadyNodes()) == 3 })
