@@ -30,10 +30,11 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 		pod   Pod
 		want  string // the nodes of several such pods
 	}{
-		"new pods don't pile up":   {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
-		"nor those with requests":  {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
-		"new replicas spread":      {[]Node{a, holder}, Pod{Images: app, Owner: "o"}, "b a b a"},
-		"all images count":         {[]Node{storing("a", 0, "", "app"), storing("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
+		"new pods don't pile up":  {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
+		"nor those with requests": {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
+		"new replicas spread":     {[]Node{a, holder}, Pod{Images: app, Owner: "o"}, "b a b a"},
+		"all images count": {
+			[]Node{storing("a", 0, "", "app"), storing("b", 1, "", "app", "x")}, Pod{Images: []string{"app", "x"}}, "b"},
 		"moving pods fill holders": {[]Node{a, storing("b", 8, "o", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "b b a"},
 		"moving replicas spread over holders": {
 			[]Node{a, storing("b", 1, "o", "app"), storing("c", 5, "", "app")}, Pod{Images: app, Owner: "o", Moving: true}, "c b c"},
@@ -98,16 +99,18 @@ func TestStandbyIsAnotherNodeThatThePodCouldMoveTo(t *testing.T) {
 		change         func(*Node)
 		previous, want string
 	}{
-		"it has the image":     {func(*Node) {}, "", "b"},
-		"the previous stays":   {func(*Node) {}, "c", "c"},
-		"the pod moved there":  {func(*Node) {}, "a", "b"},
-		"lost":                 {func(n *Node) { n.Ready = false }, "b", "c"},
-		"cordoned":             {func(n *Node) { n.Cordoned = true }, "b", "c"},
-		"tainted":              {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.NoSchedule}} }, "b", "c"},
-		"less preferred":       {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.PreferNoSchedule}} }, "b", "c"},
-		"full of pods":         {func(n *Node) { n.MaxPods = 0 }, "b", "c"},
-		"ignores images":       {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
-		"the image didn't fit": {noSpaceFor("app"), "b", "c"},
+		"it has the image":       {func(*Node) {}, "", "b"},
+		"c has not pulled yet":   {func(*Node) {}, "c", "b"},
+		"b stays while it pulls": {func(n *Node) { n.Images = nil }, "b", "b"},
+		"c stays while it pulls": {func(n *Node) { n.Images = nil }, "c", "c"},
+		"the pod moved there":    {func(*Node) {}, "a", "b"},
+		"lost":                   {func(n *Node) { n.Ready = false }, "b", "c"},
+		"cordoned":               {func(n *Node) { n.Cordoned = true }, "b", "c"},
+		"tainted":                {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.NoSchedule}} }, "b", "c"},
+		"less preferred":         {func(n *Node) { n.Taints = []spec.Taint{{Key: "k", Effect: spec.PreferNoSchedule}} }, "b", "c"},
+		"full of pods":           {func(n *Node) { n.MaxPods = 0 }, "b", "c"},
+		"ignores images":         {func(n *Node) { n.Lacks = RunImages }, "b", "c"},
+		"the image didn't fit":   {noSpaceFor("app"), "b", "c"},
 	} {
 		nodes := []Node{storing("a", 1, "", "app"), with(holder, tt.change), ready("c")}
 		if got := Standbys(nodes, []Group{{Pod{Images: []string{"app"}}, []string{"a"}, tt.previous}})[0]; got != tt.want {

@@ -21,7 +21,7 @@ type Group struct {
 // pod, and has no pod of the group, so a move to it keeps the replicas spread. Rules about other pods are not applied, since they depend
 // on which node is lost. A node gets at most spec.MaxStandbyImages different images.
 //
-// Among the nodes that the pod prefers most, the previous standby comes first, then nodes that have the images.
+// Among the nodes that the pod prefers most, those with the images come first. The previous standby wins a tie.
 func Standbys(nodes []Node, groups []Group) []string {
 	pods := make([]Pod, len(groups))
 	for i := range groups {
@@ -85,11 +85,12 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields the previous standby, the holders, and then all nodes. It starts at a hash of the images, so that groups with the
-// same images share a pull, and the others are spread over the fleet.
+// candidates yields the holders and then all nodes, each led by the previous standby. It continues at a hash of the images, so that
+// groups with the same images share a pull, and the others are spread over the fleet.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
-		if n := s.byName[g.Standby]; n != nil && !yield(n) {
+		previous := s.byName[g.Standby]
+		if previous != nil && contains(holders, previous.index) && !yield(previous) {
 			return
 		}
 		var hash uint32
@@ -100,6 +101,9 @@ func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 			if !yield(s.nodes[holders[(int(hash)+i)%len(holders)]]) {
 				return
 			}
+		}
+		if previous != nil && !yield(previous) {
+			return
 		}
 		for i := range s.nodes {
 			if !yield(s.nodes[(int(hash)+i)%len(s.nodes)]) {
