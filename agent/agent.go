@@ -316,7 +316,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			cpu, attempts := memory.Spent(id)
 			return pod.Spent{CPU: cpu, Attempts: attempts}
 		},
-		Attempts: memory.Last, Memory: meter.Memory, Failed: func(error) { room.doubt() },
+		Attempts: memory.Last, Memory: meter.Memory, Failed: room.doubt,
 		Notify: attempter.Notify,
 		Log:    log,
 	})

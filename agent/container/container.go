@@ -117,8 +117,15 @@ type Info struct {
 	NoImages string
 }
 
-// IsolationFull is the Info.Isolation of a runtime that gives each pod its own namespaces, as root.
-const IsolationFull = "full"
+// The values of Info.Isolation.
+const (
+	// IsolationFull is root's: each pod has its own namespaces.
+	IsolationFull = "full"
+	// IsolationUser is an ordinary user's: a container has one user and one group.
+	IsolationUser = "user"
+	// IsolationNone has no namespaces: containers see the host's files and nothing else.
+	IsolationNone = "none"
+)
 
 // Dirs are directories of a pod in which any user may write.
 type Dirs struct {

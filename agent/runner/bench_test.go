@@ -222,7 +222,7 @@ func newBench(t *testing.T) *bench {
 // start makes a runner and runs it; stop ends it as a kill of the agent would, but orderly.
 func (b *bench) start() {
 	b.t.Helper()
-	deps := runner.Deps{Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func(error) { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	deps := runner.Deps{Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
 	if b.published != nil {
 		deps.Ports = b
 	}

@@ -119,9 +119,9 @@ type Deps struct {
 	// when, 0 when that is not known. They must not block, nor call the runner back. Nil: nothing is kept of that.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
 	Memory   func(uid, container string) (memory int64, at time.Time)
-	// Failed is called when a pod or container could not be started, and when a pull found the disk full (syscall.ENOSPC). It must not
-	// block. May be nil.
-	Failed func(error)
+	// Failed is called when a pod or container could not be started, and when a pull found the disk full. It must not block.
+	// May be nil.
+	Failed func()
 	// Notify makes the GET of a container's hook at a pod's address; agent/probe does. Nil: such hooks fail.
 	Notify func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
 	Log    *slog.Logger

@@ -65,7 +65,7 @@ func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
 		}
 		h.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
-			r.deps.Failed(err)
+			r.deps.Failed()
 		}
 		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "err", err)
 	case a.Kind == pod.EnsureSandbox:
@@ -251,7 +251,7 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 			return c, "", err
 		}
 	}
-	if img != nil && cfg.UID == 0 && r.cfg.Isolation == isolationUser {
+	if img != nil && cfg.UID == 0 && r.cfg.Isolation == container.IsolationUser {
 		hint = rootlessHint
 	}
 	cfg.Attempt = a.Attempt

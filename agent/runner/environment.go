@@ -24,6 +24,10 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	if sc.Image != "" && r.cfg.RefuseImages != "" {
 		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
 	}
+	// The sandbox may be from an agent with other settings. A pod that was allowed to be root in its image must not be root on the host.
+	if err := r.refusePrivileges(p); err != nil {
+		return cfg, nil, err
+	}
 	limits, requests := sc.Resources.Limits, sc.Resources.Requests
 	cfg = container.ContainerConfig{
 		Name: sc.Name, WorkingDir: sc.WorkingDir,

@@ -84,7 +84,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 				Security: tt.pod, Containers: []spec.Container{tt.c}, Volumes: []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}},
 			}}
 			runtime := &containertest.Fake{Store: struct{ container.Images }{}}
-			r := &Runner{cfg: Config{Path: "/agent", Isolation: isolationFull}, deps: Deps{Runtime: runtime}}
+			r := &Runner{cfg: Config{Path: "/agent", Isolation: container.IsolationFull}, deps: Deps{Runtime: runtime}}
 			cfg, _, err := r.containerConfig(p, container.PodRef{UID: "u", Epoch: 1}, "", &tt.c, &container.Image{Config: tt.image})
 			if err != nil || tt.err != "" {
 				if err == nil || tt.err == "" || !strings.Contains(err.Error(), tt.err) {
@@ -105,5 +105,15 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
+	}
+}
+
+func TestRootOfAnImageIsRefusedOnceImagesAreIgnored(t *testing.T) {
+	c := spec.Container{Image: "app", Command: []string{"id"}, Security: spec.ContainerSecurity{RunAsUser: new(int64(0))}}
+	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{c}}}
+	r := &Runner{cfg: Config{Isolation: container.IsolationFull}, deps: Deps{Runtime: &containertest.Fake{}}}
+	_, _, err := r.containerConfig(p, container.PodRef{}, "", &c, nil)
+	if err == nil || !strings.Contains(err.Error(), "--allow-privileged-pods") {
+		t.Errorf("got %v, want a refusal that names --allow-privileged-pods", err)
 	}
 }

@@ -165,7 +165,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 		return pod.Result{Failure: pod.ImageAbsent}
 	case errors.Is(err, syscall.ENOSPC):
 		if p.r.deps.Failed != nil {
-			p.r.deps.Failed(err)
+			p.r.deps.Failed()
 		}
 		err = fmt.Errorf("the disk of node %s is full: %w", p.r.cfg.Node, err)
 	case p.stored:

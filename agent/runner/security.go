@@ -27,7 +27,7 @@ func (r *Runner) secure(p *spec.Pod, sc *spec.Container, cfg *container.Containe
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
 	cfg.NoNewPrivileges = !r.cfg.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
 	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
-	if r.cfg.Isolation == isolationNone && cfg.ReadOnlyRoot {
+	if r.cfg.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
 		return errors.New("readOnlyRootFilesystem needs mount namespaces, which this node has not")
 	}
 	return nil
@@ -95,7 +95,7 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 
 // userNamespace reports whether the pod's images run in a user namespace of container.MappedIDs ids.
 func (r *Runner) userNamespace(p *spec.Pod) bool {
-	return r.runsImages() && p.Spec.NamesImage() && r.cfg.Isolation == isolationFull && !r.cfg.AllowPrivileged
+	return r.runsImages() && p.Spec.NamesImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }
 
 // refuseUnmapped refuses ids that don't exist in the pod's user namespace.

@@ -14,24 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// isolationFull is a runtime with all namespaces.
-const isolationFull = "full"
-
-// isolationUser is the runtime of an ordinary user: a container has one user and one group.
-const isolationUser = "user"
-
-// isolationNone is a runtime without mount namespaces: its containers see the host's files and nothing else.
-const isolationNone = "none"
-
 // volumes are the directories that the pod's sandbox has. Where a runtime can't keep any in memory, Secrets are on disk.
 func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
-	secretsInMemory := r.cfg.Isolation == isolationFull
+	secretsInMemory := r.cfg.Isolation == container.IsolationFull
 	for _, v := range p.Spec.Volumes {
 		if v.EmptyDir == nil && v.Files == nil {
 			continue
 		}
 		gid := -1
-		if g := p.Spec.Security.FSGroup; g != nil && r.cfg.Isolation != isolationUser {
+		if g := p.Spec.Security.FSGroup; g != nil && r.cfg.Isolation != container.IsolationUser {
 			gid = int(*g)
 		}
 		if v.Files != nil {
@@ -63,7 +54,7 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount,
 			return container.Mount{}, fmt.Errorf("volume %q: hostPath %s: %w", v.Name, v.HostPath, err)
 		}
 	}
-	if r.cfg.Isolation == isolationNone {
+	if r.cfg.Isolation == container.IsolationNone {
 		if m.ReadOnly {
 			return container.Mount{}, fmt.Errorf("volume %q: readOnly needs mount namespaces, which this node has not", v.Name)
 		}
