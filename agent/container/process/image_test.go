@@ -266,6 +266,27 @@ func TestLinksOfAnImageLeadIntoTheImage(t *testing.T) {
 	}
 }
 
+func TestWhiteoutsAndOpaqueDirectoriesHideLowerLayers(t *testing.T) {
+	t.Parallel()
+	b := newImageBench(t, userNamespace)
+	layers := []v1.Layer{imagetest.Layer(t, imagetest.BusyBoxFiles(t)...)}
+	for _, names := range []string{
+		"d/kept d/file d/tree/old d/opaque/old d/opaque/sub/old d/again/old d/replaced/old",
+		"d/.wh.file d/.wh.tree d/opaque/.wh..wh..opq d/opaque/sub/new d/.wh.again d/.wh.replaced d/replaced/new",
+		"d/again/new",
+	} {
+		var files []imagetest.File
+		for name := range strings.FieldsSeq(names) {
+			files = append(files, imagetest.File{Name: name})
+		}
+		layers = append(layers, imagetest.Layer(t, files...))
+	}
+	b.image = load(t, b.Images(), imagetest.Image(t, imagetest.Config{}, layers...))
+	b.expect("cd /d; find . ! -type d | sort; for f in file tree opaque/old replaced/old; do may stat $f; done",
+		"./again/new ./kept ./opaque/sub/new ./replaced/new no no no no")
+	b.expect("cd /d; rm -r opaque kept && mkdir opaque tree && find opaque tree; may stat kept", "opaque tree no")
+}
+
 // manyLayers gives every image the most layers that overlayfs takes, with the longest names.
 type manyLayers struct{ process.ImageStore }
 
