@@ -45,7 +45,7 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 		return "the kernel refuses user namespaces to this user: allow them, or run the agent as root", nil
 	}
 	var ids supervisor.IDRange
-	remedy := "use Linux 5.11 or later, and a data directory on ext4, xfs or btrfs"
+	remedy := "use Linux 5.12 or later, and a data directory on ext4, xfs or btrfs"
 	if r.needsUserNamespaces() {
 		ids = podUsers
 		remedy = "use Linux 5.19 or later with user namespaces, and a data directory on ext4, xfs or btrfs"
