@@ -15,7 +15,7 @@ import (
 const (
 	ctlForked  = 'F' // from the init, which has set its PDEATHSIG
 	ctlGo      = 'G' // to the init: start the command
-	ctlMain    = 'M' // from the init, with a pidfd of the command
+	ctlMain    = 'M' // from the process of the command, before its exec
 	ctlStarted = 'S' // from the setup
 	ctlRefused = 'R' // from the setup, followed by the reason
 	ctlConn    = 'C' // to the exec server, with a connection to serve
@@ -119,13 +119,14 @@ func sendControl(kind byte, text string) {
 type controlPacket struct {
 	kind byte
 	body []byte
-	// fd is the descriptor that came along, or -1. sender is a pid, if the socket has SO_PASSCRED.
+	// A socket with SO_PASSCRED receives the pid of the sender. Any other can receive a descriptor; fd is -1 for none.
 	fd, sender int
 }
 
 // readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
 func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	var oob [64]byte
+	// The credentials leave no room, so the kernel drops any descriptor that a container sends. Even closing one could block.
+	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {
 		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.

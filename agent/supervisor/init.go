@@ -23,12 +23,10 @@ import (
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// confine runs in the init, then command in its child, and announce in the init again.
-	confine, command, announce childCalls
+	// confine runs in the init, then command in its child.
+	confine, command childCalls
 	// commandIsInit swaps the two: process 1 executes the command, and its child only starts the exec server.
 	commandIsInit bool
-	// mainFD receives a pidfd of the command.
-	mainFD *int32
 	// report is a pipe for failure. It closes when the command runs.
 	report  [2]int
 	failure childFailure
@@ -126,14 +124,14 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 		return errno
 	}
 	p.run(&p.confine)
-	pid, errno := raw(unix.SYS_CLONE, unix.CLONE_PIDFD|uintptr(unix.SIGCHLD), 0, uintptr(unsafe.Pointer(p.mainFD)), 0, 0)
+	pid, errno := raw(unix.SYS_CLONE, uintptr(unix.SIGCHLD), 0, 0, 0, 0)
 	if errno != 0 {
 		p.fail("start the command", errno)
 	}
 	if s.main = pid; (pid == 0) != p.commandIsInit {
 		p.run(&p.command) // ends with an exec or a failure
 	}
-	p.run(&p.announce)
+	raw(unix.SYS_CLOSE, uintptr(p.report[1]), 0, 0, 0, 0)
 	s.discardGarbage()
 	for {
 		s.handleEvent()

@@ -80,7 +80,7 @@ type instance struct {
 	before   *instance
 	setup    int // pid of the setup, and so the session and process group of the init
 	pid      int // of the init; 0 before it has reported and after the reap
-	mainFD   int // pidfd of the main process, or -1
+	main     int // pid of the command; it may have been reused
 	killed   bool
 	status   exitStatus
 	told     bool // by the init: status is the main process's
@@ -426,7 +426,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	in := &instance{
 		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
-		stored: true, starting: true, mainFD: -1, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
+		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
 		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // of an init that never reports
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
@@ -686,12 +686,6 @@ func (in *instance) listen() {
 		if err != nil {
 			return
 		}
-		p.mu.Lock()
-		if in.mainFD < 0 {
-			in.mainFD, packet.fd = packet.fd, -1
-		}
-		p.mu.Unlock()
-		unix.Close(packet.fd)
 		switch packet.kind {
 		case ctlForked:
 			if i > 0 {
@@ -700,6 +694,10 @@ func (in *instance) listen() {
 			if err := in.admit(packet.sender); err != nil {
 				in.begun(err)
 			}
+		case ctlMain:
+			p.mu.Lock()
+			in.main = packet.sender
+			p.mu.Unlock()
 		case ctlStarted:
 			in.begun(nil)
 		case ctlRefused:
@@ -735,8 +733,6 @@ func (in *instance) watch() {
 	}
 	in.log.close()
 	p.mu.Lock()
-	unix.Close(in.mainFD)
-	in.mainFD = -1
 	r := &in.rec
 	r.Running, r.Finished, r.ExitCode, r.Signal = false, time.Now(), in.status.code, in.status.signal
 	r.DroppedLines = in.log.droppedLines()
@@ -806,11 +802,17 @@ func (in *instance) term() {
 
 // termLocked signals the main process directly: the init may lack the right, after the entry point has switched to another user.
 func (in *instance) termLocked() {
-	if in.mainFD >= 0 {
-		unix.PidfdSendSignal(in.mainFD, in.stopSignal, nil, 0)
-	} else if in.pid > 0 { // the command is process 1
-		unix.Kill(in.pid, in.stopSignal)
+	if in.pid == 0 {
+		return
 	}
+	if fd, err := unix.PidfdOpen(in.main, 0); err == nil {
+		defer unix.Close(fd)
+		if st, err := ReadStat(in.main); err == nil && st.PPID == in.pid {
+			unix.PidfdSendSignal(fd, in.stopSignal, nil, 0)
+			return
+		}
+	}
+	unix.Kill(in.pid, in.stopSignal) // the command is process 1, or has ended
 }
 
 // kill ends the init. The other processes end with its PID namespace, or as orphans in reap.
@@ -928,15 +930,28 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 		return refusal(CodeNotRunning, "container "+name+" has ended")
 	default:
 	}
+	if in.refused != nil { // it may have no control socket
+		return refusal(CodeNotRunning, "container "+name+" did not start")
+	}
 	rc, err := c.SyscallConn()
 	if err != nil {
 		return err
 	}
-	var serr error
+	ctl, err := in.ctl.SyscallConn()
+	if err != nil {
+		return err
+	}
+	// This must not wait for a stuck exec server: its probes would use up maxConns, and the agent could not stop the container.
+	serr := net.ErrClosed
 	if err := rc.Control(func(fd uintptr) {
-		_, _, serr = in.ctl.WriteMsgUnix([]byte{ctlConn}, unix.UnixRights(int(fd)), nil)
+		ctl.Control(func(to uintptr) {
+			serr = unix.Sendmsg(int(to), []byte{ctlConn}, unix.UnixRights(int(fd)), nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		})
 	}); err != nil {
 		return err
+	}
+	if serr == unix.EAGAIN {
+		return refusal(CodeTimeout, "the container's exec server does not answer")
 	}
 	if serr != nil {
 		return refusal(CodeNotRunning, "container "+name+" has ended")

@@ -78,22 +78,14 @@ func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		plan.commandIsInit = c.Image != nil && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
+		// Without a holder, the fence depends on the parent death signal of process 1. Another init could change it, as "tini -p" does.
+		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init outlives the supervisor, until its exec server has killed the container's processes
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	init.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlForked)), 1)
 	init.add("wait for the supervisor", unix.SYS_READ, initCtlFD, unsafe.Pointer(new(byte)), 1)
-
-	rights := unix.UnixRights(0)
-	plan.mainFD = (*int32)(unsafe.Pointer(&rights[unix.CmsgLen(0)]))
-	message := &unix.Msghdr{Iov: &unix.Iovec{Base: new(byte(ctlMain)), Len: 1}, Iovlen: 1, Control: &rights[0]}
-	message.SetControllen(len(rights))
-	if !plan.commandIsInit {
-		plan.announce.add("report to the supervisor", unix.SYS_SENDMSG, initCtlFD, unsafe.Pointer(message))
-	}
-	plan.announce.add("report to the setup", unix.SYS_CLOSE, plan.report[1])
 }
 
 // planCommand adds the calls that execute the container's command.
@@ -106,6 +98,7 @@ func (c *initConfig) planCommand(main *childCalls, report int) error {
 	if slices.ContainsFunc(slices.Concat(c.Argv, c.Env), func(s string) bool { return strings.ContainsRune(s, 0) }) {
 		return errors.New(what + ": an argument or a variable has a zero byte")
 	}
+	main.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlMain)), 1)
 	main.closeOthers(report)
 	main.add("start a session", unix.SYS_SETSID)
 	main.add("set timer slack", unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack)

@@ -186,7 +186,8 @@ func TestInitOfAnImageIsProcess1(t *testing.T) {
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
 	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
 	b.until("its pid", func() bool { return b.log(c.ID) != "" })
-	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); pid != "1\n" || name != "init\n" {
+	want := os.Geteuid() == 0 // an ordinary user's fence needs muster's init
+	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); (pid == "1\n") != want || (name == "init\n") != want {
 		t.Errorf("its pid is %q, and an exec sees %q as process 1", pid, name)
 	}
 	if err := b.StopContainer(b.ctx, c.ID, 20*time.Second); err != nil || b.find(c.ID).ExitCode != 5 {
