@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,7 +26,7 @@ func mountTable() ([]mounted, error) {
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	var all []mounted
 	for line := range strings.Lines(text) {
-		f := strings.Fields(line)
+		f := strings.Split(line, " ") // other white space can be part of a path
 		if len(f) < 5 {
 			continue
 		}
@@ -116,8 +117,40 @@ func (h *hider) around(pods string) string {
 	return pods
 }
 
-// hide covers what the container's mounts show of the directories.
-func (h *hider) hide() error {
+// hideInVolumes covers the directories in the trees of the node's volumes. It mounts them below scratch for that: the paths of their
+// targets are unreliable, because the image and the pod's other containers control them.
+func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
+	staged := map[string]*openMount{}
+	for i, m := range mounts {
+		if slices.ContainsFunc(h.dirs, func(d location) bool { return m.HostPath || within(d.path, m.Source) }) {
+			staged[filepath.Join(scratch, strconv.Itoa(i))] = &mounts[i]
+		}
+	}
+	if len(staged) == 0 {
+		return nil
+	}
+	if err := unix.Mount("tmpfs", scratch, "tmpfs", inert, ""); err != nil {
+		return os.NewSyscallError("mount memory", err)
+	}
+	for at, m := range staged {
+		if err := errors.Join(makePath(at, m.isDir, 0), put(m.tree, at)); err != nil {
+			return err
+		}
+	}
+	if err := h.hide(scratch); err != nil {
+		return err
+	}
+	for at, m := range staged {
+		unix.Close(m.tree)
+		if m.tree, err = tree(&Mount{Source: at}); err != nil {
+			return err
+		}
+	}
+	return os.NewSyscallError("unmount memory", unix.Unmount(scratch, unix.MNT_DETACH))
+}
+
+// hide covers what the mounts within top show of the directories.
+func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil
 	}
@@ -127,7 +160,7 @@ func (h *hider) hide() error {
 	}
 	for _, m := range table {
 		for _, d := range h.dirs {
-			if m.device != d.device {
+			if m.device != d.device || !within(m.point, top) {
 				continue
 			}
 			at := m.point
@@ -163,7 +196,7 @@ func cover(path string) error {
 	if !fi.IsDir() {
 		return unix.Mount("/dev/null", path, "", unix.MS_BIND, "")
 	}
-	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0555")
+	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0755")
 }
 
 // hideOthers covers a directory that has those of all pods by an empty one with room for this pod's. Their modes keep nobody out, for

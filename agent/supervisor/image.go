@@ -37,7 +37,7 @@ func imageMounts(c *initConfig) error {
 	if err != nil {
 		return errors.New("find muster's directories: " + err.Error())
 	}
-	mounts, err := c.openMounts(c.Image.PodDir)
+	mounts, err := c.openMounts(c.Image.PodDir, hidden)
 	if err != nil {
 		return err
 	}
@@ -57,11 +57,25 @@ func imageMounts(c *initConfig) error {
 	if err := c.volumeMounts(mounts); err != nil {
 		return err
 	}
-	// The container's own /proc covers this one. In a user namespace the kernel mounts a /proc only where another one is visible.
-	if err := put(proc, "/proc"); err != nil {
+	if err := reopenStdin(); err != nil {
 		return err
 	}
-	return hidden.hide()
+	// The container's own /proc covers this one. In a user namespace the kernel mounts a /proc only where another one is visible.
+	return put(proc, "/proc")
+}
+
+// reopenStdin replaces the node's /dev/null, whose owner and mode root could change through /dev/stdin, with the container's. No volume
+// may have replaced that device, because it also masks the files of /proc.
+func reopenStdin() error {
+	var st unix.Stat_t
+	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
+		return errors.New("a mount covers " + os.DevNull)
+	}
+	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err == nil {
+		err = unix.Dup3(null, unix.Stdin, 0)
+	}
+	return os.NewSyscallError("open "+os.DevNull, err)
 }
 
 // asRoot runs f with the file system ids of the image's root, which then owns the files that f creates. The thread keeps its

@@ -26,7 +26,7 @@ func hostMounts(c *initConfig) error {
 	if err != nil {
 		return errors.New("find muster's directories: " + err.Error())
 	}
-	mounts, err := c.openMounts(c.workDir)
+	mounts, err := c.openMounts(c.workDir, hidden)
 	if err != nil {
 		return err
 	}
@@ -56,6 +56,9 @@ func hostMounts(c *initConfig) error {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
+	if err := hidden.hide("/"); err != nil { // before mountPoint can copy a hidden directory
+		return err
+	}
 	for _, m := range mounts {
 		err := mountPoint(m.Target, m.isDir, scratch)
 		if err == nil {
@@ -64,9 +67,6 @@ func hostMounts(c *initConfig) error {
 		if err != nil {
 			return errors.New("mount " + m.Target + ": " + err.Error())
 		}
-	}
-	if err := hidden.hide(); err != nil {
-		return err
 	}
 	for _, r := range renewed {
 		if r.readOnly {
@@ -88,7 +88,7 @@ type openMount struct {
 }
 
 // openMounts opens the sources of all mounts, before anything covers them. The first is the pod's own directory, for podTarget.
-func (c *initConfig) openMounts(podTarget string) (all []openMount, err error) {
+func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMount, err error) {
 	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
 		open, err := c.openMount(m)
 		if err != nil {
@@ -96,7 +96,7 @@ func (c *initConfig) openMounts(podTarget string) (all []openMount, err error) {
 		}
 		all = append(all, open)
 	}
-	return all, nil
+	return all, hidden.hideInVolumes(all, c.temp)
 }
 
 func (c *initConfig) openMount(m Mount) (openMount, error) {
@@ -242,13 +242,13 @@ func put(tree int, at string) error {
 }
 
 // makeInside creates the mount point of m in the earlier mount that contains it, if any. The pod's own volumes get it even if the
-// container may only read them; a read-only hostPath does not.
+// container may only read them; a read-only hostPath and a control group do not.
 func makeInside(m *openMount, earlier []openMount) error {
 	i := len(earlier) - 1
 	for i >= 0 && !below(m.named, earlier[i].at) {
 		i--
 	}
-	if i < 0 || earlier[i].ReadOnly && earlier[i].HostPath {
+	if i < 0 || earlier[i].ReadOnly && (earlier[i].HostPath || within(earlier[i].Target, CgroupDir)) {
 		return nil
 	}
 	dir, file := strings.TrimPrefix(m.named, earlier[i].at+"/"), ""
@@ -330,12 +330,11 @@ func mountPoint(path string, isDir bool, scratch string) error {
 	if err := unix.Stat(path, &st); err == nil {
 		return nil
 	}
-	if !below(path, privateTmp) {
+	parent, inTmp := privateTmp, below(path, privateTmp)
+	if !inTmp {
 		// The deepest directory that there is: a new one takes its place.
-		missing := filepath.Clean(path)
-		parent := filepath.Dir(missing)
-		for unix.Stat(parent, &st) != nil {
-			missing, parent = parent, filepath.Dir(parent)
+		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
+			parent = filepath.Dir(parent)
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
 			return errors.New(parent + " is no directory")
@@ -343,24 +342,50 @@ func mountPoint(path string, isDir bool, scratch string) error {
 		if err := renew(parent, scratch, &st); err != nil {
 			return errors.New("make room in " + parent + ": " + err.Error())
 		}
-		// A link may lead to what a volume has covered, as /etc/resolv.conf to /run: in the copy it gives way.
-		if fi, err := os.Lstat(missing); err == nil && fi.Mode()&os.ModeSymlink != 0 {
-			if err := os.Remove(missing); err != nil {
-				return err
-			}
-		}
 	}
-	if isDir {
-		return os.MkdirAll(path, 0o755)
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
-	}
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDONLY, 0o644)
+	// The path can have links of a volume, which other containers can change at any time. So the rest works on a descriptor.
+	dir, err := unix.Open(parent, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	return f.Close()
+	defer unix.Close(dir)
+	rest, err := filepath.Rel(parent, path)
+	if err = errors.Join(err, unix.Fstat(dir, &st)); err != nil {
+		return err
+	}
+	if !inTmp {
+		if _, isCopy := renewed[st.Dev]; !isCopy {
+			return errors.New("a link in " + parent + " leads to a directory of the host")
+		}
+		// A link may lead to what a volume has covered, as /etc/resolv.conf to /run: in the copy it gives way.
+		missing, _, _ := strings.Cut(rest, "/")
+		unix.Unlinkat(dir, missing, 0)
+	}
+	return makeBeneath(dir, rest, isDir)
+}
+
+// makeBeneath creates a missing directory or empty file below dir, with its parents. No link may lead out of dir.
+func makeBeneath(dir int, path string, isDir bool) (err error) {
+	if parent := filepath.Dir(path); parent != "." {
+		if err := makeBeneath(dir, parent, true); err != nil {
+			return err
+		}
+		if dir, err = unix.Openat2(dir, parent, &beneath); errors.Is(err, unix.EXDEV) {
+			return errors.New("the link " + filepath.Base(parent) + " leads out of its volume")
+		} else if err != nil {
+			return err
+		}
+		defer unix.Close(dir)
+	}
+	if isDir {
+		err = unix.Mkdirat(dir, filepath.Base(path), 0o755)
+	} else {
+		err = unix.Mknodat(dir, filepath.Base(path), unix.S_IFREG|0o644, 0)
+	}
+	if errors.Is(err, unix.EEXIST) {
+		return nil
+	}
+	return os.NewSyscallError("create "+path, err)
 }
 
 // hostDevices is the host's /dev inside a copy of /dev. Every container needs that copy for /dev/termination-log, and a link for each of

@@ -950,7 +950,7 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}); err != nil {
 		return err
 	}
-	if serr == unix.EAGAIN {
+	if errors.Is(serr, unix.EAGAIN) {
 		return refusal(CodeTimeout, "the container's exec server does not answer")
 	}
 	if serr != nil {

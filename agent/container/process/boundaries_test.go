@@ -1,0 +1,99 @@
+package process_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/process"
+)
+
+func TestDirectoryInAHostPathIsHiddenAtAnyTarget(t *testing.T) {
+	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+		host := t.TempDir()
+		if err := os.MkdirAll(filepath.Join(host, "muster/data"), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		for target, seen := range map[string]string{"/tmp/no\u00a0break": "/tmp/no*break", "/": "/.."} {
+			b.expect("may ls "+seen+"/muster; may ls "+seen+"/muster/data", "yes no", func(c *container.ContainerConfig) {
+				c.Mounts, c.Hidden = []container.Mount{{Source: host, Target: target}}, []string{filepath.Join(host, "muster")}
+			})
+		}
+	})
+}
+
+func TestMountPointInAHiddenDirectoryRevealsNothing(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.needs("user")
+	b.expect("ls /usr/share", "message", func(c *container.ContainerConfig) {
+		c.Hidden, c.TerminationMessagePath = []string{"/usr/share"}, "/usr/share/message"
+	})
+}
+
+func TestLinkInAVolumeCreatesNoMountPointOnTheHost(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	b.needs("user")
+	volume, host := t.TempDir(), t.TempDir()
+	if err := os.Symlink("/opt", filepath.Join(volume, "link")); err != nil {
+		t.Fatal(err)
+	}
+	_, err := b.trySh("true", func(c *container.ContainerConfig) {
+		c.Mounts = []container.Mount{{Source: host, Target: "/opt"}, {Source: volume, Target: "/tmp/v"}}
+		c.TerminationMessagePath = "/tmp/v/link/message"
+	})
+	if made, _ := os.ReadDir(host); len(made) > 0 || !errors.Is(err, container.ErrCannotStart) {
+		t.Errorf("the host's directory has %v; got %v, want ErrCannotStart", made, err)
+	}
+}
+
+func TestMountPointCreatesNoControlGroup(t *testing.T) {
+	t.Parallel()
+	groups := cgroups(t)
+	b := newImageBench(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	if info, _ := b.Info(b.ctx); !info.Limits {
+		t.Skip("this agent has no control groups")
+	}
+	_, err := b.trySh("true", func(c *container.ContainerConfig) {
+		c.Mounts = []container.Mount{{Source: t.TempDir(), Target: "/sys/fs/cgroup/memory/new"}}
+	})
+	if !errors.Is(err, container.ErrCannotStart) {
+		t.Errorf("got %v, want ErrCannotStart", err)
+	}
+}
+
+func TestNullDeviceOfAnImageCannotBeChangedOrReplaced(t *testing.T) {
+	t.Parallel()
+	b := newImageBench(t, nil)
+	b.expect("may chmod 666 /dev/stdin", "no")
+	_, err := b.trySh("true", func(c *container.ContainerConfig) { c.TerminationMessagePath = "/dev/null" })
+	if !errors.Is(err, container.ErrCannotStart) || !strings.Contains(err.Error(), "/dev/null") {
+		t.Errorf("got %v, want ErrCannotStart for /dev/null", err)
+	}
+}
+
+func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
+	t.Parallel()
+	b := newBench(t)
+	c := b.sh("sleep 3600")
+	b.exec(c.ID, "cd $MUSTER_POD_DIR; (until test -e go; do sleep 0.01; done; kill -STOP $PPID; touch stopped) &")
+	if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	b.until("the stop of the exec server", func() bool {
+		_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "stopped"))
+		return err == nil
+	})
+	for range 800 { // more than the control socket and the supervisor's connections hold together
+		ctx, cancel := context.WithTimeout(b.ctx, 2*time.Millisecond)
+		b.Exec(ctx, c.ID, container.ExecConfig{Argv: []string{"true"}})
+		cancel()
+	}
+	b.until("the stop", func() bool { return b.StopContainer(b.ctx, c.ID, 0) == nil })
+}
