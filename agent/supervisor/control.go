@@ -130,10 +130,10 @@ func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) 
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {
 		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.
-		for err = unix.ECONNRESET; err == unix.ECONNRESET || err == unix.EINTR; {
+		for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
 			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
 		}
-		return err != unix.EAGAIN
+		return !errors.Is(err, unix.EAGAIN)
 	})
 	if err = errors.Join(rerr, err); err != nil {
 		return p, err

@@ -306,7 +306,7 @@ func makePath(path string, isDir bool, links int) error {
 	default:
 		err = unix.Mknod(path, unix.S_IFREG|0o644, 0)
 	}
-	if err == unix.EEXIST {
+	if errors.Is(err, unix.EEXIST) {
 		return nil
 	}
 	return os.NewSyscallError("create "+path, err)

@@ -111,7 +111,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	switch {
 	case m.HostPath && c.mapped():
 		// A file system without id mapping, such as NFS, stores the node's ids.
-		if err = mapIDs(fd, hostPathUsersFD); err == unix.EINVAL {
+		if err = mapIDs(fd, hostPathUsersFD); errors.Is(err, unix.EINVAL) {
 			err = nil
 		}
 	case !m.HostPath && c.Image != nil:
