@@ -620,6 +620,17 @@ func TestCallersWithoutRightsCauseOneLineASecond(t *testing.T) {
 	})
 }
 
+func TestAuditLogsAnUnknownRoleByItsNumber(t *testing.T) {
+	for role, want := range map[musterv1.Role]string{musterv1.Role_ROLE_ADMIN: "role=ROLE_ADMIN", 99: "role=99"} {
+		var b strings.Builder
+		req := &musterv1.CreateTokenRequest{Role: role}
+		Audit(t.Context(), slog.New(slog.NewTextHandler(&b, nil)), musterv1.ClusterService_CreateToken_FullMethodName, req, ErrDenied)
+		if !strings.Contains(b.String(), want) {
+			t.Errorf("logged %q, want %s", b.String(), want)
+		}
+	}
+}
+
 // nobody is a stream without a certificate.
 type nobody struct {
 	grpc.ServerStream
