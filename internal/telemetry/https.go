@@ -22,7 +22,7 @@ const (
 	// stopTimeout is how long requests in flight may take when the server stops.
 	stopTimeout = 2 * time.Second
 	// maxHeader bounds the header of a request, in bytes.
-	maxHeader = 64 << 10
+	maxHeader = 8 << 10
 	// readTimeout and writeTimeout limit a request and its answer: a peer may send and read slowly.
 	readTimeout, writeTimeout = 10 * time.Second, time.Minute
 	// maxConns limits the connections. Each takes up to 300 KiB before the server knows the peer, most of it for a client's certificates.
@@ -89,8 +89,11 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 		rest = http.NotFoundHandler()
 	}
 	mux.Handle("/", h.identified(rest))
+	// With HTTP/2 each connection could hold hundreds of requests, and maxConns would not limit the memory.
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
 	h.server = &http.Server{
-		Handler: mux, TLSConfig: cfg.TLS.Clone(),
+		Handler: mux, TLSConfig: cfg.TLS.Clone(), Protocols: &protocols,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: maxHeader,
 		ErrorLog: log.New(&errorLog{deps.Log}, "", 0),
 	}

@@ -331,6 +331,29 @@ func TestIdleConnectionsAreLimited(t *testing.T) {
 	}
 }
 
+func TestAConnectionHoldsOneSmallRequestAtATime(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := newAuthority(t)
+	defer serve(t, l, a, HTTPSConfig{MetricsAuth: AuthNone})()
+	client := identity.ClientTLS(a.cert, nil)
+	status, _, err := get(t, l.Addr().String(), client, "/healthz", strings.Repeat("x", 16<<10))
+	if status != http.StatusRequestHeaderFieldsTooLarge {
+		t.Errorf("a header of 16 KiB: status %d, %v", status, err)
+	}
+	client.NextProtos = []string{"h2", "http/1.1"}
+	conn, err := tls.Dial("tcp", l.Addr().String(), client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if got := conn.ConnectionState().NegotiatedProtocol; got != "http/1.1" {
+		t.Errorf("protocol %q, want http/1.1", got)
+	}
+}
+
 func TestAnUnknownMetricsAuthIsRefused(t *testing.T) {
 	if _, err := NewHTTPS(HTTPSConfig{MetricsAuth: "some"}, HTTPSDeps{}); err == nil || !strings.Contains(err.Error(), "--metrics-auth") {
 		t.Errorf("error %v", err)
