@@ -254,9 +254,12 @@ func TestAnAgentIsKnownByTheNameOfItsNewestCertificate(t *testing.T) {
 	defer l.Close()
 	holder := &identity.Holder{}
 	d := &dialer{join: []string{l.Addr().String()}, certificate: holder}
-	for serial := range int64(2) {
-		leaf := &x509.Certificate{SerialNumber: big.NewInt(serial)}
-		holder.Set(&tls.Certificate{Leaf: leaf})
+	for i := range 2 {
+		key, err := identity.NewKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		holder.Set(&tls.Certificate{PrivateKey: key})
 		conn, err := d.dial(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -268,8 +271,8 @@ func TestAnAgentIsKnownByTheNameOfItsNewestCertificate(t *testing.T) {
 		}
 		hello := make([]byte, 512)
 		n, err := server.Read(hello)
-		if got := identity.FindAgentName(hello[:n]); err != nil || got != identity.AgentName(leaf) {
-			t.Errorf("certificate %d: asks for %q, %v", serial, got, err)
+		if got := identity.FindAgentName(hello[:n]); err != nil || got != identity.AgentTLS(nil, holder).ServerName {
+			t.Errorf("certificate %d: asks for %q, %v", i, got, err)
 		}
 		conn.Close()
 		server.Close()

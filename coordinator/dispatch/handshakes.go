@@ -44,7 +44,8 @@ const (
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents has the names by which known agents ask for the coordinator.
+	// agents has the names by which known agents ask for the coordinator. A name can be overheard, so it is valid for one connection,
+	// and again after each handshake with a node's certificate.
 	agents *lru.Cache[string, struct{}]
 	// places are for known agents, claimed for other connections that claim to be agents. These wait for at most patience.
 	places, claimed places
@@ -86,7 +87,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	if len(info.State.PeerCertificates) > 0 {
 		conn.Release()
 		if p, err := identity.FromTLS(&info.State); err == nil && p.Kind == identity.KindNode {
-			h.agents.Add(identity.AgentName(info.State.PeerCertificates[0]), struct{}{})
+			h.agents.Add(identity.FindAgentName([]byte(info.State.ServerName)), struct{}{})
 		}
 		return secure, info, nil
 	}
@@ -105,13 +106,16 @@ func (h *Handshakes) shake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo,
 	}
 	if name := identity.FindAgentName(first[:n]); name != "" {
 		turns, patience := h.claimed, h.patience
-		if name != identity.ToAgents && h.agents.Contains(name) {
+		if name != identity.ToAgents && h.agents.Remove(name) {
 			conn.Release()
 			turns, patience = h.places, ConnectionTimeout
 		}
 		ctx, cancel := context.WithTimeout(h.life, patience)
 		defer cancel()
-		if leave, err := turns.enter(ctx, shakeLimit); err == nil {
+		resume := conn.Pause(cancel)
+		leave, err := turns.enter(ctx, shakeLimit)
+		resume()
+		if err == nil {
 			defer leave()
 		}
 		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // the wait does not count

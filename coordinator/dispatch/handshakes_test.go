@@ -2,7 +2,9 @@ package dispatch
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -101,24 +103,86 @@ func TestAgentsWaitForEachOthersHandshakesAndNobodyElseDoes(t *testing.T) {
 	}
 }
 
+// mustTake checks how long a client's handshake takes, in a synctest bubble.
+func (h *Handshakes) mustTake(t *testing.T, who string, client *tls.Config, want time.Duration) {
+	t.Helper()
+	begun := time.Now()
+	err := <-h.dial(t, client)
+	if took := time.Since(begun); err != nil || took != want {
+		t.Errorf("%s: in after %v, %v; want %v", who, took, err, want)
+	}
+	synctest.Wait()
+}
+
+func agentTLS(ca *x509.Certificate, cert *tls.Certificate) *tls.Config {
+	holder := &identity.Holder{}
+	holder.Set(cert)
+	return identity.AgentTLS(ca, holder)
+}
+
 func TestStrangersKeepNoAgentOutForLongAndAKnownOneNotAtAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server, node, leave := shaker(t)
 		defer leave()
-		holder := &identity.Holder{}
-		holder.Set(node.TLS())
-		old := identity.AgentTLS(node.CA, holder)
-		old.ServerName = identity.ToAgents // earlier versions have no name of their own
-		for _, row := range []struct {
-			client *tls.Config
-			want   time.Duration
-		}{{old, patience}, {identity.AgentTLS(node.CA, holder), 0}} {
-			begun := time.Now()
-			err := <-server.dial(t, row.client)
-			if took := time.Since(begun); err != nil || took != row.want {
-				t.Errorf("in after %v, %v; want %v", took, err, row.want)
-			}
+		agent := agentTLS(node.CA, node.TLS())
+		server.mustTake(t, "a new agent", agent, patience)
+		server.mustTake(t, "its second connection", agent, 0)
+		server.mustTake(t, "its third connection", agent, 0)
+	})
+}
+
+func TestAStrangerDoesNotPassAsAKnownAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, node, leave := shaker(t)
+		defer leave()
+		defer server.Stop()
+		agent := agentTLS(node.CA, node.TLS())
+		server.mustTake(t, "the agent", agent, patience)
+		stranger := func(name string) *tls.Config {
+			c := identity.AgentTLS(node.CA, nil)
+			c.ServerName = name
+			return c
+		}
+
+		// The agent's HTTPS port shows its certificate to every caller.
+		public := *node.TLS()
+		var err error
+		if public.PrivateKey, err = identity.NewKey(); err != nil {
+			t.Fatal(err)
+		}
+		server.mustTake(t, "a stranger with the certificate", stranger(agentTLS(node.CA, &public).ServerName), patience)
+
+		// The name crosses the network in plain text.
+		server.mustTake(t, "the first use of an overheard name", stranger(agent.ServerName), 0)
+		server.mustTake(t, "the second use", stranger(agent.ServerName), patience)
+	})
+}
+
+func TestWaitingStrangersMakeRoomForAKnownAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server, node, leave := shaker(t)
+		defer leave()
+		defer server.Stop()
+		agent := agentTLS(node.CA, node.TLS())
+		server.mustTake(t, "a new agent", agent, patience)
+
+		const room = 10
+		server.limit.Total = room * waitingCost
+		var waiting atomic.Int32
+		for range 3 * room {
+			ours, theirs := net.Pipe()
+			defer theirs.Close()
+			waiting.Add(1)
+			go func() {
+				defer waiting.Add(-1)
+				_, _, _ = server.ServerHandshake(ours)
+			}()
+			_, _ = theirs.Write([]byte(identity.ToAgents))
 			synctest.Wait()
 		}
+		if n := waiting.Load(); n > room {
+			t.Errorf("%d connections wait, want at most %d", n, room)
+		}
+		server.mustTake(t, "the known agent", agent, 0)
 	})
 }

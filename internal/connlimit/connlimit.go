@@ -40,6 +40,7 @@ type Conn struct {
 	// These belong to limit.mu.
 	cost   int
 	silent *list.Element // in the source's list, while the server waits for the peer
+	cancel func()        // set during a pause
 }
 
 // Listener counts all connections of a listener.
@@ -91,6 +92,21 @@ func (c *Conn) Release() {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
 	c.releaseLocked()
+}
+
+// Pause counts a connection as silent until resume is called, for a server that queues it without reading. If the limit closes the
+// connection during the pause, it calls cancel, which must not block or use the limit.
+func (c *Conn) Pause(cancel func()) (resume func()) {
+	c.limit.mu.Lock()
+	defer c.limit.mu.Unlock()
+	c.cancel = cancel
+	c.waitLocked()
+	return func() {
+		c.limit.mu.Lock()
+		defer c.limit.mu.Unlock()
+		c.cancel = nil
+		c.heardLocked()
+	}
 }
 
 // Close implements net.Conn.
@@ -178,6 +194,9 @@ func (c *Conn) chargeLocked(bytes int) (over []*Conn) {
 			worst = first.Value.(*Conn)
 		}
 		worst.releaseLocked()
+		if worst.cancel != nil {
+			worst.cancel()
+		}
 		over = append(over, worst)
 	}
 	return over

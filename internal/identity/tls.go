@@ -64,7 +64,7 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c.ServerName = ToAgents
 	if h != nil {
 		if cert := h.Get(); cert != nil {
-			c.ServerName = AgentName(cert.Leaf)
+			c.ServerName = agentName(cert)
 		}
 	}
 	return c
@@ -73,10 +73,14 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // agentLabel is the length of an agent's own label.
 const agentLabel = 32
 
-// AgentName is the name by which the agent with this certificate asks for a coordinator: ToAgents with a label in front. Strangers can't
-// know it, because the certificate's serial number is random and TLS encrypts certificates.
-func AgentName(cert *x509.Certificate) string {
-	sum := sha256.Sum256(cert.SerialNumber.Bytes())
+// agentName is the name by which the agent with this certificate asks for a coordinator: ToAgents with a label in front. The label is
+// derived from the private key, because the agent's HTTPS port shows the certificate to every caller.
+func agentName(cert *tls.Certificate) string {
+	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
+	if err != nil {
+		return ToAgents // the handshake reports an unusable key
+	}
+	sum := sha256.Sum256(append([]byte(ToAgents), key...))
 	return hex.EncodeToString(sum[:agentLabel/2]) + "." + ToAgents
 }
 
