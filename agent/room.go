@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 const (
@@ -87,7 +89,7 @@ func (r *room) check() {
 	signal(r.changed)
 }
 
-// usable checks that a small file can be written and synced in a directory, and that there is room for more.
+// usable checks that a small file can be written and synced in a data directory, and that there is room for more.
 func usable(dir string, again bool) error {
 	f, err := os.CreateTemp(dir, ".room-")
 	if err != nil {
@@ -95,6 +97,9 @@ func usable(dir string, again bool) error {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
+	if !datadir.Is(dir) { // an unmounted disk leaves an empty directory, and saving state creates a deleted one again
+		return fmt.Errorf("%s has lost its content: %w", dir, fs.ErrNotExist)
+	}
 	if _, err := f.Write(make([]byte, 4096)); err != nil {
 		return err
 	}

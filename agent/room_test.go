@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 func TestANodeNeedsRoomForPodsToStart(t *testing.T) {
@@ -60,11 +62,20 @@ func TestAMissingDataDirectoryIsNoticedAndItsReturnToo(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.check()
+	if r.Why() != "its data directory is missing" {
+		t.Fatalf("with an empty directory in its place: %q", r.Why())
+	}
+	lock, err := datadir.Lock(dir, datadir.Agent, "n1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	r.check()
 	if r.Why() != "" {
 		t.Errorf("with the directory again: %q", r.Why())
 	}
 	<-r.changed
-	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+	if left, err := filepath.Glob(filepath.Join(dir, ".room-*")); err != nil || len(left) > 0 {
 		t.Errorf("a check leaves %v behind (%v)", left, err)
 	}
 }
