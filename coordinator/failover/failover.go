@@ -91,13 +91,13 @@ type Witness struct {
 }
 
 // Stands tells whether the witness need not be asked again yet: it hears nothing, and has just said so.
-func (w *Witness) Stands(now time.Duration) bool { return w.silent() && now-w.At < AnswerStands }
+func (w *Witness) Stands(now time.Duration) bool { return w.Silent() && now-w.At < AnswerStands }
 
 // Outdated tells whether the witness has not been asked for long: others have their say.
 func (w *Witness) Outdated(now time.Duration) bool { return now-w.At >= AnswerStands*3/2 }
 
-// silent tells whether the witness has heard nothing at all.
-func (w *Witness) silent() bool { return !w.AgentAnswered && !w.Guard.answered() }
+// Silent reports whether the witness has heard nothing at all.
+func (w *Witness) Silent() bool { return !w.AgentAnswered && !w.Guard.answered() }
 
 // Signs are what is known of one node now.
 type Signs struct {
@@ -431,12 +431,12 @@ func (n *node) absent(s *Signs, in *Input) (v spec.Verdict, cause string, known 
 			return spec.VerdictAgentDown, why + ", the guard says that the agent is down", true
 		case w.Guard == GuardNothingLeft:
 			return spec.VerdictLost, why + ", the guard says that nothing is left", true
-		case w.silent():
+		case w.Silent():
 			silent++
 			domains[w.Domain] = true
 		}
 	}
-	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.silent() })
+	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	switch {
 	case s.Guard == GuardAgentDown:
 		return spec.VerdictAgentDown, why + ", the guard says that the agent is down", true
@@ -588,7 +588,7 @@ func (t *Tracker) brake(p *Plan, in *Input, lost map[string]string) {
 // confirmed tells whether a loss is corroborated, or was before and nobody has heard the node since: each time a few others are asked.
 func (t *Tracker) confirmed(s *Signs, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
-	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.silent() })
+	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
 }
 
@@ -613,7 +613,7 @@ func (t *Tracker) corroborated(s *Signs, in *Input) bool {
 	for i := range s.Witnesses {
 		if w := &s.Witnesses[i]; others == 0 || w.Domain != s.Domain {
 			said++
-			if w.silent() {
+			if w.Silent() {
 				confirm++
 			}
 		}

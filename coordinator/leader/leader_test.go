@@ -40,6 +40,8 @@ type world struct {
 	// witnesses are members that are asked about every node and hear nothing; witnessAsked counts by member and node.
 	witnesses    []string
 	witnessAsked map[string]int
+	// hearing is a witness that does hear every node.
+	hearing string
 	// guardAsked counts by the guard's address.
 	guardAsked map[string]int
 	moved      []*spec.Failover
@@ -100,7 +102,7 @@ func (w *world) witness(_ context.Context, q Inquiry, heard func(failover.Witnes
 	for _, member := range w.witnesses {
 		if !q.Known[member] {
 			w.witnessAsked[member+" about "+q.Node.Name]++
-			heard(failover.Witness{Member: member, Guard: failover.GuardSilent})
+			heard(failover.Witness{Member: member, Guard: failover.GuardSilent, AgentAnswered: member == w.hearing})
 		}
 	}
 	return len(w.witnesses)
@@ -773,6 +775,31 @@ func TestAMassLossFreezesFailoverUntilSomebodyResumesIt(t *testing.T) {
 		}
 		if moved < 8 {
 			t.Errorf("%d pods moved after resume, want those that fit on the last node", moved)
+		}
+	})
+}
+
+// Other witnesses are chosen when members return to the gossip, as they do after an outage.
+func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
+	lead(t, 5, func(w *world) {
+		w.mu.Lock()
+		w.dead["n0"], w.guard["n0"], w.hearing = w.now(), failover.GuardSilent, "n1"
+		w.mu.Unlock()
+		for _, step := range []struct {
+			answer []string
+			want   spec.Verdict
+		}{
+			{[]string{"n1", "n2", "n3"}, spec.VerdictUnreachable},
+			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // the answer of n1 may only be lost
+			{[]string{"n2", "n3", "n4"}, spec.VerdictLost},
+		} {
+			w.mu.Lock()
+			w.witnesses = step.answer
+			w.mu.Unlock()
+			time.Sleep(3 * time.Second)
+			if n, _ := fleet.LookupNode(w.cache.View(), "n0"); n.Verdict() != step.want {
+				w.t.Errorf("%v answer: the node is %s, want %s", step.answer, n.Verdict(), step.want)
+			}
 		}
 	})
 }

@@ -3,6 +3,7 @@ package leader
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -286,7 +287,8 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 	ts.running, ts.last = true, now
 	node := *n
 	q := Inquiry{Node: &node, Most: witnesses, Known: map[string]bool{}}
-	if t.plan.Frozen != "" { // many are asked about many: first who has not said yet
+	frozen := t.plan.Frozen != ""
+	if frozen { // many are asked about many: first who has not said yet
 		q.Turn = int(now / failover.AnswerStands)
 		for member, w := range ts.witnesses {
 			q.Known[member] = w.Stands(now)
@@ -314,6 +316,10 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 			})
 			t.mu.Lock()
 			ts.asked = asked
+			if asked >= witnesses && !frozen {
+				// All chosen witnesses have answered. Earlier ones are not asked again, so their signs of life would only delay the verdict.
+				maps.DeleteFunc(ts.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
+			}
 			t.mu.Unlock()
 		})
 		asking.Wait()
