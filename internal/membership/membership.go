@@ -128,6 +128,8 @@ type Membership struct {
 	list    *memberlist.Memberlist
 	leaving bool
 	members map[string]Member
+	// largest is the most members that there were before any were pruned.
+	largest int
 	// order names the members of which Changed has not been told, each once, in the order of their first change.
 	order []string
 	clash clash
@@ -218,7 +220,7 @@ func (m *Membership) connect() error {
 	if advertise.IsUnspecified() {
 		return fmt.Errorf("listening on %s: say with an advertised address how others reach this machine", at)
 	}
-	c.Transport = newTransport(m.cfg.Sockets, c.Logger)
+	c.Transport = newTransport(m.cfg.Sockets, c.Logger, m.size)
 	c.AdvertiseAddr, c.AdvertisePort = advertise.String(), int(at.Port())
 	m.addr = net.JoinHostPort(c.AdvertiseAddr, strconv.Itoa(c.AdvertisePort))
 	return nil
@@ -341,6 +343,13 @@ func (m *Membership) Members() []Member {
 	return members
 }
 
+// size returns the most members that were known at a time, so that a cluster's parts can meet again after a long partition.
+func (m *Membership) size() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return max(m.largest, len(m.members))
+}
+
 // Member returns one member; false when nothing is known of it.
 func (m *Membership) Member(name string) (Member, bool) {
 	m.mu.Lock()
@@ -381,6 +390,7 @@ func (m *Membership) ping(name, address string) (time.Duration, error) {
 func (m *Membership) prune(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.largest = max(m.largest, len(m.members))
 	var gone []Member
 	for _, member := range m.members {
 		if member.State != Alive {

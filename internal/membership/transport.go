@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"net/netip"
@@ -27,6 +28,9 @@ const (
 	maxStreams = 12 << 20
 	// streamCost is what a stream takes besides.
 	streamCost = 16 << 10
+	// One incoming stream may send streamBase bytes, and streamPerMember for each member known here: it carries the sender's list of members.
+	// A new member of a large cluster gets that list by its own join, which is not limited.
+	streamBase, streamPerMember = 256 << 10, 1 << 10
 	// listenRetry is the pause after an error of the network.
 	listenRetry = 100 * time.Millisecond
 )
@@ -95,6 +99,8 @@ type transport struct {
 	log     *log.Logger
 	packets chan *memberlist.Packet
 	streams chan net.Conn
+	// members returns the size of the cluster.
+	members func() int
 
 	ctx  context.Context // ends with Shutdown
 	stop context.CancelFunc
@@ -103,8 +109,8 @@ type transport struct {
 
 var _ memberlist.Transport = (*transport)(nil)
 
-func newTransport(s *Sockets, log *log.Logger) *transport {
-	t := &transport{Sockets: s, log: log, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn)}
+func newTransport(s *Sockets, log *log.Logger, members func() int) *transport {
+	t := &transport{Sockets: s, log: log, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), members: members}
 	t.ctx, t.stop = context.WithCancel(context.Background())
 	t.done.Go(t.receive)
 	t.done.Go(t.accept)
@@ -147,10 +153,18 @@ func (t *transport) accept() {
 		case <-t.ctx.Done():
 			conn.Close()
 			return
-		case t.streams <- conn:
+		case t.streams <- limitedStream{conn, io.LimitReader(conn, int64(streamBase+streamPerMember*t.members()))}:
 		}
 	}
 }
+
+// limitedStream is a connection that is read through a limit.
+type limitedStream struct {
+	net.Conn
+	limited io.Reader
+}
+
+func (s limitedStream) Read(b []byte) (int, error) { return s.limited.Read(b) }
 
 // again tells, after a pause, whether to go on after an error.
 func (t *transport) again(err error) bool {

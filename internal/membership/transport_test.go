@@ -20,7 +20,7 @@ func network(t *testing.T, at string) *transport {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := newTransport(s, log.New(io.Discard, "", 0))
+	n := newTransport(s, log.New(io.Discard, "", 0), func() int { return 5000 })
 	t.Cleanup(func() { _ = n.Shutdown() })
 	return n
 }
@@ -137,6 +137,28 @@ func TestUnfinishedStreamsAreLimitedAndALargeClustersStateFits(t *testing.T) {
 	}
 }
 
+func TestAStreamToASmallClusterIsShort(t *testing.T) {
+	s, err := Bind("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newTransport(s, log.New(io.Discard, "", 0), func() int { return 10 })
+	t.Cleanup(func() { _ = n.Shutdown() })
+	out, err := n.DialTimeout(n.Address(), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		defer out.Close()
+		_, _ = out.Write(make([]byte, 1<<20))
+	}()
+	in := <-n.StreamCh()
+	defer in.Close()
+	if got, _ := io.Copy(io.Discard, in); got != 266<<10 {
+		t.Errorf("read %d KiB, want 266", got>>10)
+	}
+}
+
 func TestWhatComesBeforeThereIsAMembershipWaits(t *testing.T) {
 	a := network(t, "127.0.0.1:0")
 	s, err := Bind("127.0.0.1:0")
@@ -151,7 +173,7 @@ func TestWhatComesBeforeThereIsAMembershipWaits(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	b := newTransport(s, a.log)
+	b := newTransport(s, a.log, a.members)
 	t.Cleanup(func() { _ = b.Shutdown() })
 	if p := <-b.PacketCh(); string(p.Buf) != "early" {
 		t.Errorf("%q", p.Buf)
