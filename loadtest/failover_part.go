@@ -225,11 +225,16 @@ func (f *failover) measure(ctx context.Context) error {
 
 // pod is what all pods are.
 func (f *failover) pod() spec.PodSpec {
+	program := f.job.Writer[0] // mounted because it may be below /tmp, and pods have their own /tmp
 	return spec.PodSpec{
 		Containers: []spec.Container{{
-			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.writers()), Mounts: []spec.Mount{{Volume: "writers", Path: f.writers()}},
+			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.writers()),
+			Mounts: []spec.Mount{{Volume: "writers", Path: f.writers()}, {Volume: "program", Path: program}},
 		}},
-		Volumes:          []spec.Volume{{Name: "writers", HostPath: f.writers(), HostPathType: "Directory"}},
+		Volumes: []spec.Volume{
+			{Name: "writers", HostPath: f.writers(), HostPathType: "Directory"},
+			{Name: "program", HostPath: program, HostPathType: "File"},
+		},
 		TerminationGrace: time.Second,
 	}
 }
