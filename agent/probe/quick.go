@@ -544,7 +544,7 @@ func (w *waiting) take(to netip.AddrPort) (s socket) {
 	return socket{fd: -1}
 }
 
-// keep takes the socket of an attempt that succeeded, if the peer has closed its side. Other connections are closed in order.
+// keep takes the socket of an attempt that succeeded, if the peer has closed its side. Other sockets are closed.
 func (w *waiting) keep(c *conn) {
 	if c.answer.Outcome != spec.OutcomeSuccess || !c.peerClosed || !c.to.Addr().Is4() || disconnect(c.fd) != nil {
 		return

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"syscall"
 	"testing"
 	"time"
 
@@ -70,11 +71,14 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 	for name, tc := range map[string]struct {
 		question *Question
 		exact    bool
+		// halfClose makes the server close its side with its answer, and read on.
+		halfClose bool
 	}{
-		"tcp, the quick way":  {tcp, false},
-		"tcp, net":            {tcp, true},
-		"http, the quick way": {get(port, nil), false},
-		"http, net/http":      {get(port, nil), true},
+		"http, half closed":   {get(port, nil), false, true},
+		"tcp, the quick way":  {tcp, false, false},
+		"tcp, net":            {tcp, true, false},
+		"http, the quick way": {get(port, nil), false, false},
+		"http, net/http":      {get(port, nil), true, false},
 	} {
 		a, answer := New(nil), make(chan Answer, 1)
 		a.exact = tc.exact
@@ -88,7 +92,14 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 			if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
+			if tc.halfClose { // the answer and the end go in one packet
+				raw, _ := c.(*net.TCPConn).SyscallConn()
+				_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_CORK, 1) })
+			}
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+			if tc.halfClose {
+				_ = c.(*net.TCPConn).CloseWrite()
+			}
 		}
 		if got := <-answer; got.Outcome != spec.OutcomeSuccess {
 			t.Errorf("%s: %+v", name, got)

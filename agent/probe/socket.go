@@ -24,9 +24,12 @@ func connect(fd int, to netip.AddrPort) error {
 	return call(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// disconnect resets a connection and leaves the socket as if it had just been opened. Use it only once the peer has closed its side: one
-// that still reads would get an error where the end of the connection is meant.
+// disconnect closes a connection in order, and leaves the socket as if it had just been opened. The peer must have closed its side:
+// otherwise it gets a reset.
 func disconnect(fd int) error {
+	if err := call(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
+		return err
+	}
 	at := unix.RawSockaddrInet4{Family: unix.AF_UNSPEC}
 	return call(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
