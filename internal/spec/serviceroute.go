@@ -1,0 +1,54 @@
+package spec
+
+import (
+	"net/netip"
+	"time"
+)
+
+// ServiceUpdate tells a node how the cluster's Services have changed. Receivers may keep its contents and must not modify them.
+type ServiceUpdate struct {
+	// Full means that Services has all of them. The first update of a session is full.
+	Full bool
+	// CIDR contains every cluster IP. It is invalid if the coordinator allocates none.
+	CIDR netip.Prefix
+	// Services are the new and the changed ones.
+	Services map[ObjectName]*ServiceRoute
+	// Removed are the deleted ones. Apply them first: one of Services may have taken over an address or a node port.
+	Removed []ObjectName
+}
+
+// ServiceRoute is what a node needs to know to resolve a Service's name and to forward its traffic.
+type ServiceRoute struct {
+	// ClusterIP is the virtual IPv4 address. It is invalid for headless and ExternalName Services.
+	ClusterIP netip.Addr
+	// ExternalName is the host name that the Service is an alias for, or empty.
+	ExternalName string
+	// Ports are in the Service's order.
+	Ports []RoutePort
+	// Endpoints are the ready ones, sorted by address, without Pod and PodUID. Node may be empty for those that users wrote.
+	Endpoints []Endpoint
+	// Affinity is how long an idle client stays with its endpoint; 0 means no session affinity.
+	Affinity time.Duration
+	// InternalLocal and ExternalLocal restrict traffic to the cluster IP and to the node ports to the endpoints on the same node.
+	InternalLocal, ExternalLocal bool
+}
+
+// RoutePort is a port of a ServiceRoute.
+type RoutePort struct {
+	// Name is unique in the Service and may be empty. Protocol is TCP or UDP.
+	Name, Protocol string
+	// Port is the port of the cluster IP. NodePort is the port of every node's address, or 0.
+	Port, NodePort int32
+	// DirectPort is the port for clients that dial pods directly. To forward traffic use Endpoint.TargetPort: pods may differ.
+	DirectPort int32
+}
+
+// TargetPort returns the endpoint's port for a port of its Service, or false if the endpoint does not serve that port.
+func (e Endpoint) TargetPort(p RoutePort) (int32, bool) {
+	for _, has := range e.Ports {
+		if has.Name == p.Name && has.Protocol == p.Protocol {
+			return has.Port, true
+		}
+	}
+	return 0, false
+}
