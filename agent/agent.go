@@ -339,7 +339,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		Node: cfg.Node, Life: leases.Life(), Version: version.Version,
 		Facts: a.facts(address, listens, mode, info, images, inventory, keeper, room, leases.Life().Instance), FactsChanged: room.changed,
 		Moved: address.lost, Dial: dial, Welcomed: talk.welcomed,
-		Network: networkTold(flat, resolver, log), Services: tellNames(names),
+		Network: networkTold(flat, resolver, log), Services: names.Update,
 	}, session.Deps{
 		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
 		Images: runtime.Images(), Standby: ahead.Set,

@@ -7,7 +7,6 @@ import (
 
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/network/hostgw"
-	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -24,13 +23,6 @@ func namesAt(number int) dns.Address {
 func mayAsk(flat *hostgw.Network, own func() netip.Addr) func(netip.Addr) bool {
 	return func(from netip.Addr) bool {
 		return from.IsLoopback() || from == own() || flat != nil && flat.Has(from)
-	}
-}
-
-// tellNames hands what the coordinator says of Services to whoever answers for them.
-func tellNames(names *dns.Names) func(session.Services) {
-	return func(s session.Services) {
-		names.Update(dns.Update{Full: s.Full, Services: s.Services, Ports: s.Ports, Removed: s.Removed})
 	}
 }
 

@@ -3,6 +3,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -36,6 +37,7 @@ import (
 	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
@@ -93,6 +95,8 @@ type Config struct {
 	LeaseTTL, AgentGrace time.Duration
 	// PodCIDR is what the networks of nodes' pods are cut from; the zero Prefix: podnet.Default.
 	PodCIDR netip.Prefix
+	// ServiceCIDR is the network of cluster IPs; the zero Prefix: servicenet.Choose.
+	ServiceCIDR netip.Prefix
 	// AllowProbeHosts are the networks that probes may reach besides their pod.
 	AllowProbeHosts []netip.Prefix
 	// Etcd is a cluster of one's own to keep the records in; nil: an etcd in this process.
@@ -125,7 +129,8 @@ func New(cfg Config) (*Coordinator, error) {
 	if !cfg.PodCIDR.IsValid() {
 		cfg.PodCIDR = netip.MustParsePrefix(podnet.Default)
 	}
-	if err := podnet.Check(cfg.PodCIDR); err != nil {
+	serviceCIDR := cmp.Or(cfg.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
+	if err := cmp.Or(podnet.Check(cfg.PodCIDR), servicenet.Check(serviceCIDR, cfg.PodCIDR)); err != nil {
 		return nil, err
 	}
 	if cfg.Name == "" {
@@ -258,6 +263,11 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 		stop()
 		return g.Wait()
 	}
+	onLoopback := listener.Addr().(*net.TCPAddr).IP.IsLoopback()
+	serviceCIDR := cmp.Or(c.cfg.ServiceCIDR, servicenet.Choose(authority.ClusterID(), onLoopback, cache.View()))
+	if err := servicenet.CheckStored(serviceCIDR, cache.View()); err != nil {
+		return err
+	}
 	logUnreadable(cache.View(), log)
 	authority.Follow(cache.View)
 	if _, taken := fleet.LookupNode(cache.View(), c.cfg.Name); taken { // it joined while no coordinator had this name
@@ -340,7 +350,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	}
 	sessions = dispatch.New(dispatch.Config{
 		Owner: c.owner, ClusterID: authority.ClusterID(), Generation: generation, Version: version.Version, PodCIDR: c.cfg.PodCIDR,
-		GossipKey: authority.GossipKey(), GossipSeeds: func() []string { return []string{gossip.Address()} },
+		ServiceCIDR: serviceCIDR, GossipKey: authority.GossipKey(), GossipSeeds: func() []string { return []string{gossip.Address()} },
 	}, dispatch.Deps{
 		Store: records, Cache: cache, Leases: leases, Probes: table, Usage: used, Endpoints: behind, Events: writer, Authority: authority,
 		Guards:    guards,
@@ -352,7 +362,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	c.cfg.GossipListen = withPort(c.cfg.GossipListen, gossip.Address())
 	addresses := datadir.Addresses{Listen: at(listener.Addr()), HTTP: at(web.Addr()), Gossip: gossip.Address()}
 	services := api.New(api.Config{
-		Version: version.Version, ClusterID: authority.ClusterID(), LeaseTTL: c.cfg.LeaseTTL,
+		Version: version.Version, ClusterID: authority.ClusterID(), LeaseTTL: c.cfg.LeaseTTL, ServiceCIDR: serviceCIDR,
 		Addresses:  map[string]string{"listen": addresses.Listen, "http": addresses.HTTP, "gossip": addresses.Gossip},
 		Validation: spec.Options{AllowProbeHosts: c.cfg.AllowProbeHosts},
 	}, api.Deps{
@@ -381,6 +391,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	g.Go(func() error { return writer.Run(work) })
 	g.Go(func() error { return record(work, recorder, writer) })
 	g.Go(func() error { return behind.Run(work) })
+	g.Go(func() error { services.UpgradeServices(work); return nil })
 	g.Go(func() error { return guards.Run(work) })
 	g.Go(func() error { return sessions.Run(work) })
 	// What agents need is there before they are let in, and before anybody counts as late. Who is told to stop meanwhile stops below.

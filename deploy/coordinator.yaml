@@ -64,3 +64,6 @@ data-dir: /var/lib/muster/coordinator
 # the IPv4 network, /8 to /24, that pods have addresses of: a /24 for each node; nodes keep what
 # they have
 #pod-cidr: "10.77.0.0/16"
+
+# the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later
+#service-cidr: "10.96.0.0/16"

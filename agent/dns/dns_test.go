@@ -35,11 +35,13 @@ func endpoint(ip, host string, ports ...string) spec.Endpoint {
 	return e
 }
 
-func shop() Update {
-	return Update{Full: true, Services: map[spec.ObjectName][]spec.Endpoint{
-		{Namespace: "shop", Name: "web"}:   {endpoint("10.77.1.3", "web-a", "http TCP 8080"), endpoint("10.77.2.3", "web-b", "http TCP 8081", "stats UDP 9")},
-		{Namespace: "shop", Name: "empty"}: nil,
-		{Namespace: "six", Name: "six"}:    {endpoint("fd00::1", "six.a")},
+func headless(all ...spec.Endpoint) *spec.ServiceRoute { return &spec.ServiceRoute{Endpoints: all} }
+
+func shop() spec.ServiceUpdate {
+	return spec.ServiceUpdate{Full: true, Services: map[spec.ObjectName]*spec.ServiceRoute{
+		{Namespace: "shop", Name: "web"}:   headless(endpoint("10.77.1.3", "web-a", "http TCP 8080"), endpoint("10.77.2.3", "web-b", "http TCP 8081", "stats UDP 9")),
+		{Namespace: "shop", Name: "empty"}: headless(),
+		{Namespace: "six", Name: "six"}:    headless(endpoint("fd00::1", "six.a")),
 	}}
 }
 
@@ -115,11 +117,11 @@ func TestAnAddressHasTheNameOfItsPodWhileItIsBehindAService(t *testing.T) {
 		t.Errorf("%s is %q", ip, got)
 	}
 	web := spec.ObjectName{Namespace: "shop", Name: "web"}
-	names.Update(Update{Services: map[spec.ObjectName][]spec.Endpoint{web: {endpoint("10.77.1.3", "web-a")}}})
+	names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{web: headless(endpoint("10.77.1.3", "web-a"))}})
 	if got := names.host(ip); got != "" {
 		t.Errorf("%s is still %q", ip, got)
 	}
-	names.Update(Update{Removed: []spec.ObjectName{web}})
+	names.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{web}})
 	if got := names.host(netip.MustParseAddr("10.77.1.3")); got != "" {
 		t.Errorf("after the Service was removed: %q", got)
 	}
@@ -133,8 +135,8 @@ func TestAnAddressHasTheNameOfItsPodWhileItIsBehindAService(t *testing.T) {
 // TestNamesAreWhatWasSaidLast holds that changes, in whatever order, leave what a full set would.
 func TestNamesAreWhatWasSaidLast(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		names, want := NewNames(), map[spec.ObjectName][]spec.Endpoint{}
-		names.Update(Update{Full: true})
+		names, want := NewNames(), map[spec.ObjectName]*spec.ServiceRoute{}
+		names.Update(spec.ServiceUpdate{Full: true})
 		name := rapid.Custom(func(t *rapid.T) spec.ObjectName {
 			return spec.ObjectName{Namespace: rapid.SampledFrom([]string{"a", "b"}).Draw(t, "namespace"), Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "name")}
 		})
@@ -142,18 +144,18 @@ func TestNamesAreWhatWasSaidLast(t *testing.T) {
 			n := name.Draw(t, "service")
 			if rapid.Bool().Draw(t, "removed") {
 				delete(want, n)
-				names.Update(Update{Removed: []spec.ObjectName{n}})
+				names.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{n}})
 				continue
 			}
 			var all []spec.Endpoint
 			for _, last := range rapid.SliceOfNDistinct(rapid.IntRange(1, 5), 0, 3, rapid.ID[int]).Draw(t, "pods") {
 				all = append(all, endpoint(fmt.Sprintf("10.0.0.%d", last), fmt.Sprintf("pod-%d", last)))
 			}
-			want[n] = all
-			names.Update(Update{Services: map[spec.ObjectName][]spec.Endpoint{n: all}})
+			want[n] = headless(all...)
+			names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{n: want[n]}})
 		}
 		full := NewNames()
-		full.Update(Update{Full: true, Services: want})
+		full.Update(spec.ServiceUpdate{Full: true, Services: want})
 		for _, namespace := range []string{"a", "b"} {
 			for _, service := range []string{"x", "y", "z"} {
 				q := dns.Question{Name: service + "." + namespace + ".svc.cluster.local.", Qtype: dns.TypeA, Qclass: dns.ClassINET}
@@ -239,7 +241,7 @@ func TestAnAnswerIsCutToWhatIsTakenAndWholeOverTCP(t *testing.T) {
 		many = append(many, endpoint(fmt.Sprintf("10.77.9.%d", i), fmt.Sprintf("pod-%d", i)))
 	}
 	_, at := serve(t, Config{}, func(s *Server) {
-		s.names.Update(Update{Services: map[spec.ObjectName][]spec.Endpoint{{Namespace: "shop", Name: "many"}: many}})
+		s.names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{{Namespace: "shop", Name: "many"}: headless(many...)}})
 	})
 	const name = "many.shop.svc.cluster.local."
 	if m := ask(t, "udp", at, name, dns.TypeA, nil); !m.Truncated || size(m) > dns.MinMsgSize || len(m.Answer) == 0 {

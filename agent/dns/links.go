@@ -9,27 +9,18 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxLinkBytes limits the service links of a container to about 300 Services. In Kubernetes a large namespace can make every exec fail
+// maxLinkBytes limits the service links of a container to about 120 Services. In Kubernetes a large namespace can make every exec fail
 // with E2BIG.
 const maxLinkBytes = 32 << 10
 
-// ServiceLinks returns NAME_SERVICE_HOST, NAME_SERVICE_PORT and NAME_SERVICE_PORT_PORTNAME for the Services of a namespace that have
-// ports, as "NAME=value". Services are sorted by name, and those beyond 32 KiB are omitted. known is false before the first full update.
+// ServiceLinks returns the variables for the Services of a namespace, as "NAME=value". Services are sorted by name, and those beyond
+// 32 KiB are omitted. known is false before the first full update.
 func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	size := 0
-	for _, service := range slices.Sorted(maps.Keys(n.ports[namespace])) {
-		ports, prefix := n.ports[namespace][service], variableName(service)+"_SERVICE_"
-		own := []string{
-			prefix + "HOST=" + service + "." + namespace + "." + strings.TrimSuffix(services, "."),
-			fmt.Sprintf("%sPORT=%d", prefix, ports[0].Port),
-		}
-		for _, p := range ports {
-			if p.Name != "" {
-				own = append(own, fmt.Sprintf("%sPORT_%s=%d", prefix, variableName(p.Name), p.Port))
-			}
-		}
+	for _, service := range slices.Sorted(maps.Keys(n.all[namespace])) {
+		own := serviceLinks(namespace, service, n.all[namespace][service], n.virtual)
 		if size += len(strings.Join(own, " ")); size > maxLinkBytes {
 			break
 		}
@@ -40,15 +31,40 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-func (n *Names) setPortsLocked(name spec.ObjectName, ports []spec.EndpointPort) {
-	if len(ports) == 0 {
-		if delete(n.ports[name.Namespace], name.Name); len(n.ports[name.Namespace]) == 0 {
-			delete(n.ports, name.Namespace)
+// serviceLinks returns the kubelet's variables for a Service with a working virtual address. Another Service gets only NAME_SERVICE_*,
+// with its DNS name and the pods' ports.
+func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
+	if len(r.Ports) == 0 {
+		return nil
+	}
+	add := func(suffix string, value any) {
+		links = append(links, fmt.Sprintf("%s_%s=%v", variableName(service), suffix, value))
+	}
+	host := service + "." + namespace + "." + strings.TrimSuffix(services, ".")
+	if virtual = virtual && r.ClusterIP.IsValid(); virtual {
+		host = r.ClusterIP.String()
+	}
+	add("SERVICE_HOST", host)
+	for i, p := range r.Ports {
+		port := p.DirectPort
+		if virtual {
+			port = p.Port
+			protocol, prefix := strings.ToLower(p.Protocol), fmt.Sprintf("PORT_%d_%s", port, p.Protocol)
+			url := fmt.Sprintf("%s://%s:%d", protocol, host, port)
+			if i == 0 {
+				add("PORT", url)
+			}
+			add(prefix, url)
+			add(prefix+"_PROTO", protocol)
+			add(prefix+"_PORT", port)
+			add(prefix+"_ADDR", host)
 		}
-		return
+		if i == 0 {
+			add("SERVICE_PORT", port)
+		}
+		if p.Name != "" {
+			add("SERVICE_PORT_"+variableName(p.Name), port)
+		}
 	}
-	if n.ports[name.Namespace] == nil {
-		n.ports[name.Namespace] = map[string][]spec.EndpointPort{}
-	}
-	n.ports[name.Namespace][name.Name] = ports
+	return links
 }

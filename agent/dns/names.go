@@ -1,10 +1,11 @@
-// Package dns answers the pods of a node for the cluster's names: NAME.NAMESPACE.svc.cluster.local leads to the ready pods of a
-// Service, POD.NAME.NAMESPACE.svc.cluster.local to one of them, and _PORT._PROTOCOL.NAME.NAMESPACE.svc.cluster.local says, as SRV,
-// at which ports. What is not the cluster's is asked of whom the node asks. Names holds what the coordinator has said; what it has
-// said last goes on counting while there is no session.
+// Package dns resolves the cluster's names for the pods of a node, and forwards other queries to the node's resolvers.
+// NAME.NAMESPACE.svc.cluster.local is a Service's virtual address, or its ready pods if it has no address that works on this node.
+// POD.NAME.NAMESPACE.svc.cluster.local is one pod, and _PORT._PROTOCOL.NAME.NAMESPACE.svc.cluster.local has SRV records.
+// Names keeps the coordinator's last update while there is no session.
 package dns
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -30,77 +31,78 @@ type Names struct {
 	mu sync.RWMutex
 	// known is set once they were told in full.
 	known bool
-	// all has the ready endpoints of each Service, by namespace and name.
-	all map[string]map[string][]spec.Endpoint
-	// ports has the ports of each Service that has any, by namespace and name.
-	ports map[string]map[string][]spec.EndpointPort
+	// virtual is whether virtual addresses work on this node.
+	virtual bool
+	// all has the Services by namespace and name.
+	all map[string]map[string]*spec.ServiceRoute
 	// hosts has the name of each address.
 	hosts map[netip.Addr]string
 }
 
 // NewNames knows nothing yet, and says so.
 func NewNames() *Names {
-	return &Names{
-		all: map[string]map[string][]spec.Endpoint{}, ports: map[string]map[string][]spec.EndpointPort{}, hosts: map[netip.Addr]string{},
-	}
+	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr]string{}}
 }
 
-// Update is what has become of Services.
-type Update struct {
-	// Full means that these are all.
-	Full bool
-	// Services are new or changed ones, with their ready endpoints. Nobody writes to them any more.
-	Services map[spec.ObjectName][]spec.Endpoint
-	// Ports are the ports that clients of those Services dial.
-	Ports   map[spec.ObjectName][]spec.EndpointPort
-	Removed []spec.ObjectName
+// SetVirtual sets whether virtual addresses work on this node. Until they do, all Services resolve like headless ones.
+func (n *Names) SetVirtual(works bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.virtual = works
 }
 
-// Update takes in what has become of Services.
-func (n *Names) Update(u Update) {
+// Update applies a change. Its cost depends on the changed Services only.
+func (n *Names) Update(u spec.ServiceUpdate) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if u.Full {
-		clear(n.ports)
-		n.all, n.hosts, n.known = map[string]map[string][]spec.Endpoint{}, map[netip.Addr]string{}, true
+		n.all, n.hosts, n.known = map[string]map[string]*spec.ServiceRoute{}, map[netip.Addr]string{}, true
 	}
 	for _, name := range u.Removed {
-		n.setLocked(name, nil, false)
-		n.setPortsLocked(name, nil)
+		n.setLocked(name, nil)
 	}
-	for name, endpoints := range u.Services {
-		n.setLocked(name, endpoints, true)
-		n.setPortsLocked(name, u.Ports[name])
+	for name, route := range u.Services {
+		n.setLocked(name, route)
 	}
 }
 
-func (n *Names) setLocked(name spec.ObjectName, endpoints []spec.Endpoint, there bool) {
+// setLocked replaces a Service; nil removes it.
+func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	namespace, service := strings.ToLower(name.Namespace), strings.ToLower(name.Name)
-	suffix := "." + service + "." + namespace + "." + services
-	for _, e := range n.all[namespace][service] {
-		if ip, err := netip.ParseAddr(e.IP); err == nil && strings.HasSuffix(n.hosts[ip], suffix) {
+	full := service + "." + namespace + "." + services
+	old := cmp.Or(n.all[namespace][service], &spec.ServiceRoute{})
+	if n.hosts[old.ClusterIP] == full {
+		delete(n.hosts, old.ClusterIP)
+	}
+	for _, e := range old.Endpoints {
+		if ip, err := netip.ParseAddr(e.IP); err == nil && strings.HasSuffix(n.hosts[ip], "."+full) {
 			delete(n.hosts, ip)
 		}
 	}
-	if !there {
+	if route == nil {
 		if delete(n.all[namespace], service); len(n.all[namespace]) == 0 {
 			delete(n.all, namespace)
 		}
 		return
 	}
 	if n.all[namespace] == nil {
-		n.all[namespace] = map[string][]spec.Endpoint{}
+		n.all[namespace] = map[string]*spec.ServiceRoute{}
 	}
-	n.all[namespace][service] = endpoints
-	for _, e := range endpoints {
+	n.all[namespace][service] = route
+	if route.ClusterIP.IsValid() {
+		n.hosts[route.ClusterIP] = full
+	}
+	for _, e := range route.Endpoints {
 		if ip, err := netip.ParseAddr(e.IP); err == nil {
-			n.hosts[ip] = strings.ToLower(hostLabel(e.Hostname)) + suffix
+			n.hosts[ip] = hostLabel(e) + "." + full
 		}
 	}
 }
 
-// hostLabel is a pod's hostname as one label: a pod's name may have dots.
-func hostLabel(hostname string) string { return strings.ReplaceAll(hostname, ".", "-") }
+// hostLabel is an endpoint's hostname, or else its address, as one lower-case label.
+func hostLabel(e spec.Endpoint) string {
+	return strings.ToLower(strings.ReplaceAll(cmp.Or(e.Hostname, e.IP), ".", "-"))
+}
 
 // mine tells whether a name, in small letters, is the cluster's to answer for.
 func mine(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
@@ -120,7 +122,8 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 	case !exists:
 		reply.Rcode = dns.RcodeNameError
 	default:
-		reply.Answer, reply.Extra = found.records(q, shuffle)
+		answer, extra := found.records(q, shuffle)
+		reply.Answer, reply.Extra = append(reply.Answer, answer...), extra
 	}
 	if len(reply.Answer) == 0 {
 		reply.Ns = []dns.RR{&dns.SOA{
@@ -134,6 +137,10 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 type found struct {
 	// service is the Service's full name.
 	service string
+	// alias is the target of an ExternalName Service.
+	alias string
+	// virtual means that the only endpoint of ports is the virtual address.
+	virtual bool
 	// addresses are the endpoints for A and AAAA, ports those for SRV.
 	addresses []spec.Endpoint
 	ports     []port
@@ -156,11 +163,18 @@ func (n *Names) lookupLocked(name string) (found, bool) {
 		return found{}, n.all[namespace] != nil
 	}
 	service := labels[len(labels)-2]
-	endpoints, ok := n.all[namespace][service]
+	route, ok := n.all[namespace][service]
 	if !ok {
 		return found{}, false
 	}
-	f := found{service: service + "." + namespace + "." + services}
+	f := found{service: service + "." + namespace + "." + services, alias: route.ExternalName, virtual: n.virtual && route.ClusterIP.IsValid()}
+	endpoints := route.Endpoints
+	if f.virtual {
+		endpoints = []spec.Endpoint{{IP: route.ClusterIP.String()}}
+		for _, p := range route.Ports {
+			endpoints[0].Ports = append(endpoints[0].Ports, spec.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
+		}
+	}
 	switch host := labels[:len(labels)-2]; len(host) {
 	case 0:
 		f.addresses, f.ports = endpoints, portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" })
@@ -171,8 +185,8 @@ func (n *Names) lookupLocked(name string) (found, bool) {
 				return slices.ContainsFunc(e.Ports, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })
 			})
 		}
-		for _, e := range endpoints {
-			if strings.EqualFold(hostLabel(e.Hostname), host[0]) {
+		for _, e := range route.Endpoints {
+			if hostLabel(e) == host[0] {
 				f.addresses = append(f.addresses, e)
 			}
 		}
@@ -206,6 +220,9 @@ func (f *found) records(q dns.Question, shuffle func(n int, swap func(i, j int))
 	header := func(name string, t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: ttl}
 	}
+	if f.alias != "" {
+		return []dns.RR{&dns.CNAME{Hdr: header(q.Name, dns.TypeCNAME), Target: dns.Fqdn(f.alias)}}, nil
+	}
 	address := func(name string, e spec.Endpoint) dns.RR {
 		ip, err := netip.ParseAddr(e.IP)
 		switch {
@@ -228,7 +245,10 @@ func (f *found) records(q dns.Question, shuffle func(n int, swap func(i, j int))
 		}
 	case dns.TypeSRV:
 		for _, p := range f.ports {
-			target := strings.ToLower(hostLabel(p.endpoint.Hostname)) + "." + f.service
+			target := f.service
+			if !f.virtual {
+				target = hostLabel(p.endpoint) + "." + f.service
+			}
 			answer = append(answer, &dns.SRV{Hdr: header(q.Name, dns.TypeSRV), Priority: 0, Weight: 100, Port: uint16(p.Port), Target: target})
 			if rr := address(target, p.endpoint); rr != nil && !seen[target] {
 				seen[target] = true

@@ -313,6 +313,7 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	name := strings.ToLower(q.Name)
 	if mine(name) {
 		s.names.answer(q, reply, rand.Shuffle)
+		s.followAlias(ctx, question, reply)
 		return
 	}
 	if ip := reverse(name); ip.IsValid() && q.Qtype == dns.TypePTR {
@@ -330,10 +331,32 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 		}
 		return
 	}
-	reply.Rcode, reply.Answer, reply.Ns = answer.Rcode, answer.Answer, answer.Ns
+	reply.Rcode, reply.Answer, reply.Ns = answer.Rcode, append(reply.Answer, answer.Answer...), answer.Ns
 	for _, rr := range answer.Extra {
 		if rr.Header().Rrtype != dns.TypeOPT {
 			reply.Extra = append(reply.Extra, rr)
+		}
+	}
+}
+
+// maxAliases limits a chain of ExternalName Services, which may be a loop.
+const maxAliases = 8
+
+// followAlias resolves the target if the reply ends with an unresolved CNAME. Stub resolvers do not do that themselves.
+func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
+	q, n := question.Question[0], len(reply.Answer)
+	if n == 0 || q.Qtype == dns.TypeCNAME {
+		return
+	}
+	switch alias, ok := reply.Answer[n-1].(*dns.CNAME); {
+	case !ok || alias.Hdr.Name != q.Name:
+	case n > maxAliases:
+		reply.Rcode, reply.Answer = dns.RcodeServerFailure, nil
+	default:
+		next := question.Copy()
+		next.Question[0].Name = alias.Target
+		if s.resolve(ctx, next, reply); len(reply.Answer) > 0 && reply.Rcode == dns.RcodeServerFailure {
+			reply.Rcode = dns.RcodeSuccess // the alias is valid even if no resolver answers for its target
 		}
 	}
 }

@@ -186,7 +186,7 @@ type Config struct {
 	Welcomed func(Welcome)
 	// Services is told what the cluster's names lead to: everything at the start of each session, then each change, one call after
 	// the other. It must not block.
-	Services func(Services)
+	Services func(spec.ServiceUpdate)
 	// Network is told what the pod network is, whole, at the start of each session and at each change, one call after the
 	// other. It must not block for long. Nil on a node that takes no part in it.
 	Network func(Network)

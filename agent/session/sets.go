@@ -1,23 +1,13 @@
 package session
 
 import (
+	"net/netip"
 	"slices"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
-
-// Services are where the cluster's names lead, or how that has changed.
-type Services struct {
-	// Full means that these are all.
-	Full bool
-	// Services are new or changed ones, with their ready endpoints.
-	Services map[spec.ObjectName][]spec.Endpoint
-	// Ports are the ports that clients of those Services dial.
-	Ports   map[spec.ObjectName][]spec.EndpointPort
-	Removed []spec.ObjectName
-}
 
 // Configs are the ConfigMaps and Secrets that pods here use, or how they have changed.
 type Configs struct {
@@ -30,17 +20,18 @@ type Configs struct {
 
 // servicesParts puts together what comes in parts. The size of a set is bounded by the coordinator's: an agent trusts it with its
 // pods.
-type servicesParts struct{ set Services }
+type servicesParts struct{ set spec.ServiceUpdate }
 
 // gather adds one message, and tells whether it ends a set.
 func (p *servicesParts) gather(pb *agentv1.Services) bool {
 	if p.set.Services == nil {
-		p.set.Services, p.set.Ports = map[spec.ObjectName][]spec.Endpoint{}, map[spec.ObjectName][]spec.EndpointPort{}
+		p.set.Services = map[spec.ObjectName]*spec.ServiceRoute{}
 	}
 	p.set.Full = pb.GetFull()
+	p.set.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // an older coordinator sends none
 	for _, s := range pb.GetServices() {
-		name, endpoints, ports := wire.NamedServiceFromProto(s)
-		p.set.Services[name], p.set.Ports[name] = endpoints, ports
+		name, route := wire.NamedServiceFromProto(s)
+		p.set.Services[name] = route
 	}
 	for _, k := range pb.GetRemoved() {
 		name := spec.ObjectName{Namespace: k.GetNamespace(), Name: k.GetName()}
@@ -52,9 +43,9 @@ func (p *servicesParts) gather(pb *agentv1.Services) bool {
 	return !pb.GetMore()
 }
 
-func (p *servicesParts) take() Services {
+func (p *servicesParts) take() spec.ServiceUpdate {
 	set := p.set
-	p.set = Services{}
+	p.set = spec.ServiceUpdate{}
 	return set
 }
 

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"sort"
 	"strings"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -44,6 +46,8 @@ type Config struct {
 	Addresses map[string]string
 	// Validation are the rules that the coordinator's flags set.
 	Validation spec.Options
+	// ServiceCIDR is the network of cluster IPs; the zero Prefix: servicenet.Default.
+	ServiceCIDR netip.Prefix
 }
 
 // Sessions is what the API needs of coordinator/dispatch.
@@ -113,15 +117,16 @@ type Deps struct {
 
 // API is the services of muster.v1.
 type API struct {
-	cfg  Config
-	deps Deps
+	cfg       Config
+	deps      Deps
+	allocator *servicenet.Allocator
 	// copying has a place for each snapshot that is being sent.
 	copying chan struct{}
 }
 
 // New builds the services.
 func New(cfg Config, deps Deps) *API {
-	return &API{cfg: cfg, deps: deps, copying: make(chan struct{}, maxCopies)}
+	return &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), copying: make(chan struct{}, maxCopies)}
 }
 
 // Register puts the services on a server.
@@ -134,7 +139,7 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 	musterv1.RegisterPodDisruptionBudgetServiceServer(s, &budgetService{API: a})
 	musterv1.RegisterProbeServiceServer(s, &probeService{API: a})
 	musterv1.RegisterServiceServiceServer(s, newServiceService(a))
-	musterv1.RegisterEndpointsServiceServer(s, &endpointsService{API: a})
+	musterv1.RegisterEndpointsServiceServer(s, newEndpointsService(a))
 	musterv1.RegisterConfigMapServiceServer(s, newConfigMapService(a))
 	musterv1.RegisterSecretServiceServer(s, newSecretService(a))
 	musterv1.RegisterPlacementServiceServer(s, &placementService{API: a})

@@ -1,10 +1,14 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -12,7 +16,38 @@ import (
 
 type endpointsService struct {
 	musterv1.UnimplementedEndpointsServiceServer
-	*API
+	objects[spec.Endpoints, *musterv1.Endpoints]
+}
+
+func newEndpointsService(a *API) *endpointsService {
+	return &endpointsService{objects: objects[spec.Endpoints, *musterv1.Endpoints]{
+		API: a, kind: "endpoints", family: store.Endpoints,
+		meta: func(e *spec.Endpoints) *spec.Meta { return &e.Meta }, toPB: wire.EndpointsToProto, fromPB: wire.EndpointsFromProto,
+		check: a.checkEndpoints, checkUpdate: func(_, _ *spec.Endpoints) []spec.Finding { return nil },
+	}}
+}
+
+func (a *API) checkEndpoints(e *spec.Endpoints) []spec.Finding {
+	e.Namespace = cmp.Or(e.Namespace, "default")
+	found := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
+		return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)
+	})
+	slices.SortStableFunc(e.Endpoints, func(a, b spec.Endpoint) int { return cmp.Compare(a.IP, b.IP) })
+	s, _, ok := store.Get[*spec.Service](a.deps.Cache.View(), store.Key{Family: store.Services, Namespace: e.Namespace, Name: e.Name})
+	if ok && s.Spec.SelectsPods() {
+		found = append(found, spec.Finding{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"})
+	}
+	return found
+}
+
+func (s *endpointsService) UpdateEndpoints(ctx context.Context, req *musterv1.UpdateEndpointsRequest) (*musterv1.UpdateEndpointsResponse, error) {
+	pb, result, warnings, err := s.update(ctx, req.GetEndpoints(), req.Endpoints != nil, req.GetAllowMissing(), req.GetValidateOnly())
+	return &musterv1.UpdateEndpointsResponse{Endpoints: pb, Result: result, Warnings: warnings}, err
+}
+
+func (s *endpointsService) DeleteEndpoints(ctx context.Context, req *musterv1.DeleteEndpointsRequest) (*musterv1.DeleteEndpointsResponse, error) {
+	pb, err := s.remove(ctx, req.GetNamespace(), req.GetName(), req.GetUid())
+	return &musterv1.DeleteEndpointsResponse{Endpoints: pb}, err
 }
 
 func (s *endpointsService) GetEndpoints(ctx context.Context, req *musterv1.GetEndpointsRequest) (*musterv1.GetEndpointsResponse, error) {
@@ -38,7 +73,7 @@ func (s *endpointsService) ListEndpoints(ctx context.Context, req *musterv1.List
 	if err := s.deps.Endpoints.Wait(ctx); err != nil {
 		return nil, err
 	}
-	all, revision := s.deps.Endpoints.List(func(x *spec.Service) bool { return match(&x.Meta) })
+	all, revision := s.deps.Endpoints.List(match)
 	all, next, err := page(all, func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }, req.GetPageSize(), req.GetPageToken())
 	if err != nil {
 		return nil, err

@@ -29,6 +29,23 @@ type objects[T any, M proto.Message] struct {
 	// check fills in defaults and finds what is wrong; checkUpdate what may not change.
 	check       func(*T) []spec.Finding
 	checkUpdate func(old, is *T) []spec.Finding
+	// reserve, if set, completes an object with what the cluster allocates. done gets the result of the write.
+	reserve func(*T) (done func(error), err error)
+}
+
+// write stores a new or changed object if the record is still at revision, and returns its revision.
+func (s *objects[T, M]) write(ctx context.Context, value *T, revision int64, validateOnly bool) (_ int64, err error) {
+	if s.reserve != nil {
+		done, refused := s.reserve(value)
+		if refused != nil {
+			return 0, refused
+		}
+		defer func() { done(err) }()
+	}
+	if validateOnly {
+		return revision, nil
+	}
+	return s.commit(ctx, s.key(s.meta(value).Key()), revision, value)
 }
 
 func (s *objects[T, M]) key(n spec.ObjectName) store.Key {
@@ -162,10 +179,7 @@ func (s *objects[T, M]) add(ctx context.Context, value *T, validateOnly bool) (i
 		return 0, invalid("metadata.uid", "must be empty for a new "+s.kind)
 	}
 	m.UID, m.CreateTime, m.Generation, m.Revision = fleet.NewUID(), s.deps.Now(), 1, 0
-	if validateOnly {
-		return 0, nil
-	}
-	rev, err := s.commit(ctx, s.key(m.Key()), 0, value)
+	rev, err := s.write(ctx, value, 0, validateOnly)
 	if errors.Is(err, store.ErrConflict) {
 		return 0, fmt.Errorf("%s %s: %w", s.kind, m.Key(), ErrExists)
 	}
@@ -221,10 +235,8 @@ func (s *objects[T, M]) update(ctx context.Context, pb M, set, allowMissing, val
 	if !wire.Equal(old, value) {
 		result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED
 		m.Generation++
-		if !validateOnly {
-			if revision, err = s.commit(ctx, key, revision, value); err != nil {
-				return out, result, nil, err
-			}
+		if revision, err = s.write(ctx, value, revision, validateOnly); err != nil {
+			return out, result, nil, err
 		}
 	}
 	return s.at(value, revision), result, warnings, nil

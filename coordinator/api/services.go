@@ -1,7 +1,11 @@
 package api
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -20,10 +24,59 @@ func newServiceService(a *API) *serviceService {
 		meta: func(s *spec.Service) *spec.Meta { return &s.Meta }, toPB: wire.ServiceToProto, fromPB: wire.ServiceFromProto,
 		check: func(s *spec.Service) []spec.Finding {
 			spec.DefaultService(s)
-			return spec.ValidateService(s)
+			return append(spec.ValidateService(s), a.proxyWarning(s)...)
 		},
-		checkUpdate: func(_, _ *spec.Service) []spec.Finding { return nil },
+		checkUpdate: spec.InheritAllocations, reserve: a.reserveAddresses,
 	}}
+}
+
+// uncertainFor is how long the values of a write with an unknown outcome stay reserved. It far exceeds the store's time-outs.
+const uncertainFor = 5 * time.Minute
+
+func (a *API) reserveAddresses(s *spec.Service) (done func(error), err error) {
+	release, refused := a.allocator.Reserve(s)
+	if refused != nil {
+		return nil, &InvalidError{Object: "service/" + s.Name, Findings: []spec.Finding{*refused}}
+	}
+	return func(err error) {
+		if err == nil || errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrFull) || errors.Is(err, store.ErrTooLarge) {
+			release()
+		} else {
+			time.AfterFunc(uncertainFor, release)
+		}
+	}, nil
+}
+
+// proxyWarning warns if the Service's virtual address does not work on some nodes.
+func (a *API) proxyWarning(s *spec.Service) []spec.Finding {
+	v, count, example := a.deps.Cache.View(), 0, ""
+	for rec := range v.All(store.NodeFacts) {
+		if why := rec.Value.(*spec.NodeFacts).ServiceProxy; why != spec.ServiceProxyReady {
+			this := rec.Key.Name + ": " + cmp.Or(why, "its agent needs an upgrade")
+			count, example = count+1, min(cmp.Or(example, this), this)
+		}
+	}
+	if count == 0 || !s.Spec.NeedsAddress() {
+		return nil
+	}
+	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
+		"there the name resolves to the pods, and clients have to dial the targetPort"
+	return []spec.Finding{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
+}
+
+// UpgradeServices gives defaults and cluster IPs to the Services that a version without virtual addresses stored.
+func (a *API) UpgradeServices(ctx context.Context) {
+	services := newServiceService(a)
+	for rec := range a.deps.Cache.View().All(store.Services) {
+		if s := rec.Value.(*spec.Service); s.Spec.Type == "" && ctx.Err() == nil {
+			s = s.Clone()
+			spec.DefaultService(s)
+			// After a conflict, a user's write has done the same.
+			if _, err := services.write(ctx, s, rec.Revision, false); err != nil && !errors.Is(err, store.ErrConflict) {
+				a.deps.Log.Warn("service has no cluster IP until it is applied again", "service", s.Key(), "err", err)
+			}
+		}
+	}
 }
 
 func (s *serviceService) GetService(_ context.Context, req *musterv1.GetServiceRequest) (*musterv1.GetServiceResponse, error) {

@@ -38,6 +38,8 @@ type Config struct {
 	Version string
 	// PodCIDR is what the networks of nodes' pods are cut from.
 	PodCIDR netip.Prefix
+	// ServiceCIDR is the network of cluster IPs.
+	ServiceCIDR netip.Prefix
 	// GossipKey is the key of the gossip; GossipSeeds returns members to join, HOST:PORT.
 	GossipKey   []byte
 	GossipSeeds func() []string

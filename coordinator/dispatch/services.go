@@ -1,23 +1,40 @@
 package dispatch
 
 import (
-	"slices"
+	"reflect"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/endpoints"
+	"github.com/musterhq/muster/coordinator/fleet"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
 // maxSetBytes bounds one message of a set that comes in several; what is one object is sent whole.
 const maxSetBytes = 1 << 20
 
-// sentService is what an agent knows of a Service.
-type sentService struct {
-	ready []spec.Endpoint
-	ports []spec.EndpointPort
+// drainDelay is how long a pod keeps running after it has left its Services. It covers the update of all nodes' rules and the TTL of
+// DNS answers, so a program that exits at SIGTERM loses no request.
+const drainDelay = time.Second
+
+// draining reports whether the agent must not learn yet that a pod has to end. The session is woken when the delay is over.
+func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
+	sent, known := s.sent[p.UID]
+	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {
+		return false
+	}
+	delay := min(drainDelay, p.Spec.TerminationGrace/4)
+	if p.Deleting() {
+		delay = min(drainDelay, p.DeleteGrace/4)
+	}
+	if sent.drainStart.IsZero() && d.deps.Endpoints.HasSubstitute(p.Key()) {
+		sent.drainStart = time.Now()
+		s.sent[p.UID] = sent
+		time.AfterFunc(delay, s.wake)
+	}
+	return time.Since(sent.drainStart) < delay
 }
 
 // services sends the ready endpoints of the Services that have changed since the last time, or of all.
@@ -26,7 +43,7 @@ func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *sessio
 	m := &agentv1.Services{Full: full}
 	size := 0
 	flush := func(more bool) error {
-		m.More = more
+		m.More, m.Cidr = more, d.cfg.ServiceCIDR.String()
 		if !full && len(m.GetServices())+len(m.GetRemoved()) == 0 {
 			return nil
 		}
@@ -35,21 +52,19 @@ func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *sessio
 		return err
 	}
 	for _, name := range names {
-		e, ok := d.deps.Endpoints.Get(name)
-		if !ok {
+		route := d.deps.Endpoints.Route(name)
+		if route == nil {
 			if _, sent := s.sentServices[name]; sent {
 				delete(s.sentServices, name)
 				m.Removed = append(m.Removed, &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name})
 			}
 			continue
 		}
-		ready := slices.DeleteFunc(e.Endpoints, func(e spec.Endpoint) bool { return !e.Ready })
-		was, sent := s.sentServices[name]
-		if sent && slices.EqualFunc(was.ready, ready, spec.Endpoint.Equal) && slices.Equal(was.ports, e.Ports) {
+		was := s.sentServices[name]
+		if s.sentServices[name] = route; reflect.DeepEqual(was, route) {
 			continue
 		}
-		s.sentServices[name] = sentService{ready, e.Ports}
-		pb := wire.NamedServiceToProto(name, ready, e.Ports)
+		pb := wire.NamedServiceToProto(name, route)
 		n := proto.Size(pb)
 		if size > 0 && size+n > maxSetBytes {
 			if err := flush(true); err != nil {

@@ -75,7 +75,7 @@ type session struct {
 	sentNodes map[string]spec.NetworkNode // by name
 	sentOwn   netip.Prefix
 	// sentServices and sentConfigs are too: what the agent was told of Services, and the revisions of what its pods use.
-	sentServices map[spec.ObjectName]sentService
+	sentServices map[spec.ObjectName]*spec.ServiceRoute
 	sentConfigs  map[spec.ConfigKey]int64
 	sentGuards   []spec.PodGuard
 	sentSpare    bool
@@ -95,6 +95,9 @@ type sentPod struct {
 	epoch, revision int64
 	stop            bool
 	handle          uint32
+	// ending is whether the agent knows that the pod has to end. drainStart is set while that is held back.
+	ending     bool
+	drainStart time.Time
 }
 
 func (s *session) wake() {
@@ -144,7 +147,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		ctx: ctx, cancel: cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxOut),
 		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, marked: map[string]bool{},
-		sentServices: map[spec.ObjectName]sentService{}, sentConfigs: map[spec.ConfigKey]int64{},
+		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{},
 	}
 	d.admit(s)
@@ -417,10 +420,10 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 	for i := range pods {
 		p := &pods[i]
 		now[p.UID] = true
-		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil}
+		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
 		was, known := s.sent[p.UID]
 		is.handle = was.handle
-		if known && was == is {
+		if known && was == is || d.draining(s, p) {
 			continue
 		}
 		if !known || was.epoch != is.epoch {

@@ -60,7 +60,7 @@ func TestAnAgentHearsTheReadyEndpointsOfAllServicesAndTheirChanges(t *testing.T)
 				}
 				var ips []string
 				for _, e := range s.GetEndpoints() {
-					if !e.GetReady() || e.GetPod() != "" || e.GetNode() != "" || len(e.GetPorts()) != 1 || e.GetPorts()[0].GetPort() != 8080 {
+					if !e.GetReady() || e.GetPod() != "" || e.GetNode() != "node-2" || len(e.GetPorts()) != 1 || e.GetPorts()[0].GetPort() != 8080 {
 						t.Errorf("told of %v", e)
 					}
 					ips = append(ips, e.GetIp())

@@ -1,7 +1,8 @@
 // Package endpoints works out which pods are behind each Service: those that its selector chooses, that have an address and
 // have not finished. Nothing of it is stored: it follows from Services, pods, what agents say of them and what is believed of
 // their nodes, and the Table keeps it up to date from the changes of these. So a pod is in no Service any more as soon as its
-// unreadiness, its deletion or the verdict on its node is known here, without a write in between.
+// unreadiness, its deletion or the verdict on its node is known here, without a write in between. A Service without a selector
+// has the Endpoints that a user stored.
 package endpoints
 
 import (
@@ -11,7 +12,9 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -21,17 +24,31 @@ import (
 type member struct {
 	labels   map[string]string
 	spec     *spec.PodSpec
-	endpoint spec.Endpoint // without ports; Ready is the pod's own
+	endpoint backend // without ports
 	node     string
 	revision int64
 }
 
+// backend is a pod's endpoint.
+type backend struct {
+	spec.Endpoint
+	// lastResort marks a pod that is unready only because its node is unreachable. The fault may be the coordinator's, so such pods
+	// get the traffic of a Service that has no ready ones.
+	lastResort bool
+}
+
+// label is a label in a namespace.
+type label struct{ namespace, key, value string }
+
 // entry is one Service with the pods behind it.
 type entry struct {
-	service  *spec.Service
+	service  *spec.Service      // nil if only written exists
+	written  *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
+	route    *spec.ServiceRoute // cached for all sessions; nil after a change
+	indexed  label              // its key in Table.selecting
 	revision int64
-	members  map[string]spec.Endpoint // by the pod's name
-	changed  int64                    // the newest revision that any of it follows from
+	members  map[string]backend // by the pod's name
+	changed  int64              // the newest revision that any of it follows from
 }
 
 // Table knows the endpoints of all Services. Its methods may be called from any goroutine.
@@ -43,10 +60,13 @@ type Table struct {
 	mu       sync.Mutex
 	services map[string]map[string]*entry // by namespace and name
 	// pods are those of namespaces that have Services.
-	pods     map[string]map[string]*member
-	byNode   map[string]map[spec.ObjectName]bool
-	revision int64
-	watches  map[*Watch]bool
+	pods   map[string]map[string]*member
+	byNode map[string]map[spec.ObjectName]bool
+	// labelled has the pods by each of their labels, selecting the Services by one label of their selector.
+	labelled  map[label]map[string]*member
+	selecting map[label]map[string]*entry
+	revision  int64
+	watches   map[*Watch]bool
 }
 
 // New builds a table that is empty before Run.
@@ -81,13 +101,13 @@ func (t *Table) fill(v *store.View) {
 		}
 	}
 	t.services, t.pods, t.byNode = map[string]map[string]*entry{}, map[string]map[string]*member{}, map[string]map[spec.ObjectName]bool{}
-	t.servicesLocked(v, func(yield func(spec.ObjectName) bool) {
-		for rec := range v.All(store.Services) {
-			if !yield(spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}) {
-				return
-			}
+	t.labelled, t.selecting = map[label]map[string]*member{}, map[label]map[string]*entry{}
+	for _, family := range []store.Family{store.Services, store.Endpoints} {
+		for rec := range v.All(family) {
+			dirty[spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}] = true
 		}
-	}, dirty)
+	}
+	t.servicesLocked(v, maps.Keys(maps.Clone(dirty)), dirty)
 	t.revision = v.Revision()
 	select {
 	case <-t.filled:
@@ -114,11 +134,11 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	for _, c := range changes.Changes {
 		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
 		switch c.Key.Family {
-		case store.Pods, store.Bindings, store.PodStatuses:
+		case store.Pods, store.Bindings, store.Stops, store.PodStatuses:
 			pods[name] = true
 		case store.NodeStatus:
 			maps.Copy(pods, t.byNode[c.Key.Name])
-		case store.Services:
+		case store.Services, store.Endpoints:
 			services[name] = true
 		}
 	}
@@ -138,7 +158,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 		return nil
 	}
 	m := &member{labels: p.Labels, spec: &p.Spec, node: p.Node(), revision: p.Revision}
-	st := fleet.Shown(v, &p)
+	st := failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil)
 	if st.PodIP == "" || st.Phase.Final() {
 		return m
 	}
@@ -146,8 +166,12 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	if hostname == "" {
 		hostname = p.Name
 	}
-	m.endpoint = spec.Endpoint{
-		IP: st.PodIP, Ready: st.Ready() && !p.Deleting(), Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
+	m.endpoint.Endpoint = spec.Endpoint{
+		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
+	}
+	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
+	if ok && m.endpoint.Ready && (node.PodsNotReady || failover.Silent(node)) {
+		m.endpoint.Ready, m.endpoint.lastResort = false, node.Verdict == spec.VerdictUnreachable || node.Frozen
 	}
 	return m
 }
@@ -158,28 +182,45 @@ func (t *Table) podLocked(v *store.View, name spec.ObjectName, dirty map[spec.Ob
 		return
 	}
 	was, is := t.pods[name.Namespace][name.Name], lookup(v, name)
-	if was != nil && (is == nil || is.node != was.node) {
-		t.leaveLocked(was.node, name)
+	if was != nil {
+		t.forgetLocked(name, was)
 	}
-	switch {
-	case is != nil:
+	if is != nil {
 		put(t.pods, name.Namespace, name.Name, is)
 		put(t.byNode, is.node, name, true)
-	case was != nil:
-		if delete(t.pods[name.Namespace], name.Name); len(t.pods[name.Namespace]) == 0 {
-			delete(t.pods, name.Namespace)
+		for key, value := range is.labels {
+			put(t.labelled, label{name.Namespace, key, value}, name.Name, is)
 		}
 	}
-	for service, e := range t.services[name.Namespace] {
+	for _, e := range t.candidatesLocked(name.Namespace, was, is) {
 		if e.take(name.Name, is, v.Revision()) {
-			dirty[spec.ObjectName{Namespace: name.Namespace, Name: service}] = true
+			e.route, dirty[e.service.Key()] = nil, true
 		}
 	}
 }
 
-func (t *Table) leaveLocked(node string, pod spec.ObjectName) {
-	if delete(t.byNode[node], pod); len(t.byNode[node]) == 0 {
-		delete(t.byNode, node)
+// candidatesLocked returns the Services that may select one of the pods, which may be nil.
+func (t *Table) candidatesLocked(namespace string, pods ...*member) map[string]*entry {
+	found := map[string]*entry{}
+	for _, m := range pods {
+		for key, value := range cmp.Or(m, &member{}).labels {
+			maps.Copy(found, t.selecting[label{namespace, key, value}])
+		}
+	}
+	return found
+}
+
+func (t *Table) forgetLocked(pod spec.ObjectName, m *member) {
+	remove(t.pods, pod.Namespace, pod.Name)
+	remove(t.byNode, m.node, pod)
+	for key, value := range m.labels {
+		remove(t.labelled, label{pod.Namespace, key, value}, pod.Name)
+	}
+}
+
+func remove[A, B comparable, V any](m map[A]map[B]V, a A, b B) {
+	if delete(m[a], b); len(m[a]) == 0 {
+		delete(m, a)
 	}
 }
 
@@ -195,7 +236,7 @@ func (e *entry) take(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
 	switch {
-	case !has && !had || has && had && is.Equal(was):
+	case !has && !had || has && had && is.Equal(was.Endpoint) && is.lastResort == was.lastResort:
 		return false
 	case has:
 		e.members[pod] = is
@@ -228,32 +269,43 @@ func (t *Table) servicesLocked(v *store.View, names iter.Seq[spec.ObjectName], d
 
 // serviceLocked takes in what has become of a Service.
 func (t *Table) serviceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
-	s, revision, ok := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
-	if !ok {
-		if _, had := t.services[name.Namespace][name.Name]; had {
-			dirty[name] = true
-		}
-		if delete(t.services[name.Namespace], name.Name); len(t.services[name.Namespace]) == 0 {
-			delete(t.services, name.Namespace)
+	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
+	written, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
+	if old := t.services[name.Namespace][name.Name]; old != nil {
+		remove(t.selecting, old.indexed, name.Name)
+		dirty[name] = true
+	}
+	if s == nil && written == nil {
+		if remove(t.services, name.Namespace, name.Name); len(t.services[name.Namespace]) == 0 {
 			for pod, m := range t.pods[name.Namespace] {
-				t.leaveLocked(m.node, spec.ObjectName{Namespace: name.Namespace, Name: pod})
+				t.forgetLocked(spec.ObjectName{Namespace: name.Namespace, Name: pod}, m)
 			}
-			delete(t.pods, name.Namespace)
 		}
 		return
 	}
-	e := &entry{service: s, revision: revision, changed: revision, members: map[string]spec.Endpoint{}}
-	for pod, m := range t.pods[name.Namespace] {
-		e.take(pod, m, revision)
-	}
+	e := &entry{service: s, written: written, revision: revision, changed: changed}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
+	if s == nil || !s.Spec.SelectsPods() {
+		return
+	}
+	uses := func(l label) int { return len(t.labelled[l]) + len(t.selecting[l]) }
+	for key, value := range s.Spec.Selector { // the rarest label gives the fewest candidates
+		if l := (label{name.Namespace, key, value}); e.indexed == (label{}) || uses(l) < uses(e.indexed) {
+			e.indexed = l
+		}
+	}
+	put(t.selecting, e.indexed, name.Name, e)
+	e.written, e.members = nil, map[string]backend{}
+	for pod, m := range t.labelled[e.indexed] {
+		e.take(pod, m, revision)
+	}
 }
 
 // endpoint is a pod as it is behind a Service; false where it is not.
-func endpoint(s *spec.Service, m *member) (spec.Endpoint, bool) {
-	if m == nil || m.endpoint.IP == "" || len(s.Spec.Selector) == 0 || !(spec.Selector{Labels: s.Spec.Selector}).Matches(m.labels) {
-		return spec.Endpoint{}, false
+func endpoint(s *spec.Service, m *member) (backend, bool) {
+	if m == nil || m.endpoint.IP == "" || !(spec.Selector{Labels: s.Spec.Selector}).Matches(m.labels) {
+		return backend{}, false
 	}
 	e := m.endpoint
 	e.Ready = e.Ready || s.Spec.PublishNotReady
@@ -266,16 +318,75 @@ func endpoint(s *spec.Service, m *member) (spec.Endpoint, bool) {
 	return e, true
 }
 
-// endpoints are those of an entry, by address.
-func (e *entry) endpoints() spec.Endpoints {
-	out := spec.Endpoints{Meta: e.service.Meta, Endpoints: slices.SortedFunc(maps.Values(e.members), func(a, b spec.Endpoint) int {
-		return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Pod, b.Pod))
-	})}
-	out.Revision = max(e.revision, e.changed)
-	for _, p := range e.service.Spec.Ports {
-		out.Ports = append(out.Ports, spec.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: targetPort(&p, out.Endpoints)})
+// endpoints returns the entry's Endpoints, sorted by address. A Service that selects no pods has none until a user writes them.
+func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
+	switch {
+	case e.written != nil:
+		out = spec.Endpoints{Meta: e.written.Meta, Endpoints: slices.Clone(e.written.Endpoints)}
+	case e.service.Spec.SelectsPods():
+		out.Meta = e.service.Meta
+		for _, b := range e.members {
+			out.Endpoints = append(out.Endpoints, b.Endpoint)
+		}
+		slices.SortFunc(out.Endpoints, func(a, b spec.Endpoint) int { return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Pod, b.Pod)) })
+	default:
+		return out, false
 	}
-	return out
+	out.Revision = max(e.revision, e.changed)
+	return out, true
+}
+
+// Route returns what nodes need to know of a Service, or nil if it does not exist. The result is shared and must not be modified.
+func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.services[name.Namespace][name.Name]
+	if e == nil || e.service == nil {
+		return nil
+	}
+	if e.route == nil {
+		e.route = e.newRoute()
+	}
+	return e.route
+}
+
+func (e *entry) newRoute() *spec.ServiceRoute {
+	s := &e.service.Spec
+	if s.Type == spec.ServiceExternalName {
+		return &spec.ServiceRoute{ExternalName: s.ExternalName}
+	}
+	r := &spec.ServiceRoute{
+		ClusterIP: s.Address(), Affinity: time.Duration(s.AffinitySeconds) * time.Second,
+		InternalLocal: s.InternalPolicy == spec.TrafficLocal, ExternalLocal: s.ExternalPolicy == spec.TrafficLocal,
+	}
+	all, _ := e.endpoints()
+	anyReady := slices.ContainsFunc(all.Endpoints, func(x spec.Endpoint) bool { return x.Ready })
+	for _, x := range all.Endpoints {
+		if x.Ready || !anyReady && e.members[x.Pod].lastResort {
+			x.Ready, x.Pod, x.PodUID = true, "", ""
+			r.Endpoints = append(r.Endpoints, x)
+		}
+	}
+	for _, p := range s.Ports {
+		direct := targetPort(&p, all.Endpoints)
+		r.Ports = append(r.Ports, spec.RoutePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port, NodePort: p.NodePort, DirectPort: direct})
+	}
+	return r
+}
+
+// HasSubstitute reports whether a pod is behind a Service that has another ready pod to take its traffic.
+func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, e := range t.candidatesLocked(pod.Namespace, t.pods[pod.Namespace][pod.Name]) {
+		_, selected := e.members[pod.Name]
+		for name, b := range e.members {
+			if selected && b.Ready && name != pod.Name {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // targetPort returns the number of a target port. The first endpoint resolves a named one; without endpoints it is the Service's port.
@@ -298,17 +409,17 @@ func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	if e == nil {
 		return spec.Endpoints{}, false
 	}
-	return e.endpoints(), true
+	return e.endpoints()
 }
 
 // List returns the endpoints of all Services that match, by namespace and name, and the revision that they are of.
-func (t *Table) List(match func(*spec.Service) bool) (all []spec.Endpoints, revision int64) {
+func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revision int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, namespace := range slices.Sorted(maps.Keys(t.services)) {
 		for _, name := range slices.Sorted(maps.Keys(t.services[namespace])) {
-			if e := t.services[namespace][name]; match(e.service) {
-				all = append(all, e.endpoints())
+			if e, ok := t.services[namespace][name].endpoints(); ok && match(&e.Meta) {
+				all = append(all, e)
 			}
 		}
 	}

@@ -417,11 +417,19 @@ func (n *node) judge(s *Signs, in *Input) (spec.Verdict, string) {
 	return verdict, cause
 }
 
+const causeLate = "renewals late"
+
+// Silent reports whether a node became unreachable without closing its session, as a machine does that loses power or its network.
+// An agent that restarts closes its session.
+func Silent(s *spec.NodeStatus) bool {
+	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
+}
+
 // absent applies it to a node that is not heard. known is false for a verdict that stands for want of news.
 func (n *node) absent(s *Signs, in *Input) (v spec.Verdict, cause string, known bool) {
 	why := "session down"
 	if s.Up {
-		why = "renewals late"
+		why = causeLate
 	}
 	silent, domains := 0, map[string]bool{}
 	for i := range s.Witnesses {

@@ -172,6 +172,11 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
+// Only returns a view of one family. Keeping it for Since does not keep the other families' records in memory.
+func (v *View) Only(f Family) *View {
+	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
+}
+
 // Since yields the keys of a family whose records are others than in an earlier view, or are there in only one of the two, in
 // no order. It looks at what has changed only: between a view and the next one that takes about a microsecond.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {

@@ -66,6 +66,7 @@ const (
 	Deployments  Family = "deployments" // *spec.Deployment; Status is by the leader, in a family of its own
 	DeployState  Family = "deploystate" // *spec.DeploymentStatus, by the leader
 	Services     Family = "services"    // *spec.Service, by the user
+	Endpoints    Family = "endpoints"   // *spec.Endpoints, by the user
 	ConfigMaps   Family = "configmaps"  // *spec.ConfigMap, by the user
 	Secrets      Family = "secrets"     // *spec.Secret, by the user; encrypted
 	// DeployRevisions are named NAME@HASH, after the Deployment and the hash of the template.

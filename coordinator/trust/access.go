@@ -86,9 +86,11 @@ var methods = map[string]class{
 	"/muster.v1.SecretService/UpdateSecret": write,
 	"/muster.v1.SecretService/DeleteSecret": write,
 
-	"/muster.v1.EndpointsService/GetEndpoints":   read,
-	"/muster.v1.EndpointsService/ListEndpoints":  read,
-	"/muster.v1.EndpointsService/WatchEndpoints": read,
+	"/muster.v1.EndpointsService/GetEndpoints":    read,
+	"/muster.v1.EndpointsService/ListEndpoints":   read,
+	"/muster.v1.EndpointsService/WatchEndpoints":  read,
+	"/muster.v1.EndpointsService/UpdateEndpoints": write,
+	"/muster.v1.EndpointsService/DeleteEndpoints": write,
 
 	"/muster.v1.PlacementService/ExplainPod":               read,
 	"/muster.v1.DeploymentService/ListDeploymentRevisions": read,

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/podnet"
+	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/config"
 	"github.com/musterhq/muster/internal/spec"
@@ -54,7 +55,7 @@ type coordinatorFlags struct {
 	listen, name         string
 	leaseTTL, agentGrace time.Duration
 	allowProbeHost       []string
-	podCIDR              string
+	podCIDR, serviceCIDR string
 	etcd                 etcd.ClientConfig
 }
 
@@ -66,6 +67,7 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.DurationVar(&s.leaseTTL, "lease-ttl", 10*time.Second, "how long a node's acknowledged renewal lasts, 3s to 10m")
 	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second, "how long a dead agent's pods stay where they run while their machine lives, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default, "the IPv4 network, /8 to /24, that pods have addresses of: a /24 for each node; nodes keep what they have")
+	serviceCIDRFlag(f, &s.serviceCIDR)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "networks, as CIDR, that probes may reach besides the pod's own address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an etcd of your own, https://HOST:PORT or http://HOST:PORT (default: one inside the coordinator)")
 	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file of who has signed the certificates of --etcd-endpoints (default: whom this machine trusts)")
@@ -261,6 +263,10 @@ func coordinatorCommand(w World) *cobra.Command {
 		if err != nil {
 			return usagef("--pod-cidr %s: want a network such as %s", s.podCIDR, podnet.Default)
 		}
+		services, err := parseServiceCIDR(s.serviceCIDR)
+		if err != nil {
+			return err
+		}
 		log, err := telemetry.NewLogger(w.Stderr, s.log)
 		if err != nil {
 			return &usageError{err}
@@ -269,7 +275,7 @@ func coordinatorCommand(w World) *cobra.Command {
 			Etcd:    own,
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, LeaseTTL: s.leaseTTL, AgentGrace: s.agentGrace, AllowProbeHosts: hosts, OpenMetrics: s.metricsAuth == "none",
-			PodCIDR: pool, Heap: &heap{world: w}, Log: log,
+			PodCIDR: pool, ServiceCIDR: services, Heap: &heap{world: w}, Log: log,
 		})
 		if err != nil {
 			return &usageError{err}
@@ -334,4 +340,16 @@ func ignorePrinted(err error) error {
 		return nil
 	}
 	return err
+}
+
+func serviceCIDRFlag(f *pflag.FlagSet, to *string) {
+	f.StringVar(to, "service-cidr", servicenet.Default, "the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later")
+}
+
+func parseServiceCIDR(text string) (netip.Prefix, error) {
+	cidr, err := netip.ParsePrefix(text)
+	if err != nil {
+		return cidr, usagef("--service-cidr %s: want a network such as %s", text, servicenet.Default)
+	}
+	return cidr, nil
 }

@@ -47,7 +47,9 @@ type NodeFacts struct {
 	PodNet string
 	// Network is host-gw where pods have addresses in the cluster's flat network; none or empty where they don't.
 	Network string
-	BootID  string
+	// ServiceProxy is ServiceProxyReady, or the reason why virtual addresses do not work on the node. Older agents leave it empty.
+	ServiceProxy string
+	BootID       string
 	// Instance is made with the data directory.
 	Instance string
 	Version  string

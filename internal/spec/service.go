@@ -1,15 +1,35 @@
 package spec
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
+	"strings"
 )
 
-// ClusterIPNone is the ClusterIP of a Service that says itself that it has none.
-const ClusterIPNone = "None"
+// The values of ServiceSpec's fields, as in Kubernetes.
+const (
+	ClusterIPNone = "None"
 
-// Service gives the ready pods that it selects a name.
+	ServiceClusterIP    = "ClusterIP"
+	ServiceNodePort     = "NodePort"
+	ServiceLoadBalancer = "LoadBalancer"
+	ServiceExternalName = "ExternalName"
+
+	AffinityNone, AffinityClientIP = "None", "ClientIP"
+	TrafficCluster, TrafficLocal   = "Cluster", "Local"
+	MinNodePort, MaxNodePort       = 30000, 32767
+)
+
+const (
+	defaultAffinitySeconds, maxAffinitySeconds = 10800, 86400
+	// maxEndpoints limits the addresses that a user writes for one Service. Kubernetes truncates at the same number.
+	maxEndpoints = 1000
+)
+
+// Service gives the ready pods that it selects a name and a virtual address.
 type Service struct {
 	Meta
 	Spec ServiceSpec
@@ -17,14 +37,42 @@ type Service struct {
 
 // ServiceSpec is what the user wants.
 type ServiceSpec struct {
-	// Selector are labels that the pods carry; empty selects none.
+	// Selector are labels that the pods carry; without any, users write the Endpoints.
 	Selector map[string]string
-	// Ports are at most 100, and at least one unless ClusterIP is None.
+	// Ports are at most 100, and at least one if the Service needs an address.
 	Ports []ServicePort
-	// ClusterIP is empty or None; either way there is no virtual address.
+	// ClusterIP is the virtual IPv4 address, or None for a headless Service. Empty: the coordinator allocates one.
 	ClusterIP string
 	// PublishNotReady counts pods that are not ready, and those that are being deleted, as ready.
 	PublishNotReady bool
+	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName. It is empty in records that predate virtual addresses.
+	Type string
+	// ExternalName is the host name that a Service of that type is an alias for.
+	ExternalName string
+	// Affinity is None (the default) or ClientIP. AffinitySeconds is the time-out of ClientIP: 1 to 86400, by default 10800.
+	Affinity        string
+	AffinitySeconds int32
+	// InternalPolicy and ExternalPolicy are Cluster (the default) or Local. ExternalPolicy is empty without node ports.
+	InternalPolicy, ExternalPolicy string
+}
+
+// NeedsAddress reports whether the Service is of a kind that has a virtual address.
+func (s *ServiceSpec) NeedsAddress() bool {
+	return s.ClusterIP != ClusterIPNone && s.Type != ServiceExternalName
+}
+
+// HasNodePorts reports whether the Service is of a type that has node ports.
+func (s *ServiceSpec) HasNodePorts() bool {
+	return s.Type == ServiceNodePort || s.Type == ServiceLoadBalancer
+}
+
+// SelectsPods reports whether the Service's endpoints are computed from pods.
+func (s *ServiceSpec) SelectsPods() bool { return len(s.Selector) > 0 && s.Type != ServiceExternalName }
+
+// Address returns the virtual address, or the zero Addr.
+func (s *ServiceSpec) Address() netip.Addr {
+	ip, _ := netip.ParseAddr(s.ClusterIP)
+	return ip
 }
 
 // ServicePort is a port of a Service.
@@ -37,19 +85,19 @@ type ServicePort struct {
 	Port int32
 	// Target is the pods' port; by default Port.
 	Target PortRef
+	// NodePort is MinNodePort to MaxNodePort. With 0 the coordinator allocates one if the type has node ports.
+	NodePort int32
 }
 
-// Endpoints are the pods behind one Service. They are never stored: coordinator/endpoints works them out.
+// Endpoints are the addresses behind one Service. Only those that users write are stored: coordinator/endpoints computes the others.
 type Endpoints struct {
 	// Meta has the Service's name, namespace and labels, and the newest revision that they follow from.
 	Meta
 	// Endpoints are sorted by address.
 	Endpoints []Endpoint
-	// Ports are the ports that clients dial, in the Service's order. They are target ports, since no virtual address translates ports.
-	Ports []EndpointPort
 }
 
-// Endpoint is one pod behind a Service.
+// Endpoint is one address behind a Service.
 type Endpoint struct {
 	IP string
 	// Ready is whether clients should be led here.
@@ -84,6 +132,19 @@ func DefaultService(s *Service) {
 	if s.Namespace == "" {
 		s.Namespace = "default"
 	}
+	s.Spec.Type, s.Spec.Affinity = cmp.Or(s.Spec.Type, ServiceClusterIP), cmp.Or(s.Spec.Affinity, AffinityNone)
+	s.Spec.AffinitySeconds = cmp.Or(s.Spec.AffinitySeconds, defaultAffinitySeconds)
+	if s.Spec.Affinity == AffinityNone {
+		s.Spec.AffinitySeconds = 0
+	}
+	if s.Spec.Type != ServiceExternalName {
+		s.Spec.InternalPolicy = cmp.Or(s.Spec.InternalPolicy, TrafficCluster)
+	}
+	if s.Spec.HasNodePorts() {
+		s.Spec.ExternalPolicy = cmp.Or(s.Spec.ExternalPolicy, TrafficCluster)
+	} else if s.Spec.ExternalPolicy == TrafficCluster {
+		s.Spec.ExternalPolicy = ""
+	}
 	for i := range s.Spec.Ports {
 		p := &s.Spec.Ports[i]
 		if p.Protocol == "" {
@@ -105,12 +166,9 @@ func ValidateService(s *Service) []Finding {
 		c.add("metadata.name", Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
 	}
 	c.labels("spec.selector", s.Spec.Selector)
-	switch s.Spec.ClusterIP {
-	case "", ClusterIPNone:
-	default:
-		c.add("spec.clusterIP", NotSupported, s.Spec.ClusterIP, `supported values: "", "None"`)
-	}
-	if len(s.Spec.Ports) == 0 && s.Spec.ClusterIP != ClusterIPNone {
+	c.serviceType(&s.Spec)
+	c.serviceTraffic(&s.Spec)
+	if len(s.Spec.Ports) == 0 && s.Spec.NeedsAddress() {
 		c.add("spec.ports", Required, nil, "")
 	}
 	c.atMost("spec.ports", len(s.Spec.Ports), maxPorts)
@@ -118,7 +176,7 @@ func ValidateService(s *Service) []Finding {
 		protocol string
 		port     int32
 	}
-	names, numbers := map[string]bool{}, map[number]bool{}
+	names, numbers, nodePorts := map[string]bool{}, map[number]bool{}, map[number]bool{}
 	for i, p := range s.Spec.Ports {
 		at := fmt.Sprintf("spec.ports[%d]", i)
 		if p.Name != "" || len(s.Spec.Ports) > 1 {
@@ -134,15 +192,124 @@ func ValidateService(s *Service) []Finding {
 		} else {
 			numbers[n] = true
 		}
-		if p.Target.Name == "" && p.Target.Number != p.Port {
-			c.warn(at+".targetPort", fmt.Sprintf("clients have to dial port %d: there is no virtual address that would turn port %d into it",
+		switch n := (number{p.Protocol, p.NodePort}); {
+		case p.NodePort == 0:
+		case !s.Spec.HasNodePorts():
+			c.add(at+".nodePort", Forbidden, nil, "may not be used when `type` is '"+s.Spec.Type+"'")
+		case p.NodePort < MinNodePort || p.NodePort > MaxNodePort:
+			c.add(at+".nodePort", Invalid, p.NodePort, fmt.Sprintf("must be between %d and %d, inclusive", MinNodePort, MaxNodePort))
+		case nodePorts[n]:
+			c.add(at+".nodePort", Duplicate, p.NodePort, "")
+		default:
+			nodePorts[n] = true
+		}
+		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
+			c.warn(at+".targetPort", fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d",
 				p.Target.Number, p.Port))
 		}
 	}
-	if len(s.Spec.Selector) == 0 {
-		c.warn("spec.selector", "without a selector the Service has no endpoints")
+	return c.findings
+}
+
+func (c *checker) serviceType(s *ServiceSpec) {
+	c.among("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
+	switch {
+	case s.ClusterIP == "":
+	case s.Type == ServiceExternalName:
+		c.add("spec.clusterIP", Forbidden, nil, "may not be set for ExternalName services")
+	case s.ClusterIP == ClusterIPNone && s.HasNodePorts():
+		c.add("spec.clusterIP", Invalid, s.ClusterIP, "may not be set to 'None' for "+s.Type+" services")
+	case s.ClusterIP != ClusterIPNone && !s.Address().Is4():
+		c.add("spec.clusterIP", Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
+	}
+	switch why := subdomain(strings.TrimSuffix(s.ExternalName, ".")); {
+	case s.Type == ServiceLoadBalancer:
+		c.warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
+	case s.Type != ServiceExternalName:
+	case s.ExternalName == "":
+		c.add("spec.externalName", Required, nil, "")
+	case why != "":
+		c.add("spec.externalName", Invalid, s.ExternalName, why)
+	}
+}
+
+func (c *checker) serviceTraffic(s *ServiceSpec) {
+	c.among("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
+	if n := s.AffinitySeconds; n < 0 || n > maxAffinitySeconds {
+		c.add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", Invalid, n, "must be between 1 and 86400, inclusive")
+	}
+	c.among("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
+	c.among("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
+	if s.ExternalPolicy == TrafficLocal && !s.HasNodePorts() {
+		c.add("spec.externalTrafficPolicy", Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
+	}
+}
+
+// among refuses a value that is neither empty nor supported.
+func (c *checker) among(at, value string, supported ...string) {
+	if value != "" && !slices.Contains(supported, value) {
+		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
+	}
+}
+
+// InheritAllocations gives s the cluster IP and node ports of its stored version where s has none, and refuses another cluster IP.
+// Ports are matched by name, as in Kubernetes.
+func InheritAllocations(old, s *Service) []Finding {
+	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
+		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
+		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
+			const why = "field is immutable; delete it first, or apply with --replace"
+			return []Finding{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: why}}
+		}
+	}
+	for _, was := range old.Spec.Ports {
+		i := slices.IndexFunc(s.Spec.Ports, func(p ServicePort) bool { return p.Name == was.Name && p.NodePort == 0 })
+		clashes := func(p ServicePort) bool { return p.NodePort == was.NodePort && p.Protocol == s.Spec.Ports[i].Protocol }
+		if i >= 0 && s.Spec.HasNodePorts() && !slices.ContainsFunc(s.Spec.Ports, clashes) {
+			s.Spec.Ports[i].NodePort = was.NodePort
+		}
+	}
+	return nil
+}
+
+// ValidateEndpoints checks Endpoints that a user wrote. paths returns where the address and the ports of each endpoint are in the input.
+func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []Finding {
+	c := &checker{}
+	c.meta("metadata", &e.Meta, true)
+	c.atMost("subsets", len(e.Endpoints), maxEndpoints)
+	previous := ""
+	for i, x := range e.Endpoints[:min(len(e.Endpoints), maxEndpoints)] {
+		at, ports := paths(i)
+		if ip, _ := netip.ParseAddr(x.IP); !ip.Is4() {
+			c.add(at+".ip", Invalid, x.IP, "must be an IPv4 address")
+		} else if !ip.IsGlobalUnicast() {
+			c.add(at+".ip", Invalid, x.IP, "may not be an unspecified, loopback, link-local, multicast or broadcast address")
+		}
+		if why := label(x.Hostname); x.Hostname != "" && why != "" {
+			c.add(at+".hostname", Invalid, x.Hostname, why)
+		}
+		if why := subdomain(x.Node); x.Node != "" && why != "" {
+			c.add(at+".nodeName", Invalid, x.Node, why)
+		}
+		if ports != previous { // the addresses of a subset share their ports
+			c.endpointPorts(ports, x.Ports)
+		}
+		previous = ports
 	}
 	return c.findings
+}
+
+func (c *checker) endpointPorts(at string, ports []EndpointPort) {
+	c.atMost(at, len(ports), maxPorts)
+	names := map[string]bool{}
+	for i, p := range ports {
+		at := fmt.Sprintf("%s[%d]", at, i)
+		if p.Name != "" || len(ports) > 1 {
+			c.name(at+".name", p.Name, names)
+		}
+		c.portRef(at+".port", PortRef{Number: p.Port})
+		c.protocol(at+".protocol", p.Protocol)
+	}
 }
 
 func (c *checker) warn(path, message string) {

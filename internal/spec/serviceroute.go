@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// ServiceProxyReady is the NodeFacts.ServiceProxy of a node on which virtual addresses work.
+const ServiceProxyReady = "ready"
+
 // ServiceUpdate tells a node how the cluster's Services have changed. Receivers may keep its contents and must not modify them.
 type ServiceUpdate struct {
 	// Full means that Services has all of them. The first update of a session is full.

@@ -40,6 +40,8 @@ func message(v any) (proto.Message, error) {
 		return deploymentStatusToProto(v), nil
 	case *spec.Service:
 		return ServiceToProto(v), nil
+	case *spec.Endpoints:
+		return EndpointsToProto(v), nil
 	case *spec.ConfigMap:
 		return ConfigMapToProto(v), nil
 	case *spec.Secret:
@@ -131,6 +133,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 		})
 	case "services":
 		return decode(data, &musterv1.Service{}, ServiceFromProto)
+	case "endpoints":
+		return decode(data, &musterv1.Endpoints{}, EndpointsFromProto)
 	case "configmaps":
 		return decode(data, &musterv1.ConfigMap{}, ConfigMapFromProto)
 	case "secrets":

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
+	"time"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -14,9 +16,11 @@ import (
 func ServiceToProto(s *spec.Service) *musterv1.Service {
 	pb := &musterv1.Service{Meta: MetaToProto(s.Meta), Spec: &musterv1.ServiceSpec{
 		Selector: s.Spec.Selector, ClusterIp: s.Spec.ClusterIP, PublishNotReadyAddresses: s.Spec.PublishNotReady,
+		Type: s.Spec.Type, ExternalName: s.Spec.ExternalName, SessionAffinity: s.Spec.Affinity, SessionAffinitySeconds: s.Spec.AffinitySeconds,
+		InternalTrafficPolicy: s.Spec.InternalPolicy, ExternalTrafficPolicy: s.Spec.ExternalPolicy,
 	}}
 	for _, p := range s.Spec.Ports {
-		port := &musterv1.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port}
+		port := &musterv1.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port, NodePort: p.NodePort}
 		if p.Target != (spec.PortRef{}) {
 			port.TargetPort = portToProto(p.Target)
 		}
@@ -31,10 +35,14 @@ func ServiceFromProto(pb *musterv1.Service) (*spec.Service, error) {
 	in := pb.GetSpec()
 	s := &spec.Service{Meta: p.meta(pb.GetMeta()), Spec: spec.ServiceSpec{
 		Selector: in.GetSelector(), ClusterIP: in.GetClusterIp(), PublishNotReady: in.GetPublishNotReadyAddresses(),
+		Type: in.GetType(), ExternalName: in.GetExternalName(),
+		Affinity: in.GetSessionAffinity(), AffinitySeconds: in.GetSessionAffinitySeconds(),
+		InternalPolicy: in.GetInternalTrafficPolicy(), ExternalPolicy: in.GetExternalTrafficPolicy(),
 	}}
 	for _, port := range in.GetPorts() {
 		s.Spec.Ports = append(s.Spec.Ports, spec.ServicePort{
 			Name: port.GetName(), Protocol: port.GetProtocol(), Port: port.GetPort(), Target: portFromProto(port.GetTargetPort()),
+			NodePort: port.GetNodePort(),
 		})
 	}
 	return s, p.err
@@ -43,6 +51,23 @@ func ServiceFromProto(pb *musterv1.Service) (*spec.Service, error) {
 // EndpointsToProto converts endpoints.
 func EndpointsToProto(e *spec.Endpoints) *musterv1.Endpoints {
 	return &musterv1.Endpoints{Meta: MetaToProto(e.Meta), Endpoints: endpointsToProto(e.Endpoints)}
+}
+
+// EndpointsFromProto is the inverse of EndpointsToProto.
+func EndpointsFromProto(pb *musterv1.Endpoints) (*spec.Endpoints, error) {
+	p := &parser{}
+	e := &spec.Endpoints{Meta: p.meta(pb.GetMeta()), Endpoints: endpointsFromProto(pb.GetEndpoints())}
+	return e, p.err
+}
+
+func endpointsFromProto(all []*musterv1.Endpoint) (out []spec.Endpoint) {
+	for _, e := range all {
+		out = append(out, spec.Endpoint{
+			IP: e.GetIp(), Ready: e.GetReady(), Pod: e.GetPod(), PodUID: e.GetPodUid(), Hostname: e.GetHostname(), Node: e.GetNode(),
+			Ports: endpointPortsFromProto(e.GetPorts()),
+		})
+	}
+	return out
 }
 
 func endpointsToProto(all []spec.Endpoint) (out []*musterv1.Endpoint) {
@@ -68,24 +93,43 @@ func endpointPortsFromProto(all []*musterv1.EndpointPort) (out []spec.EndpointPo
 	return out
 }
 
-// NamedServiceToProto is what agents are told of a Service: its endpoints without pods and nodes.
-func NamedServiceToProto(name spec.ObjectName, ready []spec.Endpoint, ports []spec.EndpointPort) *agentv1.NamedService {
-	pb := &agentv1.NamedService{Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: endpointsToProto(ready)}
-	pb.Ports = endpointPortsToProto(ports)
-	for _, e := range pb.GetEndpoints() {
-		e.Pod, e.PodUid, e.Node = "", "", ""
+// NamedServiceToProto converts what agents are told of a Service. Agents that predate virtual addresses ignore its spec.
+func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
+	policy := map[bool]string{true: spec.TrafficLocal}
+	pb := &agentv1.NamedService{
+		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: endpointsToProto(r.Endpoints),
+		Spec: &musterv1.ServiceSpec{
+			ExternalName: r.ExternalName, SessionAffinitySeconds: int32(r.Affinity / time.Second),
+			InternalTrafficPolicy: policy[r.InternalLocal], ExternalTrafficPolicy: policy[r.ExternalLocal],
+		},
+	}
+	if r.ClusterIP.IsValid() {
+		pb.Spec.ClusterIp = r.ClusterIP.String()
+	}
+	for _, p := range r.Ports {
+		pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.DirectPort})
+		pb.Spec.Ports = append(pb.Spec.Ports, &musterv1.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port, NodePort: p.NodePort})
 	}
 	return pb
 }
 
-// NamedServiceFromProto is the inverse of NamedServiceToProto.
-func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, []spec.Endpoint, []spec.EndpointPort) {
-	var all []spec.Endpoint
-	for _, e := range pb.GetEndpoints() {
-		ports := endpointPortsFromProto(e.GetPorts())
-		all = append(all, spec.Endpoint{IP: e.GetIp(), Ready: e.GetReady(), Hostname: e.GetHostname(), Ports: ports})
+// NamedServiceFromProto is the inverse of NamedServiceToProto. A Service without a spec, from an older coordinator, is headless.
+func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
+	s := pb.GetSpec()
+	r := &spec.ServiceRoute{
+		ExternalName: s.GetExternalName(), Endpoints: endpointsFromProto(pb.GetEndpoints()),
+		Affinity:      time.Duration(s.GetSessionAffinitySeconds()) * time.Second,
+		InternalLocal: s.GetInternalTrafficPolicy() == spec.TrafficLocal, ExternalLocal: s.GetExternalTrafficPolicy() == spec.TrafficLocal,
 	}
-	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, all, endpointPortsFromProto(pb.GetPorts())
+	r.ClusterIP, _ = netip.ParseAddr(s.GetClusterIp())
+	for i, p := range pb.GetPorts() {
+		port := spec.RoutePort{Name: p.GetName(), Protocol: p.GetProtocol(), DirectPort: p.GetPort()}
+		if own := s.GetPorts(); i < len(own) {
+			port.Port, port.NodePort = own[i].GetPort(), own[i].GetNodePort()
+		}
+		r.Ports = append(r.Ports, port)
+	}
+	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, r
 }
 
 // ConfigMapToProto converts a ConfigMap.

@@ -31,7 +31,7 @@ func NodeFactsToProto(f *spec.NodeFacts) *musterv1.NodeFacts {
 		Address: f.Address, GuardAddress: f.GuardAddress, GossipAddress: f.GossipAddress, HttpAddress: f.HTTPAddress,
 		Labels: f.Labels, Allocatable: resourcesToProto(f.Allocatable), MaxPods: f.MaxPods, Runtimes: f.Runtimes,
 		Isolation: f.Isolation, Images: f.Images, PodNet: f.PodNet, BootId: f.BootID, Instance: f.Instance,
-		Version: f.Version, Os: f.OS, Arch: f.Arch, Kernel: f.Kernel, Network: f.Network,
+		Version: f.Version, Os: f.OS, Arch: f.Arch, Kernel: f.Kernel, Network: f.Network, ServiceProxy: f.ServiceProxy,
 		PrivilegedPods: f.PrivilegedPods, HostPathAllow: f.HostPathAllow, CannotStart: f.CannotStart,
 		NoImages: f.NoImages, StoredImages: images, NoSpaceFor: f.NoSpaceFor,
 	}
@@ -54,7 +54,7 @@ func NodeFactsFromProto(pb *musterv1.NodeFacts) (*spec.NodeFacts, error) {
 		HTTPAddress: pb.GetHttpAddress(), Labels: pb.GetLabels(), Allocatable: resourcesFromProto(pb.GetAllocatable()),
 		MaxPods: pb.GetMaxPods(), Runtimes: pb.GetRuntimes(), Isolation: pb.GetIsolation(), Images: pb.GetImages(),
 		PodNet: pb.GetPodNet(), BootID: pb.GetBootId(), Instance: pb.GetInstance(), Version: pb.GetVersion(),
-		OS: pb.GetOs(), Arch: pb.GetArch(), Kernel: pb.GetKernel(), Network: pb.GetNetwork(),
+		OS: pb.GetOs(), Arch: pb.GetArch(), Kernel: pb.GetKernel(), Network: pb.GetNetwork(), ServiceProxy: pb.GetServiceProxy(),
 		PrivilegedPods: pb.GetPrivilegedPods(), HostPathAllow: pb.GetHostPathAllow(), CannotStart: pb.GetCannotStart(),
 		NoImages: pb.GetNoImages(), StoredImages: images, NoSpaceFor: pb.GetNoSpaceFor(),
 	}, nil

@@ -36,6 +36,7 @@ var records = map[string]func(*rapid.T) any{
 		ip := netip.AddrFrom4([4]byte(rapid.SliceOfN(rapid.Byte(), 4, 4).Draw(t, "ip")))
 		return &spec.NodeNetwork{PodCIDR: netip.PrefixFrom(ip, rapid.IntRange(0, 32).Draw(t, "bits"))}
 	},
+	"endpoints":  func(t *rapid.T) any { return spectest.Draw[spec.Endpoints](t) },
 	"services":   func(t *rapid.T) any { return spectest.Draw[spec.Service](t) },
 	"configmaps": func(t *rapid.T) any { return spectest.Draw[spec.ConfigMap](t) },
 	"secrets": func(t *rapid.T) any {

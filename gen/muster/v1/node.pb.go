@@ -309,7 +309,9 @@ type NodeFacts struct {
 	// Its images, by name. At most 128, with 16 KiB of names; those that pods need have priority.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
 	// Full references of images whose pull recently failed on a full disk. At most 16.
-	NoSpaceFor    []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
+	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
+	// "ready" if virtual addresses and node ports work on the node, otherwise the reason. Empty from agents that predate them.
+	ServiceProxy  string `protobuf:"bytes,30,opt,name=service_proxy,json=serviceProxy,proto3" json:"service_proxy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -510,6 +512,13 @@ func (x *NodeFacts) GetNoSpaceFor() []string {
 		return x.NoSpaceFor
 	}
 	return nil
+}
+
+func (x *NodeFacts) GetServiceProxy() string {
+	if x != nil {
+		return x.ServiceProxy
+	}
+	return ""
 }
 
 // NodeImage is an image that is stored on a node.
@@ -1351,7 +1360,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xdd\x06\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\x82\a\n" +
 	"\tNodeFacts\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1378,7 +1387,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\tno_images\x18\x16 \x01(\tR\bnoImages\x129\n" +
 	"\rstored_images\x18\x17 \x03(\v2\x14.muster.v1.NodeImageR\fstoredImages\x12 \n" +
 	"\fno_space_for\x18\x18 \x03(\tR\n" +
-	"noSpaceFor\x1a9\n" +
+	"noSpaceFor\x12#\n" +
+	"\rservice_proxy\x18\x1e \x01(\tR\fserviceProxy\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +

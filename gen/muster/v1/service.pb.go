@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Service gives the ready pods that it selects a name.
+// Service gives the ready pods that it selects a name and a virtual address.
 type Service struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name, labels and the like.
@@ -79,16 +79,28 @@ func (x *Service) GetSpec() *ServiceSpec {
 // ServiceSpec is what the user wants.
 type ServiceSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Labels that the pods carry. Empty: it has no endpoints.
+	// Labels that the pods carry. Empty: users write the endpoints.
 	Selector map[string]string `protobuf:"bytes,1,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// At most 100; needed unless cluster_ip is "None".
+	// At most 100; needed unless cluster_ip is "None" or type is "ExternalName".
 	Ports []*ServicePort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// "None" or empty. Either way the name leads to the pods themselves: there is no virtual address.
+	// The virtual IPv4 address, or "None" for a headless Service. Empty: one is allocated, or the stored one is kept. Immutable.
 	ClusterIp string `protobuf:"bytes,3,opt,name=cluster_ip,json=clusterIp,proto3" json:"cluster_ip,omitempty"`
 	// Counts pods that are not ready, and those that are being deleted, as ready. Default false.
 	PublishNotReadyAddresses bool `protobuf:"varint,4,opt,name=publish_not_ready_addresses,json=publishNotReadyAddresses,proto3" json:"publish_not_ready_addresses,omitempty"`
-	unknownFields            protoimpl.UnknownFields
-	sizeCache                protoimpl.SizeCache
+	// "ClusterIP" (default), "NodePort", "LoadBalancer" (works as NodePort) or "ExternalName".
+	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
+	// The host name that an ExternalName Service is an alias for.
+	ExternalName string `protobuf:"bytes,6,opt,name=external_name,json=externalName,proto3" json:"external_name,omitempty"`
+	// "None" (default) or "ClientIP".
+	SessionAffinity string `protobuf:"bytes,7,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
+	// How long an idle client keeps its endpoint under ClientIP: 1 to 86400, default 10800.
+	SessionAffinitySeconds int32 `protobuf:"varint,8,opt,name=session_affinity_seconds,json=sessionAffinitySeconds,proto3" json:"session_affinity_seconds,omitempty"`
+	// "Cluster" (default), or "Local": the cluster IP forwards to endpoints on the client's node only.
+	InternalTrafficPolicy string `protobuf:"bytes,9,opt,name=internal_traffic_policy,json=internalTrafficPolicy,proto3" json:"internal_traffic_policy,omitempty"`
+	// "Cluster" (default with node ports), or "Local": node ports forward to endpoints on that node only and keep the client's address.
+	ExternalTrafficPolicy string `protobuf:"bytes,10,opt,name=external_traffic_policy,json=externalTrafficPolicy,proto3" json:"external_traffic_policy,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *ServiceSpec) Reset() {
@@ -149,6 +161,48 @@ func (x *ServiceSpec) GetPublishNotReadyAddresses() bool {
 	return false
 }
 
+func (x *ServiceSpec) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+func (x *ServiceSpec) GetExternalName() string {
+	if x != nil {
+		return x.ExternalName
+	}
+	return ""
+}
+
+func (x *ServiceSpec) GetSessionAffinity() string {
+	if x != nil {
+		return x.SessionAffinity
+	}
+	return ""
+}
+
+func (x *ServiceSpec) GetSessionAffinitySeconds() int32 {
+	if x != nil {
+		return x.SessionAffinitySeconds
+	}
+	return 0
+}
+
+func (x *ServiceSpec) GetInternalTrafficPolicy() string {
+	if x != nil {
+		return x.InternalTrafficPolicy
+	}
+	return ""
+}
+
+func (x *ServiceSpec) GetExternalTrafficPolicy() string {
+	if x != nil {
+		return x.ExternalTrafficPolicy
+	}
+	return ""
+}
+
 // ServicePort is a port of a Service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -159,7 +213,9 @@ type ServicePort struct {
 	// 1 to 65535.
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	// The pods' port: a number, or the name that a container gives to one. Default: port.
-	TargetPort    *PortReference `protobuf:"bytes,4,opt,name=target_port,json=targetPort,proto3" json:"target_port,omitempty"`
+	TargetPort *PortReference `protobuf:"bytes,4,opt,name=target_port,json=targetPort,proto3" json:"target_port,omitempty"`
+	// The port on every node, 30000 to 32767, for NodePort and LoadBalancer. 0: one is allocated, or the stored one is kept.
+	NodePort      int32 `protobuf:"varint,5,opt,name=node_port,json=nodePort,proto3" json:"node_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -220,6 +276,13 @@ func (x *ServicePort) GetTargetPort() *PortReference {
 		return x.TargetPort
 	}
 	return nil
+}
+
+func (x *ServicePort) GetNodePort() int32 {
+	if x != nil {
+		return x.NodePort
+	}
+	return 0
 }
 
 // Endpoints are the pods behind one Service.
@@ -1549,6 +1612,244 @@ func (x *WatchEndpointsResponse) GetRevision() int64 {
 	return 0
 }
 
+// UpdateEndpointsRequest has the endpoints as they should be.
+type UpdateEndpointsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 1,000 addresses, without pods. A revision in the meta must be the stored one's or a newer.
+	Endpoints *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// Creates them if there are none.
+	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
+	// Stores nothing.
+	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateEndpointsRequest) Reset() {
+	*x = UpdateEndpointsRequest{}
+	mi := &file_muster_v1_service_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateEndpointsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateEndpointsRequest) ProtoMessage() {}
+
+func (x *UpdateEndpointsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_service_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateEndpointsRequest.ProtoReflect.Descriptor instead.
+func (*UpdateEndpointsRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *UpdateEndpointsRequest) GetEndpoints() *Endpoints {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *UpdateEndpointsRequest) GetAllowMissing() bool {
+	if x != nil {
+		return x.AllowMissing
+	}
+	return false
+}
+
+func (x *UpdateEndpointsRequest) GetValidateOnly() bool {
+	if x != nil {
+		return x.ValidateOnly
+	}
+	return false
+}
+
+// UpdateEndpointsResponse has what was stored.
+type UpdateEndpointsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// With their defaults.
+	Endpoints *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	// Created, configured or unchanged.
+	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
+	// What a person should know.
+	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateEndpointsResponse) Reset() {
+	*x = UpdateEndpointsResponse{}
+	mi := &file_muster_v1_service_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateEndpointsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateEndpointsResponse) ProtoMessage() {}
+
+func (x *UpdateEndpointsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_service_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateEndpointsResponse.ProtoReflect.Descriptor instead.
+func (*UpdateEndpointsResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *UpdateEndpointsResponse) GetEndpoints() *Endpoints {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
+func (x *UpdateEndpointsResponse) GetResult() WriteResult {
+	if x != nil {
+		return x.Result
+	}
+	return WriteResult_WRITE_RESULT_UNSPECIFIED
+}
+
+func (x *UpdateEndpointsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+// DeleteEndpointsRequest names the endpoints of a Service.
+type DeleteEndpointsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Default "default".
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Required.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Empty, or what their uid must be.
+	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteEndpointsRequest) Reset() {
+	*x = DeleteEndpointsRequest{}
+	mi := &file_muster_v1_service_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteEndpointsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteEndpointsRequest) ProtoMessage() {}
+
+func (x *DeleteEndpointsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_service_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteEndpointsRequest.ProtoReflect.Descriptor instead.
+func (*DeleteEndpointsRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *DeleteEndpointsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *DeleteEndpointsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeleteEndpointsRequest) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+// DeleteEndpointsResponse has what was deleted.
+type DeleteEndpointsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As they were last.
+	Endpoints     *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteEndpointsResponse) Reset() {
+	*x = DeleteEndpointsResponse{}
+	mi := &file_muster_v1_service_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteEndpointsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteEndpointsResponse) ProtoMessage() {}
+
+func (x *DeleteEndpointsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_service_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteEndpointsResponse.ProtoReflect.Descriptor instead.
+func (*DeleteEndpointsResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_service_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *DeleteEndpointsResponse) GetEndpoints() *Endpoints {
+	if x != nil {
+		return x.Endpoints
+	}
+	return nil
+}
+
 var File_muster_v1_service_proto protoreflect.FileDescriptor
 
 const file_muster_v1_service_proto_rawDesc = "" +
@@ -1556,22 +1857,30 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\x17muster/v1/service.proto\x12\tmuster.v1\x1a\x14muster/v1/meta.proto\x1a\x15muster/v1/probe.proto\"`\n" +
 	"\aService\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12*\n" +
-	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\x98\x02\n" +
+	"\x04spec\x18\x02 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\xa6\x04\n" +
 	"\vServiceSpec\x12@\n" +
 	"\bselector\x18\x01 \x03(\v2$.muster.v1.ServiceSpec.SelectorEntryR\bselector\x12,\n" +
 	"\x05ports\x18\x02 \x03(\v2\x16.muster.v1.ServicePortR\x05ports\x12\x1d\n" +
 	"\n" +
 	"cluster_ip\x18\x03 \x01(\tR\tclusterIp\x12=\n" +
-	"\x1bpublish_not_ready_addresses\x18\x04 \x01(\bR\x18publishNotReadyAddresses\x1a;\n" +
+	"\x1bpublish_not_ready_addresses\x18\x04 \x01(\bR\x18publishNotReadyAddresses\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\tR\x04type\x12#\n" +
+	"\rexternal_name\x18\x06 \x01(\tR\fexternalName\x12)\n" +
+	"\x10session_affinity\x18\a \x01(\tR\x0fsessionAffinity\x128\n" +
+	"\x18session_affinity_seconds\x18\b \x01(\x05R\x16sessionAffinitySeconds\x126\n" +
+	"\x17internal_traffic_policy\x18\t \x01(\tR\x15internalTrafficPolicy\x126\n" +
+	"\x17external_traffic_policy\x18\n" +
+	" \x01(\tR\x15externalTrafficPolicy\x1a;\n" +
 	"\rSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8c\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa9\x01\n" +
 	"\vServicePort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\x05R\x04port\x129\n" +
 	"\vtarget_port\x18\x04 \x01(\v2\x18.muster.v1.PortReferenceR\n" +
-	"targetPort\"i\n" +
+	"targetPort\x12\x1b\n" +
+	"\tnode_port\x18\x05 \x01(\x05R\bnodePort\"i\n" +
 	"\tEndpoints\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x121\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\"\xba\x01\n" +
@@ -1652,7 +1961,21 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\x16WatchEndpointsResponse\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.muster.v1.ChangeTypeR\x04type\x122\n" +
 	"\tendpoints\x18\x02 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x03R\brevision2\xfe\x03\n" +
+	"\brevision\x18\x03 \x01(\x03R\brevision\"\x96\x01\n" +
+	"\x16UpdateEndpointsRequest\x122\n" +
+	"\tendpoints\x18\x01 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints\x12#\n" +
+	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x99\x01\n" +
+	"\x17UpdateEndpointsResponse\x122\n" +
+	"\tendpoints\x18\x01 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints\x12.\n" +
+	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\\\n" +
+	"\x16DeleteEndpointsRequest\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03uid\x18\x03 \x01(\tR\x03uid\"M\n" +
+	"\x17DeleteEndpointsResponse\x122\n" +
+	"\tendpoints\x18\x01 \x01(\v2\x14.muster.v1.EndpointsR\tendpoints2\xfe\x03\n" +
 	"\x0eServiceService\x12I\n" +
 	"\n" +
 	"GetService\x12\x1c.muster.v1.GetServiceRequest\x1a\x1d.muster.v1.GetServiceResponse\x12O\n" +
@@ -1660,11 +1983,13 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\rWatchServices\x12\x1f.muster.v1.WatchServicesRequest\x1a .muster.v1.WatchServicesResponse0\x01\x12R\n" +
 	"\rCreateService\x12\x1f.muster.v1.CreateServiceRequest\x1a .muster.v1.CreateServiceResponse\x12R\n" +
 	"\rUpdateService\x12\x1f.muster.v1.UpdateServiceRequest\x1a .muster.v1.UpdateServiceResponse\x12R\n" +
-	"\rDeleteService\x12\x1f.muster.v1.DeleteServiceRequest\x1a .muster.v1.DeleteServiceResponse2\x90\x02\n" +
+	"\rDeleteService\x12\x1f.muster.v1.DeleteServiceRequest\x1a .muster.v1.DeleteServiceResponse2\xc4\x03\n" +
 	"\x10EndpointsService\x12O\n" +
 	"\fGetEndpoints\x12\x1e.muster.v1.GetEndpointsRequest\x1a\x1f.muster.v1.GetEndpointsResponse\x12R\n" +
 	"\rListEndpoints\x12\x1f.muster.v1.ListEndpointsRequest\x1a .muster.v1.ListEndpointsResponse\x12W\n" +
-	"\x0eWatchEndpoints\x12 .muster.v1.WatchEndpointsRequest\x1a!.muster.v1.WatchEndpointsResponse0\x01B3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x0eWatchEndpoints\x12 .muster.v1.WatchEndpointsRequest\x1a!.muster.v1.WatchEndpointsResponse0\x01\x12X\n" +
+	"\x0fUpdateEndpoints\x12!.muster.v1.UpdateEndpointsRequest\x1a\".muster.v1.UpdateEndpointsResponse\x12X\n" +
+	"\x0fDeleteEndpoints\x12!.muster.v1.DeleteEndpointsRequest\x1a\".muster.v1.DeleteEndpointsResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_service_proto_rawDescOnce sync.Once
@@ -1678,89 +2003,101 @@ func file_muster_v1_service_proto_rawDescGZIP() []byte {
 	return file_muster_v1_service_proto_rawDescData
 }
 
-var file_muster_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_muster_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_muster_v1_service_proto_goTypes = []any{
-	(*Service)(nil),                // 0: muster.v1.Service
-	(*ServiceSpec)(nil),            // 1: muster.v1.ServiceSpec
-	(*ServicePort)(nil),            // 2: muster.v1.ServicePort
-	(*Endpoints)(nil),              // 3: muster.v1.Endpoints
-	(*Endpoint)(nil),               // 4: muster.v1.Endpoint
-	(*EndpointPort)(nil),           // 5: muster.v1.EndpointPort
-	(*ServiceFilter)(nil),          // 6: muster.v1.ServiceFilter
-	(*GetServiceRequest)(nil),      // 7: muster.v1.GetServiceRequest
-	(*GetServiceResponse)(nil),     // 8: muster.v1.GetServiceResponse
-	(*ListServicesRequest)(nil),    // 9: muster.v1.ListServicesRequest
-	(*ListServicesResponse)(nil),   // 10: muster.v1.ListServicesResponse
-	(*WatchServicesRequest)(nil),   // 11: muster.v1.WatchServicesRequest
-	(*WatchServicesResponse)(nil),  // 12: muster.v1.WatchServicesResponse
-	(*CreateServiceRequest)(nil),   // 13: muster.v1.CreateServiceRequest
-	(*CreateServiceResponse)(nil),  // 14: muster.v1.CreateServiceResponse
-	(*UpdateServiceRequest)(nil),   // 15: muster.v1.UpdateServiceRequest
-	(*UpdateServiceResponse)(nil),  // 16: muster.v1.UpdateServiceResponse
-	(*DeleteServiceRequest)(nil),   // 17: muster.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),  // 18: muster.v1.DeleteServiceResponse
-	(*GetEndpointsRequest)(nil),    // 19: muster.v1.GetEndpointsRequest
-	(*GetEndpointsResponse)(nil),   // 20: muster.v1.GetEndpointsResponse
-	(*ListEndpointsRequest)(nil),   // 21: muster.v1.ListEndpointsRequest
-	(*ListEndpointsResponse)(nil),  // 22: muster.v1.ListEndpointsResponse
-	(*WatchEndpointsRequest)(nil),  // 23: muster.v1.WatchEndpointsRequest
-	(*WatchEndpointsResponse)(nil), // 24: muster.v1.WatchEndpointsResponse
-	nil,                            // 25: muster.v1.ServiceSpec.SelectorEntry
-	(*ObjectMeta)(nil),             // 26: muster.v1.ObjectMeta
-	(*PortReference)(nil),          // 27: muster.v1.PortReference
-	(ChangeType)(0),                // 28: muster.v1.ChangeType
-	(WriteResult)(0),               // 29: muster.v1.WriteResult
+	(*Service)(nil),                 // 0: muster.v1.Service
+	(*ServiceSpec)(nil),             // 1: muster.v1.ServiceSpec
+	(*ServicePort)(nil),             // 2: muster.v1.ServicePort
+	(*Endpoints)(nil),               // 3: muster.v1.Endpoints
+	(*Endpoint)(nil),                // 4: muster.v1.Endpoint
+	(*EndpointPort)(nil),            // 5: muster.v1.EndpointPort
+	(*ServiceFilter)(nil),           // 6: muster.v1.ServiceFilter
+	(*GetServiceRequest)(nil),       // 7: muster.v1.GetServiceRequest
+	(*GetServiceResponse)(nil),      // 8: muster.v1.GetServiceResponse
+	(*ListServicesRequest)(nil),     // 9: muster.v1.ListServicesRequest
+	(*ListServicesResponse)(nil),    // 10: muster.v1.ListServicesResponse
+	(*WatchServicesRequest)(nil),    // 11: muster.v1.WatchServicesRequest
+	(*WatchServicesResponse)(nil),   // 12: muster.v1.WatchServicesResponse
+	(*CreateServiceRequest)(nil),    // 13: muster.v1.CreateServiceRequest
+	(*CreateServiceResponse)(nil),   // 14: muster.v1.CreateServiceResponse
+	(*UpdateServiceRequest)(nil),    // 15: muster.v1.UpdateServiceRequest
+	(*UpdateServiceResponse)(nil),   // 16: muster.v1.UpdateServiceResponse
+	(*DeleteServiceRequest)(nil),    // 17: muster.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 18: muster.v1.DeleteServiceResponse
+	(*GetEndpointsRequest)(nil),     // 19: muster.v1.GetEndpointsRequest
+	(*GetEndpointsResponse)(nil),    // 20: muster.v1.GetEndpointsResponse
+	(*ListEndpointsRequest)(nil),    // 21: muster.v1.ListEndpointsRequest
+	(*ListEndpointsResponse)(nil),   // 22: muster.v1.ListEndpointsResponse
+	(*WatchEndpointsRequest)(nil),   // 23: muster.v1.WatchEndpointsRequest
+	(*WatchEndpointsResponse)(nil),  // 24: muster.v1.WatchEndpointsResponse
+	(*UpdateEndpointsRequest)(nil),  // 25: muster.v1.UpdateEndpointsRequest
+	(*UpdateEndpointsResponse)(nil), // 26: muster.v1.UpdateEndpointsResponse
+	(*DeleteEndpointsRequest)(nil),  // 27: muster.v1.DeleteEndpointsRequest
+	(*DeleteEndpointsResponse)(nil), // 28: muster.v1.DeleteEndpointsResponse
+	nil,                             // 29: muster.v1.ServiceSpec.SelectorEntry
+	(*ObjectMeta)(nil),              // 30: muster.v1.ObjectMeta
+	(*PortReference)(nil),           // 31: muster.v1.PortReference
+	(ChangeType)(0),                 // 32: muster.v1.ChangeType
+	(WriteResult)(0),                // 33: muster.v1.WriteResult
 }
 var file_muster_v1_service_proto_depIdxs = []int32{
-	26, // 0: muster.v1.Service.meta:type_name -> muster.v1.ObjectMeta
+	30, // 0: muster.v1.Service.meta:type_name -> muster.v1.ObjectMeta
 	1,  // 1: muster.v1.Service.spec:type_name -> muster.v1.ServiceSpec
-	25, // 2: muster.v1.ServiceSpec.selector:type_name -> muster.v1.ServiceSpec.SelectorEntry
+	29, // 2: muster.v1.ServiceSpec.selector:type_name -> muster.v1.ServiceSpec.SelectorEntry
 	2,  // 3: muster.v1.ServiceSpec.ports:type_name -> muster.v1.ServicePort
-	27, // 4: muster.v1.ServicePort.target_port:type_name -> muster.v1.PortReference
-	26, // 5: muster.v1.Endpoints.meta:type_name -> muster.v1.ObjectMeta
+	31, // 4: muster.v1.ServicePort.target_port:type_name -> muster.v1.PortReference
+	30, // 5: muster.v1.Endpoints.meta:type_name -> muster.v1.ObjectMeta
 	4,  // 6: muster.v1.Endpoints.endpoints:type_name -> muster.v1.Endpoint
 	5,  // 7: muster.v1.Endpoint.ports:type_name -> muster.v1.EndpointPort
 	0,  // 8: muster.v1.GetServiceResponse.service:type_name -> muster.v1.Service
 	6,  // 9: muster.v1.ListServicesRequest.filter:type_name -> muster.v1.ServiceFilter
 	0,  // 10: muster.v1.ListServicesResponse.services:type_name -> muster.v1.Service
 	6,  // 11: muster.v1.WatchServicesRequest.filter:type_name -> muster.v1.ServiceFilter
-	28, // 12: muster.v1.WatchServicesResponse.type:type_name -> muster.v1.ChangeType
+	32, // 12: muster.v1.WatchServicesResponse.type:type_name -> muster.v1.ChangeType
 	0,  // 13: muster.v1.WatchServicesResponse.service:type_name -> muster.v1.Service
 	0,  // 14: muster.v1.CreateServiceRequest.service:type_name -> muster.v1.Service
 	0,  // 15: muster.v1.CreateServiceResponse.service:type_name -> muster.v1.Service
 	0,  // 16: muster.v1.UpdateServiceRequest.service:type_name -> muster.v1.Service
 	0,  // 17: muster.v1.UpdateServiceResponse.service:type_name -> muster.v1.Service
-	29, // 18: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
+	33, // 18: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
 	0,  // 19: muster.v1.DeleteServiceResponse.service:type_name -> muster.v1.Service
 	3,  // 20: muster.v1.GetEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
 	6,  // 21: muster.v1.ListEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
 	3,  // 22: muster.v1.ListEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
 	6,  // 23: muster.v1.WatchEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
-	28, // 24: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
+	32, // 24: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
 	3,  // 25: muster.v1.WatchEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	7,  // 26: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
-	9,  // 27: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
-	11, // 28: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
-	13, // 29: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
-	15, // 30: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
-	17, // 31: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
-	19, // 32: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
-	21, // 33: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
-	23, // 34: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
-	8,  // 35: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
-	10, // 36: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
-	12, // 37: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
-	14, // 38: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
-	16, // 39: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
-	18, // 40: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
-	20, // 41: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
-	22, // 42: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
-	24, // 43: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
-	35, // [35:44] is the sub-list for method output_type
-	26, // [26:35] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	3,  // 26: muster.v1.UpdateEndpointsRequest.endpoints:type_name -> muster.v1.Endpoints
+	3,  // 27: muster.v1.UpdateEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	33, // 28: muster.v1.UpdateEndpointsResponse.result:type_name -> muster.v1.WriteResult
+	3,  // 29: muster.v1.DeleteEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	7,  // 30: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
+	9,  // 31: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
+	11, // 32: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
+	13, // 33: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
+	15, // 34: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
+	17, // 35: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
+	19, // 36: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
+	21, // 37: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
+	23, // 38: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
+	25, // 39: muster.v1.EndpointsService.UpdateEndpoints:input_type -> muster.v1.UpdateEndpointsRequest
+	27, // 40: muster.v1.EndpointsService.DeleteEndpoints:input_type -> muster.v1.DeleteEndpointsRequest
+	8,  // 41: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
+	10, // 42: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
+	12, // 43: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
+	14, // 44: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
+	16, // 45: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
+	18, // 46: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
+	20, // 47: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
+	22, // 48: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
+	24, // 49: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
+	26, // 50: muster.v1.EndpointsService.UpdateEndpoints:output_type -> muster.v1.UpdateEndpointsResponse
+	28, // 51: muster.v1.EndpointsService.DeleteEndpoints:output_type -> muster.v1.DeleteEndpointsResponse
+	41, // [41:52] is the sub-list for method output_type
+	30, // [30:41] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_service_proto_init() }
@@ -1776,7 +2113,7 @@ func file_muster_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_service_proto_rawDesc), len(file_muster_v1_service_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -331,16 +331,19 @@ var ServiceService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	EndpointsService_GetEndpoints_FullMethodName   = "/muster.v1.EndpointsService/GetEndpoints"
-	EndpointsService_ListEndpoints_FullMethodName  = "/muster.v1.EndpointsService/ListEndpoints"
-	EndpointsService_WatchEndpoints_FullMethodName = "/muster.v1.EndpointsService/WatchEndpoints"
+	EndpointsService_GetEndpoints_FullMethodName    = "/muster.v1.EndpointsService/GetEndpoints"
+	EndpointsService_ListEndpoints_FullMethodName   = "/muster.v1.EndpointsService/ListEndpoints"
+	EndpointsService_WatchEndpoints_FullMethodName  = "/muster.v1.EndpointsService/WatchEndpoints"
+	EndpointsService_UpdateEndpoints_FullMethodName = "/muster.v1.EndpointsService/UpdateEndpoints"
+	EndpointsService_DeleteEndpoints_FullMethodName = "/muster.v1.EndpointsService/DeleteEndpoints"
 )
 
 // EndpointsServiceClient is the client API for EndpointsService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// EndpointsService shows where the pods behind a Service are. Endpoints are not stored: they follow from Services and pods.
+// EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
+// for a Service without a selector.
 type EndpointsServiceClient interface {
 	// Returns the endpoints of one Service. NotFound NOT_FOUND.
 	GetEndpoints(ctx context.Context, in *GetEndpointsRequest, opts ...grpc.CallOption) (*GetEndpointsResponse, error)
@@ -349,6 +352,10 @@ type EndpointsServiceClient interface {
 	// First those of every matching Service and SYNCED, then each change. A change that comes on the heels of another may be told
 	// together with it. A watch that resumes is told everything again.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
+	// Writes the endpoints of a Service that has no selector or does not exist yet. InvalidArgument with a BadRequest.
+	UpdateEndpoints(ctx context.Context, in *UpdateEndpointsRequest, opts ...grpc.CallOption) (*UpdateEndpointsResponse, error)
+	// Deletes endpoints that a user wrote. NotFound NOT_FOUND.
+	DeleteEndpoints(ctx context.Context, in *DeleteEndpointsRequest, opts ...grpc.CallOption) (*DeleteEndpointsResponse, error)
 }
 
 type endpointsServiceClient struct {
@@ -398,11 +405,32 @@ func (c *endpointsServiceClient) WatchEndpoints(ctx context.Context, in *WatchEn
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type EndpointsService_WatchEndpointsClient = grpc.ServerStreamingClient[WatchEndpointsResponse]
 
+func (c *endpointsServiceClient) UpdateEndpoints(ctx context.Context, in *UpdateEndpointsRequest, opts ...grpc.CallOption) (*UpdateEndpointsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateEndpointsResponse)
+	err := c.cc.Invoke(ctx, EndpointsService_UpdateEndpoints_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *endpointsServiceClient) DeleteEndpoints(ctx context.Context, in *DeleteEndpointsRequest, opts ...grpc.CallOption) (*DeleteEndpointsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteEndpointsResponse)
+	err := c.cc.Invoke(ctx, EndpointsService_DeleteEndpoints_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // EndpointsServiceServer is the server API for EndpointsService service.
 // All implementations must embed UnimplementedEndpointsServiceServer
 // for forward compatibility.
 //
-// EndpointsService shows where the pods behind a Service are. Endpoints are not stored: they follow from Services and pods.
+// EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
+// for a Service without a selector.
 type EndpointsServiceServer interface {
 	// Returns the endpoints of one Service. NotFound NOT_FOUND.
 	GetEndpoints(context.Context, *GetEndpointsRequest) (*GetEndpointsResponse, error)
@@ -411,6 +439,10 @@ type EndpointsServiceServer interface {
 	// First those of every matching Service and SYNCED, then each change. A change that comes on the heels of another may be told
 	// together with it. A watch that resumes is told everything again.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
+	// Writes the endpoints of a Service that has no selector or does not exist yet. InvalidArgument with a BadRequest.
+	UpdateEndpoints(context.Context, *UpdateEndpointsRequest) (*UpdateEndpointsResponse, error)
+	// Deletes endpoints that a user wrote. NotFound NOT_FOUND.
+	DeleteEndpoints(context.Context, *DeleteEndpointsRequest) (*DeleteEndpointsResponse, error)
 	mustEmbedUnimplementedEndpointsServiceServer()
 }
 
@@ -429,6 +461,12 @@ func (UnimplementedEndpointsServiceServer) ListEndpoints(context.Context, *ListE
 }
 func (UnimplementedEndpointsServiceServer) WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error {
 	return status.Error(codes.Unimplemented, "method WatchEndpoints not implemented")
+}
+func (UnimplementedEndpointsServiceServer) UpdateEndpoints(context.Context, *UpdateEndpointsRequest) (*UpdateEndpointsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateEndpoints not implemented")
+}
+func (UnimplementedEndpointsServiceServer) DeleteEndpoints(context.Context, *DeleteEndpointsRequest) (*DeleteEndpointsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteEndpoints not implemented")
 }
 func (UnimplementedEndpointsServiceServer) mustEmbedUnimplementedEndpointsServiceServer() {}
 func (UnimplementedEndpointsServiceServer) testEmbeddedByValue()                          {}
@@ -498,6 +536,42 @@ func _EndpointsService_WatchEndpoints_Handler(srv interface{}, stream grpc.Serve
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type EndpointsService_WatchEndpointsServer = grpc.ServerStreamingServer[WatchEndpointsResponse]
 
+func _EndpointsService_UpdateEndpoints_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateEndpointsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EndpointsServiceServer).UpdateEndpoints(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EndpointsService_UpdateEndpoints_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EndpointsServiceServer).UpdateEndpoints(ctx, req.(*UpdateEndpointsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EndpointsService_DeleteEndpoints_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteEndpointsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EndpointsServiceServer).DeleteEndpoints(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EndpointsService_DeleteEndpoints_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EndpointsServiceServer).DeleteEndpoints(ctx, req.(*DeleteEndpointsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // EndpointsService_ServiceDesc is the grpc.ServiceDesc for EndpointsService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -512,6 +586,14 @@ var EndpointsService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListEndpoints",
 			Handler:    _EndpointsService_ListEndpoints_Handler,
+		},
+		{
+			MethodName: "UpdateEndpoints",
+			Handler:    _EndpointsService_UpdateEndpoints_Handler,
+		},
+		{
+			MethodName: "DeleteEndpoints",
+			Handler:    _EndpointsService_DeleteEndpoints_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

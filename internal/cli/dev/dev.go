@@ -47,8 +47,8 @@ type Config struct {
 	Dir string
 	// Nodes is 1 to MaxNodes.
 	Nodes int
-	// AgentFlags are added to the arguments of every agent.
-	AgentFlags []string
+	// AgentFlags are added to the arguments of every agent, CoordinatorFlags to those of the coordinator.
+	AgentFlags, CoordinatorFlags []string
 	// FreePorts never takes a default port.
 	FreePorts bool
 	// Host gives every part a host of its own, when Machines runs them; see hosts.New. Empty: all are on loopback.
@@ -247,7 +247,7 @@ func (d *Dev) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.ya
 // startCoordinator starts it and returns where it listens, once it does.
 func (d *Dev) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 	dir := d.dir("coordinator")
-	args := []string{"coordinator", "--data-dir", dir, "--lease-ttl", "5s", "--agent-grace", "5s"}
+	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", "5s", "--agent-grace", "5s"}, d.cfg.CoordinatorFlags...)
 	for _, l := range []struct {
 		flag, what, port string
 		udp              bool

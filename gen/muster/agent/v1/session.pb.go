@@ -2411,7 +2411,9 @@ type Services struct {
 	// Ones that are gone.
 	Removed []*ObjectKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
 	// More of the same set follow; only with the last one is it whole.
-	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
+	// The network of all cluster IPs, such as 10.96.0.0/16.
+	Cidr          string `protobuf:"bytes,5,opt,name=cidr,proto3" json:"cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2474,15 +2476,24 @@ func (x *Services) GetMore() bool {
 	return false
 }
 
-// NamedService is a Service as names lead to it: its ready endpoints.
+func (x *Services) GetCidr() string {
+	if x != nil {
+		return x.Cidr
+	}
+	return ""
+}
+
+// NamedService is a Service with its ready endpoints.
 type NamedService struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Its name and namespace.
 	Key *ObjectKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// By address.
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// The ports that clients dial, in the Service's order; at most 100.
-	Ports         []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The ports for clients that dial pods directly, in the Service's order; at most 100.
+	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
+	// The Service's spec without selector and target ports. Coordinators without virtual addresses leave it unset.
+	Spec          *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2534,6 +2545,13 @@ func (x *NamedService) GetEndpoints() []*v1.Endpoint {
 func (x *NamedService) GetPorts() []*v1.EndpointPort {
 	if x != nil {
 		return x.Ports
+	}
+	return nil
+}
+
+func (x *NamedService) GetSpec() *v1.ServiceSpec {
+	if x != nil {
+		return x.Spec
 	}
 	return nil
 }
@@ -4715,16 +4733,18 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vNetworkNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x19\n" +
-	"\bpod_cidr\x18\x03 \x01(\tR\apodCidr\"\xa3\x01\n" +
+	"\bpod_cidr\x18\x03 \x01(\tR\apodCidr\"\xb7\x01\n" +
 	"\bServices\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\bservices\x18\x02 \x03(\v2\x1d.muster.agent.v1.NamedServiceR\bservices\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ObjectKeyR\aremoved\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\"\x9e\x01\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12\x12\n" +
+	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xca\x01\n" +
 	"\fNamedService\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ObjectKeyR\x03key\x121\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\x12-\n" +
-	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\"\xa0\x01\n" +
+	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\x12*\n" +
+	"\x04spec\x18\x04 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\xa0\x01\n" +
 	"\aConfigs\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x127\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1d.muster.agent.v1.ConfigObjectR\aobjects\x124\n" +
@@ -4951,10 +4971,11 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(v1.FailoverClass)(0),             // 65: muster.v1.FailoverClass
 	(*v1.Endpoint)(nil),               // 66: muster.v1.Endpoint
 	(*v1.EndpointPort)(nil),           // 67: muster.v1.EndpointPort
-	(*v1.ContainerTerminated)(nil),    // 68: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 69: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 70: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 71: muster.v1.Image
+	(*v1.ServiceSpec)(nil),            // 68: muster.v1.ServiceSpec
+	(*v1.ContainerTerminated)(nil),    // 69: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 70: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 71: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 72: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5011,60 +5032,61 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	33, // 51: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
 	66, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
 	67, // 53: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	31, // 54: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	32, // 55: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	32, // 56: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	54, // 57: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	41, // 58: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	42, // 59: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	40, // 60: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	43, // 61: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	39, // 62: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	36, // 63: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
-	35, // 64: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	38, // 65: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	57, // 66: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	61, // 67: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	59, // 68: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	68, // 69: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	69, // 70: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	57, // 71: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	61, // 72: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	59, // 73: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	57, // 74: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	70, // 75: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	61, // 76: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	69, // 77: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	69, // 78: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	46, // 79: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	47, // 80: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	45, // 81: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	37, // 82: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	59, // 83: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	59, // 84: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	47, // 85: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	71, // 86: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	70, // 87: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	61, // 88: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	9,  // 89: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	61, // 90: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	0,  // 91: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,  // 92: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	4,  // 93: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51, // 94: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44, // 95: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48, // 96: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,  // 97: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,  // 98: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	14, // 99: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52, // 100: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50, // 101: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49, // 102: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	97, // [97:103] is the sub-list for method output_type
-	91, // [91:97] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	68, // 54: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	31, // 55: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	32, // 56: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	32, // 57: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	54, // 58: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	41, // 59: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	42, // 60: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	40, // 61: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	43, // 62: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	39, // 63: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	36, // 64: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
+	35, // 65: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38, // 66: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
+	57, // 67: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	61, // 68: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	59, // 69: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	69, // 70: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	70, // 71: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	57, // 72: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	61, // 73: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	59, // 74: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	57, // 75: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	71, // 76: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	61, // 77: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	70, // 78: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	70, // 79: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	46, // 80: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	47, // 81: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	45, // 82: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	37, // 83: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
+	59, // 84: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	59, // 85: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	47, // 86: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	72, // 87: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	71, // 88: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	61, // 89: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	9,  // 90: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	61, // 91: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	0,  // 92: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	2,  // 93: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	4,  // 94: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51, // 95: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44, // 96: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48, // 97: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,  // 98: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,  // 99: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	14, // 100: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52, // 101: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50, // 102: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49, // 103: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	98, // [98:104] is the sub-list for method output_type
+	92, // [92:98] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }

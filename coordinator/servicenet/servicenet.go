@@ -1,0 +1,204 @@
+// Package servicenet allocates the cluster IPs and node ports of Services. The stored Services are the only record of what is in use, so a
+// restart or a restore leaves nothing to repair. Only one coordinator writes at a time, so writes in flight reserve their values in memory.
+package servicenet
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Default is the default network of cluster IPs.
+const Default = "10.96.0.0/16"
+
+// Choose returns the network of a cluster without --service-cidr. A cluster on loopback gets one of 1,023 /19 networks in 127.128.0.0/9,
+// so it rarely collides with another cluster of the machine and never captures real traffic.
+func Choose(clusterID string, loopback bool, v *store.View) netip.Prefix {
+	n := crc32.ChecksumIEEE([]byte(clusterID)) % 1023
+	own := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + n/8), byte(n % 8 * 32), 0}), 19)
+	if loopback && CheckStored(own, v) == nil {
+		return own
+	}
+	return netip.MustParsePrefix(Default)
+}
+
+// Check validates a network of cluster IPs against the pods' network.
+func Check(cidr, pods netip.Prefix) error {
+	usable := cidr.Addr().IsGlobalUnicast() || netip.MustParsePrefix("127.128.0.0/9").Contains(cidr.Addr())
+	switch {
+	case !cidr.Addr().Is4() || !usable || cidr.Bits() < 12 || cidr.Bits() > 30 || cidr != cidr.Masked():
+		return fmt.Errorf("--service-cidr %s: want an IPv4 unicast network of /12 to /30, such as %s", cidr, Default)
+	case cidr.Overlaps(pods):
+		return fmt.Errorf("--service-cidr %s overlaps --pod-cidr %s: change one of them", cidr, pods)
+	}
+	return nil
+}
+
+// CheckStored fails if a stored Service is outside cidr, or if a node's pods are inside it.
+func CheckStored(cidr netip.Prefix, v *store.View) error {
+	for rec := range v.All(store.Services) {
+		if s := rec.Value.(*spec.Service); s.Spec.Address().IsValid() && !cidr.Contains(s.Spec.Address()) {
+			return fmt.Errorf("--service-cidr %s does not contain %s of service %s: pass a network that contains all cluster IPs; "+
+				"to move to another network, delete the Services first", cidr, s.Spec.ClusterIP, s.Key())
+		}
+	}
+	for rec := range v.All(store.NodeNetworks) {
+		if pods := rec.Value.(*spec.NodeNetwork).PodCIDR; cidr.Overlaps(pods) {
+			return fmt.Errorf("--service-cidr %s overlaps %s, the pod network of node %s", cidr, pods, rec.Key.Name)
+		}
+	}
+	return nil
+}
+
+// claim is a cluster IP or a node port. As in Kubernetes, a node port belongs to one Service for all protocols.
+type claim struct {
+	ip   netip.Addr
+	port int32
+}
+
+func claims(s *spec.Service) []claim {
+	all := []claim{{ip: s.Spec.Address()}}
+	for _, p := range s.Spec.Ports {
+		all = append(all, claim{port: p.NodePort})
+	}
+	return slices.DeleteFunc(all, func(c claim) bool { return c == claim{} })
+}
+
+// Allocator hands out cluster IPs and node ports. It is safe for concurrent use.
+type Allocator struct {
+	cidr  netip.Prefix
+	cache *store.Cache
+
+	mu   sync.Mutex
+	view *store.View
+	// owners has one element for each use by a Service of view, and one for each reservation.
+	owners map[claim][]spec.ObjectName
+}
+
+// New returns an allocator for a network that has passed Check. The zero Prefix means Default.
+func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
+	cidr = cmp.Or(cidr, netip.MustParsePrefix(Default))
+	return &Allocator{cidr: cidr, cache: cache, view: &store.View{}, owners: map[claim][]spec.ObjectName{}}
+}
+
+// Reserve fills in the cluster IP and node ports that the valid Service s lacks, and reserves all its values. It returns a finding if
+// a value is unavailable. Call release once, when the cache has s or the write has certainly failed.
+func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.Finding) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.syncLocked()
+	if refused := cmp.Or(a.clusterIPLocked(s), a.nodePortsLocked(s)); refused != nil {
+		return nil, refused
+	}
+	a.addLocked(s)
+	return func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.removeLocked(s)
+	}, nil
+}
+
+func (a *Allocator) syncLocked() {
+	now := a.cache.View()
+	for key := range now.Since(a.view, store.Services) {
+		if s, _, ok := store.Get[*spec.Service](a.view, key); ok {
+			a.removeLocked(s)
+		}
+		if s, _, ok := store.Get[*spec.Service](now, key); ok {
+			a.addLocked(s)
+		}
+	}
+	a.view = now.Only(store.Services)
+}
+
+func (a *Allocator) addLocked(s *spec.Service) {
+	for _, c := range claims(s) {
+		a.owners[c] = append(a.owners[c], s.Key())
+	}
+}
+
+func (a *Allocator) removeLocked(s *spec.Service) {
+	for _, c := range claims(s) {
+		i := slices.Index(a.owners[c], s.Key())
+		if a.owners[c] = slices.Delete(a.owners[c], i, i+1); len(a.owners[c]) == 0 {
+			delete(a.owners, c)
+		}
+	}
+}
+
+func (a *Allocator) availableLocked(c claim, s *spec.Service) bool {
+	return len(a.owners[c]) == 0 || a.owners[c][0] == s.Key()
+}
+
+func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.Finding {
+	const path = "spec.clusterIP"
+	switch ip := s.Spec.Address(); {
+	case !s.Spec.NeedsAddress():
+	case !ip.IsValid():
+		first, size := binary.BigEndian.Uint32(a.cidr.Addr().AsSlice())+1, uint32(1)<<(32-a.cidr.Bits())-2
+		found := search(s, size, func(i uint32) bool {
+			ip = netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, first+i)))
+			return a.availableLocked(claim{ip: ip}, s)
+		})
+		if !found {
+			return refuse(path, nil, "all %d addresses of %s are allocated: delete Services, or enlarge --service-cidr", size, a.cidr)
+		}
+		s.Spec.ClusterIP = ip.String()
+	case !a.cidr.Contains(ip.Prev()) || !a.cidr.Contains(ip.Next()):
+		return refuse(path, s.Spec.ClusterIP, "must be a host address of %s, the coordinator's --service-cidr", a.cidr)
+	case !a.availableLocked(claim{ip: ip}, s):
+		return refuse(path, s.Spec.ClusterIP, "already allocated to service %s", a.owners[claim{ip: ip}][0])
+	}
+	return nil
+}
+
+func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.Finding {
+	if !s.Spec.HasNodePorts() {
+		return nil
+	}
+	for i := range s.Spec.Ports {
+		p, path := &s.Spec.Ports[i], fmt.Sprintf("spec.ports[%d].nodePort", i)
+		c := claim{port: p.NodePort}
+		if !a.availableLocked(c, s) {
+			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
+		}
+		found := c.port != 0 || search(s, spec.MaxNodePort-spec.MinNodePort+1, func(i uint32) bool {
+			c.port = spec.MinNodePort + int32(i)
+			// TCP and UDP of one port may share a node port.
+			return a.availableLocked(c, s) &&
+				!slices.ContainsFunc(s.Spec.Ports, func(o spec.ServicePort) bool { return o.NodePort == c.port && o.Port != p.Port })
+		})
+		if !found {
+			return refuse(path, nil, "all node ports from %d to %d are allocated: delete Services", spec.MinNodePort, spec.MaxNodePort)
+		}
+		p.NodePort = c.port
+	}
+	return nil
+}
+
+// search tries the numbers below size and reports whether one was accepted. It starts at a hash of the Service's name, so a dry run
+// predicts the result. The lowest numbers come last because manifests tend to request them.
+func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
+	low, start := min(size/16, 256), crc32.ChecksumIEEE([]byte(s.Key().String()))%size
+	for i := range size {
+		n := size - 1 - i
+		if i < size-low {
+			n = low + (start+i)%(size-low)
+		}
+		if accept(n) {
+			return true
+		}
+	}
+	return false
+}
+
+func refuse(path string, value any, format string, args ...any) *spec.Finding {
+	return &spec.Finding{Path: path, Kind: spec.Invalid, Value: value, Message: fmt.Sprintf(format, args...)}
+}
