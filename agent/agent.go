@@ -35,6 +35,7 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/prober"
@@ -48,6 +49,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
@@ -279,6 +281,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer telemetry.Shutdown(log, measured)
 	attempter := probe.New(runtime)
 	names := dns.NewNames()
+	services := newServices(proxy.Config{Cluster: identity.CAHash(creds.CA), Node: cfg.Node, Address: address.IP},
+		flat, names, room.changed, log)
 	resolver := dns.New(dns.Config{Allow: mayAsk(flat, address.IP)}, names, log)
 	if flat == nil {
 		resolver.Listen(namesAt(keeper.Info().Node))
@@ -330,6 +334,12 @@ func (a *Agent) Run(ctx context.Context) error {
 	talk.listens = listens
 	dial := func(ctx context.Context) (*grpc.ClientConn, error) {
 		_, last := parts.session.Up()
+		if reason.Of(last) == reason.Revoked { // the node was deleted
+			services.leave()
+			if flat != nil {
+				flat.Leave()
+			}
+		}
 		if err := cert.replace(ctx, last); err != nil {
 			return nil, err
 		}
@@ -337,9 +347,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	parts.session = session.New(session.Config{
 		Node: cfg.Node, Life: leases.Life(), Version: version.Version,
-		Facts: a.facts(address, listens, mode, info, images, inventory, keeper, room, leases.Life().Instance), FactsChanged: room.changed,
-		Moved: address.lost, Dial: dial, Welcomed: talk.welcomed,
-		Network: networkTold(flat, resolver, log), Services: names.Update,
+		Facts:        a.facts(address, listens, mode, info, images, inventory, keeper, room, services, leases.Life().Instance),
+		FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed,
+		Network: networkTold(flat, resolver, log), Services: services.update,
 	}, session.Deps{
 		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
 		Images: runtime.Images(), Standby: ahead.Set,
@@ -399,6 +409,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	if flat == nil {
 		startNames(ctx, resolver)
 	}
+	g.Go(func() error { return services.run(ctx) })
 	g.Go(func() error { return keeper.Run(ctx) })
 	g.Go(func() error { return address.Run(ctx) })
 	g.Go(func() error { return room.Run(ctx) })
@@ -455,7 +466,7 @@ func newInstance() string {
 // facts says what is true of the node now.
 func (a *Agent) facts(
 	address *address, listens func() datadir.Addresses, mode string, info container.Info, images imageMode, inventory *inventory,
-	keeper *guard.Client, room *room, instance string,
+	keeper *guard.Client, room *room, services *services, instance string,
 ) func() spec.NodeFacts {
 	var uts unix.Utsname
 	kernel := ""
@@ -471,7 +482,7 @@ func (a *Agent) facts(
 			Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable, MaxPods: container.MaxPods, Runtimes: []string{"process"},
 			Isolation: info.Isolation, Images: images.mode, NoImages: images.reason, BootID: supervisor.BootID(), Instance: instance,
 			Version: version.Version, OS: "linux", Arch: arch, Kernel: kernel, Network: mode,
-			PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: mayMount, CannotStart: room.Why(),
+			PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: mayMount, CannotStart: room.Why(), ServiceProxy: *services.status.Load(),
 		}
 		f.StoredImages, f.NoSpaceFor = inventory.facts()
 		if mode == spec.NetworkHostGW {

@@ -87,7 +87,19 @@ type identity struct {
 	Machine   string `json:"machine,omitempty"`
 }
 
-func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, "session.json") }
+const identityFile = "session.json"
+
+func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, identityFile) }
+
+// Instance returns the instance that last used a data directory.
+func Instance(dir string) (string, error) {
+	var id identity
+	b, err := os.ReadFile(filepath.Join(dir, identityFile))
+	if err == nil {
+		err = json.Unmarshal(b, &id)
+	}
+	return id.Instance, err
+}
 
 // New reads the last session's number. newInstance makes the id of a data directory that is new, or that has been copied or moved: the
 // agent of the original may still live, and its session numbers are not to be used twice.

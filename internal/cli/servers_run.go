@@ -332,6 +332,18 @@ func agentCommand(w World) *cobra.Command {
 		}
 		return a.Run(cmd.Context())
 	}
+	cleanup := &cobra.Command{
+		Use: "cleanup --data-dir DIR", Short: "Remove the links, routes and nftables rules of a stopped agent", Args: cobra.NoArgs,
+		Example: "  muster agent cleanup --data-dir /var/lib/muster/agent",
+		RunE: func(*cobra.Command, []string) error {
+			if s.dataDir == "" {
+				return &usageError{errors.New("no data directory: pass --data-dir DIR")}
+			}
+			return agent.CleanNetwork(s.dataDir)
+		},
+	}
+	cleanup.Flags().StringVar(&s.dataDir, "data-dir", "", "the agent's data directory")
+	cmd.AddCommand(cleanup)
 	return cmd
 }
 

@@ -3,6 +3,7 @@ package hostgw
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -11,8 +12,9 @@ import (
 // misled are flows of UDP that do not go where the node's ports lead now. The kernel asks the rules about a flow's first packet
 // only, and a client that keeps its own port and goes on sending has the same flow for ever.
 type misled struct {
-	own   netip.Prefix
-	ports []published
+	own    netip.Prefix
+	ports  []published
+	podIPs []netip.Addr
 	// here are the node's addresses, without loopback.
 	here map[netip.Addr]bool
 }
@@ -29,7 +31,8 @@ func (m *misled) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(answers, f.Reverse.SrcPort)
 		}
 	}
-	return answers != to && m.own.Contains(answers) // the port led to a pod, and does not any more
+	// Host ports end with their pod. A flow to a pod that still exists belongs to a Service's node port.
+	return answers != to && m.own.Contains(answers) && !slices.Contains(m.podIPs, answers)
 }
 
 // forget has the kernel ask the rules anew about flows that are misled.
@@ -38,7 +41,7 @@ func (k *kernel) forget(w *wanted) error {
 	if err != nil {
 		return fmt.Errorf("list addresses: %w", err)
 	}
-	m := &misled{own: w.cluster.Own, ports: w.ports, here: map[netip.Addr]bool{}}
+	m := &misled{own: w.cluster.Own, ports: w.ports, podIPs: w.podIPs, here: map[netip.Addr]bool{}}
 	for _, a := range addresses {
 		if p, ok := prefixOf(a.IPNet); ok && !p.Addr().IsLoopback() {
 			m.here[p.Addr()] = true

@@ -11,7 +11,8 @@ import (
 func TestOnlyFlowsThatGoWhereThePortsDoNotLeadAreForgotten(t *testing.T) {
 	m := &misled{
 		own: cidr("10.77.1.0/24"), here: map[netip.Addr]bool{ip("192.0.2.1"): true, ip("10.77.1.1"): true},
-		ports: []published{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:80")}, {"udp", 53, netip.MustParseAddrPort("10.77.1.2:5353")}},
+		podIPs: []netip.Addr{ip("10.77.1.2")},
+		ports:  []published{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:80")}, {"udp", 53, netip.MustParseAddrPort("10.77.1.2:5353")}},
 	}
 	for name, tc := range map[string]struct {
 		to, answers string
@@ -23,6 +24,7 @@ func TestOnlyFlowsThatGoWhereThePortsDoNotLeadAreForgotten(t *testing.T) {
 		"to another port of the pod":           {to: "192.0.2.1:53", answers: "10.77.1.2:53", forgotten: true},
 		"to the node, from before the pod":     {to: "192.0.2.1:53", answers: "192.0.2.1:53", forgotten: true},
 		"to a pod whose port was taken away":   {to: "192.0.2.1:54", answers: "10.77.1.3:54", forgotten: true},
+		"to a pod through a node port":         {to: "192.0.2.1:30053", answers: "10.77.1.2:53"},
 		"to the node":                          {to: "192.0.2.1:7702", answers: "192.0.2.1:7702"},
 		"to the node's address among its pods": {to: "10.77.1.1:54", answers: "10.77.1.1:54"},
 		"to another agent's pod":               {to: "192.0.2.1:54", answers: "10.77.9.3:54"},

@@ -325,6 +325,7 @@ func (n *Network) wanted() *wanted {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	w := &wanted{names: n.names, mark: markOf(n.cfg.ID, n.cfg.Node), cluster: n.state.Cluster, self: n.self}
+	w.podIPs = slices.Collect(maps.Values(held))
 	for uid, ports := range n.state.Ports {
 		ip, ok := held[uid]
 		if !ok {
@@ -577,6 +578,18 @@ func (n *Network) Detach(ref container.PodRef) error {
 }
 
 func podName(uid string, epoch int64) string { return fmt.Sprintf("%s %d", uid, epoch) }
+
+// Leave removes the node's links, routes and rules, until Set gives it a network again. It does nothing while pods have addresses.
+func (n *Network) Leave() {
+	if len(n.addresses.Pods()) > 0 {
+		return
+	}
+	n.acting.Lock()
+	defer n.acting.Unlock()
+	if err := errors.Join(n.Set(Cluster{}), n.kernel.clean(n.names)); err != nil {
+		n.log.Warn("pod network not removed", "err", err)
+	}
+}
 
 // Clean takes away what an agent with this ID and Path has left where it takes no part in the network any more, pods' links
 // among it. Without a file it has never taken part, and nothing is done.

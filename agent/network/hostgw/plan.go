@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/agent/network/nft"
 )
 
 const (
@@ -61,7 +63,7 @@ func namesOf(id string) names {
 	sum := sha256.Sum256([]byte(id))
 	text := hex.EncodeToString(sum[:4])
 	return names{
-		bridge: "muster-" + text, pods: "mu" + text[:5], table: "muster_" + text,
+		bridge: nft.BridgePrefix + text, pods: "mu" + text[:5], table: "muster_" + text,
 		metric: 1000 + int(binary.BigEndian.Uint16(sum[4:]))%30000,
 		mac:    [6]byte{0x0a, 0x77, sum[0], sum[1], sum[2], sum[3]},
 	}
@@ -178,6 +180,8 @@ type wanted struct {
 	self netip.Addr
 	// ports are those of the pods, with their addresses.
 	ports []published
+	// podIPs are the addresses of the node's pods.
+	podIPs []netip.Addr
 }
 
 // seen is how things are.

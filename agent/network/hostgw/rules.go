@@ -8,21 +8,15 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
-	"github.com/mdlayher/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network/nft"
 )
 
-const (
-	insideSet, portsMap = "inside", "ports"
-	// chunk bounds the elements of one message: an attribute holds 64 KiB.
-	chunk = 500
-	// socketBytes are enough for a table of some 65,000 elements in one transaction.
-	socketBytes = 8 << 20
-)
+const insideSet, portsMap = "inside", "ports"
 
 // The registers of a concatenation's first and second part: the kernel's 4-byte registers begin at 8.
 const (
@@ -33,18 +27,16 @@ const (
 // ruler reads and writes one table of nftables.
 type ruler struct {
 	ns   netns.NsHandle
-	conn *nftables.Conn
+	conn *nft.Conn
 }
 
 // open returns the lasting connection. After an error it is closed: answers to what failed may still be in it.
-func (r *ruler) open() (*nftables.Conn, error) {
+func (r *ruler) open() (*nft.Conn, error) {
 	if r.conn != nil {
 		return r.conn, nil
 	}
 	var err error
-	r.conn, err = nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(r.ns)), nftables.WithSockOptions(func(c *netlink.Conn) error {
-		return errors.Join(c.SetReadBuffer(socketBytes), c.SetWriteBuffer(socketBytes))
-	}))
+	r.conn, err = nft.Dial(r.ns)
 	return r.conn, err
 }
 
@@ -119,7 +111,7 @@ func (r *ruler) read(name string) (*table, error) {
 }
 
 // find returns the table, nil when there is none.
-func find(c *nftables.Conn, name string) (*nftables.Table, error) {
+func find(c *nft.Conn, name string) (*nftables.Table, error) {
 	tables, err := c.ListTablesOfFamily(nftables.TableFamilyIPv4)
 	if at := slices.IndexFunc(tables, func(t *nftables.Table) bool { return t.Name == name }); at >= 0 {
 		return tables[at], nil
@@ -171,7 +163,7 @@ func (r *ruler) write(name string, want *rules) error {
 		if err := c.AddSet(s.set, nil); err != nil {
 			return err
 		}
-		for part := range slices.Chunk(s.elements, chunk) {
+		for part := range slices.Chunk(s.elements, nft.Chunk) {
 			if err := c.SetAddElements(s.set, part); err != nil {
 				return err
 			}
@@ -189,42 +181,20 @@ func (r *ruler) write(name string, want *rules) error {
 		})
 	}
 	// fib daddr type local dnat to meta l4proto . th dport map @ports
-	add(0, chains[0], toThisNode, dnat(ports))
+	add(0, chains[0], nft.ToThisNode, dnat(ports))
 	// The node's own programs reach the ports too, but not through 127.0.0.0/8, whose source could not be answered.
-	add(1, chains[1], toThisNode, inNet(16, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat(ports))
+	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat(ports))
 	// A pod that comes back to its own node's pods through a port must be answered through the node.
-	add(2, chains[2], translated, inNet(12, own, expr.CmpOpEq), inNet(16, own, expr.CmpOpEq), masquerade)
+	add(2, chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
 	// ip saddr OWN ip daddr != @inside masquerade
-	add(3, chains[2], inNet(12, own, expr.CmpOpEq), []expr.Any{
+	add(3, chains[2], nft.InNet(nft.Source, own, expr.CmpOpEq), []expr.Any{
 		&expr.Payload{DestRegister: first, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4},
 		&expr.Lookup{SourceRegister: first, SetName: within.Name, SetID: within.ID, Invert: true},
 	}, masquerade)
 	return c.Flush()
 }
 
-var (
-	toThisNode = []expr.Any{
-		&expr.Fib{Register: first, FlagDADDR: true, ResultADDRTYPE: true},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: first, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
-	}
-	// translated is whether the connection's destination has been translated: IPS_DST_NAT of the kernel.
-	translated = []expr.Any{
-		&expr.Ct{Register: first, Key: expr.CtKeySTATUS},
-		&expr.Bitwise{SourceRegister: first, DestRegister: first, Len: 4, Mask: binaryutil.NativeEndian.PutUint32(1 << 5), Xor: make([]byte, 4)},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: first, Data: make([]byte, 4)},
-	}
-	masquerade = []expr.Any{&expr.Masq{}}
-)
-
-// inNet compares the address at an offset of the IPv4 header, 12 for the source and 16 for the destination.
-func inNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
-	mask := binary.BigEndian.AppendUint32(nil, ^uint32(0)<<(32-p.Bits()))
-	return []expr.Any{
-		&expr.Payload{DestRegister: first, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4},
-		&expr.Bitwise{SourceRegister: first, DestRegister: first, Len: 4, Mask: mask, Xor: make([]byte, 4)},
-		&expr.Cmp{Op: op, Register: first, Data: p.Addr().AsSlice()},
-	}
-}
+var masquerade = []expr.Any{&expr.Masq{}}
 
 // dnat looks the protocol and the port up, and goes to what the map says; without an entry the rule does not hold.
 func dnat(ports *nftables.Set) []expr.Any {

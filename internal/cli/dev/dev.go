@@ -25,6 +25,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -493,7 +494,7 @@ func (d *Dev) stop(hurry context.Context) error {
 	if _, err := kill(context.WithoutCancel(hurry), d.everything); err != nil {
 		return err
 	}
-	return dropGroups(d.cfg.Dir)
+	return cleanKernel(d.cfg.Dir)
 }
 
 // terminate sends SIGTERM and waits, at most as long as that.
@@ -591,8 +592,8 @@ func partsOf(dir string) ([]string, error) {
 	return parts, nil
 }
 
-// dropGroups takes away the control groups that the nodes' pods have left.
-func dropGroups(dir string) error {
+// cleanKernel removes the control groups, routes and nftables rules that the nodes have left.
+func cleanKernel(dir string) error {
 	parts, err := partsOf(dir)
 	if err != nil {
 		return err
@@ -604,6 +605,9 @@ func dropGroups(dir string) error {
 		}
 		_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
 		groups.Close()
+		if err == nil && p != "coordinator" {
+			err = ignore(agent.CleanNetwork(filepath.Join(dir, p)), fs.ErrNotExist)
+		}
 		if err != nil {
 			return err
 		}
@@ -659,7 +663,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if err := forget(dir, contextFile); err != nil {
 		return processes, err
 	}
-	if err := dropGroups(dir); err != nil {
+	if err := cleanKernel(dir); err != nil {
 		return processes, err
 	}
 	parts, err := partsOf(dir)

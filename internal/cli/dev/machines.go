@@ -256,7 +256,7 @@ func Discard(ctx context.Context, dir string) error {
 	if _, err := kill(context.WithoutCancel(ctx), func() ([]process, error) { return below(dir) }); err != nil {
 		return err
 	}
-	if err := dropGroups(dir); err != nil {
+	if err := cleanKernel(dir); err != nil {
 		return err
 	}
 	return supervisor.RemoveAll(dir)

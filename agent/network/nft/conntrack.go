@@ -1,0 +1,50 @@
+package nft
+
+import (
+	"bytes"
+	"errors"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// This file works around two gaps of google/nftables v0.3.0 with "ct original". See findings/nftables-ct-direction.sh.
+
+// OriginalDestination loads a connection's destination address from before its translation. Write it with Conn.Writer.
+var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}
+
+// Writer returns a connection for transactions only. It encodes OriginalDestination as the nft tool does, with NFT_CT_DST_IP.
+// The library can't write that key with a direction, and its test hook is the only access to outgoing messages.
+func (c *Conn) Writer() *nftables.Conn {
+	key := func(k uint32) []byte {
+		attr, _ := netlink.MarshalAttributes([]netlink.Attribute{{Type: unix.NFTA_CT_KEY, Data: binaryutil.BigEndian.PutUint32(k)}})
+		return attr
+	}
+	legacy, _ := expr.Marshal(unix.NFPROTO_IPV4, OriginalDestination)
+	current := bytes.Replace(legacy, key(unix.NFT_CT_DST), key(unix.NFT_CT_DST_IP), 1)
+	return &nftables.Conn{TestDial: func(batch []netlink.Message) ([]netlink.Message, error) {
+		if len(batch) == 0 {
+			return c.socket.Receive()
+		}
+		for i, m := range batch {
+			if m.Header.Type == unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWRULE {
+				batch[i].Data = bytes.ReplaceAll(m.Data, legacy, current)
+			}
+		}
+		_, err := c.socket.SendMessages(batch)
+		return nil, err
+	}}
+}
+
+// RawRules returns the rules of an IPv4 chain without decoding them: GetRules fails on a direction. A missing chain has none.
+func (c *Conn) RawRules(table, chain string) ([]netlink.Message, error) {
+	attrs := netlink.NewAttributeEncoder()
+	attrs.String(unix.NFTA_RULE_TABLE, table)
+	attrs.String(unix.NFTA_RULE_CHAIN, chain)
+	data, encodeErr := attrs.Encode()
+	rules, err := c.request(unix.NFT_MSG_GETRULE, netlink.Dump, data)
+	return rules, errors.Join(encodeErr, err)
+}

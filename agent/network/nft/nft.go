@@ -1,0 +1,98 @@
+// Package nft has the nftables connection and expressions that the pod network and the Service proxy share.
+package nft
+
+import (
+	"encoding/binary"
+	"errors"
+	"net/netip"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// Chunk limits the set elements of one message: an attribute holds 64 KiB.
+	Chunk = 500
+	// socketBytes limits a transaction to about a million elements.
+	socketBytes = 32 << 20
+	// BridgePrefix starts the name of every bridge that has pods.
+	BridgePrefix = "muster-"
+	// Source and Destination are the offsets of the addresses in the IPv4 header.
+	Source, Destination = 12, 16
+	// Register is the first 4-byte register. The parts of a concatenation use the following ones.
+	Register = unix.NFT_REG32_00
+)
+
+// Conn is a lasting connection. Close it after an error: it may still hold replies to the failed request.
+type Conn struct {
+	*nftables.Conn
+	socket *netlink.Conn
+}
+
+// Dial connects to nftables in a network namespace.
+func Dial(ns netns.NsHandle) (*Conn, error) {
+	c := &Conn{}
+	var err error
+	c.Conn, err = nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(ns)), nftables.WithSockOptions(func(s *netlink.Conn) error {
+		c.socket = s
+		return errors.Join(s.SetReadBuffer(socketBytes), s.SetWriteBuffer(socketBytes))
+	}))
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Conn) request(kind netlink.HeaderType, flags netlink.HeaderFlags, attrs []byte) ([]netlink.Message, error) {
+	header := netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | kind, Flags: netlink.Request | flags}
+	return c.socket.Execute(netlink.Message{Header: header, Data: append([]byte{unix.NFPROTO_IPV4, 0, 0, 0}, attrs...)})
+}
+
+// Generation returns a number that grows by one with every transaction in the network namespace.
+func (c *Conn) Generation() (uint32, error) {
+	replies, err := c.request(unix.NFT_MSG_GETGEN, 0, nil)
+	if err != nil {
+		return 0, err
+	}
+	if len(replies) != 1 || len(replies[0].Data) < 12 {
+		return 0, errors.New("short reply from nftables")
+	}
+	return binary.BigEndian.Uint32(replies[0].Data[8:]), nil // NFTA_GEN_ID is the first attribute
+}
+
+var (
+	// ToThisNode matches packets for an address of this machine.
+	ToThisNode = []expr.Any{
+		&expr.Fib{Register: Register, FlagDADDR: true, ResultADDRTYPE: true},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)},
+	}
+	// Translated matches connections whose destination was translated: IPS_DST_NAT of the kernel.
+	Translated = []expr.Any{
+		&expr.Ct{Register: Register, Key: expr.CtKeySTATUS},
+		Mask(binaryutil.NativeEndian.PutUint32(1<<5), make([]byte, 4)),
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: Register, Data: make([]byte, 4)},
+	}
+)
+
+// Mask sets Register to Register & and ^ xor.
+func Mask(and, xor []byte) expr.Any {
+	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
+}
+
+// Address loads the packet's Source or Destination.
+func Address(offset, register uint32) expr.Any {
+	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4}
+}
+
+// InNet compares the packet's Source or Destination with a network.
+func InNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
+	return []expr.Any{
+		Address(offset, Register),
+		Mask(binary.BigEndian.AppendUint32(nil, ^uint32(0)<<(32-p.Bits())), make([]byte, 4)),
+		&expr.Cmp{Op: op, Register: Register, Data: p.Addr().AsSlice()},
+	}
+}

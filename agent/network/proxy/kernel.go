@@ -1,0 +1,249 @@
+package proxy
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+	rawnetlink "github.com/mdlayher/netlink"
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network/nft"
+)
+
+const (
+	// routeProtocol marks the route to the service CIDR. Its metric is the owner.
+	routeProtocol = 78
+	loopbackIndex = 1
+)
+
+// owner identifies a cluster's table and route.
+type owner int
+
+func ownerOf(cluster string) owner { return owner(crc32.ChecksumIEEE([]byte(cluster)) >> 1) }
+
+func (o owner) table() *nftables.Table {
+	return &nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprintf("muster_services_%08x", int(o))}
+}
+
+// socket is an abstract address that one of the cluster's agents binds to show that the table is in use.
+func (o owner) socket() *net.UnixAddr {
+	return &net.UnixAddr{Net: "unixgram", Name: "@" + o.table().Name}
+}
+
+func (o owner) alive() bool {
+	c, err := net.DialUnix("unixgram", nil, o.socket())
+	return err == nil && c.Close() == nil
+}
+
+// kernel reads and writes a cluster's table and route. Close it after an error.
+type kernel struct {
+	owner owner
+	table *nftables.Table
+	sets  map[string]*nftables.Set
+	conn  *nft.Conn
+	tx    *nftables.Conn // collects the next transaction
+	ip    *netlink.Handle
+	// generation is that of the last audit plus our own transactions. The kernel's differs once another process has changed rules.
+	generation uint32
+}
+
+func openKernel(netNS string, o owner) (*kernel, error) {
+	ns, err := netns.GetFromPath(cmp.Or(netNS, "/proc/self/ns/net"))
+	if err != nil {
+		return nil, err
+	}
+	defer ns.Close()
+	k := &kernel{owner: o, table: o.table(), sets: setsOf(o.table())}
+	if k.ip, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE, unix.NETLINK_NETFILTER); err != nil {
+		return nil, err
+	}
+	if k.conn, err = nft.Dial(ns); err != nil {
+		k.ip.Close()
+		return nil, err
+	}
+	k.tx = k.conn.Writer()
+	return k, nil
+}
+
+func (k *kernel) close() {
+	if k != nil {
+		_ = k.conn.CloseLasting()
+		k.ip.Close()
+	}
+}
+
+// comment identifies a rule's content, so that an agent notices the rules of another version or service CIDR.
+func comment(r rule) []byte {
+	text, _ := json.Marshal(r) // expressions are plain data
+	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)))
+}
+
+// hasRules reports whether the chains have exactly their rules.
+func (k *kernel) hasRules(chains []chain) (bool, error) {
+	for _, c := range chains {
+		rules, err := k.conn.RawRules(k.table.Name, c.name)
+		if !slices.EqualFunc(rules, c.rules, func(has rawnetlink.Message, r rule) bool { return bytes.Contains(has.Data, comment(r)) }) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// subtract counts -1 for each element of the sets.
+func (k *kernel) subtract(d delta, sets ...string) error {
+	seen := map[element]bool{} // a listing can repeat elements while the kernel resizes a set
+	for _, name := range sets {
+		elements, err := k.conn.GetSetElements(k.sets[name])
+		if err != nil {
+			return fmt.Errorf("list %s: %w", name, err)
+		}
+		for _, has := range elements {
+			e := element{name, string(has.Key), string(has.Val)}
+			if name == timeoutsMap {
+				e.value = chainOfVerdict(has.Val)
+			}
+			seen[e] = true
+		}
+	}
+	for e := range seen {
+		d[e]--
+	}
+	return nil
+}
+
+// chainOfVerdict returns the name in a jump, which follows the verdict's code and an attribute header.
+func chainOfVerdict(data []byte) string {
+	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
+}
+
+// queueDelete adds the deletion of a table, which may be missing, to the transaction.
+func (k *kernel) queueDelete(t *nftables.Table) { k.tx.DelTable(k.tx.AddTable(t)) }
+
+// queueChain adds a chain to the transaction, or replaces its rules.
+func (k *kernel) queueChain(c chain) {
+	ch := &nftables.Chain{Table: k.table, Name: c.name}
+	if c.hook != nil {
+		ch.Type, ch.Hooknum, ch.Priority = nftables.ChainTypeNAT, c.hook, nftables.ChainPriorityNATDest
+		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
+			ch.Priority = nftables.ChainPriorityNATSource
+		}
+		// Run before the pod network's chains: the first translation ends the hook.
+		ch.Priority = nftables.ChainPriorityRef(*ch.Priority - 1)
+	}
+	k.tx.FlushChain(k.tx.AddChain(ch))
+	for _, r := range c.rules {
+		k.tx.AddRule(&nftables.Rule{Table: k.table, Chain: ch, Exprs: r, UserData: comment(r)})
+	}
+}
+
+// replace writes a new table in one transaction.
+func (k *kernel) replace(chains []chain, elements delta) error {
+	k.queueDelete(k.table)
+	k.tx.AddTable(k.table)
+	for _, s := range k.sets {
+		if err := k.tx.AddSet(s, nil); err != nil {
+			return err
+		}
+	}
+	for _, c := range chains {
+		k.queueChain(c)
+	}
+	return k.commit(elements)
+}
+
+// commit changes elements in one transaction. It fails as a whole if an element to delete is missing.
+func (k *kernel) commit(d delta) (err error) {
+	deleted, added, queued := map[string][]nftables.SetElement{}, map[string][]nftables.SetElement{}, map[string]bool{}
+	for e, n := range d {
+		out := nftables.SetElement{Key: []byte(e.key)}
+		if n < 0 {
+			deleted[e.set] = append(deleted[e.set], out)
+		}
+		if n <= 0 {
+			continue
+		}
+		if out.Val = []byte(e.value); e.set == timeoutsMap {
+			out.VerdictData = &expr.Verdict{Kind: expr.VerdictJump, Chain: e.value}
+			var seconds time.Duration
+			if _, err := fmt.Sscanf(e.value, rememberChain, &seconds); err == nil && !queued[e.value] {
+				k.queueChain(chain{name: e.value, rules: remember(seconds * time.Second)})
+				queued[e.value] = true
+			}
+		}
+		added[e.set] = append(added[e.set], out)
+	}
+	for name, set := range k.sets {
+		for part := range slices.Chunk(deleted[name], nft.Chunk) {
+			err = errors.Join(err, k.tx.SetDeleteElements(set, part))
+		}
+		for part := range slices.Chunk(added[name], nft.Chunk) {
+			err = errors.Join(err, k.tx.SetAddElements(set, part))
+		}
+	}
+	if err != nil || len(deleted)+len(added) == 0 {
+		return err
+	}
+	k.generation++
+	return k.tx.Flush()
+}
+
+// claim fails if the machine or another running cluster uses addresses of cidr. It removes what an earlier cluster left there.
+func (k *kernel) claim(cidr netip.Prefix) error {
+	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
+	for _, r := range routes {
+		to, _ := netip.ParsePrefix(r.Dst.String())
+		switch other, ours := owner(r.Priority), r.Protocol == routeProtocol; {
+		case ours && other == k.owner:
+			if to != cidr {
+				err = errors.Join(err, k.ip.RouteDel(&r))
+			}
+		case !to.Overlaps(cidr):
+		case ours && !other.alive():
+			err = errors.Join(err, k.remove(other))
+		case to.Bits() >= cidr.Bits() || r.Protocol == unix.RTPROT_KERNEL || ours:
+			return fmt.Errorf("the service CIDR %s overlaps this machine's route to %s: give the coordinator another --service-cidr", cidr, to)
+		}
+	}
+	return err
+}
+
+// route lets the node's programs dial cidr without a default route: the kernel picks a route and a source before it applies rules.
+func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
+	r := &netlink.Route{
+		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),
+		LinkIndex: loopbackIndex, Scope: netlink.SCOPE_LINK, Protocol: routeProtocol, Priority: int(k.owner),
+	}
+	if k.ip.RouteReplace(r) == nil {
+		return nil
+	}
+	r.Src = nil // an advertised address may belong to a NAT gateway
+	return k.ip.RouteReplace(r)
+}
+
+// remove deletes a cluster's table and route, if they exist.
+func (k *kernel) remove(o owner) error {
+	if _, err := k.conn.ListTableOfFamily(o.table().Name, nftables.TableFamilyIPv4); err == nil {
+		k.queueDelete(o.table())
+	}
+	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
+	for _, r := range routes {
+		if r.Protocol == routeProtocol && owner(r.Priority) == o {
+			err = errors.Join(err, k.ip.RouteDel(&r))
+		}
+	}
+	return errors.Join(err, k.tx.Flush())
+}

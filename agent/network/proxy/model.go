@@ -1,0 +1,107 @@
+package proxy
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Node ports are open on every address of the node, so their frontends have one of these placeholders as the address.
+var (
+	// anyClient is the frontend that every node port has.
+	anyClient = netip.IPv4Unspecified()
+	// externalClient overrides anyClient for clients outside the node, and has the node's own endpoints only.
+	externalClient = anyClient.Next()
+)
+
+// frontend is a destination that clients dial.
+type frontend struct {
+	addr     netip.Addr
+	protocol byte
+	port     uint16
+}
+
+// backend is where a frontend's connections go.
+type backend struct {
+	endpoints []netip.AddrPort
+	affinity  time.Duration
+}
+
+// frontendsOf returns the frontends of a Service, which may be nil.
+func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
+	if s == nil || !s.ClusterIP.Is4() {
+		return nil
+	}
+	out := map[frontend]backend{}
+	for _, port := range s.Ports {
+		protocol := byte(unix.IPPROTO_TCP)
+		if port.Protocol == "UDP" {
+			protocol = unix.IPPROTO_UDP
+		}
+		add := func(addr netip.Addr, number int32, localOnly bool) {
+			b := backend{affinity: s.Affinity}
+			for _, e := range s.Endpoints {
+				ip, _ := netip.ParseAddr(e.IP)
+				if target, ok := e.TargetPort(port); ok && ip.Is4() && (!localOnly || e.Node == c.Node || c.loopback()) {
+					b.endpoints = append(b.endpoints, netip.AddrPortFrom(ip, uint16(target)))
+				}
+			}
+			out[frontend{addr, protocol, uint16(number)}] = b
+		}
+		add(s.ClusterIP, port.Port, s.InternalLocal)
+		if port.NodePort == 0 {
+			continue
+		}
+		add(anyClient, port.NodePort, false)
+		if s.ExternalLocal || c.IsPod == nil { // a node without a pod network does not forward packets
+			add(externalClient, port.NodePort, true)
+		}
+	}
+	return out
+}
+
+// element is an entry of a set or map, in the kernel's encoding. The value of a verdict is the name of its chain.
+type element struct{ set, key, value string }
+
+// delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.
+type delta map[element]int
+
+// count adds n for each element of a frontend.
+func (d delta) count(f frontend, b backend, n int) {
+	key := string(f.addr.AsSlice()) + string([]byte{f.protocol, 0, 0, 0}) + encodePort(f.port)
+	if f.addr == anyClient || f.addr == externalClient {
+		d[element{nodePortsSet, key, ""}] += n
+	}
+	if b.affinity > 0 {
+		d[element{timeoutsMap, key, fmt.Sprintf(rememberChain, b.affinity/time.Second)}] += n
+	}
+	for i, e := range b.endpoints {
+		index := binary.NativeEndian.AppendUint32(nil, uint32(i))
+		d[element{endpointsMap, key + string(index), string(e.Addr().AsSlice()) + encodePort(e.Port())}] += n
+	}
+}
+
+func encodePort(port uint16) string { return string([]byte{byte(port >> 8), byte(port), 0, 0}) }
+
+// checksum is the sum of the hashes of a table's elements. It does not depend on the order of changes.
+type checksum uint64
+
+func (d delta) checksum() (sum checksum) {
+	for e, n := range d {
+		if n != 0 {
+			hash := sha256.Sum256([]byte(e.set + e.key + e.value))
+			sum += checksum(n) * checksum(binary.BigEndian.Uint64(hash[:]))
+		}
+	}
+	return sum
+}
+
+func (c checksum) element() element {
+	return element{set: checksumSet, key: string(binary.BigEndian.AppendUint64(nil, uint64(c)))}
+}

@@ -1,0 +1,291 @@
+// Package proxy forwards the cluster IPs and node ports of Services to their endpoints, with nftables.
+//
+// The rules are fixed, and Services are elements of hash maps. So neither a connection nor a change costs more with more Services.
+// The table outlives the agent. The next agent leaves it alone until it knows all Services, and then writes only the difference.
+//
+// A cluster has one table per machine, so the agents of "muster dev" share it. It holds a checksum of its elements, which every
+// transaction swaps: the first agent applies a change, and the others find it done. No agent depends on another being alive.
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// auditEvery limits how long damage by other programs lasts.
+	auditEvery = 2 * time.Second
+	// retryAfter is the pause after a failure. In that time an agent also catches up with others that share its table.
+	retryAfter = 100 * time.Millisecond
+	// maxFailures is the number of failed audits in a row after which the table is replaced. One more is reported.
+	maxFailures = 3
+)
+
+// Config describes the node.
+type Config struct {
+	// Cluster identifies the cluster. Node is the node's name.
+	Cluster, Node string
+	// Address returns the node's address.
+	Address func() netip.Addr
+	// IsPod reports whether an address is in the pod network. It is nil on a node without one.
+	IsPod func(netip.Addr) bool
+	// NetNS is the path of the network namespace; empty means the process's own.
+	NetNS string
+	// Report is called with the reason when the rules can't be written, and with spec.ServiceProxyReady when they can again.
+	Report func(status string)
+}
+
+func (c *Config) loopback() bool { return c.Address().IsLoopback() }
+
+// Proxy maintains a node's rules. It needs root with CAP_NET_ADMIN.
+type Proxy struct {
+	cfg  Config
+	log  *slog.Logger
+	wake chan struct{}
+
+	mu      sync.Mutex
+	pending spec.ServiceUpdate // merged updates; removed Services are nil
+
+	// The rest belongs to Run.
+	kernel    *kernel
+	presence  *net.UnixConn // bound to owner.socket, unless another agent has it
+	cidr      netip.Prefix
+	services  map[spec.ObjectName]*spec.ServiceRoute
+	frontends map[frontend]backend
+	sum       checksum
+	dirty     bool              // the table lacks an update
+	unswept   map[frontend]bool // changed frontends with UDP or affinity
+	failures  int
+	status    string
+}
+
+// New returns a proxy that changes nothing before Run and the first full update.
+func New(cfg Config, log *slog.Logger) *Proxy {
+	return &Proxy{
+		cfg: cfg, log: log, wake: make(chan struct{}, 1), status: spec.ServiceProxyReady,
+		services: map[spec.ObjectName]*spec.ServiceRoute{}, frontends: map[frontend]backend{}, unswept: map[frontend]bool{},
+	}
+}
+
+// Update queues a change, from any goroutine. The first one must be full. A full update without a CIDR removes the rules.
+func (p *Proxy) Update(u spec.ServiceUpdate) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if u.Full || p.pending.Services == nil {
+		p.pending = spec.ServiceUpdate{Full: u.Full, CIDR: u.CIDR, Services: map[spec.ObjectName]*spec.ServiceRoute{}}
+	}
+	for _, name := range u.Removed {
+		p.pending.Services[name] = nil
+	}
+	maps.Copy(p.pending.Services, u.Services)
+	select {
+	case p.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run applies updates and repairs the rules until ctx ends. The rules stay.
+func (p *Proxy) Run(ctx context.Context) error {
+	var due <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			if p.kernel.close(); p.presence != nil {
+				return p.presence.Close()
+			}
+			return nil
+		case <-p.wake:
+			wasDirty := p.dirty
+			if p.dirty = !p.applyPending(); !p.dirty || wasDirty {
+				continue
+			}
+			if p.cfg.loopback() && len(p.frontends) > 0 && p.kernel != nil {
+				due = time.After(retryAfter) // another agent may be ahead: don't undo its work
+				continue
+			}
+		case <-due:
+		}
+		due = time.After(p.finish(p.audit()))
+	}
+}
+
+// idle reports whether the node needs no table. Without a pod network the machine stays untouched until there is a Service.
+func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
+
+// merge applies an update to the wanted state and returns the change of the table. sweep is whether it can leave stale state.
+func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
+	if u.Full {
+		p.cidr = u.CIDR
+		for name := range p.services {
+			if _, ok := u.Services[name]; !ok {
+				u.Services[name] = nil
+			}
+		}
+	}
+	d = delta{}
+	count := func(f frontend, n int) {
+		if b, ok := p.frontends[f]; ok {
+			if d.count(f, b, n); f.protocol == unix.IPPROTO_UDP || b.affinity > 0 {
+				p.unswept[f], sweep = true, true
+			}
+		}
+	}
+	for name := range u.Services { // all removals come first: an address can move to another Service
+		for f := range p.cfg.frontendsOf(p.services[name]) {
+			count(f, -1)
+			delete(p.frontends, f)
+		}
+		delete(p.services, name)
+	}
+	for name, s := range u.Services {
+		for f, b := range p.cfg.frontendsOf(s) {
+			count(f, -1)
+			p.services[name], p.frontends[f] = s, b
+			count(f, +1)
+		}
+	}
+	before := p.sum
+	p.sum += d.checksum()
+	d[before.element()]--
+	d[p.sum.element()]++
+	return d, sweep
+}
+
+// applyPending writes the queued updates as one small transaction. It reports whether the table is up to date.
+func (p *Proxy) applyPending() bool {
+	p.mu.Lock()
+	u := p.pending
+	p.pending = spec.ServiceUpdate{}
+	p.mu.Unlock()
+	before, wasIdle := p.sum, p.idle()
+	d, sweep := p.merge(u)
+	if u.Full || p.kernel == nil || wasIdle != p.idle() || p.failures > 0 {
+		return false
+	}
+	if p.idle() {
+		return !p.dirty
+	}
+	// Only a shared or outdated table is worth reading first. A failed transaction takes milliseconds.
+	if (p.cfg.loopback() || p.dirty) && !p.holds(before) || p.kernel.commit(d) != nil {
+		return p.holds(p.sum)
+	}
+	return !sweep || p.sweep() == nil
+}
+
+// holds reports whether the table has this checksum.
+func (p *Proxy) holds(sum checksum) bool {
+	has := delta{}
+	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
+}
+
+// audit makes the table and the route match the wanted state. It reads the table only if it may differ.
+func (p *Proxy) audit() (err error) {
+	if p.idle() && !p.dirty {
+		return nil
+	}
+	if p.kernel == nil {
+		if p.kernel, err = openKernel(p.cfg.NetNS, ownerOf(p.cfg.Cluster)); err != nil {
+			return fmt.Errorf("open nftables: %w", err)
+		}
+	}
+	k := p.kernel
+	if p.presence == nil {
+		p.presence, _ = net.ListenUnixgram("unixgram", k.owner.socket())
+	}
+	generation, err := k.conn.Generation()
+	switch {
+	case err != nil:
+		return fmt.Errorf("read nftables: %w", err)
+	case p.idle():
+		err = errors.Join(k.remove(k.owner), k.claim(p.cidr))
+	case p.dirty || generation != k.generation:
+		k.generation = generation
+		err = p.repair()
+	}
+	if err == nil && !p.idle() {
+		err = k.route(p.cidr, p.cfg.Address())
+	}
+	// This repeats the sweep of applyPending, which misses packets that were passing the rules at that moment.
+	if err == nil && len(p.unswept) > 0 && (p.idle() || p.holds(p.sum)) {
+		err = p.sweep()
+	}
+	return err
+}
+
+// repair compares the whole table with the wanted state and writes the difference.
+func (p *Proxy) repair() error {
+	k, chains := p.kernel, chainsOf(p.cidr, p.cfg.loopback())
+	intact, err := k.hasRules(chains)
+	if err != nil {
+		return fmt.Errorf("read nftables: %w", err)
+	}
+	if intact && !p.dirty && p.cfg.loopback() && !p.holds(p.sum) {
+		return nil // another agent has newer Services
+	}
+	d := delta{p.sum.element(): 1}
+	for f, b := range p.frontends {
+		if d.count(f, b, 1); !intact && f.protocol == unix.IPPROTO_UDP {
+			p.unswept[f] = true
+		}
+	}
+	if intact && p.failures < maxFailures {
+		if err := k.subtract(d, checksumSet, endpointsMap, nodePortsSet, timeoutsMap); err != nil {
+			return err
+		}
+		return k.commit(d)
+	}
+	if err := k.claim(p.cidr); err != nil {
+		return err
+	}
+	if err := k.replace(chains, d); err != nil {
+		return fmt.Errorf("write nftables: %w", err)
+	}
+	return nil
+}
+
+// finish records the result of an audit and returns the time until the next one.
+func (p *Proxy) finish(err error) time.Duration {
+	status := spec.ServiceProxyReady
+	if err == nil {
+		p.dirty, p.failures = false, 0
+		clear(p.unswept)
+	} else {
+		p.log.Debug("rules for Services not written", "err", err)
+		p.kernel.close()
+		p.kernel = nil
+		if p.failures++; p.failures <= maxFailures {
+			return retryAfter
+		}
+		status, _, _ = strings.Cut(err.Error(), "\n") // the kernel may refuse every message of a transaction
+	}
+	if status != p.status {
+		p.status = status
+		p.cfg.Report(status)
+	}
+	return auditEvery
+}
+
+// Clean removes a cluster's rules and route from a network namespace; empty means the process's own.
+func Clean(cluster, netNS string) error {
+	k, err := openKernel(netNS, ownerOf(cluster))
+	if errors.Is(err, unix.EPROTONOSUPPORT) {
+		return nil // the kernel has no netfilter
+	}
+	if err != nil {
+		return err
+	}
+	defer k.close()
+	return k.remove(k.owner)
+}

@@ -1,0 +1,157 @@
+package proxy
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network/nft"
+)
+
+const (
+	endpointsMap = "endpoints"  // frontend . index : address . port
+	nodePortsSet = "node_ports" // frontend
+	timeoutsMap  = "timeouts"   // frontend : jump to a rememberChain
+	clientsMap   = "clients"    // dialed address . protocol . port . client : address . port; filled by the kernel
+	checksumSet  = "checksum"   // the checksum of the first three
+
+	// rememberChain is the name format of the chains that fill clientsMap. There is one for each timeout, in seconds.
+	rememberChain = "remember_%d"
+	// maxClients limits clientsMap. Further clients get no session affinity.
+	maxClients = 65535
+	// maxEndpoints limits the endpoints of a frontend that get traffic.
+	maxEndpoints = 10000
+
+	reg = nft.Register
+)
+
+var (
+	loopbackNet = netip.MustParsePrefix("127.0.0.0/8")
+	// loopbackNodes are the addresses with node ports on loopback. The rest of loopbackNet belongs to pods and other programs.
+	loopbackNodes = netip.MustParsePrefix("127.0.0.0/24")
+)
+
+func setsOf(t *nftables.Table) map[string]*nftables.Set {
+	concat, addr, port := nftables.MustConcatSetType, nftables.TypeIPAddr, nftables.TypeInetService
+	protocol, number := nftables.TypeInetProto, nftables.TypeMark
+	sets := map[string]*nftables.Set{}
+	for i, s := range []*nftables.Set{
+		{Name: endpointsMap, KeyType: concat(addr, protocol, port, number), IsMap: true, DataType: concat(addr, port)},
+		{Name: nodePortsSet, KeyType: concat(addr, protocol, port)},
+		{Name: timeoutsMap, KeyType: concat(addr, protocol, port), IsMap: true, DataType: nftables.TypeVerdict},
+		{
+			Name: clientsMap, KeyType: concat(addr, protocol, port, addr), IsMap: true, DataType: concat(addr, port),
+			Dynamic: true, HasTimeout: true, Size: maxClients,
+		},
+		{Name: checksumSet, KeyType: concat(number, number)},
+	} {
+		s.Table, s.ID = t, uint32(i+1) // the library's own counter is not safe for concurrent use
+		sets[s.Name] = s
+	}
+	return sets
+}
+
+type rule = []expr.Any
+
+// chain is a NAT chain, so only the first packet of a connection passes it. hook is nil for the target of a jump.
+type chain struct {
+	name  string
+	hook  *nftables.ChainHook
+	rules []rule
+}
+
+var (
+	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
+	// dialed loads the destination as a frontend. originallyDialed does the same after the destination was translated.
+	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, loadPort(reg + 2)}
+	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
+)
+
+func loadPort(register uint32) expr.Any {
+	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
+}
+
+// nodePort loads a frontend, with a placeholder as its address.
+func nodePort(load rule, placeholder netip.Addr) rule {
+	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
+}
+
+func jump(name string) rule { return rule{&expr.Verdict{Kind: expr.VerdictJump, Chain: name}} }
+
+// chainsOf returns the chains, each after those that it jumps to. They do not depend on the Services.
+func chainsOf(cidr netip.Prefix, loopback bool) []chain {
+	and := slices.Concat[rule]
+	exists := rule{&expr.Lookup{SourceRegister: reg, SetName: nodePortsSet}}
+	missing := rule{&expr.Lookup{SourceRegister: reg, SetName: nodePortsSet, Invert: true}}
+	toNode := and(nft.InNet(nft.Destination, loopbackNet, expr.CmpOpNeq), nft.ToThisNode)
+	if loopback {
+		toNode = nft.InNet(nft.Destination, loopbackNodes, expr.CmpOpEq)
+	}
+	notFromPod := rule{
+		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: reg}, &expr.Cmp{Op: expr.CmpOpNeq, Register: reg, Data: []byte(nft.BridgePrefix)},
+	}
+	toClusterIP := and(nft.InNet(nft.Destination, cidr, expr.CmpOpEq), jump("cluster_ip"))
+	toNodePort := and(nodePort(dialed, anyClient), exists, toNode, jump("node_port"))
+	toLocalPort := and(nodePort(dialed, externalClient), exists, notFromPod, toNode, jump("node_port_local"))
+
+	timeout := rule{&expr.Lookup{SourceRegister: reg, SetName: timeoutsMap, IsDestRegSet: true, DestRegister: unix.NFT_REG_VERDICT}}
+	notClusterIP := and(originallyDialed[:1], nft.InNet(nft.Destination, cidr, expr.CmpOpNeq)[1:])
+	viaNodePort := and(nft.Translated, notClusterIP, nodePort(originallyDialed, anyClient))
+	affinity := []rule{and(nft.Translated, originallyDialed, timeout), and(viaNodePort, timeout)}
+	// The reply of an endpoint on another node must return through this one.
+	masquerade := []rule{and(viaNodePort, exists, nodePort(originallyDialed, externalClient), missing, rule{&expr.Masq{FullyRandom: true}})}
+	chains := []chain{
+		{"cluster_ip", nil, balance(dialed)},
+		{"node_port", nil, balance(nodePort(dialed, anyClient))},
+		{"output", nftables.ChainHookOutput, []rule{toClusterIP, toNodePort}},
+		{"postrouting", nftables.ChainHookPostrouting, slices.Concat(affinity, masquerade)},
+	}
+	if loopback {
+		return chains
+	}
+	return append(chains,
+		chain{"node_port_local", nil, balance(nodePort(dialed, externalClient))},
+		chain{"prerouting", nftables.ChainHookPrerouting, []rule{toClusterIP, toLocalPort, toNodePort}},
+		chain{"input", nftables.ChainHookInput, affinity})
+}
+
+// balance sends a connection to the client's last endpoint, or to a random one, or refuses it.
+//
+// A rule can't take the bound of a random number from a map, and a chain for each Service would make the kernel validate all of them
+// on every change. So the rules draw indexes below shrinking bounds until one exists (rejection sampling).
+func balance(frontend rule) []rule {
+	dnat := func(key rule, last expr.Any, from string) rule {
+		return slices.Concat(key, rule{
+			last, &expr.Lookup{SourceRegister: reg, SetName: from, IsDestRegSet: true, DestRegister: reg},
+			&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg, RegProtoMin: reg + 1, Specified: true},
+		})
+	}
+	rules := []rule{dnat(dialed, nft.Address(nft.Source, reg+3), clientsMap)}
+	for _, bound := range bounds() {
+		rules = append(rules, dnat(frontend, &expr.Numgen{Register: reg + 3, Type: unix.NFT_NG_RANDOM, Modulus: bound}, endpointsMap))
+	}
+	const portUnreachable = 3 // RFC 792
+	return append(rules,
+		rule{loadProtocol, &expr.Cmp{Register: reg + 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Reject{Type: unix.NFT_REJECT_TCP_RST}},
+		rule{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable}})
+}
+
+// bounds shrink slowly enough that every endpoint gets its equal share within 1%, for up to maxEndpoints/4 endpoints.
+func bounds() (out []uint32) {
+	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
+		out = append(out, n)
+	}
+	return append(out, 1) // a lookup can miss an element while a transaction replaces it
+}
+
+// remember records the endpoint of a translated connection for its client, or restarts the record's timeout.
+func remember(timeout time.Duration) []rule {
+	return []rule{slices.Concat(originallyDialed, rule{
+		nft.Address(nft.Source, reg+3), nft.Address(nft.Destination, reg+4), loadPort(reg + 5),
+		&expr.Dynset{SetName: clientsMap, SrcRegKey: reg, SrcRegData: reg + 4, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: timeout},
+	})}
+}

@@ -1,0 +1,84 @@
+package proxy
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// staleFilter finds the UDP flows and affinity records that still use an endpoint which has left its Service.
+type staleFilter struct {
+	*Proxy
+	// local has the machine's addresses.
+	local map[netip.Addr]bool
+}
+
+// resolve returns the backend that the rules choose for a client, or false if the destination is not ours.
+func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
+	if s.cidr.Contains(f.addr) {
+		return s.frontends[f], true
+	}
+	if f.addr.IsLoopback() != s.cfg.loopback() || !s.local[f.addr] && !loopbackNodes.Contains(f.addr) {
+		return backend{}, false
+	}
+	f.addr = externalClient
+	if b, ok := s.frontends[f]; ok && !s.local[client] && (s.cfg.IsPod == nil || !s.cfg.IsPod(client)) {
+		return b, true
+	}
+	f.addr = anyClient
+	b, ok := s.frontends[f]
+	return b, ok || s.unswept[f]
+}
+
+// MatchConntrackFlow implements netlink.CustomConntrackFilter.
+func (s staleFilter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
+	if f.Forward.Protocol != unix.IPPROTO_UDP {
+		return false
+	}
+	b, ours := s.resolve(addrOf(f.Forward.SrcIP), frontend{addrOf(f.Forward.DstIP), unix.IPPROTO_UDP, f.Forward.DstPort})
+	return ours && !slices.Contains(b.endpoints, netip.AddrPortFrom(addrOf(f.Reverse.SrcIP), f.Reverse.SrcPort))
+}
+
+func addrOf(ip []byte) netip.Addr {
+	addr, _ := netip.AddrFromSlice(ip)
+	return addr.Unmap()
+}
+
+// sweep deletes stale affinity records and UDP flows. Neither expires while its client keeps sending.
+func (p *Proxy) sweep() error {
+	addresses, err := p.kernel.ip.AddrList(nil, netlink.FAMILY_V4)
+	if err != nil {
+		return err
+	}
+	filter, records := staleFilter{p, map[netip.Addr]bool{}}, delta{}
+	for _, a := range addresses {
+		filter.local[addrOf(a.IP)] = true
+	}
+	if !p.idle() {
+		if err := p.kernel.subtract(records, clientsMap); err != nil {
+			return err
+		}
+	}
+	for e := range records {
+		key, to := []byte(e.key), []byte(e.value)
+		b, _ := filter.resolve(addrOf(key[12:]), frontend{addrOf(key[:4]), key[4], binary.BigEndian.Uint16(key[8:])})
+		if b.affinity > 0 && slices.Contains(b.endpoints, netip.AddrPortFrom(addrOf(to[:4]), binary.BigEndian.Uint16(to[4:]))) {
+			delete(records, e)
+		}
+	}
+	if err := p.kernel.commit(records); err != nil {
+		return err
+	}
+	for f := range p.unswept {
+		if f.protocol == unix.IPPROTO_UDP {
+			if _, err := p.kernel.ip.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, filter); err != nil {
+				p.log.Warn("stale UDP flows not deleted", "err", err) // the rules work without it
+			}
+			break
+		}
+	}
+	return nil
+}

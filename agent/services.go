@@ -1,0 +1,116 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+
+	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/lease"
+	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/network/proxy"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// services passes the cluster's Services to DNS and to the proxy.
+type services struct {
+	names    *dns.Names
+	proxy    *proxy.Proxy // nil where it can't work
+	loopback bool
+	status   atomic.Pointer[string] // NodeFacts.ServiceProxy
+}
+
+// newServices completes cfg and builds the proxy. It signals changed when the status changes.
+func newServices(cfg proxy.Config, flat *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
+	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
+	set := func(status string) {
+		s.status.Store(&status)
+		names.SetVirtual(status == spec.ServiceProxyReady)
+	}
+	cfg.Report = func(status string) {
+		log.Warn("the status of virtual addresses changed", "status", status)
+		set(status)
+		signal(changed)
+	}
+	if flat != nil {
+		cfg.IsPod = flat.Has
+	}
+	switch {
+	case !hostgw.Permitted():
+		set("the agent needs root with CAP_NET_ADMIN to write nftables rules")
+	case !cfg.Address().Is4():
+		set("the node has no IPv4 address")
+	default:
+		set(spec.ServiceProxyReady)
+		s.proxy = proxy.New(cfg, log)
+	}
+	return s
+}
+
+func (s *services) run(ctx context.Context) error {
+	if s.proxy == nil {
+		return nil
+	}
+	return s.proxy.Run(ctx)
+}
+
+func (s *services) update(u spec.ServiceUpdate) {
+	if s.proxy != nil {
+		s.proxy.Update(u)
+	}
+	u.Services = maps.Clone(u.Services)
+	for name, route := range u.Services {
+		// A packet from a loopback address can't leave the machine, so clients must dial such endpoints directly.
+		if s.loopback && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
+			direct := *route
+			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct
+		}
+	}
+	s.names.Update(u)
+}
+
+func onOtherMachine(e spec.Endpoint) bool {
+	ip, err := netip.ParseAddr(e.IP)
+	if err != nil || ip.IsLoopback() {
+		return false
+	}
+	here, _ := localaddr.Find(ip)
+	return !here
+}
+
+// leave removes the rules of a deleted node. On loopback they stay, since the cluster's other agents share them.
+func (s *services) leave() {
+	if s.proxy != nil && !s.loopback {
+		s.proxy.Update(spec.ServiceUpdate{Full: true})
+	}
+}
+
+// CleanNetwork removes the links, routes and nftables rules that the agent of a data directory has left. It fails while the agent
+// runs, and with fs.ErrNotExist if no agent has joined with that directory.
+func CleanNetwork(dataDir string) error {
+	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
+	if err != nil {
+		return fmt.Errorf("read the agent's identity: %w", err)
+	}
+	if pid, _ := datadir.Holder(dataDir); pid != 0 {
+		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
+	}
+	if !hostgw.Permitted() {
+		return nil // an agent of this user has made none
+	}
+	instance, err := lease.Instance(dataDir)
+	if err != nil {
+		return err
+	}
+	flat := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
+	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(flat))
+}
