@@ -498,7 +498,10 @@ func (a *Agent) facts(
 
 // nodeLabels are the labels of the node: those that it is given, over those that every node has in Kubernetes.
 func nodeLabels(node string, given map[string]string) map[string]string {
-	labels := map[string]string{"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch}
+	labels := map[string]string{
+		"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
+		"beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": arch,
+	}
 	maps.Copy(labels, given)
 	return labels
 }

@@ -9,6 +9,7 @@ import (
 func TestNodesHaveKubernetesLabelsUnlessGivenOthers(t *testing.T) {
 	got := nodeLabels("n1", map[string]string{"disk": "ssd", "kubernetes.io/hostname": "box"})
 	want := map[string]string{"disk": "ssd", "kubernetes.io/hostname": "box", "kubernetes.io/os": "linux", "kubernetes.io/arch": arch}
+	want["beta.kubernetes.io/os"], want["beta.kubernetes.io/arch"] = "linux", arch
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
