@@ -1,9 +1,11 @@
 package manifest
 
 import (
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -137,11 +139,32 @@ func (f fieldUses) set(at, names string, u use) {
 	}
 }
 
-// unset are values that say the same as leaving the field out, by the last names of the path.
-var unset = map[string]string{
-	"spec.shareProcessNamespace": "false", "spec.setHostnameAsFQDN": "false", "spec.hostUsers": "true", "spec.priority": "0",
-	"spec.securityContext": "{}", "containers.securityContext": "{}", "initContainers.securityContext": "{}",
-	"spec.os": "{linux}", // Kubernetes requires it with lifecycle.stopSignal
+// accepted lists the values, as JSON, with which an unsupported field asks for nothing that muster lacks: mostly Kubernetes' default.
+// Keys are the last names of a path. For a list, the values are those of its items. A false, 0 or "" that Kubernetes can't tell from a
+// missing field needs no entry.
+var accepted = map[string][]string{
+	"spec.hostUsers":           {`true`},
+	"spec.hostnameOverride":    {`""`},
+	"spec.os":                  {`{"name":"linux"}`},
+	"spec.priority":            {`0`},
+	"spec.resources":           {`{}`},
+	"spec.runtimeClassName":    {`""`},
+	"spec.setHostnameAsFQDN":   {`false`},
+	"emptyDir.mode":            {`511`},
+	"ports.hostIP":             {`"0.0.0.0"`},
+	"mountPropagation":         {`"None"`},
+	"recursiveReadOnly":        {`"Disabled"`, `"IfPossible"`},
+	"appArmorProfile":          {`{"type":"Unconfined"}`},
+	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // they differ only for persistent volumes
+	"privileged":               {`false`},
+	"procMount":                {`"Default"`},
+	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // they differ only with seLinuxOptions
+	"seLinuxOptions":           {`{}`},
+	"supplementalGroupsPolicy": {`"Merge"`},
+	"windowsOptions":           {`{}`, `{"hostProcess":false}`},
+	"resizePolicy": {
+		`{"resourceName":"cpu","restartPolicy":"NotRequired"}`, `{"resourceName":"memory","restartPolicy":"NotRequired"}`,
+	},
 }
 
 var index = regexp.MustCompile(`\[[0-9]+\]$`)
@@ -166,7 +189,7 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, uses fieldUses) {
 		case parts:
 			d.each(at, shape, fv, uses)
 		default:
-			if saysNothing(shape, fv) {
+			if isAccepted(shape, fv) {
 				continue
 			}
 			if strings.Contains(shape, "spec.volumes.") {
@@ -202,15 +225,21 @@ func absent(v reflect.Value) bool {
 	}
 }
 
-func saysNothing(shape string, v reflect.Value) bool {
-	for suffix, value := range unset {
-		if !strings.HasSuffix(shape, suffix) || v.Kind() != reflect.Pointer {
-			continue
+// isAccepted reports whether an unsupported field has one of its accepted values.
+func isAccepted(shape string, v reflect.Value) bool {
+	if v.Kind() == reflect.Slice {
+		for i := range v.Len() {
+			if !isAccepted(shape, v.Index(i)) {
+				return false
+			}
 		}
-		if value == "{}" {
-			return v.Elem().IsZero()
+		return true
+	}
+	for suffix, values := range accepted {
+		if strings.HasSuffix("."+shape, "."+suffix) {
+			j, err := json.Marshal(v.Interface())
+			return err == nil && slices.Contains(values, string(j))
 		}
-		return fmt.Sprint(v.Elem().Interface()) == value
 	}
 	return false
 }

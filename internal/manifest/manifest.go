@@ -26,7 +26,6 @@ import (
 	policyv1 "k8s.io/api/policy/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 	kjson "sigs.k8s.io/json"
-	"sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -62,6 +61,8 @@ type Object struct {
 	Source string
 	// Kind, Namespace and Name are as written, empty where they could not be read; cut where nothing may be as long.
 	Kind, Namespace, Name string
+	// StoredKind is set if muster stores objects of this kind and apiVersion.
+	StoredKind bool
 	// At most one of these is set; none where Failed, or where muster has no use for the object and a
 	// warning says so. Their defaults are not filled in, the namespace among them.
 	Pod        *spec.Pod
@@ -110,23 +111,16 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		at := fmt.Sprintf("%s:document %d", source, n)
 		if err != nil {
-			return nil, fmt.Errorf("%s: after it: %w", at, err)
+			return nil, fmt.Errorf("%s:document %d: after it: %w", source, n, err)
 		}
-		if len(doc) > maxSize(doc) {
-			objects = append(objects, refused(at, spec.Finding{
-				Kind: spec.TooLong, Message: fmt.Sprintf("%d bytes; a document has at most %d (2 MiB)", len(doc), MaxDocument),
-			}))
-			n++
-			continue
+		for rest := doc; len(rest) > 0; {
+			doc, rest = cutJSON(rest)
+			if found, empty := decodeDocument(doc, fmt.Sprintf("%s:document %d", source, n), opts); !empty {
+				objects = append(objects, found...)
+				n++
+			}
 		}
-		found, empty := decodeDocument(doc, at, opts)
-		if empty {
-			continue
-		}
-		objects = append(objects, found...)
-		n++
 	}
 	if len(objects) == 0 {
 		return nil, fmt.Errorf("%s: no object in it: want one with apiVersion, kind and metadata", source)
@@ -134,8 +128,29 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	return objects, nil
 }
 
+// cutJSON cuts off the first of several JSON objects that follow each other. Any other text is one document.
+func cutJSON(text []byte) (doc, rest []byte) {
+	body := withoutSeparator(text)
+	values := json.NewDecoder(bytes.NewReader(body))
+	var first json.RawMessage
+	if values.Decode(&first) == nil && first[0] == '{' {
+		if rest = bytes.TrimSpace(body[values.InputOffset():]); bytes.HasPrefix(rest, []byte("{")) {
+			return first, rest
+		}
+	}
+	return text, nil
+}
+
+// withoutSeparator drops the line "---" that a document may begin with.
+func withoutSeparator(doc []byte) []byte {
+	if bytes.HasPrefix(doc, []byte("---")) {
+		_, doc, _ = bytes.Cut(doc, []byte("\n"))
+	}
+	return doc
+}
+
 // listKind is how the kind of a List is written, by "get -o yaml" and "get -o json" among others.
-var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?List"?,?\s*$`)
+var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?\w*List"?,?\s*$`)
 
 // maxSize bounds a document: what "get" prints of a whole fleet is one List, each item of which is bounded for itself.
 func maxSize(doc []byte) int {
@@ -172,6 +187,10 @@ func refused(source string, findings ...spec.Finding) Object {
 }
 
 func decodeDocument(doc []byte, source string, opts Options) (objects []Object, empty bool) {
+	if len(doc) > maxSize(doc) {
+		message := fmt.Sprintf("%d bytes; a document has at most %d (2 MiB)", len(doc), MaxDocument)
+		return []Object{refused(source, spec.Finding{Kind: spec.TooLong, Message: message})}, false
+	}
 	j, v, bad := parse(doc)
 	if len(bad) > 0 {
 		return []Object{refused(source, bad...)}, false
@@ -186,7 +205,11 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		d.add("", spec.Invalid, nil, "a manifest is an object with apiVersion, kind and metadata")
 		return []Object{*o}, false
 	}
-	if fields["kind"] != "List" || fields["apiVersion"] != "v1" {
+	kind, _ := fields["kind"].(string)
+	itemKind, isList := strings.CutSuffix(kind, "List")
+	_, hasItems := fields["items"]
+	typed := isList && itemKind != "" && hasItems
+	if !typed && (kind != "List" || fields["apiVersion"] != "v1") {
 		d.decode(j, fields)
 		d.tellMore()
 		return []Object{*o}, false
@@ -208,13 +231,18 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		if fields, ok := items[i].(map[string]any); ok && len(raw.Raw) > MaxDocument {
 			d.add("", spec.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
+			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // as an API server writes them
+				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
+			}
 			d.decode(raw.Raw, fields)
 		} else {
 			d.add("", spec.Invalid, nil, "an item is an object with apiVersion, kind and metadata")
 		}
 		objects = append(objects, *item)
 	}
-	if len(objects) == 0 {
+	if len(objects) == 0 && typed {
+		d.warn("items", "the list is empty")
+	} else if len(objects) == 0 {
 		d.add("items", spec.Required, nil, "")
 	}
 	d.tellMore()
@@ -228,12 +256,8 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 // JSON is read as that if it can be, because YAML refuses some of its escapes; otherwise it may still be YAML.
 func parse(doc []byte) (j []byte, v any, bad []spec.Finding) {
 	invalid := func(message string) []spec.Finding { return []spec.Finding{{Kind: spec.Invalid, Message: message}} }
-	text := doc
-	if bytes.HasPrefix(doc, []byte("---")) { // the separator's line
-		_, text, _ = bytes.Cut(doc, []byte("\n"))
-	}
 	var notJSON string
-	if text = bytes.TrimSpace(text); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
+	if text := bytes.TrimSpace(withoutSeparator(doc)); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
 		var raw any
 		twice, err := kjson.UnmarshalStrict(text, &raw)
 		switch {
@@ -257,7 +281,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.Finding) {
 			return nil, nil, invalid(why + notJSON)
 		}
 		var err error
-		if j, err = yaml.YAMLToJSONStrict(doc); err != nil {
+		if j, err = yamlToJSON(doc); err != nil {
 			return nil, nil, invalid(err.Error() + notJSON)
 		}
 	}
@@ -415,17 +439,33 @@ func (d *decoder) notBuilt(path string) {
 }
 
 // versions are the kinds that are decoded, with the apiVersion of each.
-var versions = map[string]string{"Pod": "v1", "Deployment": "apps/v1", "Service": "v1", "ConfigMap": "v1", "Secret": "v1", "PodDisruptionBudget": "policy/v1", "List": "v1", "Namespace": "v1"}
+var versions = map[string]string{"Pod": "v1", "Deployment": "apps/v1", "Service": "v1", "ConfigMap": "v1", "Secret": "v1", "PodDisruptionBudget": "policy/v1", "List": "v1"}
+
+const (
+	rbacV1 = "rbac.authorization.k8s.io/v1"
+	noAPI  = "has no effect: pods get no access to a Kubernetes API"
+)
+
+// ignoredKinds are accepted with one warning, and nothing is stored for them.
+var ignoredKinds = map[string]struct{ version, warning string }{
+	"Namespace":          {"v1", "is ignored: a namespace is there as soon as something is in it"},
+	"ServiceAccount":     {"v1", noAPI},
+	"Role":               {rbacV1, noAPI},
+	"RoleBinding":        {rbacV1, noAPI},
+	"ClusterRole":        {rbacV1, noAPI},
+	"ClusterRoleBinding": {rbacV1, noAPI},
+	"NetworkPolicy":      {"networking.k8s.io/v1", "is not enforced: all traffic to and from pods is allowed"},
+}
 
 // knownKinds are the others that Kubernetes itself has and people apply.
 var knownKinds = map[string]bool{
-	"ClusterRole": true, "ClusterRoleBinding": true, "ControllerRevision": true, "CronJob": true, "CSIDriver": true,
+	"ControllerRevision": true, "CronJob": true, "CSIDriver": true,
 	"CustomResourceDefinition": true, "DaemonSet": true, "Endpoints": true, "EndpointSlice": true, "Event": true,
 	"HorizontalPodAutoscaler": true, "Ingress": true, "IngressClass": true, "Job": true, "Lease": true, "LimitRange": true,
-	"MutatingWebhookConfiguration": true, "NetworkPolicy": true, "Node": true, "PersistentVolume": true, "PersistentVolumeClaim": true,
+	"MutatingWebhookConfiguration": true, "Node": true, "PersistentVolume": true, "PersistentVolumeClaim": true,
 	"PodTemplate": true, "PriorityClass": true, "ReplicaSet": true, "ReplicationController": true,
-	"ResourceQuota": true, "Role": true, "RoleBinding": true, "RuntimeClass": true,
-	"ServiceAccount": true, "StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
+	"ResourceQuota": true, "RuntimeClass": true,
+	"StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
 }
 
 const supportedKinds = `supported values: "Pod", "Deployment", "Service", "ConfigMap", "Secret", "PodDisruptionBudget", "List"`
@@ -458,13 +498,20 @@ func (d *decoder) identify(fields map[string]any) bool {
 		return false
 	}
 	want, ok := versions[kind]
+	ignored, isIgnored := ignoredKinds[kind]
+	if isIgnored {
+		want, ok = ignored.version, true
+	}
 	switch {
 	case !ok && knownKinds[kind]:
 		d.add("kind", spec.NotBuilt, kind, "")
 	case !ok:
 		d.add("kind", spec.NotSupported, kind, supportedKinds)
-	case version != want:
+	case version != want && (want != rbacV1 || version != rbacV1+"beta1"):
 		d.add("apiVersion", spec.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want))
+		ok = false
+	case isIgnored:
+		d.warn("kind", kind+" "+ignored.warning)
 		ok = false
 	case kind == "List":
 		d.add("kind", spec.NotBuilt, kind, "a List in a List")
@@ -478,7 +525,7 @@ var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix
 
 // decode turns one object into its value. j is its JSON and fields the same as a map.
 func (d *decoder) decode(j []byte, fields map[string]any) {
-	if !d.identify(fields) {
+	if d.object.StoredKind = d.identify(fields); !d.object.StoredKind {
 		return
 	}
 	if d.opts.KeepClaims {
@@ -558,9 +605,6 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 		spec.DefaultPodDisruptionBudget(full)
 		found = spec.ValidatePodDisruptionBudget(full)
 		d.object.Budget = b
-	default:
-		d.warn("kind", d.object.Kind+" is ignored: a namespace is there as soon as something is in it")
-		return
 	}
 	d.merge(found)
 	if d.object.Failed() {

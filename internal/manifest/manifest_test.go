@@ -234,8 +234,6 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 		{"too large", small + "# " + strings.Repeat("x", MaxDocument), fmt.Sprintf("Too long: %d bytes; a document has at most 2097152 (2 MiB)", MaxDocument+len(small)+len("---\n# \n"))},
 		{"a list", "[1]", "a manifest is an object"},
 		{"a word", "hello", "a manifest is an object"},
-		{"two JSON objects", `{"kind":"Pod"}{"kind":"Pod"}`, "there is more after the object"},
-		{"two JSON objects on two lines", "{\"kind\":\"Pod\"}\n{\"kind\":\"Pod\"}", "there is more after the object"},
 		{"an alias bomb", "a: &a " + strings.Repeat("x", 100000) + "\nb: [" + strings.Repeat("*a,", 100) + "]", "with its aliases written out"},
 		{"after the end", "a: 1\n...\nb: 2", "there is more after the object"},
 	} {

@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -119,6 +120,11 @@ func generated() string {
 		if len(same) > 0 {
 			fmt.Fprintf(&b, "\n%s\n", strings.Join(same, " "))
 		}
+	}
+	b.WriteString("\n### Accepted values of refused fields\n\nEmpty lists are accepted too, and so are `false` and `\"\"` where they are the default.\n\n")
+	b.WriteString("| field | values |\n|---|---|\n")
+	for _, field := range slices.Sorted(maps.Keys(accepted)) {
+		fmt.Fprintf(&b, "| `%s` | `%s` |\n", field, strings.Join(accepted[field], "`, `"))
 	}
 	return b.String()
 }

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -102,7 +103,7 @@ func (d *decoder) podSpec(at string, k *corev1.PodSpec) spec.PodSpec {
 
 func capabilityNames(cs []corev1.Capability) (names []string) {
 	for _, c := range cs {
-		names = append(names, string(c))
+		names = append(names, strings.ToUpper(string(c))) // as containerd and CRI-O do
 	}
 	return names
 }

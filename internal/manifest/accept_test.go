@@ -1,0 +1,124 @@
+package manifest
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// kubernetesDefaults are the documented defaults that are not the zero value of their field, as JSON.
+var kubernetesDefaults = map[string]string{
+	"hostUsers": `true`, "os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
+	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
+	"seLinuxChangePolicy": `"MountOption"`, "resizePolicy": `[{"resourceName":"cpu","restartPolicy":"NotRequired"}]`,
+	"appArmorProfile": `{"type":"Unconfined"}`, // on a node without AppArmor
+}
+
+// withoutDefault are the fields, apart from sources of volumes, whose every value asks for something or is invalid.
+var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
+
+// A new field of Kubernetes fails this test until its default is accepted, or it is listed as having none.
+func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
+	tested := 0
+	var visit func(typ reflect.Type, pattern string, uses fieldUses)
+	visit = func(typ reflect.Type, pattern string, uses fieldUses) {
+		for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
+			typ = typ.Elem()
+		}
+		for f := range visible(typ) {
+			shape, parent := join(pattern, f.name), reflect.New(typ).Elem()
+			v := parent.FieldByIndex(f.index)
+			if uses[shape] == parts {
+				visit(v.Type(), shape, uses)
+			}
+			if strings.HasSuffix(pattern, ".volumes") || strings.HasSuffix(pattern, ".sources") || slices.Contains(withoutDefault, f.name) {
+				continue
+			}
+			if j, ok := kubernetesDefaults[f.name]; ok && uses[shape] == 0 {
+				if err := json.Unmarshal([]byte(j), v.Addr().Interface()); err != nil {
+					t.Fatal(shape, err)
+				}
+			} else if v.Kind() == reflect.Pointer {
+				v.Set(reflect.New(v.Type().Elem()))
+			} else if v.Kind() == reflect.Slice {
+				v.Set(reflect.MakeSlice(v.Type(), 0, 0))
+			}
+			d := newDecoder(Options{}, &Object{})
+			if d.walk(pattern, pattern, parent, uses); d.object.Failed() {
+				t.Error(lines(d.object.Findings))
+			}
+			tested++
+		}
+	}
+	for _, k := range known {
+		visit(k.root, "", k.fields)
+	}
+	if tested < 1000 {
+		t.Errorf("only %d fields tested", tested)
+	}
+}
+
+func TestSecurityContextIsRefusedByValue(t *testing.T) {
+	o := one(t, small+"    securityContext: {privileged: false, capabilities: {drop: [all], add: [net_bind_service]}}\n", Options{})
+	if len(o.Findings) > 0 {
+		t.Fatal(lines(o.Findings))
+	}
+	s := o.Pod.Spec.Containers[0].Security
+	if got := spec.EffectiveCapabilities(s.AddCapabilities, s.DropCapabilities).Names(); !slices.Equal(got, []string{"NET_BIND_SERVICE"}) {
+		t.Errorf("capabilities %v", got)
+	}
+	for _, field := range []string{"privileged: true", "procMount: Unmasked", "seLinuxOptions: {type: a}"} {
+		if o := one(t, small+"    securityContext: {"+field+"}\n", Options{}); !o.Failed() {
+			t.Errorf("%s is accepted", field)
+		}
+	}
+}
+
+func TestKindsWithoutEffectGiveOneWarning(t *testing.T) {
+	for kind, version := range map[string]string{
+		"ServiceAccount": "v1", "Role": rbacV1 + "beta1", "RoleBinding": rbacV1, "ClusterRole": rbacV1, "ClusterRoleBinding": rbacV1,
+		"NetworkPolicy": "networking.k8s.io/v1",
+	} {
+		o := one(t, fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: a, uid: b}}", version, kind), Options{})
+		if o.Failed() || o.StoredKind || len(o.Findings) != 1 {
+			t.Errorf("%s: %+v", kind, o)
+		}
+	}
+}
+
+func TestListsJSONStreamsAndMerges(t *testing.T) {
+	const (
+		j    = `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"m"},"data":{"a":"}{"}}`
+		list = "apiVersion: v1\nkind: ConfigMapList\nitems: "
+		data = "apiVersion: v1\nkind: ConfigMap\nimmutable: yes\nmetadata: {name: m, labels: &base {a: base, b: 2001-01-01}}\ndata: "
+	)
+	for _, c := range []struct{ text, want string }{
+		{j + j + "\n---\n" + j + "\n" + j, "map[a:}{] map[a:}{] map[a:}{] map[a:}{]"},
+		{j + `{"kind":`, "map[a:}{] refused"},
+		{list + "[" + j + ", {metadata: {name: bare}, data: {b: c}}]", "map[a:}{] map[b:c]"},
+		{list + "[]", ""},
+		{data + "{<<: *base, a: 'no'}", "map[a:no b:2001-01-01]"},
+		{data + "{a: own, <<: *base}", "map[a:own b:2001-01-01]"},
+		{data + "{<<: [{<<: *base, b: first}, *base]}", "map[a:base b:first]"},
+		{data + "{<<: *base, a: one, a: two}", "refused"},
+		{data + "{<<: {c: one, c: two}}", "refused"},
+	} {
+		objects, err := Decode([]byte(c.text), "f", Options{})
+		var got []string
+		for _, o := range objects {
+			if o.Failed() {
+				got = append(got, "refused")
+			} else if o.ConfigMap != nil {
+				got = append(got, fmt.Sprint(o.ConfigMap.Data))
+			}
+		}
+		if err != nil || strings.Join(got, " ") != c.want {
+			t.Errorf("%s\ngot %q, %v, want %q", c.text, got, err, c.want)
+		}
+	}
+}

@@ -1,0 +1,95 @@
+package manifest
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+
+	goyaml "go.yaml.in/yaml/v2"
+	yamlv3 "go.yaml.in/yaml/v3"
+	"sigs.k8s.io/yaml"
+)
+
+var mergeKey = regexp.MustCompile(`<<\s*:`)
+
+// yamlToJSON converts a document that wellFormed has accepted. Duplicate keys are errors, but a mapping may override merged keys.
+func yamlToJSON(doc []byte) ([]byte, error) {
+	j, err := yaml.YAMLToJSONStrict(doc)
+	if err == nil || !mergeKey.Match(doc) {
+		return j, err
+	}
+	// Kubernetes' parser treats an overridden key as a duplicate, so the merges are resolved first.
+	var root yamlv3.Node
+	if yamlv3.Unmarshal(doc, &root) != nil || len(root.Content) == 0 {
+		return nil, err
+	}
+	v, err := resolve(root.Content[0])
+	if err != nil {
+		return nil, err
+	}
+	if room := 2 * max(MaxDocument, len(doc)); !fits(v, &room) {
+		return nil, errors.New("too large with its aliases written out")
+	}
+	if doc, err = goyaml.Marshal(v); err != nil {
+		return nil, err
+	}
+	return yaml.YAMLToJSONStrict(doc)
+}
+
+// resolve returns the value of a node. Scalars are read as Kubernetes does: yes is a boolean, and a date is a string.
+func resolve(n *yamlv3.Node) (v any, err error) {
+	var b bool
+	switch {
+	case n.Kind == yamlv3.AliasNode:
+		return resolve(n.Alias)
+	case n.Kind == yamlv3.MappingNode:
+		return resolveMapping(n)
+	case n.Kind == yamlv3.SequenceNode:
+		items := make([]any, len(n.Content))
+		for i := 0; i < len(items) && err == nil; i++ {
+			items[i], err = resolve(n.Content[i])
+		}
+		return items, err
+	case n.Tag == "!!timestamp":
+		return n.Value, nil
+	case n.Tag == "!!str" && n.Style == 0 && n.Decode(&b) == nil:
+		return b, nil
+	}
+	err = n.Decode(&v)
+	return v, err
+}
+
+// resolveMapping follows https://yaml.org/type/merge.html: own keys win over merged ones, and earlier merged mappings over later ones.
+func resolveMapping(n *yamlv3.Node) (map[any]any, error) {
+	out := map[any]any{}
+	var merged []any
+	for i := 0; i < len(n.Content); i += 2 {
+		k := n.Content[i]
+		key, keyErr := resolve(k)
+		value, err := resolve(n.Content[i+1])
+		if err := errors.Join(keyErr, err); err != nil {
+			return nil, err
+		}
+		name := fmt.Sprint(key)
+		_, duplicate := out[name]
+		switch list, isList := value.([]any); {
+		case k.Tag == "!!merge" && isList:
+			merged = append(merged, list...)
+		case k.Tag == "!!merge":
+			merged = append(merged, value)
+		case duplicate:
+			return nil, fmt.Errorf("yaml: line %d: key %q already set in map", k.Line, name)
+		default:
+			out[name] = value
+		}
+	}
+	for _, m := range merged {
+		fields, _ := m.(map[any]any) // wellFormed has refused anything else
+		for name, value := range fields {
+			if _, set := out[name]; !set {
+				out[name] = value
+			}
+		}
+	}
+	return out, nil
+}
