@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -33,7 +34,7 @@ type applyFlags struct {
 func applyCommand(o *options) *cobra.Command {
 	var a applyFlags
 	cmd := &cobra.Command{
-		Use:   "apply -f FILE|DIR|-",
+		Use:   "apply -f FILE|DIR|URL|-",
 		Short: "Store what manifests ask for",
 		Long: "Store the objects of Kubernetes manifests, YAML or JSON, many documents to a file. A directory's\n" +
 			"*.yaml, *.yml and *.json are applied by name. An object with a finding is not stored at all; the others are.\n\n" +
@@ -45,7 +46,7 @@ func applyCommand(o *options) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error { return runApply(cmd.Context(), o, a) },
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&a.files, "filename", "f", nil, "a file, a directory, or - for stdin (required; may be repeated)")
+	f.StringSliceVarP(&a.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
 	f.StringVar(&a.dryRun, "dry-run", "none", "store nothing. server: validate, default and place; client: validate here, and compare with what is stored; none")
 	f.BoolVar(&a.replace, "replace", false, "where a field that cannot change has changed: delete the object and create it anew")
 	f.BoolVar(&a.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
@@ -60,8 +61,8 @@ type source struct {
 	text []byte
 }
 
-// readSources reads files, the manifests of directories, and stdin.
-func (o *options) readSources(files []string) ([]source, error) {
+// readSources reads files, the manifests of directories, URLs and stdin.
+func (o *options) readSources(ctx context.Context, files []string) ([]source, error) {
 	var sources []source
 	for _, f := range files {
 		if f == "-" {
@@ -70,6 +71,14 @@ func (o *options) readSources(files []string) ([]source, error) {
 				return nil, err
 			}
 			sources = append(sources, source{"stdin", text})
+			continue
+		}
+		if strings.HasPrefix(f, "https://") || strings.HasPrefix(f, "http://") {
+			s, err := download(ctx, http.DefaultTransport, f)
+			if err != nil {
+				return nil, err
+			}
+			sources = append(sources, s)
 			continue
 		}
 		names := []string{f}
@@ -134,7 +143,7 @@ func runApply(ctx context.Context, o *options, a applyFlags) error {
 		return usagef("--dry-run=%s: want none, server or client", a.dryRun)
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepClaims: true})
+		objects, failed, err := o.readManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepClaims: true})
 		if err != nil {
 			return err
 		}
@@ -262,7 +271,9 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	case a.dryRun == "client":
 		r = x.guess(ctx, c)
 	case a.dryRun == "server":
-		r, _ = x.tryOut(ctx, c, a.replace)
+		if r, _ = x.tryOut(ctx, c, a.replace); r.err == nil && r.node == "" {
+			r.node, r.err = x.place(ctx, c)
+		}
 	default:
 		r = x.write(ctx, c, a.replace)
 	}
@@ -350,6 +361,40 @@ func (x object) create(ctx context.Context, c *client) (outcome, item) {
 		out.err, out.warnings = &unplacedError{warnings[n-1]}, warnings[:n-1]
 	}
 	return out, would
+}
+
+// place returns the node for one pod of a Deployment, or for a stored pod that has no node yet; empty for other objects.
+func (x object) place(ctx context.Context, c *client) (node string, err error) {
+	trial := object{kind: podKind}
+	switch v := x.value.(type) {
+	case *musterv1.Pod:
+		live, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
+		if err != nil || live.GetPod().GetNode() != "" {
+			return "", err
+		}
+		trial.value = v
+	case *musterv1.Deployment:
+		if n := v.GetSpec().Replicas; n != nil && *n == 0 {
+			return "", nil
+		}
+		pods, _, err := listPods(ctx, c, &musterv1.PodFilter{Namespace: x.namespace, LabelSelector: selectorOf(v)})
+		if err != nil {
+			return "", err
+		}
+		template := v.GetSpec().GetTemplate()
+		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
+		// Placement ignores a stored pod of the same name. So the trial replaces a replica, and does not compete with it.
+		for _, p := range pods {
+			if p.GetMeta().GetOwner().GetName() == x.name && p.GetNode() != "" {
+				meta.Name = p.GetMeta().GetName()
+			}
+		}
+		trial.value = &musterv1.Pod{Meta: meta, Spec: template.GetSpec()}
+	default:
+		return "", nil
+	}
+	r, _ := trial.create(ctx, c)
+	return r.node, r.err
 }
 
 // unplacedError says why a pod would stay pending.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"strings"
 
@@ -10,8 +11,8 @@ import (
 
 // decodeFiles reads what files ask for, in their order. A file that cannot be read at all is told on stderr, and bad is
 // true; the others are read all the same.
-func (o *options) decodeFiles(files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
-	sources, err := o.readSources(files)
+func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
+	sources, err := o.readSources(ctx, files)
 	if err != nil {
 		return nil, false, err
 	}
@@ -28,8 +29,8 @@ func (o *options) decodeFiles(files []string, opts manifest.Options) (found []ma
 }
 
 // readManifests reads the objects to store. bad is true when some of them cannot be stored, which has been told.
-func (o *options) readManifests(files []string, opts manifest.Options) (objects []object, bad bool, err error) {
-	found, bad, err := o.decodeFiles(files, opts)
+func (o *options) readManifests(ctx context.Context, files []string, opts manifest.Options) (objects []object, bad bool, err error) {
+	found, bad, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {
 		return nil, false, err
 	}
@@ -86,9 +87,9 @@ func (o *options) readManifests(files []string, opts manifest.Options) (objects 
 }
 
 // readNames reads which objects manifests name, whether they could be stored or not. bad is true when a name could not
-// be read, which has been told.
-func (o *options) readNames(files []string) (targets []doomed, bad bool, err error) {
-	found, bad, err := o.decodeFiles(files, manifest.Options{IgnoreUnsupported: true})
+// be read, which has been told. So it is for a refused kind, unless ignoreMissing is set.
+func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []doomed, bad bool, err error) {
+	found, bad, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {
 		return nil, false, err
 	}
@@ -100,6 +101,10 @@ func (o *options) readNames(files []string) (targets []doomed, bad bool, err err
 			continue // namespaces come and go with their objects
 		case f.Kind == "List" && !f.Failed():
 			continue // a warning about the whole List: its objects stand for themselves
+		case f.Name != "" && f.Kind != "" && !f.StoredKind:
+			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
+			fmt.Fprintf(o.world.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
+			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil || k.writes == nil:
 			fmt.Fprintf(o.world.Stderr, "%s: no object of a known kind with a name: nothing to delete\n", f.Source)
 			bad = true

@@ -39,7 +39,7 @@ func deleteCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&d.files, "filename", "f", nil, "delete what these manifests name: a file, a directory, or - for stdin")
+	f.StringSliceVarP(&d.files, "filename", "f", nil, "delete what these manifests name: a file, a directory, an https:// URL, or - for stdin")
 	f.BoolVar(&d.all, "all", false, "every object of the type in the namespace")
 	f.BoolVar(&d.wait, "wait", true, "return when the objects are gone; false: once deletion is recorded")
 	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL, at least 0 (default: the pod's own)")
@@ -99,16 +99,9 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		fmt.Fprintln(o.world.Stderr, "--force changes nothing: --grace-period=0 alone kills at once, and --allow-second-copy gives up the fence")
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		var targets []doomed
-		if len(d.files) > 0 {
-			found, bad, err := o.readNames(d.files)
-			if err != nil {
-				return err
-			}
-			if bad { // half of what was named is not what was asked for
-				return errReported
-			}
-			targets = found
+		targets, bad, err := o.readNames(ctx, d.files, d.ignoreMissing)
+		if err != nil {
+			return err
 		}
 		for _, n := range named {
 			if n.name != "" {
@@ -132,7 +125,10 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 				targets = append(targets, doomed{n.kind, i.namespace, i.name})
 			}
 		}
-		return deleteAll(ctx, o, c, d, targets)
+		if err := deleteAll(ctx, o, c, d, targets); err != nil || !bad {
+			return err
+		}
+		return errReported
 	})
 }
 

@@ -34,7 +34,7 @@ type diffFlags struct {
 func diffCommand(o *options) *cobra.Command {
 	var d diffFlags
 	cmd := &cobra.Command{
-		Use:   "diff -f FILE|DIR|-",
+		Use:   "diff -f FILE|DIR|URL|-",
 		Short: "Show what apply would change",
 		Long: "Compare the objects of manifests, as they would be stored, with what is stored. The exit status is 0 where apply\n" +
 			"would change nothing, 1 where it would, and more than 1 where that cannot be told.\n\n" +
@@ -58,7 +58,7 @@ func diffCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&d.files, "filename", "f", nil, "a file, a directory, or - for stdin (required; may be repeated)")
+	f.StringSliceVarP(&d.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
 	f.BoolVar(&d.replace, "replace", false, "where a field that cannot change has changed: show what apply --replace would do")
 	f.BoolVar(&d.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
 	o.connectFlags(cmd)
@@ -75,7 +75,7 @@ type compared struct {
 
 func runDiff(ctx context.Context, o *options, d diffFlags) error {
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepClaims: true})
+		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepClaims: true})
 		if err != nil {
 			return err
 		}
@@ -90,10 +90,14 @@ func runDiff(ctx context.Context, o *options, d diffFlags) error {
 			}
 			return ctx.Err() == nil
 		})
-		if failed || ctx.Err() != nil {
-			return errReported // half of a comparison is none
+		if ctx.Err() != nil {
+			return errReported
 		}
-		return o.showDiff(ctx, all)
+		err = o.showDiff(ctx, all)
+		if _, differs := errors.AsType[exitCode](err); failed && (err == nil || differs) {
+			return errReported
+		}
+		return err
 	})
 }
 

@@ -190,7 +190,7 @@ func (o *options) checkChoice(verb string, objects []objectName, all bool) error
 // understood, which has been told.
 func (o *options) targets(ctx context.Context, c *client, objects []objectName, files []string) (targets []doomed, bad bool, err error) {
 	if len(files) > 0 {
-		targets, bad, err = o.readNames(files)
+		targets, bad, err = o.readNames(ctx, files, false)
 		return targets, bad, err
 	}
 	for _, obj := range objects {

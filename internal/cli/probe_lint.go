@@ -36,7 +36,7 @@ func probeLintCommand(o *options) *cobra.Command {
 			case len(files) > 0 && len(args) > 0:
 				return usagef("want -f or names of pods, not both")
 			case len(files) > 0:
-				return o.lintFiles(files, manifest.Options{IgnoreUnsupported: ignoreUnsupported})
+				return o.lintFiles(cmd.Context(), files, manifest.Options{IgnoreUnsupported: ignoreUnsupported})
 			}
 			var names []string
 			for _, arg := range args {
@@ -89,8 +89,8 @@ func (x object) lint() []probelint.Finding {
 	return probelint.Pod(at, &pod.Spec, nil)
 }
 
-func (o *options) lintFiles(files []string, opts manifest.Options) error {
-	objects, bad, err := o.readManifests(files, opts)
+func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.Options) error {
+	objects, bad, err := o.readManifests(ctx, files, opts)
 	if err != nil {
 		return err
 	}

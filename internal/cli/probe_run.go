@@ -85,7 +85,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	if _, err := parseProbeKind(r.kind); err != nil {
 		return err
 	}
-	objects, bad, err := o.readManifests(r.files, manifest.Options{IgnoreUnsupported: r.ignoreUnsupported})
+	objects, bad, err := o.readManifests(ctx, r.files, manifest.Options{IgnoreUnsupported: r.ignoreUnsupported})
 	if err != nil {
 		return err
 	}
