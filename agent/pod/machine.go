@@ -32,8 +32,10 @@ type Machine struct {
 	// fenced: the lease ended the pod, which waits for an assignment; fenceOf is the sandbox that this was read from.
 	fenced  bool
 	fenceOf time.Time
-	// evicted is why the node has ended the pod for good.
-	evicted string
+	// evicted is why the node has ended the pod for good; evictedReason replaces ReasonEvicted in its status.
+	evicted, evictedReason string
+	// mayHaveStarted covers starts whose instance is unknown.
+	mayHaveStarted bool
 	// rebuild: the sandbox is to go before anything else starts.
 	rebuild bool
 	// resetting: containers are still to end because all of the pod restart; nothing starts meanwhile.
@@ -134,6 +136,7 @@ func New(p *spec.Pod, m *Memory, first map[string]int32, assigned bool) *Machine
 		return mc
 	}
 	mc.status, mc.stopped, mc.fenced, mc.fenceOf, mc.evicted = m.Status, m.Stopped, m.Fenced, m.FenceOf, m.Evicted
+	mc.evictedReason, mc.mayHaveStarted = m.EvictedReason, m.MayHaveStarted
 	for name, c := range mc.containers {
 		if cm, ok := m.Containers[name]; ok {
 			c.ContainerMemory = cm
@@ -148,6 +151,7 @@ func New(p *spec.Pod, m *Memory, first map[string]int32, assigned bool) *Machine
 // Memory is what to keep for New.
 func (m *Machine) Memory() Memory {
 	mem := Memory{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FenceOf: m.fenceOf, Evicted: m.evicted, Containers: map[string]ContainerMemory{}}
+	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
 	for name, c := range m.containers {
 		cm := c.ContainerMemory
 		if cm.Instance != nil {
@@ -265,6 +269,7 @@ func (m *Machine) started(now time.Time, c *container, a Action, r Result, text 
 		c.trouble = spec.Waiting{Reason: "CreateContainerConfigError", Message: text}
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
 	case Other:
+		m.mayHaveStarted = true // the runtime may have failed after the command began
 		c.retry.failed(now)
 		c.trouble = spec.Waiting{Reason: "RunContainerError", Message: text}
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
@@ -279,16 +284,21 @@ func (m *Machine) Probe(n ProbeNews) (changed bool) {
 		return false
 	}
 	v, output, title := &c.verdicts[n.Kind], cut(n.Output), n.Kind.Title()
+	warn := func(reason, message string) {
+		if m.stopSince.IsZero() { // probes are expected to fail while the pod terminates
+			m.event(spec.EventWarning, reason, message, n.Container)
+		}
+	}
 	errored := ""
 	switch n.Outcome {
 	case spec.OutcomeFailure:
-		m.event(spec.EventWarning, "Unhealthy", title+" probe failed: "+output, n.Container)
+		warn("Unhealthy", title+" probe failed: "+output)
 		v.unhealthy = true
 	case spec.OutcomeErrored:
-		m.event(spec.EventWarning, "Unhealthy", title+" probe errored and resulted in unknown state: "+output, n.Container)
+		warn("Unhealthy", title+" probe errored and resulted in unknown state: "+output)
 		errored = output
 	case spec.OutcomeWarning:
-		m.event(spec.EventWarning, "ProbeWarning", title+" probe warning: "+output, n.Container)
+		warn("ProbeWarning", title+" probe warning: "+output)
 	case spec.OutcomeInconclusive:
 		errored = v.errored
 	}
@@ -317,6 +327,7 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 	}
 	if s.Known && !m.stopped {
 		m.observe(now, &w, &s)
+		m.failInterrupted(&w, &s)
 		m.hint()
 		m.markResets(&w)
 		m.markEnding(&w)
@@ -385,7 +396,12 @@ func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
 	}
 	if s.Exists && expired && !m.fenceOf.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.fenced, m.fenceOf, m.news = true, s.CreatedAt, true
-		m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned anew", "")
+		if !m.spent(w) {
+			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned anew", "")
+		}
+	}
+	if w.stopping() || m.spent(w) { // removing a sandbox ends its supervisor, and neither pod gets a new one
+		return
 	}
 	if s.Exists && s.Dead && !expired && !m.deadOf.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.deadOf, m.news = s.CreatedAt, true

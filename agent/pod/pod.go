@@ -239,8 +239,11 @@ type Memory struct {
 	Fenced  bool
 	FenceOf time.Time
 	// Evicted is why the pod was ended by its node; empty if it was not.
-	Evicted    string `json:",omitempty"`
-	Containers map[string]ContainerMemory
+	Evicted, EvictedReason string `json:",omitempty"`
+	// MayHaveStarted is set while a start is in flight, and after one with an unknown result.
+	// With restartPolicy Never it must be on disk before StartContainer is carried out.
+	MayHaveStarted bool `json:",omitempty"`
+	Containers     map[string]ContainerMemory
 }
 
 // ContainerMemory is what must not be forgotten of a container.

@@ -415,7 +415,7 @@ func TestPhaseAfterAStop(t *testing.T) {
 		"drained, 143": {false, 143, spec.PhaseRunning},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, onePod(withPolicy(spec.RestartNever)))
+			w := newWorld(t, onePod(withPolicy(spec.RestartOnFailure)))
 			w.term = tt.term
 			w.step()
 			p := *w.w.Pod
@@ -559,7 +559,7 @@ func TestNothingIsDecidedFromUnknownFacts(t *testing.T) {
 }
 
 func TestLeaseStopIsNoExit(t *testing.T) {
-	for _, policy := range []spec.RestartPolicy{spec.RestartAlways, spec.RestartNever} {
+	for _, policy := range []spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure} {
 		t.Run(string(policy), func(t *testing.T) {
 			w := newWorld(t, onePod(withPolicy(policy)))
 			w.step()
@@ -857,7 +857,8 @@ func TestBlockedPodMakesNoSandbox(t *testing.T) {
 }
 
 func TestDrainThatIsCalledOffGoesOn(t *testing.T) {
-	w := newWorld(t, onePod(withPolicy(spec.RestartNever))) // the end was muster's doing: the policy is not asked
+	w := newWorld(t, onePod(withPolicy(spec.RestartOnFailure)))
+	w.term = 0 // the end was muster's doing: the policy is not asked
 	w.step()
 	w.hold[pod.StopContainer] = true
 	w.w.Stop = true

@@ -24,7 +24,6 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 		w := newWorld(t, p)
 		names := []string{"web", "b"}
 		starts := map[string]int{}
-		fences := 0 // ends that are no exits
 		var final spec.Phase
 		stopped := false
 		delay := map[string]time.Duration{}
@@ -50,7 +49,7 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 				if stopped {
 					t.Fatalf("%s runs after Stopped", name)
 				}
-				if starts[name] > 0 && policy == spec.RestartNever && fences == 0 {
+				if starts[name] > 0 && policy == spec.RestartNever {
 					t.Fatalf("%s was restarted with policy Never", name)
 				}
 				end, exited := w.ends[ids[name]]
@@ -120,7 +119,6 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 				reason := pod.ReasonSupervisorDied
 				if rapid.Bool().Draw(t, "fenced") {
 					reason = pod.ReasonLeaseExpired
-					fences++
 				}
 				for _, n := range names {
 					if i := w.instance(n); i != nil && i.Running {

@@ -29,7 +29,7 @@ func (m *Machine) describe(now time.Time, w *Wanted, s *Seen) spec.PodStatus {
 	}
 	st.Phase = m.phase(w, s)
 	if m.evicted != "" && st.Phase == spec.PhaseFailed {
-		st.Reason, st.Message = ReasonEvicted, m.evicted
+		st.Reason, st.Message = cmp.Or(m.evictedReason, ReasonEvicted), m.evicted
 	}
 	m.conditions(now, w, s, &st)
 	return st
@@ -66,7 +66,7 @@ func (m *Machine) containerStatus(now time.Time, w *Wanted, sc *spec.Container, 
 	again := c.again(w, sc) && !m.status.Phase.Final()
 	delay := c.Backoff.Delay
 	switch {
-	case m.stopped || !again && !c.expired():
+	case m.stopped || m.evictedReason != "" || !again && !c.expired():
 		waiting = spec.Waiting{}
 	case m.fenced || c.expired():
 		waiting = waitsForAssignment()
@@ -96,7 +96,7 @@ func terminated(in *Instance) *spec.Terminated {
 		StartedAt: in.StartedAt, FinishedAt: in.FinishedAt, ID: in.ID}
 }
 
-// phase is rules 7.7 and 7.8. A pod that is stopped without being deleted keeps its phase: it goes on elsewhere.
+// phase is rules 7.7 and 7.8. A pod that is stopped without being deleted keeps its phase: it goes on elsewhere, unless it is spent.
 // A pod whose end is certain keeps its phase until the last sidecar is gone: what is final has no process left.
 func (m *Machine) phase(w *Wanted, s *Seen) spec.Phase {
 	if m.status.Phase.Final() {
@@ -104,7 +104,9 @@ func (m *Machine) phase(w *Wanted, s *Seen) spec.Phase {
 	}
 	if w.stopping() {
 		switch {
-		case m.stopped && w.Pod.Deleting():
+		case m.stopped && m.evicted != "" && m.spent(w):
+			return spec.PhaseFailed
+		case m.stopped && (w.Pod.Deleting() || m.spent(w)):
 			if m.allExitedZero() {
 				return spec.PhaseSucceeded
 			}

@@ -223,6 +223,8 @@ type Assigned struct {
 	Guarded bool
 	// Finished: it has finished under this epoch, so that where nothing of it is held nothing starts.
 	Finished bool
+	// MayHaveStarted is set for a pod with restartPolicy Never that must not start again, even if local state is gone.
+	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
 }

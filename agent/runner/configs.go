@@ -307,7 +307,9 @@ func (r *Runner) refresh(ctx context.Context) {
 			}
 			// What was there stays.
 			r.mu.Lock()
-			r.record(x.h, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+			if !x.h.stop && !x.h.removed && !x.h.pod.Deleting() { // a ConfigMap is often deleted together with its pods
+				r.record(x.h, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+			}
 			r.mu.Unlock()
 		}
 	}

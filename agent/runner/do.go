@@ -254,6 +254,11 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 	if img != nil && cfg.UID == 0 && r.cfg.Isolation == container.IsolationUser {
 		hint = rootlessHint
 	}
+	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
+		if err := r.save(ctx, h); err != nil {
+			return c, "", misconfigured{fmt.Errorf("record the start of container %s: %w", a.Container, err)}
+		}
+	}
 	cfg.Attempt = a.Attempt
 	c, err = r.deps.Runtime.StartContainer(ctx, h.ref, cfg)
 	return c, hint, err

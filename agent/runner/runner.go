@@ -105,6 +105,8 @@ type held struct {
 
 	dirty, saving bool
 	saveAfter     time.Time
+	// saved receives the result of the next write that begins; nil if no start waits for it.
+	saved chan error
 
 	queued bool
 	// sent counts the statuses that are not acknowledged, sentAt is when the last one went out.
@@ -175,7 +177,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	for _, h := range r.pods {
 		if h.dirty && h.pod != nil {
 			rec := h.record()
-			r.wroteLocked(h, &rec, r.write(&rec, h.stopped))
+			r.wroteLocked(h, &rec, r.write(&rec))
 		}
 	}
 	return nil
@@ -611,6 +613,9 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assigned) *held {
 	if h.machine == nil { // new, or an orphan no more
 		h.class, h.restarts, h.failover = a.Class, a.Restarts, a.Failover
 		h.machine = pod.New(a.Pod, nil, a.Restarts, true)
+		if a.MayHaveStarted {
+			h.machine.AssumeStarted()
+		}
 	}
 	if a.Stop && !h.stop {
 		r.deps.Log.Info("pod is to stop", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)

@@ -867,3 +867,35 @@ func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
 		}
 	})
 }
+
+func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
+	on(t, func(t *testing.T, b *bench) {
+		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // as a full disk
+			t.Fatal(err)
+		}
+		a := fast(pod("a"), 1)
+		a.Pod.Spec.RestartPolicy = spec.RestartNever
+		b.full(1, a)
+		if b.settle(10 * time.Second); len(b.running()) != 0 {
+			t.Fatal("started without a record")
+		}
+		if err := os.Rename(b.dir+"/away", b.cfg.StateDir); err != nil {
+			t.Fatal(err)
+		}
+		if b.settle(time.Minute); len(b.running()) != 1 {
+			t.Error("not started after the disk has recovered")
+		}
+	})
+}
+
+func TestNeverPodWithLostStateFails(t *testing.T) {
+	on(t, func(t *testing.T, b *bench) {
+		a := fast(pod("a"), 1)
+		a.Pod.Spec.RestartPolicy, a.MayHaveStarted = spec.RestartNever, true
+		b.full(1, a)
+		b.settle(time.Minute)
+		if s := b.must("a", 1); s.Status.Phase != spec.PhaseFailed || b.calls("EnsurePod") != 0 {
+			t.Errorf("phase %s, calls %v", s.Status.Phase, b.fake.Calls())
+		}
+	})
+}

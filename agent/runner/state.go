@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,8 +49,9 @@ func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write stores a record whole or not at all; durable also survives a loss of power.
-func (r *Runner) write(rec *record, durable bool) error {
+// write stores a record whole or not at all. It syncs records whose loss in a power failure could run a pod again.
+func (r *Runner) write(rec *record) error {
+	durable := rec.Memory.Stopped || rec.Memory.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
 		return err
@@ -158,10 +160,13 @@ func (r *Runner) saveLocked(h *held) {
 			if r.pods[h.ref] != h { // forgotten meanwhile
 				break
 			}
-			rec := h.record()
-			h.dirty = false
+			rec, saved := h.record(), h.saved
+			h.dirty, h.saved = false, nil
 			r.mu.Unlock()
-			err := r.write(&rec, rec.Memory.Stopped || rec.Memory.Status.Phase.Final())
+			err := r.write(&rec)
+			if saved != nil {
+				saved <- err
+			}
 			erased := err != nil && rec.Memory.Stopped && !ran(&rec.Memory.Status) && r.erase(h.ref)
 			r.mu.Lock()
 			r.wroteLocked(h, &rec, err)
@@ -178,6 +183,21 @@ func (r *Runner) saveLocked(h *held) {
 		}
 		r.mu.Unlock()
 	})
+}
+
+// save writes the pod's record and waits for the result. Only one call for a pod may be in flight.
+func (r *Runner) save(ctx context.Context, h *held) error {
+	saved := make(chan error, 1)
+	r.mu.Lock()
+	h.saved = saved
+	r.saveLocked(h)
+	r.mu.Unlock()
+	select {
+	case err := <-saved:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // ran reports whether a container of the pod has started.

@@ -69,6 +69,8 @@ type Assigned struct {
 	Guarded bool
 	// Finished: it has finished under this epoch, so that where nothing of it is held nothing starts.
 	Finished bool
+	// MayHaveStarted is set for a pod with restartPolicy Never that must not start again, even if local state is gone.
+	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
 }
@@ -588,7 +590,7 @@ func (o *open) gather(set *Assignments, pb *agentv1.Assignments) error {
 		}
 		set.Assigned = append(set.Assigned, Assigned{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
-			Guarded: a.GetGuarded(), Finished: a.GetFinished(), Failover: a.GetFailover(),
+			Guarded: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 		})
 		handle := a.GetFirstProbeHandle()
 		for _, c := range pod.Spec.AllContainers() {

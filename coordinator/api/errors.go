@@ -80,6 +80,7 @@ var table = []struct {
 	{leader.ErrNotBound, codes.FailedPrecondition, "NOT_BOUND"},
 	{leader.ErrNowhere, codes.FailedPrecondition, reason.NoOtherNode},
 	{ErrBudget, codes.FailedPrecondition, reason.DisruptionBudget},
+	{leader.ErrRunsOnce, codes.FailedPrecondition, reason.RunsOnce},
 	{leader.ErrFinished, codes.FailedPrecondition, reason.Finished},
 	{ErrNotRunning, codes.FailedPrecondition, reason.NotRunning},
 	{ErrCannotStart, codes.FailedPrecondition, reason.CannotStart},

@@ -115,10 +115,12 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case seen.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
-	case n.Verdict() == spec.VerdictLost && p.Binding.Class == spec.Stay:
+	case n.Verdict() == spec.VerdictLost && p.Stays() != "", p.RunsOnce() && fleet.Orphaned(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
+	case p.RunsOnce() && p.Started(): // it fails, and needs no other node
+		return false, nil
 	}
 	if why := s.deps.Leader.Elsewhere(p); why != "" {
 		return false, fmt.Errorf("pod %s %w: %s", p.Key(), leader.ErrNowhere, why)

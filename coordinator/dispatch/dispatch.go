@@ -380,6 +380,9 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	var pods []fleet.Pod
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.runs(v, &p) {
+			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
+				continue // this agent may neither start it nor declare it dead
+			}
 			pods = append(pods, p)
 		}
 	}

@@ -56,3 +56,32 @@ func TestAnOldBindingEndsWithItsAgentsWord(t *testing.T) {
 		t.Error("the agent has ended what another data directory started")
 	}
 }
+
+func TestAssignmentReportsThatANeverPodMayHaveStarted(t *testing.T) {
+	for name, c := range map[string]struct {
+		class             spec.FailoverClass
+		instance, id      string
+		generation        int64
+		assigned, started bool
+	}{
+		"new":                     {class: spec.Fenced, instance: "i", assigned: true},
+		"start reported":          {class: spec.Fenced, instance: "i", id: "process://c", assigned: true, started: true},
+		"restored":                {class: spec.Fenced, instance: "i", generation: 1000, assigned: true, started: true},
+		"data directory replaced": {class: spec.Fenced, instance: "old", assigned: true, started: true},
+		"orphaned":                {class: spec.Stay, instance: "old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := serve(t)
+			w.d.cfg.Generation = c.generation
+			p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "job", UID: "u"}, Spec: spec.PodSpec{RestartPolicy: spec.RestartNever}}
+			w.put(store.PodKey(p.Key()), p)
+			epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "u", Node: "node-1", Class: c.class, Instance: c.instance})
+			status := spec.PodStatus{Phase: spec.PhasePending, InitContainers: []spec.ContainerStatus{{Name: "c", ID: c.id}}}
+			w.put(store.StatusKey(p.Key()), &spec.HeldStatus{UID: "u", Epoch: epoch, Status: status})
+			got := w.connect(1).open().GetAssignments()
+			if (len(got) == 1) != c.assigned || c.assigned && got[0].GetMayHaveStarted() != c.started {
+				t.Errorf("got %v, want %+v", got, c)
+			}
+		})
+	}
+}

@@ -435,6 +435,8 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
+		// The report of a start may have been lost with a data directory, or be newer than a restored snapshot.
+		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Guards != nil {
 			_, a.Guarded = d.deps.Guards.Guarded(v, p)
 		}

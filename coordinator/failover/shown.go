@@ -2,12 +2,13 @@ package failover
 
 import (
 	"slices"
+	"time"
 
 	"github.com/musterhq/muster/internal/spec"
 )
 
 // Shown is the status that everyone who reads a pod is given: what its holder says, if that is of the present binding,
-// with what the verdict on its node does to it. Nobody writes a pod's status in its holder's place. held and binding may
+// with what the verdict on its node does to it. Only Failed is written in a holder's place. held and binding may
 // be nil, and node where the leader has said nothing yet.
 func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.HeldStatus, node *spec.NodeStatus) spec.PodStatus {
 	if binding == nil || held == nil || held.Epoch != epoch || held.UID != p.UID {
@@ -31,6 +32,32 @@ func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.HeldStatu
 	}
 	for i := range s.InitContainers { // one that has completed stays so
 		s.InitContainers[i].Ready = s.InitContainers[i].Ready && s.InitContainers[i].State.Running == nil
+	}
+	return s
+}
+
+// Failed returns the final status of a pod whose holder can't report its end. s is the last known status, and is not modified.
+// Containers without a known end get the kubelet's ContainerStatusUnknown and exit code 137.
+func Failed(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
+	s.Phase, s.Reason, s.Message = spec.PhaseFailed, reason, message
+	s.Conditions, s.InitContainers, s.Containers = slices.Clone(s.Conditions), slices.Clone(s.InitContainers), slices.Clone(s.Containers)
+	for _, kind := range []string{spec.ConditionPodReadyToStart, spec.ConditionContainersReady, spec.ConditionReady} {
+		if c := s.Condition(kind); c != nil && c.Status == spec.ConditionTrue {
+			*c = spec.Condition{Type: kind, Status: spec.ConditionFalse, Reason: "PodFailed", TransitionTime: now}
+		}
+	}
+	for _, list := range [][]spec.ContainerStatus{s.InitContainers, s.Containers} {
+		for i := range list {
+			c := &list[i]
+			if c.State.Terminated != nil {
+				continue
+			}
+			end := &spec.Terminated{ExitCode: 137, Reason: "ContainerStatusUnknown", FinishedAt: now, ID: c.ID}
+			if c.State.Running != nil {
+				end.StartedAt = c.State.Running.StartedAt
+			}
+			c.State, c.Ready, c.Started = spec.ContainerState{Terminated: end}, false, false
+		}
 	}
 	return s
 }

@@ -94,6 +94,9 @@ func Shown(v *store.View, p *Pod) spec.PodStatus {
 	if p.Binding != nil {
 		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
 	}
+	if node != nil && p.RunsOnce() && Orphaned(v, p) {
+		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.Stays()}
+	}
 	return failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, node)
 }
 

@@ -14,6 +14,9 @@ import (
 func (p *Pod) Stays() string {
 	why := ""
 	switch class, is := p.FailoverClass(), p.Binding.Class; {
+	case p.RunsOnce() && (is != spec.Fenced || class == spec.Stay):
+		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk\" marks it as Failed, "+
+			"once you know that it no longer runs", p.Name)
 	case class == spec.Stay:
 		why = "the pod's failover class is stay"
 	case class == spec.Fenced && is != spec.Fenced:

@@ -1,6 +1,9 @@
 package leader
 
 import (
+	"time"
+
+	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -14,6 +17,12 @@ const (
 	stopDrain  = "drain"
 	// stopStuck is for pods that can't start where they are bound.
 	stopStuck = "cannot-start"
+)
+
+// Texts in the status of a pod with restartPolicy Never that the leader marks as Failed.
+const (
+	reasonNodeLost = "NodeLost"
+	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
 // ended returns what to write for a pod whose binding is over, or whose deletion can be finished: nil when there is
@@ -42,6 +51,8 @@ func ended(p *fleet.Pod) *store.Txn {
 			return nil
 		}
 		return &store.Txn{If: []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}}, Then: []store.Write{{Key: store.StopKey(name)}}}
+	case p.Stopped() && p.RunsOnce() && p.Started(): // agents of older versions don't report Failed
+		return new(fail(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
 		// What was seen stays: restart counts go on where the pod runs next.
 		return &store.Txn{
@@ -64,14 +75,16 @@ func stop(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// replaced reports whether the agent of a pod's node has another data directory than the one that the pod was bound to, as after the
-// machine was replaced. It can't speak for the processes of the first one then. Only those of fenced pods have ended, with their lease.
-func replaced(v *store.View, p *fleet.Pod) bool {
-	if p.Binding == nil || p.Binding.Class == spec.Fenced || p.Binding.Instance == "" || final(p) {
-		return false
+// fail marks a pod as Failed in its holder's place. Its processes must have ended. The binding stays, as for every finished pod, and
+// Stopped keeps it out of the node's assignments.
+func fail(p *fleet.Pod, reason, cause string) store.Txn {
+	name := p.Key()
+	last := failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil)
+	held := &spec.HeldStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: failover.Failed(last, time.Now(), reason, cause+neverAgain)}
+	return store.Txn{
+		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.HeldRevision}},
+		Then: []store.Write{{Key: store.StatusKey(name), Value: held}, {Key: store.StopKey(name)}},
 	}
-	facts, _, ok := store.Get[*spec.NodeFacts](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
-	return ok && facts.Instance != p.Binding.Instance
 }
 
 // keepOld keeps the record of a binding that ends though its processes may still run.

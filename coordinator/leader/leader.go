@@ -32,6 +32,8 @@ var (
 	ErrRisk = errors.New("its node is lost and the old instance may still run")
 	// ErrNotBound means that a pod that is bound nowhere can't be moved.
 	ErrNotBound = errors.New("is bound to no node")
+	// ErrRunsOnce means that a move would only end the pod.
+	ErrRunsOnce = errors.New("has started and has restartPolicy Never, so it can't run on another node: delete it to stop it")
 	// ErrFinished means that nothing of a pod runs any more: moving it would run it anew.
 	ErrFinished = errors.New("has finished: there is nothing to move")
 )
@@ -270,6 +272,12 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return l.giveUp(ctx, name, func(f *fleet.Sight) []fleet.Old { return f.Before(p.Pod) })
 	case final(&p):
 		return fmt.Errorf("pod %s %w", name, ErrFinished)
+	case p.RunsOnce() && fleet.Orphaned(v, &p):
+		if !acceptRisk {
+			return fmt.Errorf("pod %s: %w", name, ErrRisk)
+		}
+		_, err := l.commit(ctx, fail(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
+		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
 	if n.Verdict() == spec.VerdictLost {
@@ -287,6 +295,9 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 			l.poke()
 		}
 		return l.giveUp(ctx, name, func(f *fleet.Sight) []fleet.Old { return f.Before(p.Pod) })
+	}
+	if p.RunsOnce() && p.Started() {
+		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
 	}
 	l.mu.Lock()
 	l.avoid[name] = avoided{node: p.Node(), until: l.cfg.Now() + avoidFor}

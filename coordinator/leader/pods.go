@@ -32,7 +32,7 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 	var ends []store.Txn
 	for _, p := range t.sight.Unsettled(t.plan.Leave) {
 		if txn := ended(p); txn != nil {
-			if replaced(v, p) {
+			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOld(p)...)
 			}
 			over, ends = append(over, p), append(ends, *txn)
@@ -45,6 +45,10 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 		case !ok:
 		case p.Deleting():
 			over, ends = append(over, p), append(ends, join(forget(p), with))
+		case p.RunsOnce() && p.Binding != nil: // it may have started since its last status
+			if !t.restoring {
+				t.failLost(p, with)
+			}
 		default:
 			if t.restoring && p.FailoverClass() != spec.Fast {
 				continue
@@ -62,6 +66,18 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 		}
 	}
 	return t.bind(now, v, wanted)
+}
+
+// failLost marks a pod on a lost node as Failed, under the conditions in with.
+func (t *terms) failLost(p *fleet.Pod, with store.Txn) {
+	cause := "Node " + p.Node() + " was lost"
+	if _, err := t.commit(t.ctx, join(fail(p, reasonNodeLost, cause), with)); t.lost(err, "fail pod "+p.Key().String()) {
+		return
+	}
+	t.mu.Lock()
+	delete(t.accepted, p.Epoch)
+	t.mu.Unlock()
+	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, reasonNodeLost, cause+neverAgain)
 }
 
 // onLost tells whether a pod is bound to a node that is lost.
@@ -106,7 +122,7 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 
 // freed notes that a pod which was asked to leave has ended, and so needs another place.
 func (t *terms) freed(now time.Duration, p *fleet.Pod) {
-	if p.Deleting() || p.Stop == nil || final(p) {
+	if p.Deleting() || p.Stop == nil || final(p) || p.RunsOnce() && p.Started() {
 		return
 	}
 	t.leaving[p.Key()] = &failover.Move{

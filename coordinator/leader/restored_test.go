@@ -14,6 +14,7 @@ func TestAfterARestoreOnlyFastPodsAreBoundBeforeTheWaitIsOverAndThenWhatNobodyHo
 	lead(t, 2, func(w *world) {
 		w.pod("held", spec.Fenced)
 		w.pod("lost", spec.Fenced)
+		job := w.neverPod(spec.Fenced)
 		held, lost := w.look("held"), w.look("lost")
 		state := restored.State{Generation: w.cache.View().Revision() + 1, Longest: time.Minute, Pending: true}
 		text, err := json.Marshal(state)
@@ -41,6 +42,9 @@ func TestAfterARestoreOnlyFastPodsAreBoundBeforeTheWaitIsOverAndThenWhatNobodyHo
 			t.Error("a binding is written anew before the wait is over")
 		}
 		time.Sleep(15 * time.Second)
+		if w.look("job").Epoch != job.Epoch {
+			t.Error("a pod with restartPolicy Never has a new epoch")
+		}
 		if got := w.look("held"); got.Epoch != held.Epoch {
 			t.Errorf("what is held is at epoch %d, was %d", got.Epoch, held.Epoch)
 		}

@@ -54,17 +54,4 @@ func stuckOn(node *spec.NodeFacts, p *fleet.Pod) string {
 }
 
 // neverStarted reports whether the holder of a pod says that no container of it has started under the present binding.
-func neverStarted(p *fleet.Pod) bool {
-	h := p.Current()
-	if h == nil || h.Status.Phase.Final() {
-		return false
-	}
-	for _, list := range [][]spec.ContainerStatus{h.Status.InitContainers, h.Status.Containers} {
-		for i := range list {
-			if list[i].ID != "" {
-				return false
-			}
-		}
-	}
-	return true
-}
+func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !final(p) && !p.Started() }

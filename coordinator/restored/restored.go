@@ -236,6 +236,9 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 		if p.Binding == nil || p.Epoch > s.Generation || w.held[binding{p.UID, p.Epoch}] && !w.passed[p.UID] {
 			continue
 		}
+		if p.RunsOnce() { // a new epoch would run it again
+			continue
+		}
 		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.heard[p.Node()]) {
 			continue
 		}

@@ -142,7 +142,8 @@ func moveCommand(o *options) *cobra.Command {
 		Example: "  muster move web\n  muster move web --accept-risk     # the old instance is dead: don't wait for its node",
 		Long: "Ask a pod's holder to stop it, then run it on another node. Returns at once; \"muster get failovers\" shows how it goes.\n\n" +
 			"--accept-risk is for a pod that waits for a lost node, since an earlier instance may still run there: one of the class stay, or a " +
-			"fenced one whose earlier instance was not fenced. \"muster why POD\" says which node it waits for.",
+			"fenced one whose earlier instance was not fenced. \"muster why POD\" says which node it waits for.\n\n" +
+			"A pod with restartPolicy Never that may have started does not move. On a lost node, --accept-risk marks it as Failed.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := podName(args[0])
 			if err != nil {
@@ -152,7 +153,11 @@ func moveCommand(o *options) *cobra.Command {
 				if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
 					return doomed{podKind, o.namespace, name}.named(err)
 				}
-				fmt.Fprintf(o.world.Stdout, "pod/%s moving\n", name)
+				result := "moving"
+				if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
+					result = "has restartPolicy Never: it moves only if it has certainly not started, and fails otherwise"
+				}
+				fmt.Fprintf(o.world.Stdout, "pod/%s %s\n", name, result)
 				return nil
 			})
 		},

@@ -190,11 +190,18 @@ func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
 		phase := p.GetStatus().GetPhase()
 		stays := p.GetMeta().GetOwner() == nil && (phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED)
+		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
+			fmt.Fprintf(d.o.world.Stdout, "pod/%s failed: %s\n", e.name, oneLine(p.GetStatus().GetMessage()))
+		}
 		if stays {
 			delete(d.evicted, p.GetMeta().GetUid())
 		}
 		return stays
 	}), err
+}
+
+func runsOnce(p *musterv1.Pod) bool {
+	return p.GetSpec().GetRestartPolicy() == musterv1.RestartPolicy_RESTART_POLICY_NEVER
 }
 
 func fullName(p *musterv1.Pod) string {
@@ -310,7 +317,7 @@ func (d *drain) leaves(p *musterv1.Pod, how musterv1.Eviction, l left) {
 		return
 	}
 	switch {
-	case how == musterv1.Eviction_EVICTION_DELETE:
+	case how == musterv1.Eviction_EVICTION_DELETE, how == musterv1.Eviction_EVICTION_MOVE && runsOnce(p):
 		fmt.Fprintf(d.o.world.Stdout, "evicting pod %s%s\n", name, dry)
 	case how == musterv1.Eviction_EVICTION_MOVE:
 		fmt.Fprintf(d.o.world.Stdout, "moving pod %s%s\n", name, dry)

@@ -185,9 +185,6 @@ func initStatus(p *musterv1.Pod) string {
 // podStatus is the one word about a pod that says most: why it does not run, else its phase.
 func podStatus(p *musterv1.Pod) string {
 	word := podPhase(p.GetStatus().GetPhase())
-	if r := p.GetStatus().GetReason(); r != "" {
-		word = r
-	}
 	for _, c := range slices.Backward(p.GetStatus().GetContainers()) {
 		w, t := c.GetState().GetWaiting(), c.GetState().GetTerminated()
 		switch {
@@ -203,6 +200,9 @@ func podStatus(p *musterv1.Pod) string {
 	}
 	if s := initStatus(p); s != "" {
 		word = s
+	}
+	if r := p.GetStatus().GetReason(); r != "" { // an evicted pod is not Completed, even if it exited with 0
+		word = r
 	}
 	if p.GetNode() == "" && p.GetStatus().GetPhase() <= musterv1.PodPhase_POD_PHASE_PENDING {
 		word = "Pending" // nothing is being created before there is a node

@@ -29,6 +29,8 @@ const (
 	DisruptionBudget = "DISRUPTION_BUDGET"
 	NoOtherNode      = "NO_OTHER_NODE"
 	Finished         = "FINISHED"
+	// RunsOnce refuses the move of a started pod with restartPolicy Never.
+	RunsOnce = "RUNS_ONCE"
 	// ImageFailed is any error of a node's image store other than ImageNotFound and ImageInUse.
 	ImageFailed   = "IMAGE_FAILED"
 	ImageNotFound = "IMAGE_NOT_FOUND"

@@ -1743,6 +1743,8 @@ type Assignment struct {
 	Restarts map[string]int32 `protobuf:"bytes,7,rep,name=restarts,proto3" json:"restarts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// It has finished under this epoch: an agent that has nothing of it does not start it.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
+	// The pod has restartPolicy Never and may have started under this epoch. An agent without any state of it reports it as failed.
+	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
 	// Its owner's restart guard is on: liveness restarts it only when RestartGuards say that it may.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
 	// The pod has moved here from another node: its start does not wait for a registry if the node has the image.
@@ -1833,6 +1835,13 @@ func (x *Assignment) GetRestarts() map[string]int32 {
 func (x *Assignment) GetFinished() bool {
 	if x != nil {
 		return x.Finished
+	}
+	return false
+}
+
+func (x *Assignment) GetMayHaveStarted() bool {
+	if x != nil {
+		return x.MayHaveStarted
 	}
 	return false
 }
@@ -4681,7 +4690,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\vassignments\x18\x03 \x03(\v2\x1b.muster.agent.v1.AssignmentR\vassignments\x122\n" +
 	"\aremoved\x18\x04 \x03(\v2\x18.muster.agent.v1.HeldKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x12!\n" +
-	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\"\xad\x03\n" +
+	"\fspare_others\x18\x06 \x01(\bR\vspareOthers\"\xd7\x03\n" +
 	"\n" +
 	"Assignment\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x14\n" +
@@ -4692,7 +4701,8 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"stopReason\x12,\n" +
 	"\x12first_probe_handle\x18\x06 \x01(\rR\x10firstProbeHandle\x12E\n" +
 	"\brestarts\x18\a \x03(\v2).muster.agent.v1.Assignment.RestartsEntryR\brestarts\x12\x1a\n" +
-	"\bfinished\x18\b \x01(\bR\bfinished\x12\x18\n" +
+	"\bfinished\x18\b \x01(\bR\bfinished\x12(\n" +
+	"\x10may_have_started\x18( \x01(\bR\x0emayHaveStarted\x12\x18\n" +
 	"\aguarded\x18\x1e \x01(\bR\aguarded\x12\x1a\n" +
 	"\bfailover\x18\x1f \x01(\bR\bfailover\x1a;\n" +
 	"\rRestartsEntry\x12\x10\n" +

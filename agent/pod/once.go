@@ -1,0 +1,49 @@
+package pod
+
+import "github.com/musterhq/muster/internal/spec"
+
+// AssumeStarted records that a container may have started, although this node has no record of it.
+func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
+
+// spent reports whether the pod has restartPolicy Never and may have started. Such a pod never gets a second sandbox.
+func (m *Machine) spent(w *Wanted) bool {
+	started := m.mayHaveStarted
+	for _, c := range m.containers {
+		started = started || c.Instance != nil
+	}
+	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
+}
+
+// failInterrupted ends a spent pod for good if it has lost its sandbox or has to leave the node.
+// As after an eviction, the phase becomes Failed only when no container runs.
+func (m *Machine) failInterrupted(w *Wanted, s *Seen) {
+	if !m.spent(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
+		return
+	}
+	kind, reason, cause := spec.EventWarning, "", ""
+	switch {
+	case m.fenced || m.rebuild:
+		reason, cause = ReasonLeaseExpired, "The node's lease expired"
+	case s.Dead:
+		reason, cause = ReasonSupervisorDied, "The pod's supervisor died, or its node was restarted"
+	case !s.Exists:
+		reason, cause = ReasonUnknown, "The node was restarted, or has lost the pod's state"
+	case w.Stop:
+		kind, reason, cause = spec.EventNormal, ReasonEvicted, "The pod had to leave its node"
+	default:
+		return
+	}
+	m.evicted, m.evictedReason = cause+"; with restartPolicy Never the pod does not run again", reason
+	m.fenced, m.news = false, true
+	m.event(kind, reason, m.evicted, "")
+}
+
+// completed reports whether the containers have exited by themselves, so that their exit codes decide the phase.
+func (m *Machine) completed(p *spec.Pod) bool {
+	for _, c := range m.containers {
+		if in := c.Instance; in != nil && c.role != sidecar && (in.Reason == ReasonSupervisorDied || in.Reason == ReasonUnknown) {
+			return false
+		}
+	}
+	return m.over(&Wanted{Pod: p})
+}

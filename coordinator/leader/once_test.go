@@ -1,0 +1,99 @@
+package leader
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// neverPod binds the pod "job" with restartPolicy Never.
+func (w *world) neverPod(class spec.FailoverClass) *fleet.Pod {
+	w.pod("job", class)
+	p := w.look("job").Pod.Clone()
+	p.Spec.RestartPolicy = spec.RestartNever
+	w.put(store.PodKey(p.Key()), p)
+	time.Sleep(500 * time.Millisecond)
+	return w.look("job")
+}
+
+func (w *world) wantFailed(was *fleet.Pod, want bool, when string) {
+	w.t.Helper()
+	time.Sleep(3 * time.Second)
+	p := w.look(was.Name)
+	if s := fleet.Shown(w.cache.View(), p); p.Epoch != was.Epoch || (s.Phase == spec.PhaseFailed && s.Reason != "") != want || s.Ready() {
+		w.t.Errorf("%s: epoch %d, was %d; status %+v, want failed: %v", when, p.Epoch, was.Epoch, s, want)
+	}
+}
+
+func (w *world) acceptRisk(p *fleet.Pod) {
+	w.t.Helper()
+	if err := w.leader.Move(w.t.Context(), p.Key(), false); !errors.Is(err, ErrRisk) {
+		w.t.Errorf("got %v, want ErrRisk", err)
+	}
+	if err := w.leader.Move(w.t.Context(), p.Key(), true); err != nil {
+		w.t.Error(err)
+	}
+}
+
+func TestNeverPodOnALostNodeFailsOnceItIsCertainlyDead(t *testing.T) {
+	for _, class := range []spec.FailoverClass{spec.Fenced, spec.Fast, spec.Stay} {
+		for _, reported := range []bool{true, false} {
+			t.Run(fmt.Sprint(class, " reported=", reported), func(t *testing.T) {
+				lead(t, 2, func(w *world) {
+					p := w.neverPod(class)
+					if reported {
+						w.say("job", false)
+					}
+					w.kill(p.Node())
+					time.Sleep(2 * time.Second)
+					w.wantFailed(p, false, "before the lease has ended")
+					w.sealed(p.Node())
+					w.wantFailed(p, class == spec.Fenced, "after the lease")
+					if class != spec.Fenced {
+						w.acceptRisk(p)
+						w.wantFailed(p, true, "after --accept-risk")
+					}
+					if w.delete("job"); w.look("job").Pod != nil {
+						t.Error("the failed pod can't be deleted")
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestStoppedNeverPodMovesOnlyIfItHasNotStarted(t *testing.T) {
+	lead(t, 2, func(w *world) {
+		first := w.neverPod(spec.Fenced)
+		w.report("job", true, spec.PodStatus{Phase: spec.PhasePending})
+		p := w.look("job")
+		if p.Epoch <= first.Epoch {
+			t.Error("a pod that has not started is not bound again")
+		}
+		running := spec.PodStatus{Phase: spec.PhaseRunning, Containers: []spec.ContainerStatus{{Name: "c", ID: "process://c"}}}
+		w.report("job", false, running)
+		if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrRunsOnce) {
+			t.Errorf("move: got %v, want ErrRunsOnce", err)
+		}
+		w.report("job", true, running)
+		w.wantFailed(p, true, "stopped")
+	})
+}
+
+func TestOrphanedNeverPodFailsOnlyWithAcceptRisk(t *testing.T) {
+	lead(t, 1, func(w *world) {
+		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
+		w.put(facts, &spec.NodeFacts{MaxPods: 10, Instance: "old"})
+		p := w.neverPod(spec.Stay)
+		w.say("job", false)
+		w.put(facts, &spec.NodeFacts{MaxPods: 10, Instance: "new"})
+		w.wantFailed(p, false, "after the machine was replaced")
+		w.acceptRisk(p)
+		w.wantFailed(p, true, "after --accept-risk")
+	})
+}
