@@ -30,6 +30,9 @@ func TestNeverPodsRunOnce(t *testing.T) {
 	c.signal(syscall.SIGSTOP, agent)
 	defer c.signal(syscall.SIGCONT, agent)
 	c.Eventually(30*time.Second, "the pod fails", func() bool { return c.Pod("lost").Status.Phase == "Failed" })
+	if why := c.Muster("why", "lost"); !strings.Contains(why, "restartPolicy Never") {
+		t.Errorf("why printed %q", why)
+	}
 	if left := c.Supervisors(node); len(left) > 0 {
 		t.Errorf("the pod is Failed while its supervisor %v runs", left)
 	}

@@ -132,10 +132,10 @@ func (t *teller) tell() {
 		t.deleting()
 	case t.Node == "":
 		t.pending()
-	case verdict != "" && verdict != spec.VerdictReady:
-		t.node()
 	case t.Status.Phase.Final():
 		t.finished()
+	case verdict != "" && verdict != spec.VerdictReady:
+		t.node()
 	case t.held():
 	case t.trouble():
 	default:
