@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
@@ -305,12 +306,24 @@ func (r *Runner) refresh(ctx context.Context) {
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, errConfigsUnknown) {
 				continue
 			}
-			// What was there stays.
-			r.mu.Lock()
-			if !x.h.stop && !x.h.removed && !x.h.pod.Deleting() { // a ConfigMap is often deleted together with its pods
-				r.record(x.h, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
-			}
-			r.mu.Unlock()
+			r.wg.Go(func() { r.warnOfMount(ctx, x.h, err) }) // the old files stay
 		}
+	}
+}
+
+// mountWarningDelay covers "delete -f", where a ConfigMap's deletion reaches the node just before that of its pods.
+const mountWarningDelay = 2 * time.Second
+
+// warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
+func (r *Runner) warnOfMount(ctx context.Context, h *held, err error) {
+	select {
+	case <-ctx.Done():
+		return
+	case <-time.After(mountWarningDelay):
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !h.stop && !h.removed && !h.pod.Deleting() {
+		r.record(h, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
 	}
 }

@@ -199,7 +199,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		}
 		// What goes away leaves the files, and a word.
 		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("Secret", "db")}})
-		b.settle(time.Second)
+		b.settle(3 * time.Second)
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) || len(b.running()) != 1 {
 			t.Errorf("after a deletion %q", got)
 		}
@@ -207,6 +207,13 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 			return strings.Contains(e, `FailedMount MountVolume.SetUp failed for volume "v": secret "db" not found`)
 		}) {
 			t.Errorf("no word of it: %q", b.events)
+		}
+		b.events = nil
+		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("ConfigMap", "cfg")}})
+		b.settle(time.Second)
+		b.full(1)
+		if b.settle(time.Minute); b.hasEvent("Warning") {
+			t.Errorf("deleted together with its ConfigMap: %q", b.events)
 		}
 	})
 }
