@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -12,11 +13,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 var serviceKind = &kind{
 	title: "Service", singular: "service", plural: "services", short: []string{"svc"}, namespaced: true,
-	columns: []column{{name: "NAME"}, {name: "PORTS"}, {name: "AGE"}, {"SELECTOR", true}},
+	columns: []column{
+		{name: "NAME"}, {name: "TYPE"}, {name: "CLUSTER-IP"}, {name: "EXTERNAL-IP"}, {name: "PORT(S)"}, {name: "AGE"}, {"SELECTOR", true},
+	},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		revision := int64(0)
 		all, err := pages(func(token string) ([]*musterv1.Service, string, error) {
@@ -71,29 +75,41 @@ func serviceItem(s *musterv1.Service) item {
 	var ports []string
 	for _, p := range s.GetSpec().GetPorts() {
 		text := fmt.Sprintf("%d/%s", p.GetPort(), p.GetProtocol())
-		if t := portValue(p.GetTargetPort()); p.GetTargetPort().GetName() != "" || p.GetTargetPort().GetNumber() != p.GetPort() {
-			text = fmt.Sprintf("%d→%v/%s", p.GetPort(), t, p.GetProtocol())
+		if p.GetNodePort() != 0 {
+			text = fmt.Sprintf("%d:%d/%s", p.GetPort(), p.GetNodePort(), p.GetProtocol())
 		}
 		ports = append(ports, text)
 	}
+	in := s.GetSpec()
+	external := map[string]string{spec.ServiceExternalName: in.GetExternalName(), spec.ServiceLoadBalancer: "<pending>"}[in.GetType()]
 	return item{
 		namespace: m.GetNamespace(), name: m.GetName(), uid: m.GetUid(),
-		cells: []string{m.GetName(), orNone(strings.Join(ports, ",")), age(m.GetCreateTime()), strings.Join(labelTerms(s.GetSpec().GetSelector()), ",")},
+		cells: []string{
+			m.GetName(), cmp.Or(in.GetType(), spec.ServiceClusterIP), orNone(in.GetClusterIp()), orNone(external),
+			orNone(strings.Join(ports, ",")), age(m.GetCreateTime()), orNone(strings.Join(labelTerms(in.GetSelector()), ",")),
+		},
 		value: func() any { return serviceValue(s) },
 	}
 }
 
 func serviceValue(s *musterv1.Service) any {
-	spec := fields{"clusterIP": "None", "type": "ClusterIP"}.
-		put("selector", s.GetSpec().GetSelector()).
-		put("publishNotReadyAddresses", s.GetSpec().GetPublishNotReadyAddresses()).
-		put("ports", each(s.GetSpec().GetPorts(), func(p *musterv1.ServicePort) fields {
-			return fields{"port": p.GetPort(), "protocol": p.GetProtocol(), "targetPort": portValue(p.GetTargetPort())}.put("name", p.GetName())
+	in := s.GetSpec()
+	out := fields{"type": cmp.Or(in.GetType(), spec.ServiceClusterIP)}.
+		put("selector", in.GetSelector()).put("publishNotReadyAddresses", in.GetPublishNotReadyAddresses()).
+		put("externalName", in.GetExternalName()).put("sessionAffinity", in.GetSessionAffinity()).
+		put("internalTrafficPolicy", in.GetInternalTrafficPolicy()).put("externalTrafficPolicy", in.GetExternalTrafficPolicy()).
+		put("ports", each(in.GetPorts(), func(p *musterv1.ServicePort) fields {
+			return fields{"port": p.GetPort(), "protocol": p.GetProtocol(), "targetPort": portValue(p.GetTargetPort())}.
+				put("name", p.GetName()).put("nodePort", p.GetNodePort())
 		}))
-	if s.GetSpec().GetClusterIp() == "" {
-		delete(spec, "clusterIP")
+	if ip := in.GetClusterIp(); ip != "" {
+		maps.Copy(out, fields{"clusterIP": ip, "clusterIPs": []string{ip}, "ipFamilies": []string{"IPv4"}, "ipFamilyPolicy": "SingleStack"})
 	}
-	return fields{"apiVersion": "v1", "kind": "Service", "metadata": metaFields(s.GetMeta()), "spec": spec}
+	if n := in.GetSessionAffinitySeconds(); n != 0 {
+		out["sessionAffinityConfig"] = fields{"clientIP": fields{"timeoutSeconds": n}}
+	}
+	status := fields{"loadBalancer": fields{}}
+	return fields{"apiVersion": "v1", "kind": "Service", "metadata": metaFields(s.GetMeta()), "spec": out, "status": status}
 }
 
 var endpointsKind = &kind{
@@ -116,6 +132,34 @@ var endpointsKind = &kind{
 		r, err := c.endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: namespace, Name: name})
 		return endpointsItem(r.GetEndpoints()), err
 	},
+	writes: &writer{
+		tries: func(ctx context.Context, c *client, object proto.Message) (item, []string, error) {
+			would, _, warnings, err := updateEndpoints(ctx, c, object, true)
+			return would, warnings, err
+		},
+		updates: updateEndpoints,
+		removes: func(ctx context.Context, c *client, namespace, name string) (string, error) {
+			r, err := c.endpoints.DeleteEndpoints(ctx, &musterv1.DeleteEndpointsRequest{Namespace: namespace, Name: name})
+			return r.GetEndpoints().GetMeta().GetUid(), err
+		},
+	},
+}
+
+func updateEndpoints(ctx context.Context, c *client, object proto.Message, dry bool) (item, musterv1.WriteResult, []string, error) {
+	req := &musterv1.UpdateEndpointsRequest{Endpoints: object.(*musterv1.Endpoints), AllowMissing: true, ValidateOnly: dry}
+	r, err := c.endpoints.UpdateEndpoints(ctx, req)
+	return endpointsItem(r.GetEndpoints()), r.GetResult(), r.GetWarnings(), err
+}
+
+// endpointAddresses returns IP:PORT for each port of an endpoint, or the IP if it has none.
+func endpointAddresses(x *musterv1.Endpoint) (all []string) {
+	if len(x.GetPorts()) == 0 {
+		return []string{x.GetIp()}
+	}
+	for _, p := range x.GetPorts() {
+		all = append(all, fmt.Sprintf("%s:%d", x.GetIp(), p.GetPort()))
+	}
+	return all
 }
 
 // maxEndpoints is how many endpoints a row of a table has; it says how many more there are.
@@ -129,12 +173,7 @@ func endpointsItem(e *musterv1.Endpoints) item {
 		if x.GetReady() {
 			list = &ready
 		}
-		if len(x.GetPorts()) == 0 {
-			*list = append(*list, x.GetIp())
-		}
-		for _, p := range x.GetPorts() {
-			*list = append(*list, fmt.Sprintf("%s:%d", x.GetIp(), p.GetPort()))
-		}
+		*list = append(*list, endpointAddresses(x)...)
 	}
 	few := func(all []string) string {
 		if n := len(all) - maxEndpoints; n > 0 {
@@ -171,8 +210,10 @@ func endpointsValue(e *musterv1.Endpoints) any {
 		}
 		address := fields{"ip": x.GetIp()}.
 			put("hostname", x.GetHostname()).
-			put("nodeName", x.GetNode()).
-			set("targetRef", fields{"kind": "Pod", "namespace": e.GetMeta().GetNamespace(), "name": x.GetPod(), "uid": x.GetPodUid()})
+			put("nodeName", x.GetNode())
+		if x.GetPod() != "" {
+			address["targetRef"] = fields{"kind": "Pod", "namespace": e.GetMeta().GetNamespace(), "name": x.GetPod(), "uid": x.GetPodUid()}
+		}
 		if x.GetReady() {
 			s.ready = append(s.ready, address)
 		} else {
@@ -388,12 +429,36 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	d.line(0, "Selector", labelTerms(s.GetSpec().GetSelector())...)
 	m := s.GetMeta()
 	d.line(0, "DNS name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
-	for _, p := range s.GetSpec().GetPorts() {
-		d.line(0, "Port", strings.TrimSpace(fmt.Sprintf("%s %d/%s, on pods %v", p.GetName(), p.GetPort(), p.GetProtocol(), portValue(p.GetTargetPort()))))
+	optional := func(name, value string) {
+		if value != "" {
+			d.line(0, name, value)
+		}
 	}
+	in := s.GetSpec()
+	optional("Type", in.GetType())
+	optional("IP", in.GetClusterIp())
+	optional("External Name", in.GetExternalName())
+	for _, p := range in.GetPorts() {
+		name := cmp.Or(p.GetName(), "<unset>")
+		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), p.GetProtocol()))
+		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", portValue(p.GetTargetPort()), p.GetProtocol()))
+		if p.GetNodePort() != 0 {
+			d.line(0, "NodePort", fmt.Sprintf("%s  %d/%s", name, p.GetNodePort(), p.GetProtocol()))
+		}
+	}
+	d.endpoints(e)
+	optional("Session Affinity", in.GetSessionAffinity())
+	optional("External Traffic Policy", in.GetExternalTrafficPolicy())
+	optional("Internal Traffic Policy", in.GetInternalTrafficPolicy())
+}
+
+func (d *description) endpoints(e *musterv1.Endpoints) {
 	var ready, unready []string
 	for _, x := range e.GetEndpoints() {
-		text := fmt.Sprintf("%s (pod %s on %s)", x.GetIp(), x.GetPod(), x.GetNode())
+		text := strings.Join(endpointAddresses(x), ",")
+		if x.GetPod() != "" {
+			text += fmt.Sprintf(" (pod %s on %s)", x.GetPod(), x.GetNode())
+		}
 		if x.GetReady() {
 			ready = append(ready, text)
 		} else {

@@ -69,6 +69,9 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 		case f.Service != nil:
 			f.Service.Namespace = namespace
 			x.kind, x.value = serviceKind, wire.ServiceToProto(f.Service)
+		case f.Endpoints != nil:
+			f.Endpoints.Namespace = namespace
+			x.kind, x.value = endpointsKind, wire.EndpointsToProto(f.Endpoints)
 		case f.ConfigMap != nil:
 			f.ConfigMap.Namespace = namespace
 			x.kind, x.value = configMapKind, wire.ConfigMapToProto(f.ConfigMap)

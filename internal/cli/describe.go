@@ -37,7 +37,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.writes == nil && obj.kind != nodeKind && obj.kind != endpointsKind {
+		if obj.kind.writes == nil && obj.kind != nodeKind {
 			return usagef(`describe does not know %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
 		}
 	}
@@ -119,8 +119,13 @@ func describe(ctx context.Context, c *client, t doomed) (string, error) {
 		d.node(r.GetNode(), pods, late)
 	case serviceKind, endpointsKind:
 		e, err := c.endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
+		if err != nil && (t.kind == endpointsKind || !isCode(err, codes.NotFound)) {
 			return "", t.named(err)
+		}
+		if t.kind == endpointsKind {
+			d.meta(e.GetEndpoints().GetMeta())
+			d.endpoints(e.GetEndpoints())
+			break
 		}
 		s, err := c.services.GetService(ctx, &musterv1.GetServiceRequest{Namespace: t.namespace, Name: t.name})
 		if err != nil {

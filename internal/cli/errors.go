@@ -77,8 +77,8 @@ func immutable(err error) bool {
 				found = true
 				inSpec := v.GetField() == "spec" || strings.HasPrefix(v.GetField(), "spec.")
 				pod := inSpec && v.GetReason() == "Forbidden" && strings.Contains(v.GetDescription(), "cannot change")
-				deployment := v.GetField() == "spec.selector" && strings.Contains(v.GetDescription(), "immutable")
-				if !pod && !deployment {
+				other := inSpec && strings.Contains(v.GetDescription(), "immutable")
+				if !pod && !other {
 					return false
 				}
 			}

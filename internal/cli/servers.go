@@ -42,7 +42,7 @@ func devDir(w World) string {
 func devCommand(w World) *cobra.Command {
 	cfg := dev.Config{Dir: devDir(w), Nodes: 3}
 	var images imageFlags
-	noContext, ports := false, "default"
+	noContext, ports, serviceCIDR := false, "default", ""
 	cmd := &cobra.Command{
 		Use:     "dev",
 		Short:   "Run a whole cluster on this machine",
@@ -65,6 +65,11 @@ func devCommand(w World) *cobra.Command {
 				return err
 			}
 			cfg.AgentFlags = images.args()
+			if cidr, err := parseServiceCIDR(serviceCIDR); err != nil {
+				return err
+			} else if cidr.IsValid() {
+				cfg.CoordinatorFlags = []string{"--service-cidr", serviceCIDR}
+			}
 			if !noContext {
 				cfg.ContextFile = defaultConfig(w.Getenv)
 			}
@@ -88,6 +93,7 @@ func devCommand(w World) *cobra.Command {
 	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("how many agents, 1 to %d", dev.MaxNodes))
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
 	images.add(f)
+	serviceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "leave the user's client config alone")
 	f.StringVar(&ports, "ports", ports, "default: 7700 to 7702 where they are free; free: any free ones")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "the cluster's directory")

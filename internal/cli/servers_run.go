@@ -355,12 +355,13 @@ func ignorePrinted(err error) error {
 }
 
 func serviceCIDRFlag(f *pflag.FlagSet, to *string) {
-	f.StringVar(to, "service-cidr", servicenet.Default, "the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later")
+	f.StringVar(to, "service-cidr", "", "the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later "+
+		"(default: "+servicenet.Default+"; on loopback a /19 in 127.128.0.0/9)")
 }
 
 func parseServiceCIDR(text string) (netip.Prefix, error) {
 	cidr, err := netip.ParsePrefix(text)
-	if err != nil {
+	if err != nil && text != "" {
 		return cidr, usagef("--service-cidr %s: want a network such as %s", text, servicenet.Default)
 	}
 	return cidr, nil

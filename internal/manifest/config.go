@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,35 +15,52 @@ import (
 func (d *decoder) service(k *corev1.Service) *spec.Service {
 	out := &spec.Service{Meta: meta(&k.ObjectMeta), Spec: spec.ServiceSpec{
 		Selector: k.Spec.Selector, ClusterIP: k.Spec.ClusterIP, PublishNotReady: k.Spec.PublishNotReadyAddresses,
+		Type: string(k.Spec.Type), ExternalName: k.Spec.ExternalName, Affinity: string(k.Spec.SessionAffinity),
+		ExternalPolicy: string(k.Spec.ExternalTrafficPolicy),
 	}}
-	switch ip := k.Spec.ClusterIP; ip {
-	case "", corev1.ClusterIPNone:
-	default:
-		d.warn("spec.clusterIP", "ignored: there are no virtual addresses, the name leads to the pods themselves")
-		out.Spec.ClusterIP = ""
+	if p := k.Spec.InternalTrafficPolicy; p != nil {
+		out.Spec.InternalPolicy = string(*p)
 	}
-	switch t := k.Spec.Type; t {
-	case "", corev1.ServiceTypeClusterIP:
-	case corev1.ServiceTypeNodePort, corev1.ServiceTypeLoadBalancer, corev1.ServiceTypeExternalName:
-		if d.opts.IgnoreUnsupported && t != corev1.ServiceTypeExternalName {
-			d.warn("spec.type", string(t)+" is ignored: the Service is reached from inside the cluster only")
-		} else {
-			d.add("spec.type", spec.NotBuilt, string(t), "")
+	if c := k.Spec.SessionAffinityConfig; c != nil && c.ClientIP != nil && c.ClientIP.TimeoutSeconds != nil {
+		if out.Spec.AffinitySeconds = *c.ClientIP.TimeoutSeconds; out.Spec.AffinitySeconds == 0 && out.Spec.Affinity == spec.AffinityClientIP {
+			d.add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", spec.Invalid, 0, "must be greater than 0")
 		}
-	default:
-		d.add("spec.type", spec.NotSupported, string(t), `supported values: "ClusterIP"`)
 	}
-	for i, p := range k.Spec.Ports {
-		port := spec.ServicePort{Name: p.Name, Protocol: string(p.Protocol), Port: p.Port}
-		if target := portRef(p.TargetPort); target != (spec.PortRef{}) {
-			port.Target = target
+	for i, ip := range k.Spec.ClusterIPs {
+		if out.Spec.ClusterIP = cmp.Or(out.Spec.ClusterIP, ip); i > 0 || ip != out.Spec.ClusterIP {
+			d.add(fmt.Sprintf("spec.clusterIPs[%d]", i), spec.Invalid, ip, "must be the only address and equal clusterIP")
 		}
-		if p.NodePort != 0 {
-			d.warn(fmt.Sprintf("spec.ports[%d].nodePort", i), "ignored: nodes have no ports of Services; a container's hostPort is one of its node")
-		}
-		out.Spec.Ports = append(out.Spec.Ports, port)
+	}
+	for _, p := range k.Spec.Ports {
+		out.Spec.Ports = append(out.Spec.Ports, spec.ServicePort{
+			Name: p.Name, Protocol: string(p.Protocol), Port: p.Port, Target: portRef(p.TargetPort), NodePort: p.NodePort,
+		})
 	}
 	return out
+}
+
+// endpoints flattens the subsets and validates the result.
+func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.Finding) { //nolint:staticcheck // deprecated, but manifests use it
+	out := &spec.Endpoints{Meta: meta(&k.ObjectMeta)}
+	var paths [][2]string
+	for i, subset := range k.Subsets {
+		var ports []spec.EndpointPort
+		for _, p := range subset.Ports {
+			ports = append(ports, spec.EndpointPort{Name: p.Name, Protocol: cmp.Or(string(p.Protocol), "TCP"), Port: p.Port})
+		}
+		add := func(field string, all []corev1.EndpointAddress, ready bool) {
+			for j, a := range all {
+				node := *cmp.Or(a.NodeName, new(string))
+				out.Endpoints = append(out.Endpoints, spec.Endpoint{IP: a.IP, Ready: ready, Hostname: a.Hostname, Node: node, Ports: ports})
+				paths = append(paths, [2]string{fmt.Sprintf("subsets[%d].%s[%d]", i, field, j), fmt.Sprintf("subsets[%d].ports", i)})
+			}
+		}
+		add("addresses", subset.Addresses, true)
+		add("notReadyAddresses", subset.NotReadyAddresses, false)
+	}
+	full := *out
+	full.Namespace = cmp.Or(full.Namespace, "default")
+	return out, spec.ValidateEndpoints(&full, func(i int) (address, ports string) { return paths[i][0], paths[i][1] })
 }
 
 func (d *decoder) configMap(k *corev1.ConfigMap) *spec.ConfigMap {

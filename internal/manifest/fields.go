@@ -86,15 +86,16 @@ var podFields, deploymentFields = func() (pod, deployment fieldUses) {
 }()
 
 const (
-	serviceConverted = "selector clusterIP publishNotReadyAddresses type ports.name ports.protocol ports.port ports.targetPort ports.nodePort"
-	// What only matters to virtual addresses, to load balancers and to ports of nodes.
-	serviceHarmless = "clusterIPs ports.appProtocol internalTrafficPolicy externalTrafficPolicy ipFamilies ipFamilyPolicy sessionAffinity " +
-		"sessionAffinityConfig allocateLoadBalancerNodePorts loadBalancerClass loadBalancerIP loadBalancerSourceRanges healthCheckNodePort trafficDistribution"
+	serviceConverted = "selector clusterIP publishNotReadyAddresses type ports.name ports.protocol ports.port ports.targetPort ports.nodePort " +
+		"clusterIPs externalName internalTrafficPolicy externalTrafficPolicy sessionAffinity sessionAffinityConfig.clientIP.timeoutSeconds"
+	// Hints, and settings of load balancers.
+	serviceHarmless = "ports.appProtocol loadBalancerClass loadBalancerIP loadBalancerSourceRanges healthCheckNodePort " +
+		"allocateLoadBalancerNodePorts trafficDistribution"
 )
 
-var serviceFields, configMapFields, secretFields = func() (service, configMap, secret fieldUses) {
-	service, configMap, secret = fieldUses{}, fieldUses{}, fieldUses{}
-	for _, f := range []fieldUses{service, configMap, secret} {
+var serviceFields, endpointsFields, configMapFields, secretFields = func() (service, endpoints, configMap, secret fieldUses) {
+	service, endpoints, configMap, secret = fieldUses{}, fieldUses{}, fieldUses{}, fieldUses{}
+	for _, f := range []fieldUses{service, endpoints, configMap, secret} {
 		f.set("", "apiVersion kind", converted)
 		f.set("metadata", metaConverted, converted)
 		f.set("metadata", metaHarmless, harmless)
@@ -102,9 +103,13 @@ var serviceFields, configMapFields, secretFields = func() (service, configMap, s
 	service.set("", "status", harmless)
 	service.set("spec", serviceConverted, converted)
 	service.set("spec", serviceHarmless, harmless)
+	endpoints.set("subsets.addresses", "ip hostname nodeName", converted)
+	endpoints.set("subsets.notReadyAddresses", "ip hostname nodeName", converted)
+	endpoints.set("subsets.ports", "name port protocol", converted)
+	endpoints.set("subsets", "addresses.targetRef notReadyAddresses.targetRef ports.appProtocol", harmless)
 	configMap.set("", "data binaryData immutable", converted)
 	secret.set("", "data stringData type immutable", converted)
-	return service, configMap, secret
+	return service, endpoints, configMap, secret
 }()
 
 var listFields = fieldUses{"apiVersion": converted, "kind": converted, "items": converted, "metadata": harmless}
@@ -162,6 +167,8 @@ var accepted = map[string][]string{
 	"seLinuxOptions":           {`{}`},
 	"supplementalGroupsPolicy": {`"Merge"`},
 	"windowsOptions":           {`{}`, `{"hostProcess":false}`},
+	"spec.ipFamilies":          {`"IPv4"`},
+	"spec.ipFamilyPolicy":      {`"SingleStack"`, `"PreferDualStack"`},
 	"resizePolicy": {
 		`{"resourceName":"cpu","restartPolicy":"NotRequired"}`, `{"resourceName":"memory","restartPolicy":"NotRequired"}`,
 	},

@@ -68,6 +68,7 @@ type Object struct {
 	Pod        *spec.Pod
 	Deployment *spec.Deployment
 	Service    *spec.Service
+	Endpoints  *spec.Endpoints
 	ConfigMap  *spec.ConfigMap
 	Secret     *spec.Secret
 	Budget     *spec.PodDisruptionBudget
@@ -439,7 +440,10 @@ func (d *decoder) notBuilt(path string) {
 }
 
 // versions are the kinds that are decoded, with the apiVersion of each.
-var versions = map[string]string{"Pod": "v1", "Deployment": "apps/v1", "Service": "v1", "ConfigMap": "v1", "Secret": "v1", "PodDisruptionBudget": "policy/v1", "List": "v1"}
+var versions = map[string]string{
+	"Pod": "v1", "Deployment": "apps/v1", "Service": "v1", "Endpoints": "v1", "ConfigMap": "v1", "Secret": "v1",
+	"PodDisruptionBudget": "policy/v1", "List": "v1",
+}
 
 const (
 	rbacV1 = "rbac.authorization.k8s.io/v1"
@@ -460,7 +464,7 @@ var ignoredKinds = map[string]struct{ version, warning string }{
 // knownKinds are the others that Kubernetes itself has and people apply.
 var knownKinds = map[string]bool{
 	"ControllerRevision": true, "CronJob": true, "CSIDriver": true,
-	"CustomResourceDefinition": true, "DaemonSet": true, "Endpoints": true, "EndpointSlice": true, "Event": true,
+	"CustomResourceDefinition": true, "DaemonSet": true, "EndpointSlice": true, "Event": true,
 	"HorizontalPodAutoscaler": true, "Ingress": true, "IngressClass": true, "Job": true, "Lease": true, "LimitRange": true,
 	"MutatingWebhookConfiguration": true, "Node": true, "PersistentVolume": true, "PersistentVolumeClaim": true,
 	"PodTemplate": true, "PriorityClass": true, "ReplicaSet": true, "ReplicationController": true,
@@ -468,7 +472,7 @@ var knownKinds = map[string]bool{
 	"StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
 }
 
-const supportedKinds = `supported values: "Pod", "Deployment", "Service", "ConfigMap", "Secret", "PodDisruptionBudget", "List"`
+const supportedKinds = `supported values: "Pod", "Deployment", "Service", "Endpoints", "ConfigMap", "Secret", "PodDisruptionBudget", "List"`
 
 // identify reads what the object is and tells whether it is a kind that is decoded.
 func (d *decoder) identify(fields map[string]any) bool {
@@ -572,6 +576,13 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 		spec.DefaultService(full)
 		found = spec.ValidateService(full)
 		d.object.Service = s
+	case "Endpoints":
+		var k corev1.Endpoints //nolint:staticcheck // deprecated, but manifests use it
+		if !d.strictly(j, fields, &k) {
+			return
+		}
+		d.unsupported(&k, endpointsFields)
+		d.object.Endpoints, found = endpoints(&k)
 	case "ConfigMap":
 		var k corev1.ConfigMap
 		if !d.strictly(j, fields, &k) {
@@ -609,7 +620,7 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	d.merge(found)
 	if d.object.Failed() {
 		d.object.Pod, d.object.Deployment, d.object.Budget = nil, nil, nil
-		d.object.Service, d.object.ConfigMap, d.object.Secret = nil, nil, nil
+		d.object.Service, d.object.Endpoints, d.object.ConfigMap, d.object.Secret = nil, nil, nil, nil
 	}
 }
 

@@ -29,6 +29,7 @@ var known = []struct {
 	{"Pod", reflect.TypeFor[corev1.Pod](), podFields},
 	{"Deployment", reflect.TypeFor[appsv1.Deployment](), deploymentFields},
 	{"Service", reflect.TypeFor[corev1.Service](), serviceFields},
+	{"Endpoints", reflect.TypeFor[corev1.Endpoints](), endpointsFields}, //nolint:staticcheck // deprecated, but manifests use it
 	{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), configMapFields},
 	{"Secret", reflect.TypeFor[corev1.Secret](), secretFields},
 	{"PodDisruptionBudget", reflect.TypeFor[policyv1.PodDisruptionBudget](), budgetFields},
