@@ -644,3 +644,55 @@ func TestResolvConfFollowsThePodsPolicy(t *testing.T) {
 		}
 	}
 }
+
+func virtualWeb() *spec.ServiceRoute {
+	return &spec.ServiceRoute{
+		ClusterIP: netip.MustParseAddr("10.96.0.7"), Ports: []spec.RoutePort{{Name: "http", Protocol: "TCP", Port: 80, DirectPort: 8080}},
+		Endpoints: []spec.Endpoint{endpoint("10.77.1.3", "", "http TCP 8080")},
+	}
+}
+
+func TestVirtualAddressesAndAliasesResolve(t *testing.T) {
+	const suffix = ".v.svc.cluster.local."
+	s, at := serve(t, Config{}, nil)
+	s.names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{
+		{Namespace: "v", Name: "web"}: virtualWeb(), {Namespace: "v", Name: "alias"}: {ExternalName: "web" + suffix},
+		{Namespace: "v", Name: "loop"}: {ExternalName: "loop" + suffix}, {Namespace: "v", Name: "out"}: {ExternalName: "example.org"},
+	}})
+	for _, tc := range []struct {
+		virtual bool
+		name    string
+		kind    uint16
+		want    string
+	}{
+		{true, "web", dns.TypeA, "NOERROR; web A 10.96.0.7"},
+		{true, "_http._tcp.web", dns.TypeSRV, "NOERROR; _http._tcp.web SRV 0 100 80 web; web A 10.96.0.7"},
+		{true, "alias", dns.TypeA, "NOERROR; alias CNAME web; web A 10.96.0.7"},
+		{true, "alias", dns.TypeAAAA, "NOERROR; alias CNAME web"},
+		{true, "out", dns.TypeA, "NOERROR; out CNAME example.org."},
+		{true, "loop", dns.TypeA, "SERVFAIL"},
+		{false, "web", dns.TypeA, "NOERROR; web A 10.77.1.3"},
+		{false, "_http._tcp.web", dns.TypeSRV, "NOERROR; _http._tcp.web SRV 0 100 8080 10-77-1-3.web; 10-77-1-3.web A 10.77.1.3"},
+	} {
+		s.names.SetVirtual(tc.virtual)
+		if got := strings.NewReplacer(suffix, "", " 1 IN", "").Replace(said(ask(t, "udp", at, tc.name+suffix, tc.kind, nil))); got != tc.want {
+			t.Errorf("%+v: %s", tc, got)
+		}
+	}
+}
+
+func BenchmarkUpdateOneOf5000Services(b *testing.B) {
+	names := NewNames()
+	var u spec.ServiceUpdate
+	for i := range 5000 {
+		r := headless()
+		for j := range 4 {
+			r.Endpoints = append(r.Endpoints, endpoint(fmt.Sprintf("10.%d.%d.%d", j, i/250, i%250), "pod"))
+		}
+		u.Services = map[spec.ObjectName]*spec.ServiceRoute{{Namespace: "a", Name: fmt.Sprint("s", i)}: r}
+		names.Update(u)
+	}
+	for b.Loop() {
+		names.Update(u)
+	}
+}

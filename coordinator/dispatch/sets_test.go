@@ -1,10 +1,12 @@
 package dispatch
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -152,4 +154,34 @@ func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
 			t.Errorf("cause %s: failover is %v", cause, got)
 		}
 	}
+}
+
+func TestOneChangeAmongManyServicesSendsOneService(t *testing.T) {
+	const services, changes = 5000, 100
+	w := serve(t)
+	for i := range 4 * services {
+		app := fmt.Sprint("s", i%services)
+		if w.pod(fmt.Sprint("p", i), app, fmt.Sprintf("10.77.%d.%d", i/250, i%250), true); i >= 3*services {
+			w.service(app, app)
+		}
+	}
+	a := w.connect(1)
+	for complete := 0; complete < services; {
+		complete += len(a.recv().GetServices().GetServices())
+	}
+	var took []time.Duration
+	for i := range changes {
+		start := time.Now()
+		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: fmt.Sprint("p", i)}), nil)
+		var m *agentv1.Services
+		for m == nil {
+			m = a.recv().GetServices()
+		}
+		took = append(took, time.Since(start))
+		if m.GetFull() || len(m.GetServices()) != 1 || len(m.GetServices()[0].GetEndpoints()) != 3 {
+			t.Fatalf("change %d: %.200v", i, m)
+		}
+	}
+	slices.Sort(took)
+	t.Logf("from the write to the agent: median %v, at most %v", took[changes/2], took[changes-1])
 }

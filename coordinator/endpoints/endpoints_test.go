@@ -255,3 +255,47 @@ func naive(v *store.View, service string) string {
 	}
 	return strings.Join(all, ", ")
 }
+
+// routes checks the addresses that nodes get for the Service web, once the table has reached a revision.
+func (w *world) routes(revision int64, want ...string) {
+	w.t.Helper()
+	for at := int64(0); at < revision; <-time.After(time.Millisecond) {
+		_, at = w.table.List(func(*spec.Meta) bool { return false })
+	}
+	var got []string
+	for _, e := range w.table.Route(name("web")).Endpoints {
+		got = append(got, e.IP)
+	}
+	if !slices.Equal(got, want) {
+		w.t.Fatalf("routed to %v, want %v", got, want)
+	}
+}
+
+func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
+	w, labels := begin(t), map[string]string{"app": "web"}
+	defer w.stop()
+	w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.ServiceSpec{Selector: labels}})
+	for _, n := range []string{"1", "2"} {
+		w.pod(n, labels)
+		w.says(n, w.bind(n, n), "10.0.0."+n, true, spec.PhaseRunning)
+	}
+	judge := func(node string, v spec.Verdict, cause string) int64 {
+		status := &spec.NodeStatus{Verdict: v, Cause: cause, PodsNotReady: v == spec.VerdictLost}
+		return w.put(store.Key{Family: store.NodeStatus, Name: node}, status)
+	}
+	w.routes(judge("1", spec.VerdictUnreachable, "session down"), "10.0.0.1", "10.0.0.2")
+	w.routes(judge("1", spec.VerdictUnreachable, "renewals late"), "10.0.0.2")
+	w.routes(judge("2", spec.VerdictUnreachable, "renewals late"), "10.0.0.1", "10.0.0.2")
+	w.routes(judge("2", spec.VerdictLost, ""), "10.0.0.1")
+}
+
+func TestWrittenEndpointsCountOnlyWithoutASelector(t *testing.T) {
+	w, meta := begin(t), spec.Meta{Namespace: "default", Name: "web"}
+	defer w.stop()
+	key := store.Key{Family: store.Endpoints, Namespace: "default", Name: "web"}
+	w.put(key, &spec.Endpoints{Meta: meta, Endpoints: []spec.Endpoint{{IP: "192.0.2.1", Ready: true}, {IP: "192.0.2.2"}}})
+	w.becomes("web", "192.0.2.1, !192.0.2.2")
+	w.routes(w.put(serviceKey("web"), &spec.Service{Meta: meta, Spec: spec.ServiceSpec{Selector: map[string]string{"a": "b"}}}))
+	w.routes(w.put(serviceKey("web"), &spec.Service{Meta: meta}), "192.0.2.1")
+	w.routes(w.put(key, nil))
+}
