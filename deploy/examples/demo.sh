@@ -110,7 +110,21 @@ pods() {
 }
 all_ready() { [ "$(pods | awk '$3 == "Running" && $4 == "True"' | wc -l)" -eq 7 ]; }
 
-say "The examples are applied"
+say "A shop starts: four parts, each behind a Service (its redis is a stand-in)"
+run muster apply -f deploy/examples/shop.yaml 2>"$dir/warnings" || fail "$(cat "$dir/warnings")"
+head -n 1 "$dir/warnings"
+until_true 60 all_ready
+run muster get services
+shop=$(muster get service frontend -o 'jsonpath={.spec.clusterIP}')
+if grep -q 'virtual addresses' "$dir/warnings"; then
+	shop=$(pods -l app=frontend | awk '{ print $6; exit }'):8100
+fi
+shop_answers() { sample get "http://$shop/" >/dev/null 2>&1; }
+until_true 10 shop_answers
+run sample get "http://$shop/"
+run muster delete -f deploy/examples/shop.yaml
+
+say "The other examples are applied"
 run muster apply -f deploy/examples/web.yaml,deploy/examples/echo.yaml,deploy/examples/worker.yaml,deploy/examples/single.yaml
 until_true 60 all_ready
 run muster get pods -o wide

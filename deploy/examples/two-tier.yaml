@@ -21,7 +21,7 @@ metadata:
   name: back
   labels: {app: back}
 spec:
-  clusterIP: None # a name for the pods themselves: there are no virtual addresses
+  clusterIP: None # a name for the pods themselves, without a virtual address
   selector: {app: back}
   ports:
   - {name: http, port: 8090}

@@ -15,7 +15,7 @@ import (
 const environmentPods = `apiVersion: v1
 kind: Service
 metadata: {name: my-db}
-spec: {selector: {app: db}, ports: [{port: 5432}]}
+spec: {clusterIP: None, selector: {app: db}, ports: [{port: 5432}]}
 ---
 apiVersion: v1
 kind: Pod

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs what the tests need beside Go and make and this machine lacks: a C compiler for the race detector, git for
 # make fresh, setpriv to run as an ordinary user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, and Chromium to open load tests' reports.
+# nft to list rules, redis for the shop, and Chromium to open load tests' reports.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -11,6 +11,7 @@ need nft nftables
 need setpriv util-linux
 need systemd-analyze systemd
 need busybox busybox-static
+need redis-server redis-server
 need chromium "chromium fonts-dejavu-core"
 [ -n "$packages" ] || exit 0
 apt-get update -q

@@ -8,6 +8,7 @@
 //	sample counter    count aloud, and into $COUNTER_FILE where it is set, with the pod's epoch in each line
 //	sample back       serve HTTP on $POD_IP:$PORT for who knows the token in $TOKEN_FILE: $GREETING
 //	sample front      serve HTTP on $POD_IP:$PORT: what the back end at $BACKEND, NAME:PORT, says
+//	sample frontend   serve a part of shop.yaml on $POD_IP:$PORT; so do cart, catalogue and fake-redis
 //	sample get URL    print what a URL answers; exit 1 unless it is a 2xx
 //	sample env        print the environment
 //	sample image      write the examples' image to stdout, for "muster image import -"; its only file is this program
@@ -61,6 +62,14 @@ func run(ctx context.Context, args []string) error {
 		return back(ctx)
 	case "front":
 		return front(ctx)
+	case "frontend":
+		return serveShop(ctx, frontendPage)
+	case "cart":
+		return serveShop(ctx, cartPage)
+	case "catalogue":
+		return serveShop(ctx, cataloguePage)
+	case "fake-redis":
+		return fakeRedis(ctx)
 	case "env":
 		fmt.Println(strings.Join(os.Environ(), "\n"))
 		return nil
@@ -70,10 +79,10 @@ func run(ctx context.Context, args []string) error {
 		return serveImage(ctx)
 	case "get":
 		if len(args) == 2 {
-			return get(ctx, args[1])
+			return get(ctx, http.DefaultClient, args[1], os.Stdout)
 		}
 	}
-	return errors.New("usage: sample web|echo|worker|check|counter|back|front|env|image|registry|get URL")
+	return errors.New("usage: sample web|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|get URL")
 }
 
 // address is where to listen: the pod's own address, so that two pods of a node may use one port.
@@ -122,13 +131,17 @@ func web(ctx context.Context) error {
 }
 
 func echo(ctx context.Context) error {
+	return serveTCP(ctx, func(c net.Conn) { _, _ = io.Copy(c, c) })
+}
+
+func serveTCP(ctx context.Context, handle func(net.Conn)) error {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", address())
 	if err != nil {
 		return err
 	}
 	stopped := context.AfterFunc(ctx, func() { _ = l.Close() }) // it is ending anyway
 	defer stopped()
-	fmt.Println("echoing on", l.Addr())
+	fmt.Println("listening on", l.Addr())
 	for {
 		c, err := l.Accept()
 		if ctx.Err() != nil {
@@ -139,7 +152,7 @@ func echo(ctx context.Context) error {
 		}
 		go func() {
 			defer c.Close()
-			_, _ = io.Copy(c, c) // whoever closes ends it
+			handle(c)
 		}()
 	}
 }
@@ -196,19 +209,19 @@ func counter(ctx context.Context) error {
 	})
 }
 
-func get(ctx context.Context, url string) error {
+func get(ctx context.Context, client *http.Client, url string, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
-	if _, err := io.Copy(os.Stdout, resp.Body); err != nil {
+	if _, err := io.Copy(out, resp.Body); err != nil {
 		return err
 	}
 	if resp.StatusCode/100 != 2 {
