@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -27,26 +28,38 @@ func newEndpointsService(a *API) *endpointsService {
 	}}
 }
 
+func (a *API) selectsPods(namespace, service string) bool {
+	key := store.Key{Family: store.Services, Namespace: cmp.Or(namespace, "default"), Name: service}
+	s, _, ok := store.Get[*spec.Service](a.deps.Cache.View(), key)
+	return ok && s.Spec.SelectsPods()
+}
+
 func (a *API) checkEndpoints(e *spec.Endpoints) []spec.Finding {
 	e.Namespace = cmp.Or(e.Namespace, "default")
 	found := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
 		return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)
 	})
 	slices.SortStableFunc(e.Endpoints, func(a, b spec.Endpoint) int { return cmp.Compare(a.IP, b.IP) })
-	s, _, ok := store.Get[*spec.Service](a.deps.Cache.View(), store.Key{Family: store.Services, Namespace: e.Namespace, Name: e.Name})
-	if ok && s.Spec.SelectsPods() {
+	if a.selectsPods(e.Namespace, e.Name) {
 		found = append(found, spec.Finding{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"})
 	}
 	return found
 }
 
-func (s *endpointsService) UpdateEndpoints(ctx context.Context, req *musterv1.UpdateEndpointsRequest) (*musterv1.UpdateEndpointsResponse, error) {
+func (s *endpointsService) UpdateEndpoints(
+	ctx context.Context, req *musterv1.UpdateEndpointsRequest,
+) (*musterv1.UpdateEndpointsResponse, error) {
 	pb, result, warnings, err := s.update(ctx, req.GetEndpoints(), req.Endpoints != nil, req.GetAllowMissing(), req.GetValidateOnly())
 	return &musterv1.UpdateEndpointsResponse{Endpoints: pb, Result: result, Warnings: warnings}, err
 }
 
-func (s *endpointsService) DeleteEndpoints(ctx context.Context, req *musterv1.DeleteEndpointsRequest) (*musterv1.DeleteEndpointsResponse, error) {
+func (s *endpointsService) DeleteEndpoints(
+	ctx context.Context, req *musterv1.DeleteEndpointsRequest,
+) (*musterv1.DeleteEndpointsResponse, error) {
 	pb, err := s.remove(ctx, req.GetNamespace(), req.GetName(), req.GetUid())
+	if errors.Is(err, store.ErrNotFound) && s.selectsPods(req.GetNamespace(), req.GetName()) {
+		return nil, invalid("name", "these endpoints are computed from pods: delete the Service or remove its selector")
+	}
 	return &musterv1.DeleteEndpointsResponse{Endpoints: pb}, err
 }
 

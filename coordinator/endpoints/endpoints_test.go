@@ -160,7 +160,7 @@ func TestAPodIsBehindAServiceWhileItIsReadyAndWanted(t *testing.T) {
 	w.becomes("all", "")
 	w.put(serviceKey("web"), nil)
 	w.becomes("web", "none")
-	if got := w.shown("nobody"); got != "" {
+	if got := w.shown("nobody"); got != "none" {
 		t.Errorf("a Service without a selector has %q", got)
 	}
 }
