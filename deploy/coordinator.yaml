@@ -65,5 +65,6 @@ data-dir: /var/lib/muster/coordinator
 # they have
 #pod-cidr: "10.77.0.0/16"
 
-# the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later
-#service-cidr: "10.96.0.0/16"
+# the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later (default:
+# 10.96.0.0/16; on loopback a /19 in 127.128.0.0/9)
+#service-cidr: ""

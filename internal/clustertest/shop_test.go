@@ -195,6 +195,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 	for round := range count {
 		if round > 0 {
 			bootedMachine.end(c, "node-3")
+			c.Muster("delete", "pods", "-l", "at=node-3") // a new pod has no restart back-off
 		}
 		c.awaitAnswer("node-1", address, "on node-2")
 		c.awaitAnswer("node-1", address, "on node-3")

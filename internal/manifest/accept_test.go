@@ -16,6 +16,7 @@ var kubernetesDefaults = map[string]string{
 	"hostUsers": `true`, "os": `{"name":"linux"}`, "procMount": `"Default"`, "mountPropagation": `"None"`, "mode": `511`,
 	"recursiveReadOnly": `"Disabled"`, "fsGroupChangePolicy": `"Always"`, "supplementalGroupsPolicy": `"Merge"`, "hostIP": `"0.0.0.0"`,
 	"seLinuxChangePolicy": `"MountOption"`, "resizePolicy": `[{"resourceName":"cpu","restartPolicy":"NotRequired"}]`,
+	"ipFamilyPolicy": `"SingleStack"`, "ipFamilies": `["IPv4"]`,
 	"appArmorProfile": `{"type":"Unconfined"}`, // on a node without AppArmor
 }
 
