@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -128,4 +129,75 @@ spec:
 	if out, err := c.net.Run("node-1", cleanup...); err != nil || len(c.networkState("node-1")) > 0 {
 		t.Errorf("cleanup: %v %s; left: %v", err, out, c.networkState("node-1"))
 	}
+}
+
+// watchRules returns a function that reads the checksum of a node's Service maps, and one that counts their endpoints.
+func (c *Cluster) watchRules(node string) (checksum func() string, endpoints func() int) {
+	var conn *nftables.Conn
+	if err := c.net.Do(node, func() (err error) { conn, err = nftables.New(nftables.AsLasting()); return err }); err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = conn.CloseLasting() })
+	table := &nftables.Table{Family: nftables.TableFamilyIPv4}
+	for _, name := range c.networkState(node) {
+		if strings.HasPrefix(name, "muster_services_") {
+			table.Name = name
+		}
+	}
+	list := func(set string) []nftables.SetElement {
+		elements, err := conn.GetSetElements(&nftables.Set{Table: table, Name: set})
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		return elements
+	}
+	return func() string { return fmt.Sprint(list("checksum")) }, func() int { return len(list("endpoints")) }
+}
+
+func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
+	if rounds(t) < 20 {
+		t.Skip("a measurement: set MUSTER_ROUNDS=20")
+	}
+	const services, nodes, changes = 5000, 3, 100
+	c := Start(t, nodes, OnHosts(t, nodes), WithLease(30*time.Second, 30*time.Second))
+	endpoints := func(i, last int) string {
+		return fmt.Sprintf("---\napiVersion: v1\nkind: Endpoints\nmetadata: {name: s%d}\nsubsets: [{ports: [{port: 8080}], addresses: "+
+			"[{ip: %[2]s.2}, {ip: %[2]s.3}, {ip: %[2]s.4}, {ip: %[2]s.%d}]}]\n", i, fmt.Sprintf("10.%d.%d", 200+i/256, i%256), last)
+	}
+	var manifest strings.Builder
+	for i := range services {
+		fmt.Fprintf(&manifest, "%s---\napiVersion: v1\nkind: Service\nmetadata: {name: s%d}\nspec: {ports: [{port: 80}]}\n", endpoints(i, 5), i)
+		if i%250 == 249 {
+			c.Apply(manifest.String())
+			manifest.Reset()
+		}
+	}
+	var checksums []func() string
+	var agents []int
+	for i := range nodes {
+		checksum, count := c.watchRules(nodeName(i))
+		c.Eventually(time.Minute, "the node has all endpoints", func() bool { return count() == 4*services })
+		checksums, agents = append(checksums, checksum), append(agents, c.Process(nodeName(i)).Pid())
+	}
+	time.Sleep(4 * time.Second)
+
+	var took []time.Duration
+	begin, before := time.Now(), cpu(t, agents)
+	for i := range changes {
+		old, start := checksums[0](), time.Now()
+		c.Apply(endpoints(i*services/changes, 1)) // the new address sorts first, so all four elements change
+		for slices.ContainsFunc(checksums, func(read func() string) bool { return read() == old }) {
+			if time.Sleep(time.Millisecond); time.Since(start) > 10*time.Second {
+				t.Fatal("the change has not reached all nodes")
+			}
+		}
+		took = append(took, time.Since(start))
+		time.Sleep(50 * time.Millisecond)
+	}
+	after := cpu(t, agents)
+	time.Sleep(time.Since(begin))
+	busy, idle := (after-before)/nodes/changes, (cpu(t, agents)-after)/nodes/changes
+	slices.Sort(took)
+	t.Logf("from the start of apply to all nodes: median %v, 95%% %v, longest %v", took[changes/2], took[changes*95/100], took[changes-1])
+	t.Logf("an agent's CPU for a change: %v, after subtracting %v of an equally long idle time", busy-idle, idle)
 }

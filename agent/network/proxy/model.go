@@ -78,6 +78,9 @@ func (d delta) count(f frontend, b backend, n int) {
 	if f.addr == anyClient || f.addr == externalClient {
 		d[element{nodePortsSet, key, ""}] += n
 	}
+	if len(b.endpoints) > fewEndpoints {
+		d[element{largeSet, key, ""}] += n
+	}
 	if b.affinity > 0 {
 		d[element{timeoutsMap, key, fmt.Sprintf(rememberChain, b.affinity/time.Second)}] += n
 	}

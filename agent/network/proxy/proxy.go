@@ -241,7 +241,7 @@ func (p *Proxy) repair() error {
 		}
 	}
 	if intact && p.failures < maxFailures {
-		if err := k.subtract(d, checksumSet, endpointsMap, nodePortsSet, timeoutsMap); err != nil {
+		if err := k.subtract(d, checksumSet, endpointsMap, largeSet, nodePortsSet, timeoutsMap); err != nil {
 			return err
 		}
 		return k.commit(d)

@@ -283,12 +283,29 @@ func TestLeavesAddressesInUseAlone(t *testing.T) {
 	})
 }
 
+func TestEveryEndpointOfALargeServiceGetsTraffic(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t, "127.0.0.1")
+	var endpoints []*machine
+	for i := range 3 * fewEndpoints {
+		endpoints = append(endpoints, m.serve(fmt.Sprint("127.77.1.", i+1)))
+	}
+	newAgent(m, newClusterID(), "10.96.0.0/16", nil).set(service(clusterIP, endpoints...))
+	seen := map[string]bool{}
+	eventually(t, "all endpoints answer", func() bool {
+		a := m.ask("tcp", web)
+		check(t, a.err)
+		seen[a.server] = true
+		return len(seen) == len(endpoints)
+	})
+}
+
 func TestEndpointsGetEqualShares(t *testing.T) {
 	for n := uint32(1); n <= maxEndpoints/4; n++ {
 		// Only the bounds from n upwards can choose the last endpoint.
 		missed := 1.0
 		for _, bound := range bounds() {
-			if bound >= n {
+			if bound >= n && (n > fewEndpoints || bound <= fewEndpoints) {
 				missed *= 1 - float64(n)/float64(bound)
 			}
 		}

@@ -15,9 +15,10 @@ import (
 const (
 	endpointsMap = "endpoints"  // frontend . index : address . port
 	nodePortsSet = "node_ports" // frontend
+	largeSet     = "large"      // frontend with more than fewEndpoints
 	timeoutsMap  = "timeouts"   // frontend : jump to a rememberChain
 	clientsMap   = "clients"    // dialed address . protocol . port . client : address . port; filled by the kernel
-	checksumSet  = "checksum"   // the checksum of the first three
+	checksumSet  = "checksum"   // the checksum of the first four
 
 	// rememberChain is the name format of the chains that fill clientsMap. There is one for each timeout, in seconds.
 	rememberChain = "remember_%d"
@@ -25,6 +26,8 @@ const (
 	maxClients = 65535
 	// maxEndpoints limits the endpoints of a frontend that get traffic.
 	maxEndpoints = 10000
+	// fewEndpoints limits the endpoints of a frontend that skips the rules with large bounds.
+	fewEndpoints = 8
 
 	reg = nft.Register
 )
@@ -42,6 +45,7 @@ func setsOf(t *nftables.Table) map[string]*nftables.Set {
 	for i, s := range []*nftables.Set{
 		{Name: endpointsMap, KeyType: concat(addr, protocol, port, number), IsMap: true, DataType: concat(addr, port)},
 		{Name: nodePortsSet, KeyType: concat(addr, protocol, port)},
+		{Name: largeSet, KeyType: concat(addr, protocol, port)},
 		{Name: timeoutsMap, KeyType: concat(addr, protocol, port), IsMap: true, DataType: nftables.TypeVerdict},
 		{
 			Name: clientsMap, KeyType: concat(addr, protocol, port, addr), IsMap: true, DataType: concat(addr, port),
@@ -104,40 +108,48 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	affinity := []rule{and(nft.Translated, originallyDialed, timeout), and(viaNodePort, timeout)}
 	// The reply of an endpoint on another node must return through this one.
 	masquerade := []rule{and(viaNodePort, exists, nodePort(originallyDialed, externalClient), missing, rule{&expr.Masq{FullyRandom: true}})}
-	chains := []chain{
-		{"cluster_ip", nil, balance(dialed)},
-		{"node_port", nil, balance(nodePort(dialed, anyClient))},
+	chains := slices.Concat(balance("cluster_ip", dialed), balance("node_port", nodePort(dialed, anyClient)), []chain{
 		{"output", nftables.ChainHookOutput, []rule{toClusterIP, toNodePort}},
 		{"postrouting", nftables.ChainHookPostrouting, slices.Concat(affinity, masquerade)},
-	}
+	})
 	if loopback {
 		return chains
 	}
-	return append(chains,
-		chain{"node_port_local", nil, balance(nodePort(dialed, externalClient))},
-		chain{"prerouting", nftables.ChainHookPrerouting, []rule{toClusterIP, toLocalPort, toNodePort}},
-		chain{"input", nftables.ChainHookInput, affinity})
+	return slices.Concat(chains, balance("node_port_local", nodePort(dialed, externalClient)), []chain{
+		{"prerouting", nftables.ChainHookPrerouting, []rule{toClusterIP, toLocalPort, toNodePort}},
+		{"input", nftables.ChainHookInput, affinity},
+	})
 }
 
 // balance sends a connection to the client's last endpoint, or to a random one, or refuses it.
 //
 // A rule can't take the bound of a random number from a map, and a chain for each Service would make the kernel validate all of them
 // on every change. So the rules draw indexes below shrinking bounds until one exists (rejection sampling).
-func balance(frontend rule) []rule {
+func balance(name string, frontend rule) []chain {
 	dnat := func(key rule, last expr.Any, from string) rule {
 		return slices.Concat(key, rule{
 			last, &expr.Lookup{SourceRegister: reg, SetName: from, IsDestRegSet: true, DestRegister: reg},
 			&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg, RegProtoMin: reg + 1, Specified: true},
 		})
 	}
-	rules := []rule{dnat(dialed, nft.Address(nft.Source, reg+3), clientsMap)}
+	large := chain{name: name + "_large"}
+	rules := []rule{
+		dnat(dialed, nft.Address(nft.Source, reg+3), clientsMap),
+		slices.Concat(frontend, rule{&expr.Lookup{SourceRegister: reg, SetName: largeSet}}, jump(large.name)),
+	}
 	for _, bound := range bounds() {
-		rules = append(rules, dnat(frontend, &expr.Numgen{Register: reg + 3, Type: unix.NFT_NG_RANDOM, Modulus: bound}, endpointsMap))
+		draw := dnat(frontend, &expr.Numgen{Register: reg + 3, Type: unix.NFT_NG_RANDOM, Modulus: bound}, endpointsMap)
+		if bound > fewEndpoints {
+			large.rules = append(large.rules, draw)
+		} else {
+			rules = append(rules, draw)
+		}
 	}
 	const portUnreachable = 3 // RFC 792
-	return append(rules,
+	rules = append(rules,
 		rule{loadProtocol, &expr.Cmp{Register: reg + 1, Data: []byte{unix.IPPROTO_TCP}}, &expr.Reject{Type: unix.NFT_REJECT_TCP_RST}},
 		rule{&expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable}})
+	return []chain{large, {name, nil, rules}}
 }
 
 // bounds shrink slowly enough that every endpoint gets its equal share within 1%, for up to maxEndpoints/4 endpoints.
