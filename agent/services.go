@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,22 +95,21 @@ func (s *services) leave() {
 	}
 }
 
-// CleanNetwork removes the links, routes and nftables rules that the agent of a data directory has left. It fails while the agent
-// runs, and with fs.ErrNotExist if no agent has joined with that directory.
+// ErrNoIdentity means that no agent has joined with a data directory, or that its identity can't be read.
+var ErrNoIdentity = errors.New("no agent's identity in the data directory")
+
+// CleanNetwork removes the links, routes and nftables rules that the agent of a data directory has left. It fails while the agent runs.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
-	if err != nil {
-		return fmt.Errorf("read the agent's identity: %w", err)
+	instance, instanceErr := lease.Instance(dataDir)
+	if err := cmp.Or(err, instanceErr); err != nil {
+		return fmt.Errorf("%w: %w", ErrNoIdentity, err)
 	}
 	if pid, _ := datadir.Holder(dataDir); pid != 0 {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
 	if !hostgw.Permitted() {
 		return nil // an agent of this user has made none
-	}
-	instance, err := lease.Instance(dataDir)
-	if err != nil {
-		return err
 	}
 	flat := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(flat))

@@ -33,11 +33,12 @@ type Conn struct {
 	socket *netlink.Conn
 }
 
-// Dial connects to nftables in a network namespace.
+// Dial connects to nftables in a network namespace; netns.None() means the current one.
 func Dial(ns netns.NsHandle) (*Conn, error) {
 	c := &Conn{}
+	in := nftables.WithNetNSFd(max(0, int(ns)))
 	var err error
-	c.Conn, err = nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(ns)), nftables.WithSockOptions(func(s *netlink.Conn) error {
+	c.Conn, err = nftables.New(nftables.AsLasting(), in, nftables.WithSockOptions(func(s *netlink.Conn) error {
 		c.socket = s
 		return errors.Join(s.SetReadBuffer(socketBytes), s.SetWriteBuffer(socketBytes))
 	}))

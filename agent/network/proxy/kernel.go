@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -61,12 +60,14 @@ type kernel struct {
 	generation uint32
 }
 
-func openKernel(netNS string, o owner) (*kernel, error) {
-	ns, err := netns.GetFromPath(cmp.Or(netNS, "/proc/self/ns/net"))
-	if err != nil {
-		return nil, err
+func openKernel(netNS string, o owner) (_ *kernel, err error) {
+	ns := netns.None() // entering a namespace, even our own, needs CAP_SYS_ADMIN
+	if netNS != "" {
+		if ns, err = netns.GetFromPath(netNS); err != nil {
+			return nil, err
+		}
+		defer ns.Close()
 	}
-	defer ns.Close()
 	k := &kernel{owner: o, table: o.table(), sets: setsOf(o.table())}
 	if k.ip, err = netlink.NewHandleAt(ns, unix.NETLINK_ROUTE, unix.NETLINK_NETFILTER); err != nil {
 		return nil, err

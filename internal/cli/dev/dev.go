@@ -606,7 +606,7 @@ func cleanKernel(dir string) error {
 		_, err = groups.Sweep(func(string) bool { return false }, 2*time.Second)
 		groups.Close()
 		if err == nil && p != "coordinator" {
-			err = ignore(agent.CleanNetwork(filepath.Join(dir, p)), fs.ErrNotExist)
+			err = ignore(agent.CleanNetwork(filepath.Join(dir, p)), agent.ErrNoIdentity)
 		}
 		if err != nil {
 			return err
