@@ -32,9 +32,9 @@ type member struct {
 // backend is a pod's endpoint.
 type backend struct {
 	spec.Endpoint
-	// lastResort marks a pod that is unready only because its node is unreachable. The fault may be the coordinator's, so such pods
-	// get the traffic of a Service that has no ready ones.
-	lastResort bool
+	// unreachable marks a pod that is unready only because its node does not answer. lastResort is also set while the fault may be the
+	// coordinator's: such pods get the traffic of a Service that has no ready ones.
+	unreachable, lastResort bool
 }
 
 // label is a label in a namespace.
@@ -171,7 +171,8 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	}
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
 	if ok && m.endpoint.Ready && (node.PodsNotReady || failover.Silent(node)) {
-		m.endpoint.Ready, m.endpoint.lastResort = false, node.Verdict == spec.VerdictUnreachable || node.Frozen
+		m.endpoint.Ready, m.endpoint.unreachable = false, true
+		m.endpoint.lastResort = node.Verdict == spec.VerdictUnreachable || node.Frozen
 	}
 	return m
 }
@@ -236,7 +237,7 @@ func (e *entry) take(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
 	switch {
-	case !has && !had || has && had && is.Equal(was.Endpoint) && is.lastResort == was.lastResort:
+	case !has && !had || has && had && is.Equal(was.Endpoint) && is.unreachable == was.unreachable && is.lastResort == was.lastResort:
 		return false
 	case has:
 		e.members[pod] = is
@@ -365,6 +366,8 @@ func (e *entry) newRoute() *spec.ServiceRoute {
 		if x.Ready || !anyReady && e.members[x.Pod].lastResort {
 			x.Ready, x.Pod, x.PodUID = true, "", ""
 			r.Endpoints = append(r.Endpoints, x)
+		} else if e.members[x.Pod].unreachable {
+			r.Unreachable++
 		}
 	}
 	for _, p := range s.Ports {

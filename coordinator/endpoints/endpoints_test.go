@@ -285,6 +285,9 @@ func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
 	}
 	w.routes(judge("1", spec.VerdictUnreachable, "session down"), "10.0.0.1", "10.0.0.2")
 	w.routes(judge("1", spec.VerdictUnreachable, "renewals late"), "10.0.0.2")
+	if n := w.table.Route(name("web")).Unreachable; n != 1 {
+		t.Errorf("%d unreachable, want 1", n)
+	}
 	w.routes(judge("2", spec.VerdictUnreachable, "renewals late"), "10.0.0.1", "10.0.0.2")
 	w.routes(judge("2", spec.VerdictLost, ""), "10.0.0.1")
 }

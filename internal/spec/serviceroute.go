@@ -30,6 +30,8 @@ type ServiceRoute struct {
 	Ports []RoutePort
 	// Endpoints are the ready ones, sorted by address, without Pod and PodUID. Node may be empty for those that users wrote.
 	Endpoints []Endpoint
+	// Unreachable counts the pods that are missing from Endpoints because their nodes do not answer.
+	Unreachable int32
 	// Affinity is how long an idle client stays with its endpoint; 0 means no session affinity.
 	Affinity time.Duration
 	// InternalLocal and ExternalLocal restrict traffic to the cluster IP and to the node ports to the endpoints on the same node.

@@ -98,6 +98,7 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 	policy := map[bool]string{true: spec.TrafficLocal}
 	pb := &agentv1.NamedService{
 		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: endpointsToProto(r.Endpoints),
+		Unreachable: r.Unreachable,
 		Spec: &musterv1.ServiceSpec{
 			ExternalName: r.ExternalName, SessionAffinitySeconds: int32(r.Affinity / time.Second),
 			InternalTrafficPolicy: policy[r.InternalLocal], ExternalTrafficPolicy: policy[r.ExternalLocal],
@@ -117,7 +118,7 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
 	r := &spec.ServiceRoute{
-		ExternalName: s.GetExternalName(), Endpoints: endpointsFromProto(pb.GetEndpoints()),
+		ExternalName: s.GetExternalName(), Endpoints: endpointsFromProto(pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
 		Affinity:      time.Duration(s.GetSessionAffinitySeconds()) * time.Second,
 		InternalLocal: s.GetInternalTrafficPolicy() == spec.TrafficLocal, ExternalLocal: s.GetExternalTrafficPolicy() == spec.TrafficLocal,
 	}

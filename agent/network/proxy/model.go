@@ -31,6 +31,8 @@ type frontend struct {
 type backend struct {
 	endpoints []netip.AddrPort
 	affinity  time.Duration
+	// unreachable means that an endpoint has left because its node does not answer. Only then is TCP worth the cost of a sweep.
+	unreachable bool
 }
 
 // frontendsOf returns the frontends of a Service, which may be nil.
@@ -45,7 +47,7 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 			protocol = unix.IPPROTO_UDP
 		}
 		add := func(addr netip.Addr, number int32, localOnly bool) {
-			b := backend{affinity: s.Affinity}
+			b := backend{affinity: s.Affinity, unreachable: s.Unreachable > 0}
 			for _, e := range s.Endpoints {
 				ip, _ := netip.ParseAddr(e.IP)
 				if target, ok := e.TargetPort(port); ok && ip.Is4() && (!localOnly || e.Node == c.Node || c.loopback()) {

@@ -66,7 +66,7 @@ type Proxy struct {
 	frontends map[frontend]backend
 	sum       checksum
 	dirty     bool              // the table lacks an update
-	unswept   map[frontend]bool // changed frontends with UDP or affinity
+	unswept   map[frontend]bool // changed frontends with UDP, affinity or unreachable pods
 	failures  int
 	status    string
 }
@@ -137,7 +137,7 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	d = delta{}
 	count := func(f frontend, n int) {
 		if b, ok := p.frontends[f]; ok {
-			if d.count(f, b, n); f.protocol == unix.IPPROTO_UDP || b.affinity > 0 {
+			if d.count(f, b, n); f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || b.unreachable && n > 0 {
 				p.unswept[f], sweep = true, true
 			}
 		}

@@ -3,6 +3,7 @@ package proxy
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -148,6 +149,29 @@ func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
 		time.Sleep(2500 * time.Millisecond)
 		return false
 	})
+}
+
+func TestAReusedSourcePortDoesNotLeadToAnUnreachablePod(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	connects := func() (ok bool) {
+		c.a.do(func() {
+			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{Port: 20000}, Timeout: 200 * time.Millisecond}).Dial("tcp4", web)
+			ok = err == nil && conn.Close() == nil
+		})
+		return ok
+	}
+	c.set(service(clusterIP, c.b))
+	open := c.a.open("tcp", web)
+	c.set(service(clusterIP, &machine{ip: "192.0.2.200"}))
+	if connects() {
+		t.Fatal("an unused address answers")
+	}
+	s := service(clusterIP, c.c)
+	s.Unreachable = 1
+	c.set(s)
+	eventually(t, "the same port connects", connects)
+	check(t, exchange(open).err)
 }
 
 func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {

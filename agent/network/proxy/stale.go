@@ -6,10 +6,12 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
-// staleFilter finds the UDP flows and affinity records that still use an endpoint which has left its Service.
+// staleFilter finds the UDP flows, unanswered TCP handshakes and affinity records that use an endpoint which has left its Service.
+// The kernel keeps such a handshake for two minutes, and sends a new connection from the same source port to the same endpoint.
 type staleFilter struct {
 	*Proxy
 	// local has the machine's addresses.
@@ -35,10 +37,11 @@ func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
 
 // MatchConntrackFlow implements netlink.CustomConntrackFilter.
 func (s staleFilter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
-	if f.Forward.Protocol != unix.IPPROTO_UDP {
+	tcp, _ := f.ProtoInfo.(*netlink.ProtoInfoTCP)
+	if f.Forward.Protocol != unix.IPPROTO_UDP && (tcp == nil || tcp.State != nl.TCP_CONNTRACK_SYN_SENT) {
 		return false
 	}
-	b, ours := s.resolve(addrOf(f.Forward.SrcIP), frontend{addrOf(f.Forward.DstIP), unix.IPPROTO_UDP, f.Forward.DstPort})
+	b, ours := s.resolve(addrOf(f.Forward.SrcIP), frontend{addrOf(f.Forward.DstIP), f.Forward.Protocol, f.Forward.DstPort})
 	return ours && !slices.Contains(b.endpoints, netip.AddrPortFrom(addrOf(f.Reverse.SrcIP), f.Reverse.SrcPort))
 }
 
@@ -47,7 +50,7 @@ func addrOf(ip []byte) netip.Addr {
 	return addr.Unmap()
 }
 
-// sweep deletes stale affinity records and UDP flows. Neither expires while its client keeps sending.
+// sweep deletes stale affinity records and flows. Neither expires while its client keeps sending.
 func (p *Proxy) sweep() error {
 	addresses, err := p.kernel.ip.AddrList(nil, netlink.FAMILY_V4)
 	if err != nil {
@@ -73,9 +76,9 @@ func (p *Proxy) sweep() error {
 		return err
 	}
 	for f := range p.unswept {
-		if f.protocol == unix.IPPROTO_UDP {
+		if f.protocol == unix.IPPROTO_UDP || p.frontends[f].unreachable {
 			if _, err := p.kernel.ip.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, filter); err != nil {
-				p.log.Warn("stale UDP flows not deleted", "err", err) // the rules work without it
+				p.log.Warn("stale flows not deleted", "err", err) // the rules work without it
 			}
 			break
 		}

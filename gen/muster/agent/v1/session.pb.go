@@ -2502,7 +2502,9 @@ type NamedService struct {
 	// The ports for clients that dial pods directly, in the Service's order; at most 100.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
 	// The Service's spec without selector and target ports. Coordinators without virtual addresses leave it unset.
-	Spec          *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	Spec *v1.ServiceSpec `protobuf:"bytes,4,opt,name=spec,proto3" json:"spec,omitempty"`
+	// How many pods are missing from endpoints because their nodes do not answer.
+	Unreachable   int32 `protobuf:"varint,5,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2563,6 +2565,13 @@ func (x *NamedService) GetSpec() *v1.ServiceSpec {
 		return x.Spec
 	}
 	return nil
+}
+
+func (x *NamedService) GetUnreachable() int32 {
+	if x != nil {
+		return x.Unreachable
+	}
+	return 0
 }
 
 // Configs are the ConfigMaps and Secrets that the node's pods use. They come before the assignments that need them.
@@ -4749,12 +4758,13 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\bservices\x18\x02 \x03(\v2\x1d.muster.agent.v1.NamedServiceR\bservices\x124\n" +
 	"\aremoved\x18\x03 \x03(\v2\x1a.muster.agent.v1.ObjectKeyR\aremoved\x12\x12\n" +
 	"\x04more\x18\x04 \x01(\bR\x04more\x12\x12\n" +
-	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xca\x01\n" +
+	"\x04cidr\x18\x05 \x01(\tR\x04cidr\"\xec\x01\n" +
 	"\fNamedService\x12,\n" +
 	"\x03key\x18\x01 \x01(\v2\x1a.muster.agent.v1.ObjectKeyR\x03key\x121\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x13.muster.v1.EndpointR\tendpoints\x12-\n" +
 	"\x05ports\x18\x03 \x03(\v2\x17.muster.v1.EndpointPortR\x05ports\x12*\n" +
-	"\x04spec\x18\x04 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\"\xa0\x01\n" +
+	"\x04spec\x18\x04 \x01(\v2\x16.muster.v1.ServiceSpecR\x04spec\x12 \n" +
+	"\vunreachable\x18\x05 \x01(\x05R\vunreachable\"\xa0\x01\n" +
 	"\aConfigs\x12\x12\n" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x127\n" +
 	"\aobjects\x18\x02 \x03(\v2\x1d.muster.agent.v1.ConfigObjectR\aobjects\x124\n" +
