@@ -143,7 +143,7 @@ func (k *kernel) queueChain(c chain) {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
 		// Run before the pod network's chains: the first translation ends the hook.
-		ch.Priority = nftables.ChainPriorityRef(*ch.Priority - 1)
+		ch.Priority = new(*ch.Priority - 1)
 	}
 	k.tx.FlushChain(k.tx.AddChain(ch))
 	for _, r := range c.rules {
