@@ -89,6 +89,12 @@ fuzz: ## hold the two ways of an HTTP attempt together, against a server that is
 bench: ## run the benchmarks
 	go test -run '^$$' -bench . $(rest)
 
+.PHONY: bench-services
+bench-services: build ## as root: measure 5,000 Services, next to kube-proxy (needs nft)
+	cd loadtest/peers/kubelet && go test -c -o $(CURDIR)/bin/kube-proxy.test ./kubeproxy
+	MUSTER_KUBE_PROXY=$(CURDIR)/bin/kube-proxy.test go test -run '^$$' -bench . -benchtime 3s ./agent/network/proxy
+	MUSTER_ROUNDS=20 MUSTER_BIN=$(CURDIR)/bin/muster go test -count=1 -v -run OneOf20000 ./internal/clustertest
+
 .PHONY: bench-peers
 bench-peers: build ## measure muster's prober beside the kubelet's own and blackbox_exporter, 20 minutes (PEERS=--quick: 3), into docs/performance.md
 	cd loadtest/peers/kubelet && go vet ./... && go test ./... && go build -o $(CURDIR)/bin/kubelet-prober .

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"os/exec"
 	"slices"
 	"testing"
 	"time"
@@ -36,6 +38,17 @@ func withServices(b *testing.B, n int) *agent {
 	return a
 }
 
+// withKubeProxy returns a node on which loadtest/peers/kubelet/kubeproxy has written the same Services.
+func withKubeProxy(b *testing.B, n int) *agent {
+	a := withServices(b, 1) // for the route
+	a.model.kernel.conn.FlushRuleset()
+	check(b, a.model.kernel.conn.Flush())
+	cmd := exec.Command(os.Getenv("MUSTER_KUBE_PROXY"))
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), fmt.Sprint("MUSTER_PEER_SERVICES=", n)), os.Stdout, os.Stderr
+	a.do(func() { check(b, cmd.Run()) })
+	return a
+}
+
 // BenchmarkConnect reports the median time of connect(2), which includes the handshake. The cases take turns.
 func BenchmarkConnect(b *testing.B) {
 	type side struct {
@@ -49,13 +62,20 @@ func BenchmarkConnect(b *testing.B) {
 		{name: "1-service", to: "10.96.0.0:80", services: 1},
 		{name: "5000-services", to: "10.96.9.0:80", services: 5000},
 	}
+	if os.Getenv("MUSTER_KUBE_PROXY") != "" {
+		for _, s := range sides[1:] {
+			sides = append(sides, &side{name: "kube-proxy-" + s.name, to: s.to, node: withKubeProxy(b, s.services)})
+		}
+	}
 	socket := func() int {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
 		check(b, errors.Join(err, unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})))
 		return fd
 	}
 	for _, s := range sides {
-		s.node = withServices(b, s.services)
+		if s.node == nil {
+			s.node = withServices(b, s.services)
+		}
 		s.node.do(func() { s.listener = socket() })
 		defer unix.Close(s.listener)
 		check(b, errors.Join(unix.Bind(s.listener, &unix.SockaddrInet4{Port: 8080}), unix.Listen(s.listener, 16)))
