@@ -18,26 +18,23 @@ import (
 
 const insideSet, portsMap = "inside", "ports"
 
-// The registers of a concatenation's first and second part: the kernel's 4-byte registers begin at 8.
-const (
-	first  = 1
-	second = 9
-)
-
 // ruler reads and writes one table of nftables.
 type ruler struct {
 	ns   netns.NsHandle
 	conn *nft.Conn
 }
 
-// open returns the lasting connection. After an error it is closed: answers to what failed may still be in it.
-func (r *ruler) open() (*nft.Conn, error) {
-	if r.conn != nil {
-		return r.conn, nil
+// with calls f with the lasting connection. It closes the connection after an error, since replies may still be queued.
+func (r *ruler) with(f func(*nft.Conn) error) (err error) {
+	if r.conn == nil {
+		if r.conn, err = nft.Dial(r.ns); err != nil {
+			return err
+		}
 	}
-	var err error
-	r.conn, err = nft.Dial(r.ns)
-	return r.conn, err
+	if err = f(r.conn); err != nil {
+		r.close()
+	}
+	return err
 }
 
 func (r *ruler) close() {
@@ -48,24 +45,20 @@ func (r *ruler) close() {
 }
 
 // look reads the table; nil when there is none, or when it is not of our making.
-func (r *ruler) look(name string) (*table, error) {
-	t, err := r.read(name)
-	if err != nil {
-		r.close()
-	}
+func (r *ruler) look(name string) (t *table, err error) {
+	err = r.with(func(c *nft.Conn) error {
+		t, err = readTable(c, name)
+		return err
+	})
 	if errors.Is(err, unix.ENOENT) {
 		return nil, nil
 	}
 	return t, err
 }
 
-func (r *ruler) read(name string) (*table, error) {
-	c, err := r.open()
+func readTable(c *nft.Conn, name string) (*table, error) {
+	t, err := c.ListTableOfFamily(name, nftables.TableFamilyIPv4)
 	if err != nil {
-		return nil, err
-	}
-	t, err := find(c, name)
-	if t == nil {
 		return nil, err
 	}
 	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyIPv4)
@@ -110,15 +103,6 @@ func (r *ruler) read(name string) (*table, error) {
 	return out, nil
 }
 
-// find returns the table, nil when there is none.
-func find(c *nft.Conn, name string) (*nftables.Table, error) {
-	tables, err := c.ListTablesOfFamily(nftables.TableFamilyIPv4)
-	if at := slices.IndexFunc(tables, func(t *nftables.Table) bool { return t.Name == name }); at >= 0 {
-		return tables[at], nil
-	}
-	return nil, err
-}
-
 // chainsOf are the chains of the table, in the order of tags.
 func chainsOf(t *nftables.Table) []*nftables.Chain {
 	chain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
@@ -133,18 +117,10 @@ func chainsOf(t *nftables.Table) []*nftables.Chain {
 
 // set puts the table in place of what is there, in one transaction: no packet sees half of it.
 func (r *ruler) set(name string, want *rules) error {
-	err := r.write(name, want)
-	if err != nil {
-		r.close()
-	}
-	return err
+	return r.with(func(c *nft.Conn) error { return writeTable(c, name, want) })
 }
 
-func (r *ruler) write(name string, want *rules) error {
-	c, err := r.open()
-	if err != nil {
-		return err
-	}
+func writeTable(c *nft.Conn, name string, want *rules) error {
 	t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: name}
 	c.AddTable(t) // so that there is one to delete
 	c.DelTable(t)
@@ -181,30 +157,21 @@ func (r *ruler) write(name string, want *rules) error {
 		})
 	}
 	// fib daddr type local dnat to meta l4proto . th dport map @ports
-	add(0, chains[0], nft.ToThisNode, dnat(ports))
+	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
+	add(0, chains[0], nft.ToThisNode, dnat)
 	// The node's own programs reach the ports too, but not through 127.0.0.0/8, whose source could not be answered.
-	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat(ports))
+	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
 	// A pod that comes back to its own node's pods through a port must be answered through the node.
 	add(2, chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
 	// ip saddr OWN ip daddr != @inside masquerade
 	add(3, chains[2], nft.InNet(nft.Source, own, expr.CmpOpEq), []expr.Any{
-		&expr.Payload{DestRegister: first, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4},
-		&expr.Lookup{SourceRegister: first, SetName: within.Name, SetID: within.ID, Invert: true},
+		nft.Address(nft.Destination, nft.Register),
+		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true},
 	}, masquerade)
 	return c.Flush()
 }
 
 var masquerade = []expr.Any{&expr.Masq{}}
-
-// dnat looks the protocol and the port up, and goes to what the map says; without an entry the rule does not hold.
-func dnat(ports *nftables.Set) []expr.Any {
-	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: first},
-		&expr.Payload{DestRegister: second, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-		&expr.Lookup{SourceRegister: first, DestRegister: first, IsDestRegSet: true, SetName: ports.Name, SetID: ports.ID},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: first, RegProtoMin: second, Specified: true},
-	}
-}
 
 var protocols = map[string]byte{"tcp": unix.IPPROTO_TCP, "udp": unix.IPPROTO_UDP}
 
@@ -263,17 +230,8 @@ func spansOf(elements []nftables.SetElement) (out []span) {
 
 // remove deletes the table, if there is one.
 func (r *ruler) remove(name string) error {
-	c, err := r.open()
-	if err != nil {
-		return err
-	}
-	t, err := find(c, name)
-	if t != nil {
-		c.DelTable(t)
-		err = c.Flush()
-	}
-	if err != nil {
-		r.close()
-	}
-	return err
+	return r.with(func(c *nft.Conn) error {
+		c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: name})) // deleting a missing table would fail
+		return c.Flush()
+	})
 }

@@ -89,6 +89,19 @@ func Address(offset, register uint32) expr.Any {
 	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4}
 }
 
+// Port loads the packet's destination port.
+func Port(register uint32) expr.Any {
+	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
+}
+
+// DNAT looks up the key at Register in a map, and translates the destination to the address and port that it finds.
+func DNAT(mapName string) []expr.Any {
+	return []expr.Any{
+		&expr.Lookup{SourceRegister: Register, SetName: mapName, IsDestRegSet: true, DestRegister: Register},
+		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: Register, RegProtoMin: Register + 1, Specified: true},
+	}
+}
+
 // InNet compares the packet's Source or Destination with a network.
 func InNet(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 	return []expr.Any{

@@ -71,13 +71,9 @@ type chain struct {
 var (
 	loadProtocol = &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: reg + 1}
 	// dialed loads the destination as a frontend. originallyDialed does the same after the destination was translated.
-	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, loadPort(reg + 2)}
+	dialed           = rule{nft.Address(nft.Destination, reg), loadProtocol, nft.Port(reg + 2)}
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
-
-func loadPort(register uint32) expr.Any {
-	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}
-}
 
 // nodePort loads a frontend, with a placeholder as its address.
 func nodePort(load rule, placeholder netip.Addr) rule {
@@ -126,19 +122,13 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 // A rule can't take the bound of a random number from a map, and a chain for each Service would make the kernel validate all of them
 // on every change. So the rules draw indexes below shrinking bounds until one exists (rejection sampling).
 func balance(name string, frontend rule) []chain {
-	dnat := func(key rule, last expr.Any, from string) rule {
-		return slices.Concat(key, rule{
-			last, &expr.Lookup{SourceRegister: reg, SetName: from, IsDestRegSet: true, DestRegister: reg},
-			&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg, RegProtoMin: reg + 1, Specified: true},
-		})
-	}
 	large := chain{name: name + "_large"}
 	rules := []rule{
-		dnat(dialed, nft.Address(nft.Source, reg+3), clientsMap),
+		slices.Concat(dialed, rule{nft.Address(nft.Source, reg+3)}, nft.DNAT(clientsMap)),
 		slices.Concat(frontend, rule{&expr.Lookup{SourceRegister: reg, SetName: largeSet}}, jump(large.name)),
 	}
 	for _, bound := range bounds() {
-		draw := dnat(frontend, &expr.Numgen{Register: reg + 3, Type: unix.NFT_NG_RANDOM, Modulus: bound}, endpointsMap)
+		draw := slices.Concat(frontend, rule{&expr.Numgen{Register: reg + 3, Type: unix.NFT_NG_RANDOM, Modulus: bound}}, nft.DNAT(endpointsMap))
 		if bound > fewEndpoints {
 			large.rules = append(large.rules, draw)
 		} else {
@@ -163,7 +153,7 @@ func bounds() (out []uint32) {
 // remember records the endpoint of a translated connection for its client, or restarts the record's timeout.
 func remember(timeout time.Duration) []rule {
 	return []rule{slices.Concat(originallyDialed, rule{
-		nft.Address(nft.Source, reg+3), nft.Address(nft.Destination, reg+4), loadPort(reg + 5),
+		nft.Address(nft.Source, reg+3), nft.Address(nft.Destination, reg+4), nft.Port(reg + 5),
 		&expr.Dynset{SetName: clientsMap, SrcRegKey: reg, SrcRegData: reg + 4, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: timeout},
 	})}
 }
