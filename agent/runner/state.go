@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -167,7 +166,7 @@ func (r *Runner) saveLocked(h *held) {
 			if saved != nil {
 				saved <- err
 			}
-			erased := err != nil && rec.Memory.Stopped && !ran(&rec.Memory.Status) && r.erase(h.ref)
+			erased := err != nil && rec.Memory.Stopped && !rec.Memory.Status.Started() && r.erase(h.ref)
 			r.mu.Lock()
 			r.wroteLocked(h, &rec, err)
 			if erased {
@@ -198,12 +197,6 @@ func (r *Runner) save(ctx context.Context, h *held) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-// ran reports whether a container of the pod has started.
-func ran(s *spec.PodStatus) bool {
-	has := func(c spec.ContainerStatus) bool { return c.ID != "" }
-	return slices.ContainsFunc(s.InitContainers, has) || slices.ContainsFunc(s.Containers, has)
 }
 
 // erase removes the record of a pod that never ran and has been stopped, and reports whether there is none. On a full disk that is as good as a new

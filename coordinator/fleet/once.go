@@ -1,8 +1,6 @@
 package fleet
 
 import (
-	"slices"
-
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -12,8 +10,8 @@ func (p *Pod) RunsOnce() bool { return p.Spec.RestartPolicy == spec.RestartNever
 
 // Started reports whether the holder of the present binding has reported the start of a container.
 func (p *Pod) Started() bool {
-	h, started := p.Current(), func(c spec.ContainerStatus) bool { return c.ID != "" }
-	return h != nil && (slices.ContainsFunc(h.Status.InitContainers, started) || slices.ContainsFunc(h.Status.Containers, started))
+	h := p.Current()
+	return h != nil && h.Status.Started()
 }
 
 // BoundToOther reports whether the pod was bound to an agent with another data directory than that of instance.

@@ -1,6 +1,9 @@
 package spec
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Phase is where a pod stands in its life. Failed and Succeeded are final.
 type Phase string
@@ -55,6 +58,12 @@ func (s *PodStatus) Container(name string) *ContainerStatus {
 		}
 	}
 	return nil
+}
+
+// Started reports whether a container of the pod has started.
+func (s *PodStatus) Started() bool {
+	started := func(c ContainerStatus) bool { return c.ID != "" }
+	return slices.ContainsFunc(s.InitContainers, started) || slices.ContainsFunc(s.Containers, started)
 }
 
 // Ready tells whether the Ready condition is True.
