@@ -71,7 +71,7 @@ func (s *services) update(u spec.ServiceUpdate) {
 	u.Services = maps.Clone(u.Services)
 	for name, route := range u.Services {
 		// A packet from a loopback address can't leave the machine, so clients must dial such endpoints directly.
-		if s.loopback && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
+		if s.loopback && route != nil && slices.ContainsFunc(route.Endpoints, onOtherMachine) {
 			direct := *route
 			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct
 		}

@@ -121,7 +121,7 @@ func TestAnAddressHasTheNameOfItsPodWhileItIsBehindAService(t *testing.T) {
 	if got := names.host(ip); got != "" {
 		t.Errorf("%s is still %q", ip, got)
 	}
-	names.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{web}})
+	names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{web: nil}})
 	if got := names.host(netip.MustParseAddr("10.77.1.3")); got != "" {
 		t.Errorf("after the Service was removed: %q", got)
 	}
@@ -144,7 +144,7 @@ func TestNamesAreWhatWasSaidLast(t *testing.T) {
 			n := name.Draw(t, "service")
 			if rapid.Bool().Draw(t, "removed") {
 				delete(want, n)
-				names.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{n}})
+				names.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{n: nil}})
 				continue
 			}
 			var all []spec.Endpoint

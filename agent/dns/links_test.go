@@ -23,7 +23,7 @@ func TestServiceLinksFollowTheNamespaceAndAreBounded(t *testing.T) {
 	}
 	n := NewNames()
 	n.Update(u)
-	n.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{gone}})
+	n.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{gone: nil}})
 	const want = "MY_DB_SERVICE_HOST=my-db.shop.svc.cluster.local MY_DB_SERVICE_PORT=5432 MY_DB_SERVICE_PORT_PG_SQL=5432"
 	if links, known := n.ServiceLinks("shop"); !known || strings.Join(links, " ") != want {
 		t.Errorf("links %q, known %v; want %s", links, known, want)

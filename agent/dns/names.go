@@ -58,9 +58,6 @@ func (n *Names) Update(u spec.ServiceUpdate) {
 	if u.Full {
 		n.all, n.hosts, n.known = map[string]map[string]*spec.ServiceRoute{}, map[netip.Addr]string{}, true
 	}
-	for _, name := range u.Removed {
-		n.setLocked(name, nil)
-	}
 	for name, route := range u.Services {
 		n.setLocked(name, route)
 	}
@@ -181,9 +178,7 @@ func (n *Names) lookupLocked(name string) (found, bool) {
 		return f, true
 	case 1:
 		if protocol, ok := strings.CutPrefix(host[0], "_"); ok { // _tcp, which only others are below
-			return f, slices.ContainsFunc(endpoints, func(e spec.Endpoint) bool {
-				return slices.ContainsFunc(e.Ports, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })
-			})
+			return f, len(portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })) > 0
 		}
 		for _, e := range route.Endpoints {
 			if hostLabel(e) == host[0] {

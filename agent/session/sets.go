@@ -2,7 +2,6 @@ package session
 
 import (
 	"net/netip"
-	"slices"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
@@ -34,12 +33,8 @@ func (p *servicesParts) gather(pb *agentv1.Services) bool {
 		p.set.Services[name] = route
 	}
 	for _, k := range pb.GetRemoved() {
-		name := spec.ObjectName{Namespace: k.GetNamespace(), Name: k.GetName()}
-		delete(p.set.Services, name)
-		p.set.Removed = append(p.set.Removed, name)
+		p.set.Services[spec.ObjectName{Namespace: k.GetNamespace(), Name: k.GetName()}] = nil
 	}
-	// One that came back within the set is there.
-	p.set.Removed = slices.DeleteFunc(p.set.Removed, func(n spec.ObjectName) bool { _, back := p.set.Services[n]; return back })
 	return !pb.GetMore()
 }
 

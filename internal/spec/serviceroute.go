@@ -14,10 +14,8 @@ type ServiceUpdate struct {
 	Full bool
 	// CIDR contains every cluster IP. It is invalid if the coordinator allocates none.
 	CIDR netip.Prefix
-	// Services are the new and the changed ones.
+	// Services are the new and the changed ones, and nil for deleted ones. An address or a node port may move between them.
 	Services map[ObjectName]*ServiceRoute
-	// Removed are the deleted ones. Apply them first: one of Services may have taken over an address or a node port.
-	Removed []ObjectName
 }
 
 // ServiceRoute is what a node needs to know to resolve a Service's name and to forward its traffic.

@@ -56,7 +56,7 @@ type Proxy struct {
 	wake chan struct{}
 
 	mu      sync.Mutex
-	pending spec.ServiceUpdate // merged updates; removed Services are nil
+	pending spec.ServiceUpdate // merged updates
 
 	// The rest belongs to Run.
 	kernel    *kernel
@@ -85,9 +85,6 @@ func (p *Proxy) Update(u spec.ServiceUpdate) {
 	defer p.mu.Unlock()
 	if u.Full || p.pending.Services == nil {
 		p.pending = spec.ServiceUpdate{Full: u.Full, CIDR: u.CIDR, Services: map[spec.ObjectName]*spec.ServiceRoute{}}
-	}
-	for _, name := range u.Removed {
-		p.pending.Services[name] = nil
 	}
 	maps.Copy(p.pending.Services, u.Services)
 	select {

@@ -189,7 +189,7 @@ func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {
 				t.Fatalf("a valid flow moved: %v", a)
 			}
 		}
-		c.n1.proxy.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{{Name: clusterIP}}})
+		c.n1.proxy.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{{Name: clusterIP}: nil}})
 		eventually(t, "the flow ends with its Service", func() bool { return exchange(udp).err != nil })
 		if a := exchange(tcp); a.server != c.b.ip {
 			t.Errorf("the open connection: %v", a)
@@ -281,7 +281,7 @@ func TestAgentsAndClustersShareLoopback(t *testing.T) {
 
 	other.stop()
 	check(t, Clean(other.cfg.Cluster, m.path()))
-	first.proxy.Update(spec.ServiceUpdate{Removed: []spec.ObjectName{{Name: "127.128.0.1"}}})
+	first.proxy.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{{Name: "127.128.0.1"}: nil}})
 	eventually(t, "nothing is left", func() bool {
 		tables, err := first.model.kernel.conn.ListTables()
 		return err == nil && len(tables) == 0 && first.routes() == 0
