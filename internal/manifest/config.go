@@ -8,6 +8,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -16,11 +17,8 @@ func (d *decoder) service(k *corev1.Service) *spec.Service {
 	out := &spec.Service{Meta: meta(&k.ObjectMeta), Spec: spec.ServiceSpec{
 		Selector: k.Spec.Selector, ClusterIP: k.Spec.ClusterIP, PublishNotReady: k.Spec.PublishNotReadyAddresses,
 		Type: string(k.Spec.Type), ExternalName: k.Spec.ExternalName, Affinity: string(k.Spec.SessionAffinity),
-		ExternalPolicy: string(k.Spec.ExternalTrafficPolicy),
+		InternalPolicy: string(ptr.Deref(k.Spec.InternalTrafficPolicy, "")), ExternalPolicy: string(k.Spec.ExternalTrafficPolicy),
 	}}
-	if p := k.Spec.InternalTrafficPolicy; p != nil {
-		out.Spec.InternalPolicy = string(*p)
-	}
 	if c := k.Spec.SessionAffinityConfig; c != nil && c.ClientIP != nil && c.ClientIP.TimeoutSeconds != nil {
 		if out.Spec.AffinitySeconds = *c.ClientIP.TimeoutSeconds; out.Spec.AffinitySeconds == 0 && out.Spec.Affinity == spec.AffinityClientIP {
 			d.add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", spec.Invalid, 0, "must be greater than 0")
@@ -50,7 +48,7 @@ func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.Finding) { //nolint
 		}
 		add := func(field string, all []corev1.EndpointAddress, ready bool) {
 			for j, a := range all {
-				node := *cmp.Or(a.NodeName, new(string))
+				node := ptr.Deref(a.NodeName, "")
 				out.Endpoints = append(out.Endpoints, spec.Endpoint{IP: a.IP, Ready: ready, Hostname: a.Hostname, Node: node, Ports: ports})
 				paths = append(paths, [2]string{fmt.Sprintf("subsets[%d].%s[%d]", i, field, j), fmt.Sprintf("subsets[%d].ports", i)})
 			}
@@ -63,12 +61,15 @@ func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.Finding) { //nolint
 	return out, spec.ValidateEndpoints(&full, func(i int) (address, ports string) { return paths[i][0], paths[i][1] })
 }
 
+// is reports whether an optional field is true.
+func is(p *bool) bool { return ptr.Deref(p, false) }
+
 func (d *decoder) configMap(k *corev1.ConfigMap) *spec.ConfigMap {
-	return &spec.ConfigMap{Meta: meta(&k.ObjectMeta), Data: k.Data, Binary: k.BinaryData, Immutable: k.Immutable != nil && *k.Immutable}
+	return &spec.ConfigMap{Meta: meta(&k.ObjectMeta), Data: k.Data, Binary: k.BinaryData, Immutable: is(k.Immutable)}
 }
 
 func (d *decoder) secret(k *corev1.Secret) *spec.Secret {
-	out := &spec.Secret{Meta: meta(&k.ObjectMeta), Data: k.Data, Type: string(k.Type), Immutable: k.Immutable != nil && *k.Immutable}
+	out := &spec.Secret{Meta: meta(&k.ObjectMeta), Data: k.Data, Type: string(k.Type), Immutable: is(k.Immutable)}
 	if len(k.StringData) > 0 {
 		out.Data = maps.Clone(out.Data)
 		if out.Data == nil {
@@ -109,7 +110,6 @@ func (d *decoder) files(at string, k *corev1.VolumeSource) *spec.Files {
 		}
 		return *m
 	}
-	is := func(p *bool) bool { return p != nil && *p }
 	switch {
 	case k.ConfigMap != nil:
 		at += ".configMap"
@@ -194,7 +194,6 @@ func (d *decoder) resourceRef(at string, k *corev1.ResourceFieldSelector) *spec.
 
 // keyRef is the value of a ConfigMap or Secret that a variable takes; nil for none.
 func keyRef(k *corev1.EnvVarSource) *spec.KeyRef {
-	is := func(p *bool) bool { return p != nil && *p }
 	switch {
 	case k.ConfigMapKeyRef != nil:
 		r := k.ConfigMapKeyRef
@@ -207,7 +206,6 @@ func keyRef(k *corev1.EnvVarSource) *spec.KeyRef {
 }
 
 func (d *decoder) envFrom(at string, all []corev1.EnvFromSource) (out []spec.EnvFrom) {
-	is := func(p *bool) bool { return p != nil && *p }
 	for i, e := range all {
 		from := spec.EnvFrom{Prefix: e.Prefix}
 		if r := e.ConfigMapRef; r != nil {
@@ -230,11 +228,7 @@ func dnsConfig(k *corev1.PodDNSConfig) *spec.DNSConfig {
 	}
 	out := &spec.DNSConfig{Nameservers: slices.Clone(k.Nameservers), Searches: slices.Clone(k.Searches)}
 	for _, o := range k.Options {
-		option := spec.DNSOption{Name: o.Name}
-		if o.Value != nil {
-			option.Value = *o.Value
-		}
-		out.Options = append(out.Options, option)
+		out.Options = append(out.Options, spec.DNSOption{Name: o.Name, Value: ptr.Deref(o.Value, "")})
 	}
 	return out
 }

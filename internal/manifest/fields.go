@@ -67,15 +67,19 @@ const (
 	deploymentConverted = "replicas selector.matchLabels selector.matchExpressions.key selector.matchExpressions.operator selector.matchExpressions.values"
 )
 
+// objectFields returns the uses that all kinds share.
+func objectFields() fieldUses {
+	f := fieldUses{"apiVersion": converted, "kind": converted}
+	f.set("metadata", metaConverted, converted)
+	f.set("metadata", metaHarmless, harmless)
+	return f
+}
+
 var podFields, deploymentFields = func() (pod, deployment fieldUses) {
-	pod, deployment = fieldUses{}, fieldUses{}
-	for _, f := range []fieldUses{pod, deployment} {
-		f.set("", "apiVersion kind", converted)
-		f.set("", "status", harmless)
-		f.set("metadata", metaConverted, converted)
-		f.set("metadata", metaHarmless, harmless)
-	}
+	pod, deployment = objectFields(), objectFields()
+	pod.set("", "status", harmless)
 	pod.podSpec("spec")
+	deployment.set("", "status", harmless)
 	deployment.set("spec", deploymentConverted, converted)
 	deployment.set("spec", rolloutConverted, converted)
 	deployment.set("spec.template.metadata", "labels annotations", converted)
@@ -94,12 +98,7 @@ const (
 )
 
 var serviceFields, endpointsFields, configMapFields, secretFields = func() (service, endpoints, configMap, secret fieldUses) {
-	service, endpoints, configMap, secret = fieldUses{}, fieldUses{}, fieldUses{}, fieldUses{}
-	for _, f := range []fieldUses{service, endpoints, configMap, secret} {
-		f.set("", "apiVersion kind", converted)
-		f.set("metadata", metaConverted, converted)
-		f.set("metadata", metaHarmless, harmless)
-	}
+	service, endpoints, configMap, secret = objectFields(), objectFields(), objectFields(), objectFields()
 	service.set("", "status", harmless)
 	service.set("spec", serviceConverted, converted)
 	service.set("spec", serviceHarmless, harmless)

@@ -439,19 +439,16 @@ func (d *decoder) notBuilt(path string) {
 	}
 }
 
-// versions are the kinds that are decoded, with the apiVersion of each.
-var versions = map[string]string{
-	"Pod": "v1", "Deployment": "apps/v1", "Service": "v1", "Endpoints": "v1", "ConfigMap": "v1", "Secret": "v1",
-	"PodDisruptionBudget": "policy/v1", "List": "v1",
-}
-
 const (
 	rbacV1 = "rbac.authorization.k8s.io/v1"
 	noAPI  = "has no effect: pods get no access to a Kubernetes API"
 )
 
-// ignoredKinds are accepted with one warning, and nothing is stored for them.
-var ignoredKinds = map[string]struct{ version, warning string }{
+// acceptedKinds has the apiVersion of each kind. Nothing is stored for a kind with a warning.
+var acceptedKinds = map[string]struct{ version, warning string }{
+	"Pod": {version: "v1"}, "Service": {version: "v1"}, "Endpoints": {version: "v1"}, "ConfigMap": {version: "v1"}, "Secret": {version: "v1"},
+	"Deployment": {version: "apps/v1"}, "PodDisruptionBudget": {version: "policy/v1"}, "List": {version: "v1"},
+
 	"Namespace":          {"v1", "is ignored: a namespace is there as soon as something is in it"},
 	"ServiceAccount":     {"v1", noAPI},
 	"Role":               {rbacV1, noAPI},
@@ -501,21 +498,17 @@ func (d *decoder) identify(fields map[string]any) bool {
 	if !hasKind || !hasVersion {
 		return false
 	}
-	want, ok := versions[kind]
-	ignored, isIgnored := ignoredKinds[kind]
-	if isIgnored {
-		want, ok = ignored.version, true
-	}
+	want, ok := acceptedKinds[kind]
 	switch {
 	case !ok && knownKinds[kind]:
 		d.add("kind", spec.NotBuilt, kind, "")
 	case !ok:
 		d.add("kind", spec.NotSupported, kind, supportedKinds)
-	case version != want && (want != rbacV1 || version != rbacV1+"beta1"):
-		d.add("apiVersion", spec.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want))
+	case version != want.version && (want.version != rbacV1 || version != rbacV1+"beta1"):
+		d.add("apiVersion", spec.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want.version))
 		ok = false
-	case isIgnored:
-		d.warn("kind", kind+" "+ignored.warning)
+	case want.warning != "":
+		d.warn("kind", kind+" "+want.warning)
 		ok = false
 	case kind == "List":
 		d.add("kind", spec.NotBuilt, kind, "a List in a List")
@@ -544,84 +537,67 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	var found []spec.Finding
 	switch d.object.Kind {
 	case "Pod":
-		var k corev1.Pod
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[corev1.Pod](d, j, fields, podFields); ok {
+			pod := d.pod(k)
+			full := pod.Clone()
+			found = append(spec.DefaultPod(full), spec.ValidatePod(full, anyHost)...)
+			dropIgnoredEnv(&pod.Spec, &k.Spec)
+			d.object.Pod = pod
 		}
-		d.unsupported(&k, podFields)
-		pod := d.pod(&k)
-		full := pod.Clone()
-		found = append(spec.DefaultPod(full), spec.ValidatePod(full, anyHost)...)
-		dropIgnoredEnv(&pod.Spec, &k.Spec)
-		d.object.Pod = pod
 	case "Deployment":
-		var k appsv1.Deployment
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[appsv1.Deployment](d, j, fields, deploymentFields); ok {
+			dep := d.deployment(k)
+			full := dep.Clone()
+			found = append(spec.DefaultDeployment(full), spec.ValidateDeployment(full, anyHost)...)
+			dropIgnoredEnv(&dep.Spec.Template.Spec, &k.Spec.Template.Spec)
+			d.object.Deployment, d.object.AnyReplicas = dep, k.Spec.Replicas == nil
 		}
-		d.unsupported(&k, deploymentFields)
-		dep := d.deployment(&k)
-		full := dep.Clone()
-		found = append(spec.DefaultDeployment(full), spec.ValidateDeployment(full, anyHost)...)
-		dropIgnoredEnv(&dep.Spec.Template.Spec, &k.Spec.Template.Spec)
-		d.object.Deployment, d.object.AnyReplicas = dep, k.Spec.Replicas == nil
 	case "Service":
-		var k corev1.Service
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[corev1.Service](d, j, fields, serviceFields); ok {
+			d.object.Service = d.service(k)
+			found = validate(d.object.Service.Clone(), spec.DefaultService, spec.ValidateService)
 		}
-		d.unsupported(&k, serviceFields)
-		s := d.service(&k)
-		full := s.Clone()
-		spec.DefaultService(full)
-		found = spec.ValidateService(full)
-		d.object.Service = s
 	case "Endpoints":
-		var k corev1.Endpoints //nolint:staticcheck // deprecated, but manifests use it
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[corev1.Endpoints](d, j, fields, endpointsFields); ok { //nolint:staticcheck // deprecated, but manifests use it
+			d.object.Endpoints, found = endpoints(k)
 		}
-		d.unsupported(&k, endpointsFields)
-		d.object.Endpoints, found = endpoints(&k)
 	case "ConfigMap":
-		var k corev1.ConfigMap
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[corev1.ConfigMap](d, j, fields, configMapFields); ok {
+			d.object.ConfigMap = d.configMap(k)
+			found = validate(d.object.ConfigMap.Clone(), spec.DefaultConfigMap, spec.ValidateConfigMap)
 		}
-		d.unsupported(&k, configMapFields)
-		m := d.configMap(&k)
-		full := m.Clone()
-		spec.DefaultConfigMap(full)
-		found = spec.ValidateConfigMap(full)
-		d.object.ConfigMap = m
 	case "Secret":
-		var k corev1.Secret
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[corev1.Secret](d, j, fields, secretFields); ok {
+			d.object.Secret = d.secret(k)
+			found = validate(d.object.Secret.Clone(), spec.DefaultSecret, spec.ValidateSecret)
 		}
-		d.unsupported(&k, secretFields)
-		s := d.secret(&k)
-		full := s.Clone()
-		spec.DefaultSecret(full)
-		found = spec.ValidateSecret(full)
-		d.object.Secret = s
 	case "PodDisruptionBudget":
-		var k policyv1.PodDisruptionBudget
-		if !d.strictly(j, fields, &k) {
-			return
+		if k, ok := decodeAs[policyv1.PodDisruptionBudget](d, j, fields, budgetFields); ok {
+			d.object.Budget = d.budget(k)
+			found = validate(d.object.Budget.Clone(), spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget)
 		}
-		d.unsupported(&k, budgetFields)
-		b := d.budget(&k)
-		full := b.Clone()
-		spec.DefaultPodDisruptionBudget(full)
-		found = spec.ValidatePodDisruptionBudget(full)
-		d.object.Budget = b
 	}
 	d.merge(found)
 	if d.object.Failed() {
 		d.object.Pod, d.object.Deployment, d.object.Budget = nil, nil, nil
 		d.object.Service, d.object.Endpoints, d.object.ConfigMap, d.object.Secret = nil, nil, nil, nil
 	}
+}
+
+// decodeAs reads an object as the Kubernetes type K and reports its unsupported fields. It returns false if the object is malformed.
+func decodeAs[K any](d *decoder, j []byte, fields map[string]any, uses fieldUses) (*K, bool) {
+	k := new(K)
+	if !d.strictly(j, fields, k) {
+		return nil, false
+	}
+	d.unsupported(k, uses)
+	return k, true
+}
+
+// validate fills in the defaults of object and checks it.
+func validate[T any](object T, setDefaults func(T), check func(T) []spec.Finding) []spec.Finding {
+	setDefaults(object)
+	return check(object)
 }
 
 // merge takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.

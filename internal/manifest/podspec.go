@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -57,7 +58,7 @@ func (d *decoder) podSpec(at string, k *corev1.PodSpec) spec.PodSpec {
 	out := spec.PodSpec{
 		RestartPolicy: spec.RestartPolicy(k.RestartPolicy), TerminationGrace: spec.UnsetGrace,
 		NodeSelector: k.NodeSelector, Hostname: k.Hostname, HostNetwork: k.HostNetwork, HostPID: k.HostPID, HostIPC: k.HostIPC,
-		ShareProcessNamespace: k.ShareProcessNamespace != nil && *k.ShareProcessNamespace,
+		ShareProcessNamespace: is(k.ShareProcessNamespace),
 		DNSPolicy:             string(k.DNSPolicy), DNS: dnsConfig(k.DNSConfig),
 		DisableServiceLinks: k.EnableServiceLinks != nil && !*k.EnableServiceLinks,
 	}
@@ -66,7 +67,7 @@ func (d *decoder) podSpec(at string, k *corev1.PodSpec) spec.PodSpec {
 	}
 	if s := k.SecurityContext; s != nil {
 		out.Security = spec.PodSecurity{
-			RunAsUser: s.RunAsUser, RunAsGroup: s.RunAsGroup, RunAsNonRoot: s.RunAsNonRoot != nil && *s.RunAsNonRoot,
+			RunAsUser: s.RunAsUser, RunAsGroup: s.RunAsGroup, RunAsNonRoot: is(s.RunAsNonRoot),
 			SupplementalGroups: s.SupplementalGroups, FSGroup: s.FSGroup, Seccomp: d.seccomp(at, s.SeccompProfile),
 		}
 	}
@@ -80,9 +81,7 @@ func (d *decoder) podSpec(at string, k *corev1.PodSpec) spec.PodSpec {
 		volume := spec.Volume{Name: v.Name}
 		if h := v.HostPath; h != nil {
 			volume.HostPath = h.Path
-			if h.Type != nil {
-				volume.HostPathType = string(*h.Type)
-			}
+			volume.HostPathType = string(ptr.Deref(h.Type, ""))
 		}
 		d.oneSource(fmt.Sprintf("%s.volumes[%d]", at, i), &v.VolumeSource)
 		volume.Files = d.files(fmt.Sprintf("%s.volumes[%d]", at, i), &v.VolumeSource)
@@ -150,9 +149,7 @@ func (d *decoder) container(at string, k *corev1.Container, initial bool) spec.C
 	out.EnvFrom = d.envFrom(at+".envFrom", k.EnvFrom)
 	if l := k.Lifecycle; l != nil {
 		out.PostStart, out.PreStop = d.hook(at+".lifecycle.postStart", l.PostStart), d.hook(at+".lifecycle.preStop", l.PreStop)
-		if l.StopSignal != nil {
-			out.StopSignal = string(*l.StopSignal)
-		}
+		out.StopSignal = string(ptr.Deref(l.StopSignal, ""))
 	}
 	for i := range k.Env {
 		out.Env = append(out.Env, d.env(fmt.Sprintf("%s.env[%d]", at, i), &k.Env[i]))
@@ -166,7 +163,7 @@ func (d *decoder) container(at string, k *corev1.Container, initial bool) spec.C
 	if s := k.SecurityContext; s != nil {
 		out.Security = spec.ContainerSecurity{
 			RunAsUser: s.RunAsUser, RunAsGroup: s.RunAsGroup, RunAsNonRoot: s.RunAsNonRoot,
-			ReadOnlyRootFilesystem:   s.ReadOnlyRootFilesystem != nil && *s.ReadOnlyRootFilesystem,
+			ReadOnlyRootFilesystem:   is(s.ReadOnlyRootFilesystem),
 			AllowPrivilegeEscalation: s.AllowPrivilegeEscalation, Seccomp: d.seccomp(at, s.SeccompProfile),
 		}
 		if cs := s.Capabilities; cs != nil {
@@ -336,13 +333,7 @@ func (d *decoder) probe(at string, k *corev1.Probe) *spec.Probe {
 		out.TCP = &spec.TCPAction{Host: a.Host, Port: portRef(a.Port)}
 	}
 	if a := k.GRPC; a != nil {
-		out.GRPC = &spec.GRPCAction{Port: a.Port}
-		if a.Service != nil {
-			out.GRPC.Service = *a.Service
-		}
-		if a.Mode != nil {
-			out.GRPC.Mode = string(*a.Mode)
-		}
+		out.GRPC = &spec.GRPCAction{Port: a.Port, Service: ptr.Deref(a.Service, ""), Mode: string(ptr.Deref(a.Mode, ""))}
 	}
 	return out
 }
@@ -352,9 +343,7 @@ func httpAction(k *corev1.HTTPGetAction) *spec.HTTPAction {
 		return nil
 	}
 	out := &spec.HTTPAction{Scheme: string(k.Scheme), Host: k.Host, Port: portRef(k.Port), Path: k.Path}
-	if k.Protocol != nil {
-		out.Protocol = string(*k.Protocol)
-	}
+	out.Protocol = string(ptr.Deref(k.Protocol, ""))
 	for _, h := range k.HTTPHeaders {
 		out.Headers = append(out.Headers, spec.Header{Name: h.Name, Value: h.Value})
 	}

@@ -18,11 +18,8 @@ const (
 )
 
 var budgetFields = func() fieldUses {
-	f := fieldUses{}
-	f.set("", "apiVersion kind", converted)
+	f := objectFields()
 	f.set("", "status", harmless)
-	f.set("metadata", metaConverted, converted)
-	f.set("metadata", metaHarmless, harmless)
 	f.set("spec", budgetConverted, converted)
 	return f
 }()

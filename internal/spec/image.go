@@ -118,7 +118,5 @@ func (c *checker) termination(at string, k *Container) {
 	if p := k.TerminationMessagePath; p != "" && (path.Join("/", p) == "/" || strings.ContainsRune(p, 0)) {
 		c.add(at+".terminationMessagePath", Invalid, p, "must be the path of a file")
 	}
-	if p := k.TerminationMessagePolicy; p != "" && p != TerminationMessageFile && p != TerminationMessageFallbackToLogs {
-		c.add(at+".terminationMessagePolicy", NotSupported, p, `supported values: "File", "FallbackToLogsOnError"`)
-	}
+	c.among(at+".terminationMessagePolicy", k.TerminationMessagePolicy, TerminationMessageFile, TerminationMessageFallbackToLogs)
 }

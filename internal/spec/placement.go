@@ -575,11 +575,7 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 		name   string
 		policy NodePolicy
 	}{{"nodeAffinityPolicy", k.NodeAffinityPolicy}, {"nodeTaintsPolicy", k.NodeTaintsPolicy}} {
-		switch x.policy {
-		case "", PolicyHonor, PolicyIgnore:
-		default:
-			c.add(at+"."+x.name, NotSupported, string(x.policy), `supported values: "Honor", "Ignore"`)
-		}
+		c.among(at+"."+x.name, string(x.policy), string(PolicyHonor), string(PolicyIgnore))
 	}
 	c.matchLabelKeys(at, k)
 }

@@ -37,9 +37,7 @@ const (
 
 // seccomp checks the type of a filter of system calls; files of a node (Localhost) are none.
 func (c *checker) seccomp(at, name string) {
-	if name != "" && name != SeccompRuntimeDefault && name != SeccompUnconfined {
-		c.add(at+".type", NotSupported, name, `supported values: "`+SeccompRuntimeDefault+`", "`+SeccompUnconfined+`"`)
-	}
+	c.among(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
 }
 
 // id checks the number of a user or a group.

@@ -129,9 +129,7 @@ func (s *Service) Clone() *Service {
 
 // DefaultService fills in what was left out.
 func DefaultService(s *Service) {
-	if s.Namespace == "" {
-		s.Namespace = "default"
-	}
+	s.Namespace = cmp.Or(s.Namespace, "default")
 	s.Spec.Type, s.Spec.Affinity = cmp.Or(s.Spec.Type, ServiceClusterIP), cmp.Or(s.Spec.Affinity, AffinityNone)
 	s.Spec.AffinitySeconds = cmp.Or(s.Spec.AffinitySeconds, defaultAffinitySeconds)
 	if s.Spec.Affinity == AffinityNone {
@@ -147,12 +145,8 @@ func DefaultService(s *Service) {
 	}
 	for i := range s.Spec.Ports {
 		p := &s.Spec.Ports[i]
-		if p.Protocol == "" {
-			p.Protocol = "TCP"
-		}
-		if p.Target == (PortRef{}) {
-			p.Target.Number = p.Port
-		}
+		p.Protocol = cmp.Or(p.Protocol, "TCP")
+		p.Target = cmp.Or(p.Target, PortRef{Number: p.Port})
 	}
 }
 
@@ -182,9 +176,7 @@ func ValidateService(s *Service) []Finding {
 		if p.Name != "" || len(s.Spec.Ports) > 1 {
 			c.name(at+".name", p.Name, names)
 		}
-		if p.Port < 1 || p.Port > 65535 {
-			c.add(at+".port", Invalid, p.Port, "must be between 1 and 65535, inclusive")
-		}
+		c.portRef(at+".port", PortRef{Number: p.Port})
 		c.protocol(at+".protocol", p.Protocol)
 		c.portRef(at+".targetPort", p.Target)
 		if n := (number{p.Protocol, p.Port}); numbers[n] {

@@ -588,11 +588,7 @@ func (c *checker) mount(at string, m *Mount, volumes map[string]*Volume, paths m
 }
 
 func (c *checker) restart(at string, k *Container) {
-	switch k.RestartPolicy {
-	case "", RestartAlways, RestartOnFailure, RestartNever:
-	default:
-		c.add(at+".restartPolicy", NotSupported, string(k.RestartPolicy), `supported values: "Always", "OnFailure", "Never"`)
-	}
+	c.among(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
 	if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
 		c.add(at+".restartPolicy", Required, nil, "must specify restartPolicy when restart rules are used")
 	}
