@@ -346,6 +346,9 @@ func (x object) tryOut(ctx context.Context, c *client, replace bool) (outcome, i
 
 // create has the coordinator say what a creation would do; nothing is stored.
 func (x object) create(ctx context.Context, c *client) (outcome, item) {
+	if x.kind.writes.tries == nil {
+		return x.update(ctx, c, true)
+	}
 	would, warnings, err := x.kind.writes.tries(ctx, c, x.value)
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.kind != podKind {

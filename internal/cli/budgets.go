@@ -16,13 +16,10 @@ var budgetKind = &kind{
 		{"HEALTHY", true}, {"DESIRED", true}, {"EXPECTED", true}, {"SELECTOR", true},
 	},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.PodDisruptionBudget, string, error) {
+		return listItems(budgetItem, func(token string) ([]*musterv1.PodDisruptionBudget, listResponse, error) {
 			r, err := c.budgets.ListPodDisruptionBudgets(ctx, &musterv1.ListPodDisruptionBudgetsRequest{Filter: budgetFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetPodDisruptionBudgets(), r.GetNextPageToken(), err
+			return r.GetPodDisruptionBudgets(), r, err
 		})
-		return itemsOf(all, budgetItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.budgets.WatchPodDisruptionBudgets(ctx, &musterv1.WatchPodDisruptionBudgetsRequest{Filter: budgetFilter(q), Revision: revision})
@@ -35,12 +32,6 @@ var budgetKind = &kind{
 		return budgetItem(r.GetPodDisruptionBudget()), err
 	},
 	writes: &writer{
-		tries: func(ctx context.Context, c *client, object proto.Message) (item, []string, error) {
-			r, err := c.budgets.CreatePodDisruptionBudget(ctx, &musterv1.CreatePodDisruptionBudgetRequest{
-				PodDisruptionBudget: object.(*musterv1.PodDisruptionBudget), ValidateOnly: true,
-			})
-			return budgetItem(r.GetPodDisruptionBudget()), r.GetWarnings(), err
-		},
 		updates: func(ctx context.Context, c *client, object proto.Message, validateOnly bool) (item, musterv1.WriteResult, []string, error) {
 			r, err := c.budgets.UpdatePodDisruptionBudget(ctx, &musterv1.UpdatePodDisruptionBudgetRequest{
 				PodDisruptionBudget: object.(*musterv1.PodDisruptionBudget), AllowMissing: true, ValidateOnly: validateOnly,

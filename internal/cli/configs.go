@@ -22,13 +22,10 @@ var serviceKind = &kind{
 		{name: "NAME"}, {name: "TYPE"}, {name: "CLUSTER-IP"}, {name: "EXTERNAL-IP"}, {name: "PORT(S)"}, {name: "AGE"}, {"SELECTOR", true},
 	},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.Service, string, error) {
+		return listItems(serviceItem, func(token string) ([]*musterv1.Service, listResponse, error) {
 			r, err := c.services.ListServices(ctx, &musterv1.ListServicesRequest{Filter: serviceFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetServices(), r.GetNextPageToken(), err
+			return r.GetServices(), r, err
 		})
-		return itemsOf(all, serviceItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.services.WatchServices(ctx, &musterv1.WatchServicesRequest{Filter: serviceFilter(q), Revision: revision})
@@ -116,13 +113,10 @@ var endpointsKind = &kind{
 	title: "Endpoints", singular: "endpoints", plural: "endpoints", short: []string{"ep", "endpoint"}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "ENDPOINTS"}, {name: "AGE"}, {"NOT READY", true}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.Endpoints, string, error) {
+		return listItems(endpointsItem, func(token string) ([]*musterv1.Endpoints, listResponse, error) {
 			r, err := c.endpoints.ListEndpoints(ctx, &musterv1.ListEndpointsRequest{Filter: serviceFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetEndpoints(), r.GetNextPageToken(), err
+			return r.GetEndpoints(), r, err
 		})
-		return itemsOf(all, endpointsItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.endpoints.WatchEndpoints(ctx, &musterv1.WatchEndpointsRequest{Filter: serviceFilter(q), Revision: revision})
@@ -133,22 +127,16 @@ var endpointsKind = &kind{
 		return endpointsItem(r.GetEndpoints()), err
 	},
 	writes: &writer{
-		tries: func(ctx context.Context, c *client, object proto.Message) (item, []string, error) {
-			would, _, warnings, err := updateEndpoints(ctx, c, object, true)
-			return would, warnings, err
+		updates: func(ctx context.Context, c *client, object proto.Message, validateOnly bool) (item, musterv1.WriteResult, []string, error) {
+			req := &musterv1.UpdateEndpointsRequest{Endpoints: object.(*musterv1.Endpoints), AllowMissing: true, ValidateOnly: validateOnly}
+			r, err := c.endpoints.UpdateEndpoints(ctx, req)
+			return endpointsItem(r.GetEndpoints()), r.GetResult(), r.GetWarnings(), err
 		},
-		updates: updateEndpoints,
 		removes: func(ctx context.Context, c *client, namespace, name string) (string, error) {
 			r, err := c.endpoints.DeleteEndpoints(ctx, &musterv1.DeleteEndpointsRequest{Namespace: namespace, Name: name})
 			return r.GetEndpoints().GetMeta().GetUid(), err
 		},
 	},
-}
-
-func updateEndpoints(ctx context.Context, c *client, object proto.Message, dry bool) (item, musterv1.WriteResult, []string, error) {
-	req := &musterv1.UpdateEndpointsRequest{Endpoints: object.(*musterv1.Endpoints), AllowMissing: true, ValidateOnly: dry}
-	r, err := c.endpoints.UpdateEndpoints(ctx, req)
-	return endpointsItem(r.GetEndpoints()), r.GetResult(), r.GetWarnings(), err
 }
 
 // endpointAddresses returns IP:PORT for each port of an endpoint, or the IP if it has none.
@@ -190,24 +178,14 @@ func endpointsItem(e *musterv1.Endpoints) item {
 
 // endpointsValue groups the addresses by their ports, as Kubernetes does.
 func endpointsValue(e *musterv1.Endpoints) any {
-	portsOf := func(x *musterv1.Endpoint) []fields {
-		return each(x.GetPorts(), func(p *musterv1.EndpointPort) fields {
+	subsets := map[string]struct{ ports, ready, unready []fields }{}
+	for _, x := range e.GetEndpoints() {
+		ports := each(x.GetPorts(), func(p *musterv1.EndpointPort) fields {
 			return fields{"port": p.GetPort(), "protocol": p.GetProtocol()}.put("name", p.GetName())
 		})
-	}
-	type subset struct {
-		ports          []fields
-		ready, unready []fields
-	}
-	subsets := map[string]*subset{}
-	for _, x := range e.GetEndpoints() {
-		ports := portsOf(x)
 		key := fmt.Sprint(ports)
 		s := subsets[key]
-		if s == nil {
-			s = &subset{ports: ports}
-			subsets[key] = s
-		}
+		s.ports = ports
 		address := fields{"ip": x.GetIp()}.
 			put("hostname", x.GetHostname()).
 			put("nodeName", x.GetNode())
@@ -219,6 +197,7 @@ func endpointsValue(e *musterv1.Endpoints) any {
 		} else {
 			s.unready = append(s.unready, address)
 		}
+		subsets[key] = s
 	}
 	list := []fields{}
 	for _, key := range slices.Sorted(maps.Keys(subsets)) {
@@ -232,13 +211,10 @@ var configMapKind = &kind{
 	title: "ConfigMap", singular: "configmap", plural: "configmaps", short: []string{"cm"}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "DATA"}, {name: "AGE"}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.ConfigMap, string, error) {
+		return listItems(configMapItem, func(token string) ([]*musterv1.ConfigMap, listResponse, error) {
 			r, err := c.configMaps.ListConfigMaps(ctx, &musterv1.ListConfigMapsRequest{Filter: configFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetConfigMaps(), r.GetNextPageToken(), err
+			return r.GetConfigMaps(), r, err
 		})
-		return itemsOf(all, configMapItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.configMaps.WatchConfigMaps(ctx, &musterv1.WatchConfigMapsRequest{Filter: configFilter(q), Revision: revision})
@@ -249,10 +225,6 @@ var configMapKind = &kind{
 		return configMapItem(r.GetConfigMap()), err
 	},
 	writes: &writer{
-		tries: func(ctx context.Context, c *client, object proto.Message) (item, []string, error) {
-			r, err := c.configMaps.CreateConfigMap(ctx, &musterv1.CreateConfigMapRequest{ConfigMap: object.(*musterv1.ConfigMap), ValidateOnly: true})
-			return configMapItem(r.GetConfigMap()), r.GetWarnings(), err
-		},
 		updates: func(ctx context.Context, c *client, object proto.Message, validateOnly bool) (item, musterv1.WriteResult, []string, error) {
 			r, err := c.configMaps.UpdateConfigMap(ctx, &musterv1.UpdateConfigMapRequest{
 				ConfigMap: object.(*musterv1.ConfigMap), AllowMissing: true, ValidateOnly: validateOnly,
@@ -304,13 +276,10 @@ var secretKind = &kind{
 	title: "Secret", singular: "secret", plural: "secrets", short: []string{}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "TYPE"}, {name: "DATA"}, {name: "AGE"}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.Secret, string, error) {
+		return listItems(secretItem, func(token string) ([]*musterv1.Secret, listResponse, error) {
 			r, err := c.secrets.ListSecrets(ctx, &musterv1.ListSecretsRequest{Filter: configFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetSecrets(), r.GetNextPageToken(), err
+			return r.GetSecrets(), r, err
 		})
-		return itemsOf(all, secretItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.secrets.WatchSecrets(ctx, &musterv1.WatchSecretsRequest{Filter: configFilter(q), Revision: revision})
@@ -321,10 +290,6 @@ var secretKind = &kind{
 		return secretItem(r.GetSecret()), err
 	},
 	writes: &writer{
-		tries: func(ctx context.Context, c *client, object proto.Message) (item, []string, error) {
-			r, err := c.secrets.CreateSecret(ctx, &musterv1.CreateSecretRequest{Secret: object.(*musterv1.Secret), ValidateOnly: true})
-			return secretItem(r.GetSecret()), r.GetWarnings(), err
-		},
 		updates: func(ctx context.Context, c *client, object proto.Message, validateOnly bool) (item, musterv1.WriteResult, []string, error) {
 			r, err := c.secrets.UpdateSecret(ctx, &musterv1.UpdateSecretRequest{
 				Secret: object.(*musterv1.Secret), AllowMissing: true, ValidateOnly: validateOnly,

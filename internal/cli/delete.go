@@ -99,31 +99,9 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		fmt.Fprintln(o.world.Stderr, "--force changes nothing: --grace-period=0 alone kills at once, and --allow-second-copy gives up the fence")
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		targets, bad, err := o.readNames(ctx, d.files, d.ignoreMissing)
+		targets, bad, err := o.targets(ctx, c, named, d.files, d.ignoreMissing)
 		if err != nil {
 			return err
-		}
-		for _, n := range named {
-			if n.name != "" {
-				targets = append(targets, doomed{n.kind, o.namespace, n.name})
-				continue
-			}
-			q := query{namespace: o.namespace, selector: o.selector}
-			if !n.kind.namespaced {
-				q.namespace = ""
-			}
-			items, _, err := n.kind.list(ctx, c, q)
-			if err != nil {
-				return err
-			}
-			if len(items) == 0 {
-				if err := o.nothing([]objectName{n}, getFlags{}); err != nil {
-					return err
-				}
-			}
-			for _, i := range items {
-				targets = append(targets, doomed{n.kind, i.namespace, i.name})
-			}
 		}
 		if err := deleteAll(ctx, o, c, d, targets); err != nil || !bad {
 			return err

@@ -92,6 +92,7 @@ type kind struct {
 // writer stores the objects of one kind, as the messages of the API.
 type writer struct {
 	// tries has the coordinator check a creation without storing anything, and returns what would be stored.
+	// Only kinds that --replace can create again need it. For the others, a dry run of updates does the same.
 	tries func(ctx context.Context, c *client, object proto.Message) (would item, warnings []string, err error)
 	// updates creates or updates, or only checks that, and says what it did, and what is stored or would be.
 	updates func(ctx context.Context, c *client, object proto.Message, validateOnly bool) (would item, did musterv1.WriteResult, warnings []string, err error)
@@ -266,13 +267,21 @@ func pages[T any](list func(token string) (objects []T, next string, err error))
 
 const pageSize = 1000
 
-// itemsOf turns objects into items.
-func itemsOf[T any](objects []T, of func(T) item) []item {
-	items := make([]item, len(objects))
-	for i, o := range objects {
-		items[i] = of(o)
-	}
-	return items
+// listResponse is one page of stored objects.
+type listResponse interface {
+	GetNextPageToken() string
+	GetRevision() int64
+}
+
+// listItems returns the objects of all pages as items, and the newest revision of the pages.
+func listItems[T any](of func(T) item, list func(token string) ([]T, listResponse, error)) ([]item, int64, error) {
+	revision := int64(0)
+	all, err := pages(func(token string) ([]T, string, error) {
+		objects, r, err := list(token)
+		revision = max(revision, r.GetRevision())
+		return objects, r.GetNextPageToken(), err
+	})
+	return each(all, of), revision, err
 }
 
 // received is what the messages of all watches have in common.
@@ -309,7 +318,7 @@ var podKind = &kind{
 	columns: []column{{name: "NAME"}, {name: "READY"}, {name: "STATUS"}, {name: "RESTARTS"}, {name: "AGE"}, {"IP", true}, {"NODE", true}, {"FAILOVER", true}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		pods, revision, err := listPods(ctx, c, podFilter(q))
-		return itemsOf(pods, podItem), revision, err
+		return each(pods, podItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{Filter: podFilter(q), Revision: revision})
@@ -371,13 +380,10 @@ var deploymentKind = &kind{
 	title: "Deployment", singular: "deployment", plural: "deployments", short: []string{"deploy"}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "READY"}, {name: "UP-TO-DATE"}, {name: "AVAILABLE"}, {name: "AGE"}, {"CONTAINERS", true}, {"SELECTOR", true}, {"GUARD", true}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.Deployment, string, error) {
+		return listItems(deploymentItem, func(token string) ([]*musterv1.Deployment, listResponse, error) {
 			r, err := c.deployments.ListDeployments(ctx, &musterv1.ListDeploymentsRequest{Filter: deploymentFilter(q), PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetDeployments(), r.GetNextPageToken(), err
+			return r.GetDeployments(), r, err
 		})
-		return itemsOf(all, deploymentItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.deployments.WatchDeployments(ctx, &musterv1.WatchDeploymentsRequest{Filter: deploymentFilter(q), Revision: revision})
@@ -463,13 +469,10 @@ var nodeKind = &kind{
 	title: "Node", singular: "node", plural: "nodes", short: []string{"no"},
 	columns: []column{{name: "NAME"}, {name: "STATUS"}, {name: "LEASE"}, {name: "PODS"}, {name: "ISOLATION"}, {name: "AGE"}, {"ADDRESS", true}, {"MEMBER", true}, {"SINCE", true}, {"CAUSE", true}, {"VERSION", true}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
-		revision := int64(0)
-		all, err := pages(func(token string) ([]*musterv1.Node, string, error) {
+		return listItems(nodeItem, func(token string) ([]*musterv1.Node, listResponse, error) {
 			r, err := c.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: q.selector, PageSize: pageSize, PageToken: token})
-			revision = max(revision, r.GetRevision())
-			return r.GetNodes(), r.GetNextPageToken(), err
+			return r.GetNodes(), r, err
 		})
-		return itemsOf(all, nodeItem), revision, err
 	},
 	watches: func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
 		s, err := c.nodes.WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: q.selector, Name: q.name, Revision: revision})
@@ -517,7 +520,7 @@ var eventKind = &kind{
 	columns: []column{{name: "LAST SEEN"}, {name: "TYPE"}, {name: "REASON"}, {name: "OBJECT"}, {"COUNT", true}, {"SOURCE", true}, {name: "MESSAGE"}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		events, revision, err := listEvents(ctx, c, eventFilter(q))
-		items := itemsOf(events, eventItem)
+		items := each(events, eventItem)
 		// The filter's name is that of the object it happened to.
 		return slices.DeleteFunc(items, func(i item) bool { return q.name != "" && i.name != q.name }), revision, err
 	},
@@ -570,7 +573,7 @@ var memberKind = &kind{
 	columns: []column{{name: "NAME"}, {name: "STATE"}, {name: "ROLE"}, {name: "ADDRESS"}, {name: "SINCE"}, {"BOOT ID", true}},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		r, err := c.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{})
-		return slices.DeleteFunc(itemsOf(r.GetMembers(), memberItem), func(i item) bool { return q.name != "" && i.name != q.name }), 0, err
+		return slices.DeleteFunc(each(r.GetMembers(), memberItem), func(i item) bool { return q.name != "" && i.name != q.name }), 0, err
 	},
 }
 
@@ -590,7 +593,7 @@ var probeKind = &kind{
 			r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: probeFilter(q), PageSize: pageSize, PageToken: token})
 			return r.GetProbes(), r.GetNextPageToken(), err
 		})
-		return itemsOf(all, probeItem), 0, err
+		return each(all, probeItem), 0, err
 	},
 	watches: func(ctx context.Context, c *client, q query, _ int64) (func() (change, error), error) {
 		s, err := c.probes.WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: probeFilter(q)})
@@ -641,7 +644,7 @@ var failoverKind = &kind{
 	},
 	lists: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		r, err := c.cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{Namespace: q.namespace, Pod: q.name})
-		return itemsOf(r.GetFailovers(), failoverItem), 0, err
+		return each(r.GetFailovers(), failoverItem), 0, err
 	},
 }
 

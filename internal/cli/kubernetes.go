@@ -35,8 +35,8 @@ func (f fields) put(name string, value any) fields {
 }
 
 // each makes a list; nil of none.
-func each[T any](in []T, of func(T) fields) []fields {
-	var out []fields
+func each[T, U any](in []T, of func(T) U) []U {
+	var out []U
 	for _, x := range in {
 		out = append(out, of(x))
 	}

@@ -149,7 +149,7 @@ func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []stri
 		}
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		targets, bad, err := o.targets(ctx, c, objects, f.files)
+		targets, bad, err := o.targets(ctx, c, objects, f.files, false)
 		if err != nil {
 			return err
 		}
@@ -188,10 +188,11 @@ func (o *options) checkChoice(verb string, objects []objectName, all bool) error
 
 // targets are the objects that are meant, by name, selector or file. bad is true when a file's object could not be
 // understood, which has been told.
-func (o *options) targets(ctx context.Context, c *client, objects []objectName, files []string) (targets []doomed, bad bool, err error) {
+func (o *options) targets(
+	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
+) (targets []doomed, bad bool, err error) {
 	if len(files) > 0 {
-		targets, bad, err = o.readNames(ctx, files, false)
-		return targets, bad, err
+		return o.readNames(ctx, files, ignoreMissing)
 	}
 	for _, obj := range objects {
 		if obj.name != "" {
