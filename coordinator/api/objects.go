@@ -108,24 +108,18 @@ func (s *objects[T, M]) list(f filter, size int32, token string) (all []M, next 
 	if err != nil {
 		return nil, "", 0, err
 	}
-	type found struct {
-		name     spec.ObjectName
-		value    *T
-		revision int64
-	}
 	v := s.deps.Cache.View()
-	var matching []found
-	for _, n := range s.names(v) {
-		if value, rev, ok := store.Get[*T](v, s.key(n)); ok && match(s.meta(value)) {
-			matching = append(matching, found{n, value, rev})
-		}
-	}
-	matching, next, err = page(matching, func(f *found) string { return sortKey(f.name.Namespace, f.name.Name) }, size, token)
+	matching := slices.DeleteFunc(s.names(v), func(n spec.ObjectName) bool {
+		value, _, ok := store.Get[*T](v, s.key(n))
+		return !ok || !match(s.meta(value))
+	})
+	matching, next, err = page(matching, func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }, size, token)
 	if err != nil {
 		return nil, "", 0, err
 	}
-	for _, f := range matching {
-		all = append(all, s.at(f.value, f.revision))
+	for _, n := range matching {
+		value, rev, _ := store.Get[*T](v, s.key(n))
+		all = append(all, s.at(value, rev))
 	}
 	return all, next, v.Revision(), nil
 }

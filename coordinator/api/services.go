@@ -81,18 +81,12 @@ func (a *API) UpgradeServices(ctx context.Context) {
 
 func (s *serviceService) GetService(_ context.Context, req *musterv1.GetServiceRequest) (*musterv1.GetServiceResponse, error) {
 	pb, err := s.get(req.GetNamespace(), req.GetName())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.GetServiceResponse{Service: pb}, nil
+	return &musterv1.GetServiceResponse{Service: pb}, err
 }
 
 func (s *serviceService) ListServices(_ context.Context, req *musterv1.ListServicesRequest) (*musterv1.ListServicesResponse, error) {
 	all, next, revision, err := s.list(req.GetFilter(), req.GetPageSize(), req.GetPageToken())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.ListServicesResponse{Services: all, NextPageToken: next, Revision: revision}, nil
+	return &musterv1.ListServicesResponse{Services: all, NextPageToken: next, Revision: revision}, err
 }
 
 func (s *serviceService) WatchServices(req *musterv1.WatchServicesRequest, stream musterv1.ServiceService_WatchServicesServer) error {
@@ -103,24 +97,15 @@ func (s *serviceService) WatchServices(req *musterv1.WatchServicesRequest, strea
 
 func (s *serviceService) CreateService(ctx context.Context, req *musterv1.CreateServiceRequest) (*musterv1.CreateServiceResponse, error) {
 	pb, warnings, err := s.create(ctx, req.GetService(), req.Service != nil, req.GetValidateOnly())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.CreateServiceResponse{Service: pb, Warnings: warnings}, nil
+	return &musterv1.CreateServiceResponse{Service: pb, Warnings: warnings}, err
 }
 
 func (s *serviceService) UpdateService(ctx context.Context, req *musterv1.UpdateServiceRequest) (*musterv1.UpdateServiceResponse, error) {
 	pb, result, warnings, err := s.update(ctx, req.GetService(), req.Service != nil, req.GetAllowMissing(), req.GetValidateOnly())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.UpdateServiceResponse{Service: pb, Result: result, Warnings: warnings}, nil
+	return &musterv1.UpdateServiceResponse{Service: pb, Result: result, Warnings: warnings}, err
 }
 
 func (s *serviceService) DeleteService(ctx context.Context, req *musterv1.DeleteServiceRequest) (*musterv1.DeleteServiceResponse, error) {
 	pb, err := s.remove(ctx, req.GetNamespace(), req.GetName(), req.GetUid())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.DeleteServiceResponse{Service: pb}, nil
+	return &musterv1.DeleteServiceResponse{Service: pb}, err
 }

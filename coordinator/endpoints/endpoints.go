@@ -42,13 +42,12 @@ type label struct{ namespace, key, value string }
 
 // entry is one Service with the pods behind it.
 type entry struct {
-	service  *spec.Service      // nil if only written exists
-	written  *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
-	route    *spec.ServiceRoute // cached for all sessions; nil after a change
-	indexed  label              // its key in Table.selecting
-	revision int64
-	members  map[string]backend // by the pod's name
-	changed  int64              // the newest revision that any of it follows from
+	service *spec.Service      // nil if only written exists
+	written *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
+	route   *spec.ServiceRoute // cached for all sessions; nil after a change
+	indexed label              // its key in Table.selecting
+	members map[string]backend // by the pod's name
+	changed int64              // the newest revision that any of it follows from
 }
 
 // Table knows the endpoints of all Services. Its methods may be called from any goroutine.
@@ -94,12 +93,7 @@ func (t *Table) Run(ctx context.Context) error {
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	dirty := map[spec.ObjectName]bool{}
-	for namespace, all := range t.services {
-		for name := range all {
-			dirty[spec.ObjectName{Namespace: namespace, Name: name}] = true
-		}
-	}
+	dirty := t.namesLocked()
 	t.services, t.pods, t.byNode = map[string]map[string]*entry{}, map[string]map[string]*member{}, map[string]map[spec.ObjectName]bool{}
 	t.labelled, t.selecting = map[label]map[string]*member{}, map[label]map[string]*entry{}
 	for _, family := range []store.Family{store.Services, store.Endpoints} {
@@ -115,6 +109,16 @@ func (t *Table) fill(v *store.View) {
 		close(t.filled)
 	}
 	t.tellLocked(dirty)
+}
+
+func (t *Table) namesLocked() map[spec.ObjectName]bool {
+	names := map[spec.ObjectName]bool{}
+	for namespace, all := range t.services {
+		for name := range all {
+			names[spec.ObjectName{Namespace: namespace, Name: name}] = true
+		}
+	}
+	return names
 }
 
 // Wait returns once the table knows everything; it fails only when ctx ends. Before, it would seem that there are no Services.
@@ -162,10 +166,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	if st.PodIP == "" || st.Phase.Final() {
 		return m
 	}
-	hostname := p.Spec.Hostname
-	if hostname == "" {
-		hostname = p.Name
-	}
+	hostname := cmp.Or(p.Spec.Hostname, p.Name)
 	m.endpoint.Endpoint = spec.Endpoint{
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
@@ -284,7 +285,7 @@ func (t *Table) serviceLocked(v *store.View, name spec.ObjectName, dirty map[spe
 		}
 		return
 	}
-	e := &entry{service: s, written: written, revision: revision, changed: changed}
+	e := &entry{service: s, written: written, changed: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
 	if s == nil || !s.Spec.SelectsPods() {
@@ -333,7 +334,7 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	default:
 		return out, false
 	}
-	out.Revision = max(e.revision, e.changed)
+	out.Revision = e.changed
 	return out, true
 }
 
@@ -395,10 +396,8 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 // targetPort returns the number of a target port. The first endpoint resolves a named one; without endpoints it is the Service's port.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
-		for _, has := range endpoints[i].Ports {
-			if has.Name == p.Name {
-				return has.Port
-			}
+		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {
+			return port
 		}
 	}
 	return cmp.Or(p.Target.Number, p.Port)
@@ -431,23 +430,16 @@ func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revisio
 
 // Watch hears of Services whose endpoints may have changed.
 type Watch struct {
-	t *Table
-	c chan struct{}
-
-	mu    sync.Mutex
-	dirty map[spec.ObjectName]bool
+	t     *Table
+	c     chan struct{}
+	dirty map[spec.ObjectName]bool // guarded by t.mu
 }
 
 // Watch begins a watch, to which everything that is there counts as changed. It has to be closed.
 func (t *Table) Watch() *Watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	w := &Watch{t: t, c: make(chan struct{}, 1), dirty: map[spec.ObjectName]bool{}}
-	for namespace, all := range t.services {
-		for name := range all {
-			w.dirty[spec.ObjectName{Namespace: namespace, Name: name}] = true
-		}
-	}
+	w := &Watch{t: t, c: make(chan struct{}, 1), dirty: t.namesLocked()}
 	t.watches[w] = true
 	return w
 }
@@ -466,14 +458,12 @@ func (w *Watch) C() <-chan struct{} { return w.c }
 // the table is at.
 func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	w.t.mu.Lock()
-	revision := w.t.revision
+	dirty, revision := w.dirty, w.t.revision
+	w.dirty = map[spec.ObjectName]bool{}
 	w.t.mu.Unlock()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	names := slices.SortedFunc(maps.Keys(w.dirty), func(a, b spec.ObjectName) int {
+	names := slices.SortedFunc(maps.Keys(dirty), func(a, b spec.ObjectName) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
-	w.dirty = map[spec.ObjectName]bool{}
 	return names, revision
 }
 
@@ -482,9 +472,7 @@ func (t *Table) tellLocked(dirty map[spec.ObjectName]bool) {
 		return
 	}
 	for w := range t.watches {
-		w.mu.Lock()
 		maps.Copy(w.dirty, dirty)
-		w.mu.Unlock()
 		select {
 		case w.c <- struct{}{}:
 		default:

@@ -62,10 +62,13 @@ func EndpointsFromProto(pb *musterv1.Endpoints) (*spec.Endpoints, error) {
 
 func endpointsFromProto(all []*musterv1.Endpoint) (out []spec.Endpoint) {
 	for _, e := range all {
-		out = append(out, spec.Endpoint{
+		x := spec.Endpoint{
 			IP: e.GetIp(), Ready: e.GetReady(), Pod: e.GetPod(), PodUID: e.GetPodUid(), Hostname: e.GetHostname(), Node: e.GetNode(),
-			Ports: endpointPortsFromProto(e.GetPorts()),
-		})
+		}
+		for _, p := range e.GetPorts() {
+			x.Ports = append(x.Ports, spec.EndpointPort{Name: p.GetName(), Protocol: p.GetProtocol(), Port: p.GetPort()})
+		}
+		out = append(out, x)
 	}
 	return out
 }
@@ -73,22 +76,10 @@ func endpointsFromProto(all []*musterv1.Endpoint) (out []spec.Endpoint) {
 func endpointsToProto(all []spec.Endpoint) (out []*musterv1.Endpoint) {
 	for _, e := range all {
 		pb := &musterv1.Endpoint{Ip: e.IP, Ready: e.Ready, Pod: e.Pod, PodUid: e.PodUID, Hostname: e.Hostname, Node: e.Node}
-		pb.Ports = endpointPortsToProto(e.Ports)
+		for _, p := range e.Ports {
+			pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
+		}
 		out = append(out, pb)
-	}
-	return out
-}
-
-func endpointPortsToProto(all []spec.EndpointPort) (out []*musterv1.EndpointPort) {
-	for _, p := range all {
-		out = append(out, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
-	}
-	return out
-}
-
-func endpointPortsFromProto(all []*musterv1.EndpointPort) (out []spec.EndpointPort) {
-	for _, p := range all {
-		out = append(out, spec.EndpointPort{Name: p.GetName(), Protocol: p.GetProtocol(), Port: p.GetPort()})
 	}
 	return out
 }
