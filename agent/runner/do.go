@@ -222,9 +222,19 @@ func ports(p *spec.Pod) (all []int32) {
 	return all
 }
 
-// rootlessHint explains the usual failure of an image that expects to be root.
-const rootlessHint = "The container starts as root, but under an agent of an ordinary user it can't switch users or chown files: " +
-	"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
+// failureHint explains the usual reason why a container with an image fails on this kind of node; empty if there is none.
+func (r *Runner) failureHint(p *spec.Pod, uid int) string {
+	switch {
+	case uid == 0 && r.cfg.Isolation == container.IsolationUser:
+		return "The container starts as root, but under an agent of an ordinary user it can't switch users or chown files: " +
+			"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
+	case !slices.ContainsFunc(ports(p), func(port int32) bool { return port < 1024 }):
+	case r.cfg.Isolation == container.IsolationUser, r.userNamespace(p) && !r.cfg.PodNetwork:
+		return "The pod shares the node's network, where it can't bind ports below 1024: " +
+			"if it failed for that reason, use a higher port or run the agent as root with --network host-gw"
+	}
+	return ""
+}
 
 // start starts an instance. hint is its pod.Result.FailureHint.
 func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action) (c container.Container, hint string, err error) {
@@ -251,13 +261,8 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 			return c, "", err
 		}
 	}
-	if img != nil && cfg.UID == 0 && r.cfg.Isolation == container.IsolationUser {
-		hint = rootlessHint
-	}
-	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
-		if err := r.save(ctx, h); err != nil {
-			return c, "", misconfigured{fmt.Errorf("record the start of container %s: %w", a.Container, err)}
-		}
+	if img != nil {
+		hint = r.failureHint(w.Pod, cfg.UID)
 	}
 	cfg.Attempt = a.Attempt
 	c, err = r.deps.Runtime.StartContainer(ctx, h.ref, cfg)

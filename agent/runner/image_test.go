@@ -117,3 +117,26 @@ func TestRootOfAnImageIsRefusedOnceImagesAreIgnored(t *testing.T) {
 		t.Errorf("got %v, want a refusal that names --allow-privileged-pods", err)
 	}
 }
+
+func TestFailureHintNamesWhatTheNodeLacks(t *testing.T) {
+	const full, user = container.IsolationFull, container.IsolationUser
+	for _, tt := range []struct {
+		node Config
+		uid  int
+		port int32
+		want string
+	}{
+		{Config{Isolation: user}, 0, 8080, "runAsUser"},
+		{Config{Isolation: user}, 101, 80, "below 1024"},
+		{Config{Isolation: user}, 101, 8080, ""},
+		{Config{Isolation: full}, 0, 80, "below 1024"},
+		{Config{Isolation: full, PodNetwork: true}, 0, 80, ""},
+		{Config{Isolation: full, AllowPrivileged: true}, 0, 80, ""},
+	} {
+		p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Ports: []spec.Port{{Number: tt.port}}}}}}
+		r := &Runner{cfg: tt.node, deps: Deps{Runtime: &containertest.Fake{Store: struct{ container.Images }{}}}}
+		if got := r.failureHint(p, tt.uid); !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+			t.Errorf("isolation %s, user %d, port %d: got %q, want %q", tt.node.Isolation, tt.uid, tt.port, got, tt.want)
+		}
+	}
+}
