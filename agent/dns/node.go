@@ -34,7 +34,7 @@ func nodeResolv(files []string, ownNetwork bool) string {
 	return first
 }
 
-// reachable tells whether any name server is not on loopback.
+// reachable reports whether any name server is not on loopback.
 func reachable(resolv []byte) bool {
 	for lines := bufio.NewScanner(bytes.NewReader(resolv)); lines.Scan(); {
 		words := strings.Fields(lines.Text())

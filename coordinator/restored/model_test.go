@@ -126,7 +126,7 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 			}
 		}
 		if len(w.Rewrites(v, []*fleet.Pod{&p})) != 0 {
-			t.Fatal("a fenced binding is written anew before all leases are over")
+			t.Fatal("a fenced binding is written again before all leases are over")
 		}
 		now = w.until
 		rewritten := len(w.Rewrites(v, []*fleet.Pod{&p})) == 1

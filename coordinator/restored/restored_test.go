@@ -211,19 +211,19 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 		}
 		write(store.Txn{Then: []store.Write{{Key: Key, Value: value}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Fatalf("%d are written anew before their node has spoken", n)
+			t.Fatalf("%d are written again before their node has spoken", n)
 		}
 		w.Take(cache.View(), "n1", nil)
 		fenced := pod.Clone() // since it was bound: it may have moved as fenced after the snapshot
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
-			t.Errorf("%d that were made fenced are written anew before the wait is over", n)
+			t.Errorf("%d that were made fenced are written again before the wait is over", n)
 		}
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: pod}}})
 		txns := w.Rewrites(cache.View(), pods(cache.View()))
 		if len(txns) != 1 {
-			t.Fatalf("%d are written anew when their node does not hold them, want 1", len(txns))
+			t.Fatalf("%d are written again when their node does not hold them, want 1", len(txns))
 		}
 		epoch = write(txns[0])
 		if p := pods(cache.View())[0]; !w.May(cache.View(), p) || len(w.Rewrites(cache.View(), pods(cache.View()))) != 0 {

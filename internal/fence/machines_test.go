@@ -72,7 +72,7 @@ func TestOwnerAdmits(t *testing.T) {
 		{"no other boot while an earlier run's lease may live", open, 111 * time.Second, from(8, "i", "c"), ErrNameTaken},
 		{"another boot when it is over", open, 112 * time.Second, from(8, "i", "c"), nil},
 		{"no other instance while the lease may live", open, 111 * time.Second, from(1, "j", "b"), ErrNameTaken},
-		{"another instance, which numbers anew, when it is over", open, 112 * time.Second, from(1, "j", "b"), nil},
+		{"another instance, which numbers again, when it is over", open, 112 * time.Second, from(1, "j", "b"), nil},
 		{"the hold's longer lease is waited for", with(func(r *Record) { r.TTL = HoldTTL }), 243 * time.Second, from(8, "i", "c"), ErrNameTaken},
 		{"what remains of a sealed lease is waited for", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
 			103 * time.Second, from(1, "j", "b"), ErrNameTaken},
