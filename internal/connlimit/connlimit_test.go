@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 )
@@ -20,9 +21,11 @@ func (r remote) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(r.at
 
 // crowd is a Limit with connections, of which the test knows when the server has read an error.
 type crowd struct {
-	limit  *Limit
+	limit *Limit
+	peers map[string]net.Conn
+
+	mu     sync.Mutex // for the readers; the test reads after synctest.Wait
 	closed []string
-	peers  map[string]net.Conn
 }
 
 // connect adds a connection that the server reads from until it fails.
@@ -35,7 +38,9 @@ func (c *crowd) connect(name, from string) *Conn {
 	conn := c.limit.Add(remote{ours, from})
 	go func() {
 		_, _ = io.Copy(io.Discard, conn)
+		c.mu.Lock()
 		c.closed = append(c.closed, name)
+		c.mu.Unlock()
 		conn.Close()
 	}()
 	synctest.Wait()
@@ -107,8 +112,7 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 					c.connect(n, "10.0.0.1")
 				}
 				row.do(c)
-				slices.Sort(c.closed)
-				if got := strings.Join(c.closed, " "); got != row.closed {
+				if got := strings.Join(slices.Sorted(slices.Values(c.closed)), " "); got != row.closed {
 					t.Errorf("closed: %q, want %q", got, row.closed)
 				}
 				c.end(t)
