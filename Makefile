@@ -46,7 +46,7 @@ test-user: build ## as root: run the tests with real clusters once more as an or
 
 .PHONY: test-race
 test-race: ## run the short tests under the race detector (needs a C compiler)
-	CGO_ENABLED=1 go test -race -short $(rest)
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test -race -short $(rest)
 
 .PHONY: model
 model: ## explore the fence's model: 300,000 seeded histories

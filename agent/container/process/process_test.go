@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"testing"
 	"time"
@@ -74,6 +73,9 @@ func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
 	if os.Geteuid() != 0 || os.Getenv(ordinary) != "" {
 		t.Skip("the tests run as an ordinary user already")
 	}
+	if testing.Short() {
+		t.Skip("repeats all tests")
+	}
 	dir, err := os.MkdirTemp("", "muster-ordinary-")
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +94,7 @@ func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
 	}
 	env := []string{ordinary + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
 	env = append(env, "CI="+os.Getenv("CI"))
-	args := []string{"-test.short=" + strconv.FormatBool(testing.Short())}
+	var args []string
 	if end, ok := t.Deadline(); ok { // what hangs there is told before this test's own time is over
 		args = append(args, "-test.timeout="+(time.Until(end)*9/10).String())
 	}
