@@ -264,6 +264,11 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 	if img != nil {
 		hint = r.failureHint(w.Pod, cfg.UID)
 	}
+	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
+		if err := r.save(ctx, h); err != nil {
+			return c, "", misconfigured{fmt.Errorf("record the start of container %s: %w", a.Container, err)}
+		}
+	}
 	cfg.Attempt = a.Attempt
 	c, err = r.deps.Runtime.StartContainer(ctx, h.ref, cfg)
 	return c, hint, err
