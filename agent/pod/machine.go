@@ -397,7 +397,7 @@ func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
 	if s.Exists && expired && !m.fenceOf.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.fenced, m.fenceOf, m.news = true, s.CreatedAt, true
 		if !m.spent(w) {
-			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned anew", "")
+			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned again", "")
 		}
 	}
 	if w.stopping() || m.spent(w) { // removing a sandbox ends its supervisor, and neither pod gets a new one

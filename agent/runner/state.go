@@ -103,7 +103,7 @@ func (r *Runner) load() error {
 		h.guard.take(rec.Guard)
 		h.status, h.stopped, h.durable = rec.Memory.Status, rec.Memory.Stopped, rec.Memory.Stopped
 		if h.fenced = rec.Memory.Fenced; h.fenced {
-			r.deps.Log.Info("pod waits to be assigned anew", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
+			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}
 	for _, h := range r.pods { // the agent before this one may have ended between writing this and doing so
