@@ -8,13 +8,13 @@ import (
 	"syscall"
 
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/cli"
+	"github.com/musterhq/muster/cmd/muster/client"
 )
 
 func main() {
 	supervisor.CloseInheritedOnExec()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	status := cli.Main(ctx, os.Args[1:], cli.Process())
+	status := client.Main(ctx, os.Args[1:], client.Process())
 	stop()
 	os.Exit(status)
 }

@@ -1,0 +1,177 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"sigs.k8s.io/yaml"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+)
+
+func configCommand(o *options) *cobra.Command {
+	view := &cobra.Command{
+		Use: "view", Short: "Show the client config without its keys", Args: cobra.NoArgs,
+		Example: "  muster config view",
+		RunE: func(*cobra.Command, []string) error {
+			conf, _, err := o.loadConfig()
+			if err != nil {
+				return err
+			}
+			for i := range conf.Contexts {
+				conf.Contexts[i].Key = "REDACTED"
+			}
+			b, err := yaml.Marshal(conf)
+			if err == nil {
+				_, err = o.world.Stdout.Write(b)
+			}
+			return err
+		},
+	}
+	contexts := &cobra.Command{
+		Use: "get-contexts", Short: "List the contexts; * marks the current one", Args: cobra.NoArgs,
+		Example: "  muster config get-contexts",
+		RunE: func(*cobra.Command, []string) error {
+			conf, _, err := o.loadConfig()
+			if err != nil {
+				return err
+			}
+			current, err := conf.Context(o.contextName())
+			if err != nil {
+				current = clientconfig.Context{} // none is current, which is no obstacle to listing them
+			}
+			rows := [][]string{}
+			for _, c := range conf.Contexts {
+				mark := ""
+				if c.Name == current.Name {
+					mark = "*"
+				}
+				rows = append(rows, []string{mark, c.Name, c.Server, orDefault(c.Namespace)})
+			}
+			return table(o.world.Stdout, []string{"CURRENT", "NAME", "SERVER", "NAMESPACE"}, rows)
+		},
+	}
+	use := &cobra.Command{
+		Use: "use-context NAME", Short: "Make a context the current one", Args: cobra.ExactArgs(1),
+		Example: "  muster config use-context dev",
+		RunE: func(_ *cobra.Command, args []string) error {
+			conf, path, err := o.loadConfig()
+			if err != nil {
+				return err
+			}
+			if _, err := conf.Context(args[0]); err != nil {
+				return fmt.Errorf("%s: %w", path, err)
+			}
+			conf.CurrentContext = args[0]
+			if err := conf.Save(path); err != nil {
+				return err
+			}
+			fmt.Fprintf(o.world.Stdout, "current context is now %q\n", args[0])
+			return nil
+		},
+	}
+	role := ""
+	export := &cobra.Command{
+		Use: "export DIR", Short: "Write ca.pem, cert.pem and key.pem, for grpcurl and programs of your own", Args: cobra.ExactArgs(1),
+		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
+			"  muster config export --role viewer /etc/prometheus/muster     # a new certificate, which may only read",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			target, err := o.target()
+			if err == nil && role != "" {
+				target, err = o.issue(cmd.Context(), target, role)
+			}
+			if err != nil {
+				return err
+			}
+			return o.export(target, args[0])
+		},
+	}
+	export.Flags().StringVar(&role, "role", "", "viewer, editor or admin: write a new certificate of this role, valid for a year (default: the context's own)")
+	for _, c := range []*cobra.Command{view, contexts, use, export} {
+		c.Flags().StringVar(&o.config, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
+		c.Flags().StringVar(&o.context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
+	}
+	return parent("config", "Show and change which cluster is meant", view, contexts, use, export)
+}
+
+func orDefault(namespace string) string {
+	if namespace == "" {
+		return "default"
+	}
+	return namespace
+}
+
+func (o *options) loadConfig() (*clientconfig.Config, string, error) {
+	path, _ := o.configPath()
+	conf, err := clientconfig.Load(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, path, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
+	}
+	return conf, path, err
+}
+
+// issue returns the context with a new key and certificate of a role. Only administrators get one.
+func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
+	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
+	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
+		return target, usagef("--role %s: want viewer, editor or admin", role)
+	}
+	key, err := identity.NewKey()
+	if err != nil {
+		return target, err
+	}
+	csr, err := identity.Request(key, role)
+	if err != nil {
+		return target, err
+	}
+	err = o.with(ctx, func(ctx context.Context, c *client) error {
+		r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(time.Minute), Uses: 1})
+		if err != nil {
+			return err
+		}
+		token, err := identity.ParseToken(r.GetToken())
+		if err != nil {
+			return err
+		}
+		login, err := c.cluster.Login(ctx, &musterv1.LoginRequest{TokenId: token.ID, Secret: token.Secret, Csr: csr})
+		if err != nil {
+			return err
+		}
+		creds, err := identity.NewCredentials(key, login.GetCertificate(), login.GetCa())
+		if err != nil {
+			return err
+		}
+		ca, cert, private, err := creds.PEM()
+		target.CA, target.Certificate, target.Key = string(ca), string(cert), string(private)
+		return err
+	})
+	return target, err
+}
+
+func (o *options) export(target clientconfig.Context, dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	for _, f := range []struct{ name, text string }{{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}} {
+		path := filepath.Join(dir, f.name)
+		if err := os.WriteFile(path, []byte(f.text), 0o600); err != nil {
+			return err
+		}
+		if err := os.Chmod(path, 0o600); err != nil { // where it was there before
+			return err
+		}
+	}
+	fmt.Fprintf(o.world.Stdout, "grpcurl -cacert %s -cert %s -key %s %s list\n",
+		filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), target.Server)
+	return nil
+}

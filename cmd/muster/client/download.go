@@ -1,0 +1,41 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+)
+
+// downloadTimeout limits the download of one manifest, which has at most 16 MiB.
+const downloadTimeout = time.Minute
+
+// httpsOnly refuses plain HTTP, also after a redirect: a manifest is code that the cluster runs.
+type httpsOnly struct{ next http.RoundTripper }
+
+func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.URL.Scheme != "https" {
+		return nil, errors.New("only https:// is supported")
+	}
+	return t.next.RoundTrip(req)
+}
+
+// download reads a manifest from a URL. The source's name omits the user and the query, which may be credentials.
+func download(ctx context.Context, transport http.RoundTripper, address string) (source, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+	if err != nil {
+		return source{}, fmt.Errorf("-f: %w", err)
+	}
+	name := req.URL.Scheme + "://" + req.URL.Host + req.URL.EscapedPath()
+	resp, err := (&http.Client{Transport: httpsOnly{transport}, Timeout: downloadTimeout}).Do(req)
+	if err != nil {
+		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err)) // the *url.Error repeats the whole URL
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return source{}, fmt.Errorf("-f %s: HTTP status %d %s", name, resp.StatusCode, http.StatusText(resp.StatusCode))
+	}
+	text, err := readAll(name, resp.Body)
+	return source{name, text}, err
+}

@@ -1,0 +1,30 @@
+package client
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+func TestDownloadNeedsHTTPSAndHidesCredentials(t *testing.T) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/app.yaml", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "kind: Pod") })
+	mux.Handle("/latest", http.RedirectHandler("/app.yaml", http.StatusFound))
+	mux.Handle("/plain", http.RedirectHandler("http://127.0.0.1:1/app.yaml", http.StatusFound))
+	server := httptest.NewTLSServer(mux)
+	defer server.Close()
+	for path, want := range map[string]string{"/latest": "kind: Pod", "/missing": "404", "/plain": "only https://"} {
+		s, err := download(t.Context(), server.Client().Transport, server.URL+path+"?token=secret")
+		if got := fmt.Sprint(s.name, string(s.text), err); !strings.Contains(got, want) || strings.Contains(got, "secret") {
+			t.Errorf("%s: got %q, want %q", path, got, want)
+		}
+	}
+	s := newShell(t, newFake())
+	for _, verb := range []string{"apply", "diff", "delete"} {
+		if a := s.run(verb, "-f", server.URL+"/app.yaml"); a.status == 0 || !strings.Contains(a.stderr, "certificate") {
+			t.Errorf("%s from an untrusted server: exit %d, %q", verb, a.status, a.stderr)
+		}
+	}
+}

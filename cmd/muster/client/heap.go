@@ -1,0 +1,91 @@
+package client
+
+import (
+	"bytes"
+	"math"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// serverGC is how much the heap of an agent or coordinator may grow between collections, in percent: a calm one leaves little
+// garbage, so that it collects seldom, and what it keeps of its probes and pods costs half as much besides itself, not as much again.
+const serverGC = 50
+
+// sparing has this process hold less memory for a little more processor time, unless GOGC says otherwise.
+func sparing(w World) {
+	if w.Getenv("GOGC") == "" {
+		debug.SetGCPercent(serverGC)
+	}
+}
+
+const (
+	// beginningGC is serverGC while a coordinator reads its store and its agents come back: a fleet waits, and each collection goes
+	// through all that has been read.
+	beginningGC = 200
+	// heapPerStore is how much heap there is at most for each byte of the store's file, until a coordinator is calm.
+	heapPerStore = 14
+	// hugeFrom is how large a store's file is, in bytes, that is worth the trouble.
+	hugeFrom = 16 << 20
+)
+
+// heap is a coordinator's: coordinator.Config has it.
+type heap struct {
+	world World
+
+	mu sync.Mutex
+	// huge is where huge pages were asked for: no object, for what is there belongs to the heap.
+	huge, size uintptr
+}
+
+// Read implements coordinator.Heap. It has the heap that will be needed made of huge pages. Go leaves that to the system, and most give
+// them only to who asks; with pages of 4 KiB, a third of the time that a large store takes is spent on getting them.
+func (h *heap) Read(store int64) {
+	if h.world.Getenv("GOGC") == "" {
+		debug.SetGCPercent(beginningGC)
+	}
+	if store < hugeFrom || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugeWhenAsked() {
+		return
+	}
+	size := int(store) * heapPerStore
+	// Memory that there isn't would be the end of the process.
+	probe, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	if err != nil || unix.Munmap(probe) != nil {
+		return
+	}
+	// The heap gets addresses for it and no memory, and keeps them when it is collected. A builder's room is not zeroed, as a slice's may be.
+	var room strings.Builder
+	room.Grow(size)
+	room.WriteByte(0)
+	first := unsafe.StringData(room.String())
+	if unix.Madvise(unsafe.Slice(first, size), unix.MADV_HUGEPAGE) == nil {
+		h.mu.Lock()
+		h.huge, h.size = uintptr(unsafe.Pointer(first)), uintptr(size)
+		h.mu.Unlock()
+	}
+	runtime.KeepAlive(first)
+	room.Reset()
+	runtime.GC()
+}
+
+// hugeWhenAsked tells whether the kernel gives huge pages to who asks, and to nobody else.
+func hugeWhenAsked() bool {
+	b, err := os.ReadFile("/sys/kernel/mm/transparent_hugepage/enabled")
+	return err == nil && bytes.Contains(b, []byte("[madvise]"))
+}
+
+// Calm implements coordinator.Heap. What the heap gives back from here on is not to be made into huge pages again.
+func (h *heap) Calm() {
+	h.mu.Lock()
+	if h.size > 0 {
+		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.huge, h.size, unix.MADV_NOHUGEPAGE) // it goes on as well with them
+		h.size = 0
+	}
+	h.mu.Unlock()
+	sparing(h.world)
+}

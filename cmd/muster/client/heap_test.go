@@ -1,0 +1,80 @@
+package client
+
+import (
+	"bufio"
+	"fmt"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"testing"
+)
+
+// vmFlags are those of the mapping that has the address, as /proc/self/smaps says.
+func vmFlags(t *testing.T, address uintptr) []string {
+	t.Helper()
+	f, err := os.Open("/proc/self/smaps")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	within := false
+	for lines := bufio.NewScanner(f); lines.Scan(); {
+		var from, to uintptr
+		if n, _ := fmt.Sscanf(lines.Text(), "%x-%x ", &from, &to); n == 2 {
+			within = from <= address && address < to
+		}
+		if flags, ok := strings.CutPrefix(lines.Text(), "VmFlags: "); ok && within {
+			return strings.Fields(flags)
+		}
+	}
+	t.Fatalf("no mapping has %x", address)
+	return nil
+}
+
+func resident(t *testing.T) int64 {
+	t.Helper()
+	b, err := os.ReadFile("/proc/self/statm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all, pages int64
+	if _, err := fmt.Sscan(string(b), &all, &pages); err != nil {
+		t.Fatal(err)
+	}
+	return pages * int64(os.Getpagesize())
+}
+
+func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *testing.T) {
+	defer debug.SetGCPercent(debug.SetGCPercent(100))
+	h := &heap{world: World{Getenv: func(string) string { return "" }}}
+	h.Read(hugeFrom - 1)
+	if h.size != 0 {
+		t.Errorf("%d bytes for a small store", h.size)
+	}
+	for range 40 { // a heap that has been used has room that is not clean
+		_ = strings.Repeat("x", 10<<20)
+	}
+	runtime.GC()
+	before := resident(t)
+	const store = 64 << 20
+	h.Read(store)
+	if more := resident(t) - before; more > store && !testing.Short() { // the race detector, which notes all addresses, tests shortly
+		t.Errorf("%d bytes more are resident", more)
+	}
+	if !hugeWhenAsked() {
+		if h.size != 0 {
+			t.Errorf("%d bytes were asked for where the kernel does not wait to be asked", h.size)
+		}
+		return
+	}
+	address := h.huge + h.size/2
+	if flags := vmFlags(t, address); h.size != store*heapPerStore || !strings.Contains(strings.Join(flags, " "), "hg") {
+		t.Errorf("%d bytes with the flags %v", h.size, flags)
+	}
+	h.Calm()
+	h.Calm() // of another run
+	if flags := vmFlags(t, address); strings.Contains(strings.Join(flags, " "), "hg") {
+		t.Errorf("calm, with the flags %v", flags)
+	}
+}
