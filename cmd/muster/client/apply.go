@@ -297,7 +297,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 	if err := x.replaceable(ctx, c); err != nil {
 		return outcome{err: err}
 	}
-	t := doomed{x.kind, x.namespace, x.name}
+	t := objectRef{x.kind, x.namespace, x.name}
 	uid, err := deleteOne(ctx, nil, c, deleteFlags{}, t)
 	if err != nil && !isCode(err, codes.NotFound) {
 		return outcome{err: err}

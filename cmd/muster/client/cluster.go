@@ -127,7 +127,7 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	return o.with(ctx, func(ctx context.Context, c *client) error {
 		for _, name := range names {
 			if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
-				return doomed{deploymentKind, o.namespace, name}.named(err)
+				return objectRef{deploymentKind, o.namespace, name}.named(err)
 			}
 			fmt.Fprintf(o.world.Stdout, "deployment/%s: restarts go on, one at a time\n", name)
 		}
@@ -151,7 +151,7 @@ func moveCommand(o *options) *cobra.Command {
 			}
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
 				if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
-					return doomed{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.named(err)
 				}
 				result := "moving"
 				if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
@@ -223,7 +223,7 @@ func cordonCommand(o *options, off bool) *cobra.Command {
 func setCordon(ctx context.Context, o *options, c *client, name, verb string, off bool) error {
 	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
-		return doomed{nodeKind, "", name}.named(err)
+		return objectRef{nodeKind, "", name}.named(err)
 	}
 	n := r.GetNode()
 	if n.GetUnschedulable() == off {

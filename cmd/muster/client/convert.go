@@ -91,7 +91,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 
 // readNames reads which objects manifests name, whether they could be stored or not. bad is true when a name could not
 // be read, which has been told. So it is for a refused kind, unless ignoreMissing is set.
-func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []doomed, bad bool, err error) {
+func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []objectRef, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {
 		return nil, false, err
@@ -115,7 +115,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 			fmt.Fprintf(o.world.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)
 			bad = true
 		default:
-			targets = append(targets, doomed{k, namespace, f.Name})
+			targets = append(targets, objectRef{k, namespace, f.Name})
 		}
 	}
 	return targets, bad, nil

@@ -54,8 +54,8 @@ func deleteCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// doomed is one object to delete.
-type doomed struct {
+// objectRef is one object to delete.
+type objectRef struct {
 	kind            *kind
 	namespace, name string
 }
@@ -114,10 +114,10 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 const deletesAtOnce = 16
 
 // deleteAll asks for every deletion first and then waits for all of them.
-func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []doomed) error {
+func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []objectRef) error {
 	failed := false
 	type going struct {
-		doomed
+		objectRef
 		uid string
 	}
 	uids, errs := make([]string, len(targets)), make([]error, len(targets))
@@ -144,7 +144,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 	}
 	for _, w := range waiting {
 		if d.wait {
-			if err := untilGone(ctx, c, w.doomed, w.uid); err != nil {
+			if err := untilGone(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still there after --timeout %v; its deletion goes on: \"muster describe %s %s\" says what it waits for",
 						w.kind.singular, w.name, o.timeout, w.kind.singular, w.name)
@@ -161,14 +161,14 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 }
 
 // named puts our own words in place of the coordinator's where the object is not there.
-func (t doomed) named(err error) error {
+func (t objectRef) named(err error) error {
 	if isCode(err, codes.NotFound) {
 		return t.kind.missing(t.namespace, t.name)
 	}
 	return err
 }
 
-func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t doomed) (uid string, err error) {
+func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t objectRef) (uid string, err error) {
 	var grace *durationpb.Duration
 	if d.graceSet {
 		grace = durationpb.New(time.Duration(d.grace) * time.Second)
@@ -220,7 +220,7 @@ func selectorOf(d *musterv1.Deployment) string {
 }
 
 // untilGone returns once the object, or the one of that uid where it is known, is no longer there.
-func untilGone(ctx context.Context, c *client, t doomed, uid string) error {
+func untilGone(ctx context.Context, c *client, t objectRef, uid string) error {
 	q := query{namespace: t.namespace, name: t.name}
 	if !t.kind.namespaced {
 		q.namespace = ""

@@ -60,7 +60,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 				}
 			}
 			for _, n := range names {
-				text, err := describe(ctx, c, doomed{obj.kind, n.namespace, n.name})
+				text, err := describe(ctx, c, objectRef{obj.kind, n.namespace, n.name})
 				if err != nil {
 					return err
 				}
@@ -77,7 +77,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 	})
 }
 
-func describe(ctx context.Context, c *client, t doomed) (string, error) {
+func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	var d description
 	events := &musterv1.EventFilter{Namespace: t.namespace, Kind: t.kind.title, Name: t.name}
 	switch t.kind {
@@ -166,7 +166,7 @@ func describe(ctx context.Context, c *client, t doomed) (string, error) {
 }
 
 // probeStates are what is believed of a pod's probes, by container and kind.
-func probeStates(ctx context.Context, c *client, t doomed) (map[string]*musterv1.ProbeState, error) {
+func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
 	all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
 		r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize, PageToken: token})
 		return r.GetProbes(), r.GetNextPageToken(), err

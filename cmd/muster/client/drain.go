@@ -106,7 +106,7 @@ func (d *drain) cordon(ctx context.Context) error {
 	}
 	r, err := d.c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
 	if err != nil {
-		return doomed{nodeKind, "", d.node}.named(err)
+		return objectRef{nodeKind, "", d.node}.named(err)
 	}
 	done := "cordoned"
 	if r.GetNode().GetUnschedulable() {

@@ -140,7 +140,7 @@ func (o *options) execError(ctx context.Context, c *client, start *musterv1.Exec
 	switch reason.Of(err) {
 	case reason.NotFound:
 		if _, perr := podKind.get(ctx, c, start.GetNamespace(), start.GetName()); perr != nil {
-			return doomed{podKind, start.GetNamespace(), start.GetName()}.named(err)
+			return objectRef{podKind, start.GetNamespace(), start.GetName()}.named(err)
 		}
 	case reason.CannotStart:
 		fmt.Fprintln(o.world.Stderr, explain(err))

@@ -143,7 +143,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 	case deploymentKind:
 		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: t.name})
 		if err != nil {
-			return nil, nil, doomed{deploymentKind, o.namespace, t.name}.named(err)
+			return nil, nil, objectRef{deploymentKind, o.namespace, t.name}.named(err)
 		}
 		uid := r.GetDeployment().GetMeta().GetUid()
 		pod, err := o.anyOf(ctx, c, t, selectorOf(r.GetDeployment()), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid })
@@ -151,7 +151,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 	case serviceKind:
 		r, err := c.services.GetService(ctx, &musterv1.GetServiceRequest{Namespace: o.namespace, Name: t.name})
 		if err != nil {
-			return nil, nil, doomed{serviceKind, o.namespace, t.name}.named(err)
+			return nil, nil, objectRef{serviceKind, o.namespace, t.name}.named(err)
 		}
 		selector := r.GetService().GetSpec().GetSelector()
 		if len(selector) == 0 {
@@ -165,7 +165,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 	}
 	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: t.name})
 	if err != nil {
-		return nil, nil, doomed{podKind, o.namespace, t.name}.named(err)
+		return nil, nil, objectRef{podKind, o.namespace, t.name}.named(err)
 	}
 	return r.GetPod(), ports, running(r.GetPod())
 }
@@ -366,7 +366,7 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		return
 	}
 	if reason.Of(err) == reason.NotFound {
-		f.stop(doomed{podKind, f.namespace, f.pod}.named(err))
+		f.stop(objectRef{podKind, f.namespace, f.pod}.named(err))
 		return
 	}
 	f.say(f.world.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, explain(err))

@@ -190,13 +190,13 @@ func (o *options) checkChoice(verb string, objects []objectName, all bool) error
 // understood, which has been told.
 func (o *options) targets(
 	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
-) (targets []doomed, bad bool, err error) {
+) (targets []objectRef, bad bool, err error) {
 	if len(files) > 0 {
 		return o.readNames(ctx, files, ignoreMissing)
 	}
 	for _, obj := range objects {
 		if obj.name != "" {
-			targets = append(targets, doomed{obj.kind, o.namespace, obj.name})
+			targets = append(targets, objectRef{obj.kind, o.namespace, obj.name})
 			continue
 		}
 		q, err := o.query(obj.kind, getFlags{})
@@ -213,7 +213,7 @@ func (o *options) targets(
 			}
 		}
 		for _, i := range items {
-			targets = append(targets, doomed{obj.kind, i.namespace, i.name})
+			targets = append(targets, objectRef{obj.kind, i.namespace, i.name})
 		}
 	}
 	return targets, false, nil
@@ -232,7 +232,7 @@ func (e *hasOtherError) Error() string {
 var errSame = errors.New("nothing to change")
 
 // mark changes one object, and says what that did.
-func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, changes []markChange, t doomed) error {
+func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, changes []markChange, t objectRef) error {
 	ref := t.kind.singular + "/" + t.name
 	var after map[string]string
 	var missing []string
@@ -314,7 +314,7 @@ const maxEdits = 10
 
 // edit reads an object, has change make what it likes of its metadata, and stores it; where somebody else was faster, all
 // over again. An error of change ends it. stored is shown what has become of it.
-func edit(ctx context.Context, c *client, t doomed, change, stored func(*musterv1.ObjectMeta) error) error {
+func edit(ctx context.Context, c *client, t objectRef, change, stored func(*musterv1.ObjectMeta) error) error {
 	for try := 1; ; try++ {
 		m, err := t.kind.edits(ctx, c, t.namespace, t.name, change)
 		switch {

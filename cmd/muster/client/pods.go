@@ -72,7 +72,7 @@ func copyLogs(ctx context.Context, o *options, c *client, req *musterv1.ReadPodL
 			// A container that is not there is NotFound too.
 			if reason.Of(err) == reason.NotFound {
 				if _, perr := podKind.get(ctx, c, req.GetNamespace(), req.GetName()); perr != nil {
-					return doomed{podKind, req.GetNamespace(), req.GetName()}.named(err)
+					return objectRef{podKind, req.GetNamespace(), req.GetName()}.named(err)
 				}
 			}
 			return err
@@ -103,7 +103,7 @@ func probeCommand(o *options) *cobra.Command {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
 				r, err := c.probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Namespace: o.namespace, Pod: name, Container: container, Kind: probe, Limit: limit})
 				if err != nil {
-					return doomed{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.named(err)
 				}
 				return printHistory(o.world.Stdout, o.output, r.GetResults())
 			})

@@ -112,7 +112,7 @@ func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.O
 func (o *options) lintPods(ctx context.Context, c *client, names []string) error {
 	var all []unwise
 	for _, name := range names {
-		t := doomed{podKind, o.namespace, name}
+		t := objectRef{podKind, o.namespace, name}
 		r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
 			return t.named(err)

@@ -56,7 +56,7 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 			return nil
 		}
 		if err != nil {
-			return doomed{podKind, req.GetNamespace(), req.GetPod()}.named(err)
+			return objectRef{podKind, req.GetNamespace(), req.GetPod()}.named(err)
 		}
 		if n := m.GetDropped(); n > 0 {
 			fmt.Fprintf(o.world.Stderr, "%d attempts dropped: what reads this is too slow\n", n)

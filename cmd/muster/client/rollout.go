@@ -169,7 +169,7 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
 	r, err := c.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name})
 	if err != nil {
-		return nil, doomed{deploymentKind, o.namespace, name}.named(err)
+		return nil, objectRef{deploymentKind, o.namespace, name}.named(err)
 	}
 	if len(r.GetRevisions()) == 0 {
 		return nil, fmt.Errorf("no rollout history found for deployment %q", name)

@@ -80,7 +80,7 @@ func changeDeployment(ctx context.Context, o *options, c *client, name string, c
 	for tries := 1; ; tries++ {
 		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
-			return false, doomed{deploymentKind, o.namespace, name}.named(err)
+			return false, objectRef{deploymentKind, o.namespace, name}.named(err)
 		}
 		d := r.GetDeployment()
 		before := proto.CloneOf(d)

@@ -105,7 +105,7 @@ func parseTaint(word string) (taintChange, error) {
 func setTaints(ctx context.Context, o *options, c *client, name string, changes []taintChange, overwrite bool) error {
 	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
-		return doomed{nodeKind, "", name}.named(err)
+		return objectRef{nodeKind, "", name}.named(err)
 	}
 	n := r.GetNode()
 	taints, err := wire.TaintsFromProto(n.GetTaints())

@@ -169,7 +169,7 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 		if err != nil {
 			return err
 		}
-		tell := &teller{o: o, order: order, said: map[doomed]string{}}
+		tell := &teller{o: o, order: order, said: map[objectRef]string{}}
 		g, ctx := errgroup.WithContext(ctx)
 		for _, group := range groups {
 			g.Go(func() error { return group.run(ctx, c, w, tell) })
@@ -201,13 +201,13 @@ type waitGroup struct {
 	any bool
 	// pending are those that are not as they should be, with the uid that was seen; lost are those that cannot be any more,
 	// and why.
-	pending map[doomed]string
-	lost    map[doomed]error
-	there   map[doomed]bool
+	pending map[objectRef]string
+	lost    map[objectRef]error
+	there   map[objectRef]bool
 }
 
 // waitGroups names every object that is meant, and the watches that show them.
-func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects []objectName) (groups []*waitGroup, order []doomed, err error) {
+func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
 	byKind := map[*kind]*waitGroup{}
 	for _, obj := range objects {
 		q, err := o.query(obj.kind, getFlags{})
@@ -216,12 +216,12 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects
 		}
 		g := byKind[obj.kind]
 		if g == nil {
-			g = &waitGroup{kind: obj.kind, query: q, pending: map[doomed]string{}, lost: map[doomed]error{}, there: map[doomed]bool{}}
+			g = &waitGroup{kind: obj.kind, query: q, pending: map[objectRef]string{}, lost: map[objectRef]error{}, there: map[objectRef]bool{}}
 			byKind[obj.kind] = g
 			groups = append(groups, g)
 		}
 		add := func(namespace, name string) {
-			t := doomed{obj.kind, namespace, name}
+			t := objectRef{obj.kind, namespace, name}
 			if _, twice := g.pending[t]; !twice {
 				g.pending[t] = ""
 				order = append(order, t)
@@ -282,7 +282,7 @@ func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 
 // see looks at one object that has changed.
 func (g *waitGroup) see(w *waiting, ch change, tell *teller) error {
-	t := doomed{g.kind, ch.item.namespace, ch.item.name}
+	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
 	uid, meant := g.pending[t]
 	deleted := ch.what == musterv1.ChangeType_CHANGE_TYPE_DELETED
 	if !deleted && g.any {
@@ -335,7 +335,7 @@ func (g *waitGroup) synced(w *waiting, tell *teller) {
 	}
 }
 
-func (g *waitGroup) done(t doomed, word string, tell *teller) {
+func (g *waitGroup) done(t objectRef, word string, tell *teller) {
 	delete(g.pending, t)
 	tell.say(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
 }
@@ -370,19 +370,19 @@ func (g *waitGroup) problems(w *waiting, timeout time.Duration) (lines []string)
 type teller struct {
 	o     *options
 	mu    sync.Mutex
-	order []doomed
+	order []objectRef
 	// said is what is to be said of an object, which may be nothing.
-	said map[doomed]string
+	said map[objectRef]string
 }
 
 // add names one more.
-func (l *teller) add(t doomed) {
+func (l *teller) add(t objectRef) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.order = append(l.order, t)
 }
 
-func (l *teller) say(t doomed, line string) {
+func (l *teller) say(t objectRef, line string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.said[t] = line

@@ -31,7 +31,7 @@ func whyCommand(o *options) *cobra.Command {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
 				r, err := c.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
 				if err != nil {
-					return doomed{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.named(err)
 				}
 				return printStory(o.world.Stdout, o.output, r.GetStory())
 			})
