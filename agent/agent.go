@@ -467,7 +467,7 @@ func newInstance() string {
 func (a *Agent) facts(
 	address *address, listens func() datadir.Addresses, mode string, info container.Info, images imageMode, inventory *inventory,
 	keeper *guard.Client, room *room, services *services, instance string,
-) func() spec.NodeFacts {
+) func() spec.NodeInfo {
 	var uts unix.Utsname
 	kernel := ""
 	if unix.Uname(&uts) == nil {
@@ -475,9 +475,9 @@ func (a *Agent) facts(
 	}
 	mayMount := runner.MayMount(a.cfg.HostPathAllow)
 	allocatable := spec.ResourceList{MilliCPU: int64(cpus()) * 1000, MemoryBytes: memoryBytes()}
-	return func() spec.NodeFacts {
+	return func() spec.NodeInfo {
 		keep, at := keeper.Info(), listens()
-		f := spec.NodeFacts{
+		f := spec.NodeInfo{
 			Address: address.String(), GuardAddress: at.Guard, GossipAddress: at.Gossip, HTTPAddress: at.HTTP,
 			Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable, MaxPods: container.MaxPods, Runtimes: []string{"process"},
 			Isolation: info.Isolation, Images: images.mode, NoImages: images.reason, BootID: supervisor.BootID(), Instance: instance,

@@ -86,7 +86,7 @@ func (p *pods) Logs(ctx context.Context, uid, name string, previous bool, o sess
 	return absent(p.Runner.Logs(ctx, uid, name, runner.LogOptions{LogOptions: container.LogOptions(o), Previous: previous}, w))
 }
 
-func (p *pods) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerEvidence, error) {
+func (p *pods) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	all, err := p.Runner.Evidence(ctx, uid, name)
 	return all, absent(err)
 }
@@ -195,7 +195,7 @@ func probesLate(events *event.Recorder, node string) func(spec.ProbeLateness) {
 		}
 		events.Record(ref, spec.EventWarning, "ProbesLate", fmt.Sprintf(
 			"Probes are asked late, %d of the last %d and up to %v: the agent has too little of the processor, or too many probes. "+
-				"All are asked more seldom; none is taken for failed that was not asked", l.Late, l.Begun, l.Most.Round(10*time.Millisecond)))
+				"All are asked more seldom; none is taken for failed that was not asked", l.Late, l.Started, l.Max.Round(10*time.Millisecond)))
 	}
 }
 

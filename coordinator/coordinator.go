@@ -183,7 +183,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	if err != nil {
 		return err
 	}
-	codec := wire.Codec{Secrets: secrets, Specs: &wire.Specs{}}
+	codec := wire.Codec{Secrets: secrets, Specs: &wire.SpecCache{}}
 	var db *etcd.Store
 	var claim *serving.Claim
 	if c.cfg.Etcd != nil {
@@ -636,7 +636,7 @@ func suffix() string {
 func seeds(v *store.View) []string {
 	var out []string
 	for rec := range v.All(store.NodeFacts) {
-		if a := rec.Value.(*spec.NodeFacts).GossipAddress; a != "" && len(out) < 16 {
+		if a := rec.Value.(*spec.NodeInfo).GossipAddress; a != "" && len(out) < 16 {
 			out = append(out, a)
 		}
 	}

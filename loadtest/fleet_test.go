@@ -127,7 +127,7 @@ func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 		"deleted": {func(a *session.Assigned) { a.Pod.DeleteTime = time.Now() }, true},
 		"stopped": {func(a *session.Assigned) { a.Stop = true }, true},
 	} {
-		p := &simulatedPods{held: map[string]spec.HeldStatus{}, more: make(chan struct{}, 1), believe: func(spec.ProbeState) {}}
+		p := &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), believe: func(spec.ProbeState) {}}
 		assign := func(end func(*session.Assigned)) {
 			a := session.Assigned{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
 			end(&a)

@@ -112,8 +112,8 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
-	a := &simulated{maxPods: int32(maxPods), pods: &simulatedPods{held: map[string]spec.HeldStatus{}, more: make(chan struct{}, 1), since: time.Now()}, lease: &simulatedLease{sessions: time.Now().UnixMilli()}}
-	facts := spec.NodeFacts{
+	a := &simulated{maxPods: int32(maxPods), pods: &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), since: time.Now()}, lease: &simulatedLease{sessions: time.Now().UnixMilli()}}
+	facts := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50}, Runtimes: []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: run},
@@ -122,7 +122,7 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 		a.room = a.maxPods
 	}
 	a.session = session.New(session.Config{
-		Node: node, Life: fence.Life{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeFacts {
+		Node: node, Life: fence.Life{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			facts.MaxPods = a.room
@@ -223,7 +223,7 @@ func (l *simulatedLease) again() time.Time {
 // simulatedPods are pods that run as soon as they are assigned.
 type simulatedPods struct {
 	mu   sync.Mutex
-	held map[string]spec.HeldStatus
+	held map[string]spec.ReportedStatus
 	// ids are the held pods' probes; version rises with each change of them.
 	ids     []spec.ProbeID
 	version int
@@ -231,7 +231,7 @@ type simulatedPods struct {
 	since   time.Time
 	believe func(spec.ProbeState)
 	// fresh are statuses that were not told yet, more is signalled when there are some.
-	fresh []spec.HeldStatus
+	fresh []spec.ReportedStatus
 	more  chan struct{}
 }
 
@@ -255,7 +255,7 @@ func (p *simulatedPods) Assign(a session.Assignments) {
 		if was, known := p.held[at.Pod.UID]; known && was.Epoch == at.Epoch && was.Stopped == stop {
 			continue // it runs on as it did
 		}
-		status := spec.HeldStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: running(at.Pod, now)}
+		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: running(at.Pod, now)}
 		if _, known := p.held[at.Pod.UID]; !known {
 			for _, c := range at.Pod.Spec.AllContainers() {
 				for kind, probe := range map[spec.ProbeKind]*spec.Probe{spec.Liveness: c.Liveness, spec.Readiness: c.Readiness, spec.Startup: c.Startup} {
@@ -285,13 +285,13 @@ func (p *simulatedPods) dropLocked(uid string) {
 	p.ids = slices.DeleteFunc(p.ids, func(id spec.ProbeID) bool { return id.PodUID == uid })
 }
 
-func (p *simulatedPods) Guard([]spec.PodGuard) {}
-func (p *simulatedPods) CutOff()               {}
+func (p *simulatedPods) Guard([]spec.RestartPermit) {}
+func (p *simulatedPods) CutOff()                    {}
 
 // NextRestarts has nothing to say: these pods never fail.
-func (p *simulatedPods) Holdings(context.Context) []spec.Holding { return nil }
+func (p *simulatedPods) Holdings(context.Context) []spec.LocalPod { return nil }
 
-func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.RestartWord, error) {
+func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	if all {
 		return nil, nil
 	}
@@ -314,18 +314,18 @@ func running(p *spec.Pod, since time.Time) spec.PodStatus {
 	return s
 }
 
-func (p *simulatedPods) All(context.Context) ([]spec.HeldStatus, bool) {
+func (p *simulatedPods) All(context.Context) ([]spec.ReportedStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.fresh = nil
-	var all []spec.HeldStatus
+	var all []spec.ReportedStatus
 	for _, s := range p.held {
 		all = append(all, s)
 	}
 	return all, true
 }
 
-func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.HeldStatus, error) {
+func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
 	for {
 		p.mu.Lock()
 		out := p.fresh[:min(n, len(p.fresh))]
@@ -378,7 +378,7 @@ func (p *simulatedPods) Logs(context.Context, string, string, bool, session.LogO
 	return errSimulated
 }
 
-func (p *simulatedPods) Evidence(context.Context, string, string) ([]spec.ContainerEvidence, error) {
+func (p *simulatedPods) Evidence(context.Context, string, string) ([]spec.ContainerHistory, error) {
 	return nil, errSimulated
 }
 

@@ -40,13 +40,13 @@ func (c *container) ends(in *Instance) {
 	if n := len(c.Ends); n > 0 && c.Ends[n-1].Attempt >= in.Attempt {
 		return
 	}
-	end := spec.InstanceEnd{Terminated: *terminated(in), Attempt: in.Attempt}
+	end := spec.TerminationRecord{Terminated: *terminated(in), Attempt: in.Attempt}
 	if s := c.Stop; s != nil && s.Instance == in.ID {
 		end.Probe, end.HookFailed, end.Why, end.StopTime, end.Grace, end.Attempts = s.Probe, s.Hook, s.Why, s.Time, s.Grace, s.Attempts
 	}
 	c.Stop, c.owesMemory = nil, in.Reason == reasonOOMKilled
 	// A new array: Memory may have given the old one away.
-	c.Ends = append(append([]spec.InstanceEnd(nil), c.Ends[max(0, len(c.Ends)-spec.KeptEnds+1):]...), end)
+	c.Ends = append(append([]spec.TerminationRecord(nil), c.Ends[max(0, len(c.Ends)-spec.MaxTerminationRecords+1):]...), end)
 }
 
 // Keep answers Asked: the attempts of the instance that was asked for, oldest first, of which the newest are kept; or its memory.
@@ -58,13 +58,13 @@ func (m *Machine) Keep(a Asked, attempts []spec.Attempt, memory int64, at time.T
 	if a.Probe != 0 {
 		if c.Stop != nil && c.Stop.Instance == a.Instance {
 			s := *c.Stop
-			s.Attempts = attempts[max(0, len(attempts)-spec.KeptEndAttempts):]
+			s.Attempts = attempts[max(0, len(attempts)-spec.MaxRecordedAttempts):]
 			c.Stop = &s
 		}
 		return
 	}
 	if n := len(c.Ends); n > 0 && c.Ends[n-1].ID == a.Instance && memory > 0 {
-		c.Ends = append([]spec.InstanceEnd(nil), c.Ends...)
+		c.Ends = append([]spec.TerminationRecord(nil), c.Ends...)
 		c.Ends[n-1].MemoryBytes, c.Ends[n-1].MemoryTime = memory, wall(at)
 	}
 }
@@ -83,12 +83,12 @@ func (m *Machine) askMemory(plan *Plan) {
 const reasonOOMKilled = "OOMKilled"
 
 // Evidence is what is kept of a container at a moment; nil for one that there is not.
-func (m *Machine) Evidence(now time.Time, name string) *spec.ContainerEvidence {
+func (m *Machine) Evidence(now time.Time, name string) *spec.ContainerHistory {
 	c := m.containers[name]
 	if c == nil {
 		return nil
 	}
-	e := &spec.ContainerEvidence{Container: name, Ends: c.Ends, Backoff: c.Backoff.Delay}
+	e := &spec.ContainerHistory{Container: name, Terminations: c.Ends, Backoff: c.Backoff.Delay}
 	if c.running() && now.Sub(c.Backoff.Stamp) > BackoffReset {
 		e.Backoff = 0
 	}
@@ -103,7 +103,7 @@ func (m *Machine) Evidence(now time.Time, name string) *spec.ContainerEvidence {
 // DropAttempts gives up the attempts that are kept with ends, for a record that would become too large.
 func (m *Memory) DropAttempts() {
 	for name, cm := range m.Containers {
-		ends := append([]spec.InstanceEnd(nil), cm.Ends...)
+		ends := append([]spec.TerminationRecord(nil), cm.Ends...)
 		for i := range ends {
 			ends[i].Attempts = nil
 		}

@@ -30,7 +30,7 @@ func TestWhatLedToAKillIsKeptWithTheEnd(t *testing.T) {
 		t.Fatalf("asked %+v, want %+v", plan.Asked, want)
 	}
 	var attempts []spec.Attempt
-	for i := range spec.KeptEndAttempts + 3 {
+	for i := range spec.MaxRecordedAttempts + 3 {
 		attempts = append(attempts, spec.Attempt{Start: now.Add(time.Duration(i)), Instance: "i0"})
 	}
 	m.Keep(plan.Asked[0], attempts, 0, time.Time{})
@@ -41,15 +41,15 @@ func TestWhatLedToAKillIsKeptWithTheEnd(t *testing.T) {
 	s.Instances = []Instance{in}
 	m.Decide(now.Add(3*time.Second), w, *s)
 	e := m.Evidence(now.Add(3*time.Second), "c")
-	if len(e.Ends) != 1 {
-		t.Fatalf("%d ends are kept", len(e.Ends))
+	if len(e.Terminations) != 1 {
+		t.Fatalf("%d ends are kept", len(e.Terminations))
 	}
-	end := e.Ends[0]
+	end := e.Terminations[0]
 	if end.Probe != spec.Liveness || end.Grace != 30*time.Second || !end.StopTime.Equal(now) || end.ExitCode != 143 || !strings.Contains(end.Why, "failed liveness probe") {
 		t.Errorf("kept %+v", end)
 	}
-	if n := len(end.Attempts); n != spec.KeptEndAttempts || !end.Attempts[n-1].Start.Equal(attempts[len(attempts)-1].Start) {
-		t.Errorf("%d attempts are kept, want the newest %d", n, spec.KeptEndAttempts)
+	if n := len(end.Attempts); n != spec.MaxRecordedAttempts || !end.Attempts[n-1].Start.Equal(attempts[len(attempts)-1].Start) {
+		t.Errorf("%d attempts are kept, want the newest %d", n, spec.MaxRecordedAttempts)
 	}
 }
 
@@ -71,8 +71,8 @@ func TestTheLastThreeEndsAreKeptOnceEachAndTheMemoryOfThoseThatLackedIt(t *testi
 			t.Errorf("end %d: asked %d times", i, asked)
 		}
 	}
-	ends := m.Evidence(now, "c").Ends
-	if len(ends) != spec.KeptEnds {
+	ends := m.Evidence(now, "c").Terminations
+	if len(ends) != spec.MaxTerminationRecords {
 		t.Fatalf("%d ends are kept", len(ends))
 	}
 	for i, e := range ends {

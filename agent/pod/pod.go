@@ -273,6 +273,6 @@ type ContainerMemory struct {
 	// Backoff is the restart delay; see backoff.
 	Backoff Backoff
 	// Ends are how the last instances ended, at most spec.KeptEnds; Stop is how the newest was asked to, nil if it was not.
-	Ends []spec.InstanceEnd `json:",omitempty"`
-	Stop *Stop              `json:",omitempty"`
+	Ends []spec.TerminationRecord `json:",omitempty"`
+	Stop *Stop                    `json:",omitempty"`
 }

@@ -160,7 +160,7 @@ func (m *Machine) allExitedZero() bool {
 
 // conditions is rules 7.3 to 7.6.
 func (m *Machine) conditions(now time.Time, w *Wanted, s *Seen, st *spec.PodStatus) {
-	set := func(kind string, status spec.Truth, reason, message string) {
+	set := func(kind string, status spec.ConditionStatus, reason, message string) {
 		c := spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: wall(now)}
 		if old := m.status.Condition(kind); old != nil && old.Status == status {
 			c.TransitionTime = old.TransitionTime

@@ -39,7 +39,7 @@ func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLa
 	if now.Sub(o.since) < judgeEvery {
 		return spec.ProbeLateness{}, false
 	}
-	said := spec.ProbeLateness{Begun: o.begun, Late: o.late, Most: o.most}
+	said := spec.ProbeLateness{Started: o.begun, Late: o.late, Max: o.most}
 	was := o.over
 	switch {
 	case o.late >= fewLate && o.late*100 >= o.begun:
@@ -58,12 +58,12 @@ func Late(lag, period time.Duration) bool { return lag > max(period/lateShare, l
 func (o *overload) count(lag, period time.Duration) {
 	lag = max(lag, 0)
 	o.begun++
-	o.told.Begun++
+	o.told.Started++
 	if Late(lag, period) {
 		o.late++
 		o.told.Late++
 	}
-	o.most, o.told.Most = max(o.most, lag), max(o.told.Most, lag)
+	o.most, o.told.Max = max(o.most, lag), max(o.told.Max, lag)
 }
 
 // read is what was counted since the last time.

@@ -35,7 +35,7 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 	for _, late := range slices.Concat(slices.Repeat([]int{0}, 20), slices.Repeat([]int{2}, 30), slices.Repeat([]int{0}, 30)) {
 		told = append(told, second(late, 1001*time.Millisecond, 10*time.Second)...)
 	}
-	if len(told) != 2 || !told[0].Overloaded || told[0].Late < 3 || told[0].Begun < 900 || told[0].Most != 1001*time.Millisecond || told[1].Overloaded {
+	if len(told) != 2 || !told[0].Overloaded || told[0].Late < 3 || told[0].Started < 900 || told[0].Max != 1001*time.Millisecond || told[1].Overloaded {
 		t.Errorf("told %+v", told)
 	}
 	for name, c := range map[string]struct {
@@ -53,7 +53,7 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 			}
 		}
 	}
-	if read := o.read(); read.Begun != 4000 || o.read().Begun != 0 {
+	if read := o.read(); read.Started != 4000 || o.read().Started != 0 {
 		t.Errorf("read %+v", read)
 	}
 }
@@ -97,7 +97,7 @@ func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_ = p.Run(ctx)
-		if l := p.Lateness(); l.Begun < 60*640*9/10 || l.Late == 0 || !l.Overloaded {
+		if l := p.Lateness(); l.Started < 60*640*9/10 || l.Late == 0 || !l.Overloaded {
 			t.Errorf("lateness %+v", l)
 		}
 	})

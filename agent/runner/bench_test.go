@@ -284,7 +284,7 @@ func (b *bench) full(session int64, as ...runner.Assigned) {
 }
 
 // held returns what All says of a pod.
-func (b *bench) held(uid string, epoch int64) (spec.HeldStatus, bool) {
+func (b *bench) held(uid string, epoch int64) (spec.ReportedStatus, bool) {
 	b.t.Helper()
 	all, _ := b.r.All(b.t.Context())
 	for _, s := range all {
@@ -292,10 +292,10 @@ func (b *bench) held(uid string, epoch int64) (spec.HeldStatus, bool) {
 			return s, true
 		}
 	}
-	return spec.HeldStatus{}, false
+	return spec.ReportedStatus{}, false
 }
 
-func (b *bench) must(uid string, epoch int64) spec.HeldStatus {
+func (b *bench) must(uid string, epoch int64) spec.ReportedStatus {
 	b.t.Helper()
 	s, ok := b.held(uid, epoch)
 	if !ok {

@@ -40,10 +40,10 @@ func (r *Runner) keepLocked(h *held, asked []pod.Asked) {
 
 // Evidence is what is kept of how the containers of a pod have ended, of one or with "" of all, in the order of the spec. The end of
 // the log is that of the instance that ended last, as far as the runtime has it. ErrNotFound.
-func (r *Runner) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerEvidence, error) {
+func (r *Runner) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	r.mu.Lock()
 	h, err := r.newestLocked(uid)
-	var all []spec.ContainerEvidence
+	var all []spec.ContainerHistory
 	if err == nil && h.machine != nil {
 		now := time.Now()
 		for _, sc := range h.pod.Spec.AllContainers() {
@@ -57,8 +57,8 @@ func (r *Runner) Evidence(ctx context.Context, uid, name string) ([]spec.Contain
 		err = fmt.Errorf("container %s of pod %s: %w", name, uid, ErrNotFound)
 	}
 	for i := range all {
-		if n := len(all[i].Ends); n > 0 && all[i].Ends[n-1].ID != "" {
-			all[i].Log = r.lastLines(ctx, container.ContainerID(all[i].Ends[n-1].ID))
+		if n := len(all[i].Terminations); n > 0 && all[i].Terminations[n-1].ID != "" {
+			all[i].Log = r.lastLines(ctx, container.ContainerID(all[i].Terminations[n-1].ID))
 		}
 	}
 	return all, err

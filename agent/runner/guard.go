@@ -11,12 +11,12 @@ import (
 
 // restartGuard is how the restart guard stands for one binding, and what was said of it.
 type restartGuard struct {
-	spec.PodGuard
+	spec.RestartPermit
 	on bool
 	// let is when this agent let a held restart go by itself, without a coordinator; zero when it has not.
 	let time.Time
 	// said is the newest word that was returned, of the restart at last; heard whether there is one.
-	said  spec.RestartWord
+	said  spec.RestartReport
 	last  time.Time
 	heard bool
 	// kept is the restart that was last written to the disk.
@@ -30,7 +30,7 @@ type keptGuard struct {
 }
 
 func (g *restartGuard) wanted() pod.Guard {
-	return pod.Guard{On: g.on, Allowed: g.on && (g.Allowed || !g.let.IsZero()), Holding: g.Holding}
+	return pod.Guard{On: g.on, Allowed: g.on && (g.Allowed || !g.let.IsZero()), Holding: g.Limiting}
 }
 
 func (g *restartGuard) record() *keptGuard {
@@ -52,17 +52,17 @@ func (g *restartGuard) begin(on bool) {
 	case !on:
 		*g = restartGuard{}
 	case !g.on:
-		g.on, g.ReleaseAfter = true, spec.DefaultRestartGuard().ReleaseAfter
+		g.on, g.ReleaseAfter = true, spec.DefaultRestartLimit().ReleaseAfter
 	}
 }
 
 // Guard takes in how the restart guard stands for every pod of the node whose owner has one: others are not guarded.
 // It also says that a coordinator is there.
-func (r *Runner) Guard(all []spec.PodGuard) {
+func (r *Runner) Guard(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.cutOff = time.Time{}
-	by := make(map[container.PodRef]*spec.PodGuard, len(all))
+	by := make(map[container.PodRef]*spec.RestartPermit, len(all))
 	for i := range all {
 		by[container.PodRef{UID: all[i].UID, Epoch: all[i].Epoch}] = &all[i]
 	}
@@ -72,7 +72,7 @@ func (r *Runner) Guard(all []spec.PodGuard) {
 		}
 		g, was := by[ref], h.guard
 		if h.guard.begin(g != nil); g != nil {
-			h.guard.PodGuard, h.guard.let = *g, time.Time{}
+			h.guard.RestartPermit, h.guard.let = *g, time.Time{}
 		}
 		if h.guard == was {
 			continue
@@ -149,10 +149,10 @@ func (r *Runner) guardedLocked(h *held) {
 }
 
 // word is what there is to say of a guarded pod, and whether that is new. Its Ago is left out.
-func (h *held) word() (w spec.RestartWord, last time.Time, changed bool) {
+func (h *held) word() (w spec.RestartReport, last time.Time, changed bool) {
 	s := h.machine.Restarts()
-	w = spec.RestartWord{
-		UID: h.ref.UID, Epoch: h.ref.Epoch, Version: h.guard.Version, Allowed: h.guard.Allowed, Held: !s.Held.IsZero(),
+	w = spec.RestartReport{
+		UID: h.ref.UID, Epoch: h.ref.Epoch, Version: h.guard.Version, Allowed: h.guard.Allowed, Deferred: !s.Held.IsZero(),
 		Restarted: !s.Last.IsZero(), Live: s.Live && !s.Last.IsZero(),
 	}
 	return w, s.Last, !h.guard.heard || w != h.guard.said || !s.Last.Equal(h.guard.last)
@@ -160,7 +160,7 @@ func (h *held) word() (w spec.RestartWord, last time.Time, changed bool) {
 
 // NextRestarts waits until there is something new to say of guarded pods and returns it; with all it returns at once what
 // there is to say of every one. It fails only when ctx ends.
-func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartWord, error) {
+func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if words := r.takeWords(all); all || len(words) > 0 {
 			return words, nil
@@ -173,7 +173,7 @@ func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartWord
 	}
 }
 
-func (r *Runner) takeWords(all bool) (words []spec.RestartWord) {
+func (r *Runner) takeWords(all bool) (words []spec.RestartReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()

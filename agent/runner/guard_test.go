@@ -36,16 +36,16 @@ func (b *bench) fail(uid string, fails bool) {
 }
 
 // words returns what the runner has to say, new or of all pods, in the pods' order.
-func (b *bench) words(all bool) []spec.RestartWord {
+func (b *bench) words(all bool) []spec.RestartReport {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), time.Millisecond)
 	defer cancel()
 	words, _ := b.r.NextRestarts(ctx, all)
-	slices.SortFunc(words, func(a, b spec.RestartWord) int { return strings.Compare(a.UID, b.UID) })
+	slices.SortFunc(words, func(a, b spec.RestartReport) int { return strings.Compare(a.UID, b.UID) })
 	return words
 }
 
-func (b *bench) word(uid string) (found spec.RestartWord) {
+func (b *bench) word(uid string) (found spec.RestartReport) {
 	b.t.Helper()
 	for _, w := range b.words(true) {
 		if w.UID == uid {
@@ -56,14 +56,14 @@ func (b *bench) word(uid string) (found spec.RestartWord) {
 	return found
 }
 
-func guard(uid string, version uint64, allowed bool) spec.PodGuard {
-	return spec.PodGuard{UID: uid, Epoch: 1, Allowed: allowed, Version: version, ReleaseAfter: 10 * time.Minute}
+func guard(uid string, version uint64, allowed bool) spec.RestartPermit {
+	return spec.RestartPermit{UID: uid, Epoch: 1, Allowed: allowed, Version: version, ReleaseAfter: 10 * time.Minute}
 }
 
 func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), replica("b"))
-		b.r.Guard([]spec.PodGuard{guard("a", 7, true), guard("b", 0, false)})
+		b.r.Guard([]spec.RestartPermit{guard("a", 7, true), guard("b", 0, false)})
 		b.settle(time.Second)
 		if got := b.words(true); len(got) != 2 || !got[0].Allowed || got[0].Version != 7 || got[1].Allowed || got[0].Restarted {
 			t.Errorf("at first: %+v", got)
@@ -71,7 +71,7 @@ func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 		b.fail("a", true)
 		b.fail("b", true)
 		got := b.words(false)
-		if len(got) != 2 || !got[0].Restarted || got[0].Live || got[0].Held || !got[1].Held || got[1].Restarted {
+		if len(got) != 2 || !got[0].Restarted || got[0].Live || got[0].Deferred || !got[1].Deferred || got[1].Restarted {
 			t.Errorf("when both fail: %+v, want a restarted and b held", got)
 		}
 		if b.words(false) != nil {
@@ -81,14 +81,14 @@ func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 		if w := b.word("a"); w.Ago < 29*time.Second || w.Ago > 31*time.Second {
 			t.Errorf("restarted %v ago, want half a minute", w.Ago)
 		}
-		b.r.Guard([]spec.PodGuard{guard("a", 8, false), guard("b", 9, true)})
+		b.r.Guard([]spec.RestartPermit{guard("a", 8, false), guard("b", 9, true)})
 		b.settle(time.Second)
-		if w := b.word("b"); !w.Restarted || w.Held || w.Version != 9 || b.calls("StartContainer") != 4 {
+		if w := b.word("b"); !w.Restarted || w.Deferred || w.Version != 9 || b.calls("StartContainer") != 4 {
 			t.Errorf("allowed at last: %+v, %d starts", w, b.calls("StartContainer"))
 		}
 		b.fail("a", false)
 		b.fail("a", true)
-		if w := b.word("a"); !w.Live || !w.Held || w.Allowed || w.Version != 8 {
+		if w := b.word("a"); !w.Live || !w.Deferred || w.Allowed || w.Version != 8 {
 			t.Errorf("failing again after it was live: %+v", w)
 		}
 		b.r.Guard(nil)
@@ -115,7 +115,7 @@ func TestAPodWithoutAGuardIsRestartedAtOnce(t *testing.T) {
 func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), replica("b"), replica("c"))
-		b.r.Guard([]spec.PodGuard{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
+		b.r.Guard([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
 		b.settle(time.Second)
 		b.r.CutOff()
 		b.settle(time.Hour)
@@ -141,10 +141,10 @@ func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testin
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")
-		b.r.Guard([]spec.PodGuard{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
+		b.r.Guard([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
 		b.settle(time.Hour)
 		starts(6, "with a coordinator it alone lets go")
-		if w := b.word("b"); !w.Restarted || !w.Held {
+		if w := b.word("b"); !w.Restarted || !w.Deferred {
 			t.Errorf("what was restarted meanwhile is not said: %+v", w)
 		}
 	})
@@ -153,7 +153,7 @@ func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testin
 func TestAnAgentThatStartsWithoutACoordinatorKnowsThatPodsAreGuarded(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), fast(pod("bare"), 2))
-		b.r.Guard([]spec.PodGuard{guard("a", 1, true)})
+		b.r.Guard([]spec.RestartPermit{guard("a", 1, true)})
 		b.settle(time.Second)
 		b.fail("a", true)
 		b.settle(time.Minute)

@@ -77,12 +77,12 @@ func startNode(t *testing.T, dir string) *node {
 }
 
 // until polls for a status.
-func (n *node) until(t *testing.T, what string, ok func(spec.HeldStatus, bool) bool) spec.HeldStatus {
+func (n *node) until(t *testing.T, what string, ok func(spec.ReportedStatus, bool) bool) spec.ReportedStatus {
 	t.Helper()
 	deadline := time.Now().Add(15 * time.Second)
 	for {
 		all, _ := n.All(t.Context())
-		var s spec.HeldStatus
+		var s spec.ReportedStatus
 		if len(all) > 0 {
 			s = all[0]
 		}
@@ -115,8 +115,8 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 
 	begin := time.Now()
 	n.Assign(set)
-	running := func(restarts int32) func(spec.HeldStatus, bool) bool {
-		return func(s spec.HeldStatus, ok bool) bool {
+	running := func(restarts int32) func(spec.ReportedStatus, bool) bool {
+		return func(s spec.ReportedStatus, ok bool) bool {
 			return ok && len(s.Status.Containers) == 1 && s.Status.Ready() && s.Status.Containers[0].Restarts == restarts
 		}
 	}
@@ -164,9 +164,9 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 	}
 	set.Session, set.Assigned[0].Stop = 2, true
 	n.Assign(set)
-	n.until(t, "stop", func(s spec.HeldStatus, ok bool) bool { return ok && s.Stopped })
+	n.until(t, "stop", func(s spec.ReportedStatus, ok bool) bool { return ok && s.Stopped })
 	n.Assign(runner.Assignments{Session: 2, Full: true})
-	n.until(t, "forget", func(_ spec.HeldStatus, ok bool) bool { return !ok })
+	n.until(t, "forget", func(_ spec.ReportedStatus, ok bool) bool { return !ok })
 }
 
 func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
@@ -195,7 +195,7 @@ func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
 		c.Mounts = []spec.Mount{{Volume: "v", Path: out}}
 	}
 	n.Assign(runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assigned{fast(p, 1)}})
-	s := n.until(t, "start", func(s spec.HeldStatus, ok bool) bool {
+	s := n.until(t, "start", func(s spec.ReportedStatus, ok bool) bool {
 		text, _ := os.ReadFile(log)
 		return ok && s.Status.Ready() && strings.Contains(string(text), "web up")
 	})
@@ -203,7 +203,7 @@ func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
 		t.Errorf("init containers %+v", all)
 	}
 	n.Assign(runner.Assignments{Session: 1, Full: true})
-	n.until(t, "forget", func(_ spec.HeldStatus, ok bool) bool { return !ok })
+	n.until(t, "forget", func(_ spec.ReportedStatus, ok bool) bool { return !ok })
 	text, err := os.ReadFile(log)
 	if want := "first\nside up\nsecond\nweb up\nweb down\nside down\n"; err != nil || string(text) != want {
 		t.Errorf("what happened: %v\n%swant\n%s", err, text, want)

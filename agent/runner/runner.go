@@ -654,8 +654,8 @@ func (r *Runner) outLocked(h *held) {
 	poke(r.news)
 }
 
-func (h *held) heldStatus() spec.HeldStatus {
-	s := spec.HeldStatus{UID: h.ref.UID, Epoch: h.ref.Epoch, Stopped: h.stopped && h.durable, Status: h.status}
+func (h *held) heldStatus() spec.ReportedStatus {
+	s := spec.ReportedStatus{UID: h.ref.UID, Epoch: h.ref.Epoch, Stopped: h.stopped && h.durable, Status: h.status}
 	if h.pod == nil {
 		s.Status = spec.PodStatus{Phase: spec.PhaseRunning, PodIP: h.seen.IP, Fence: h.seen.Fence}
 	}
@@ -664,7 +664,7 @@ func (h *held) heldStatus() spec.HeldStatus {
 
 // All returns the status of everything that is held and takes it out of Next's line. complete means that the runtime has
 // been listed in full since New, so that what is not named does not run here; All waits for that, but at most 2 s.
-func (r *Runner) All(ctx context.Context) (statuses []spec.HeldStatus, complete bool) {
+func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wait := time.NewTimer(inventoryWait)
 	defer wait.Stop()
 	select {
@@ -683,14 +683,14 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.HeldStatus, complete 
 		statuses = append(statuses, h.heldStatus())
 		h.sent, h.sentAt = 1, now
 	}
-	slices.SortFunc(statuses, func(a, b spec.HeldStatus) int {
+	slices.SortFunc(statuses, func(a, b spec.ReportedStatus) int {
 		return cmp.Or(cmp.Compare(a.UID, b.UID), cmp.Compare(a.Epoch, b.Epoch))
 	})
 	return statuses, r.complete
 }
 
 // Holdings is every binding that is held, as it stands now. Like All it waits for the runtime's list.
-func (r *Runner) Holdings(ctx context.Context) []spec.Holding {
+func (r *Runner) Holdings(ctx context.Context) []spec.LocalPod {
 	wait := time.NewTimer(inventoryWait)
 	defer wait.Stop()
 	select {
@@ -700,9 +700,9 @@ func (r *Runner) Holdings(ctx context.Context) []spec.Holding {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var all []spec.Holding
+	var all []spec.LocalPod
 	for _, h := range r.pods {
-		one := spec.Holding{UID: h.ref.UID, Epoch: h.ref.Epoch}
+		one := spec.LocalPod{UID: h.ref.UID, Epoch: h.ref.Epoch}
 		if h.machine != nil && !h.stopped && !h.removed && !h.fenced {
 			one.Final = h.status.Phase.Final()
 			if h.class == spec.Fenced {
@@ -718,7 +718,7 @@ func (r *Runner) Holdings(ctx context.Context) []spec.Holding {
 
 // Next waits for statuses that have changed since they were last returned, and returns at most n. Of each pod the latest
 // is returned; one that is not acknowledged within 10 s is returned again. It fails only when ctx ends.
-func (r *Runner) Next(ctx context.Context, n int) ([]spec.HeldStatus, error) {
+func (r *Runner) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
 	for {
 		if s := r.take(n); len(s) > 0 {
 			return s, nil
@@ -731,7 +731,7 @@ func (r *Runner) Next(ctx context.Context, n int) ([]spec.HeldStatus, error) {
 	}
 }
 
-func (r *Runner) take(n int) (statuses []spec.HeldStatus) {
+func (r *Runner) take(n int) (statuses []spec.ReportedStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()

@@ -846,15 +846,15 @@ func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
 		c.Stop, c.StopReason = true, "drain" // it ends
 		b.full(1, a, fenced(pod("b"), 2), c)
 		b.settle(10 * time.Second)
-		is := func() map[string]spec.Holding {
-			all := map[string]spec.Holding{}
+		is := func() map[string]spec.LocalPod {
+			all := map[string]spec.LocalPod{}
 			for _, h := range b.r.Holdings(t.Context()) {
 				all[h.UID] = h
 			}
 			return all
 		}
 		got := is()
-		want := map[string]spec.Holding{"a": {UID: "a", Epoch: 1, Live: true}, "b": {UID: "b", Epoch: 2, Live: true}, "c": {UID: "c", Epoch: 3}}
+		want := map[string]spec.LocalPod{"a": {UID: "a", Epoch: 1, Live: true}, "b": {UID: "b", Epoch: 2, Live: true}, "c": {UID: "c", Epoch: 3}}
 		if !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}

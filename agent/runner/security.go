@@ -95,7 +95,7 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 
 // userNamespace reports whether the pod's images run in a user namespace of container.MappedIDs ids.
 func (r *Runner) userNamespace(p *spec.Pod) bool {
-	return r.runsImages() && p.Spec.NamesImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
+	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }
 
 // refuseUnmapped refuses ids that don't exist in the pod's user namespace.

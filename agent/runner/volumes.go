@@ -26,7 +26,7 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 			gid = int(*g)
 		}
 		if v.Files != nil {
-			all = append(all, container.PodVolume{Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.Secret(), GID: gid})
+			all = append(all, container.PodVolume{Name: v.Name, Files: true, Memory: secretsInMemory && v.Files.HasSecret(), GID: gid})
 			continue
 		}
 		all = append(all, container.PodVolume{Name: v.Name, Memory: v.EmptyDir.Memory, SizeLimit: v.EmptyDir.SizeLimit, GID: gid})

@@ -24,8 +24,8 @@ func (w *world) restartsSaid(n int) (words []*agentv1.RestartWord) {
 }
 
 func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {
-	held := spec.RestartWord{UID: "u1", Epoch: 3, Version: 4, Held: true}
-	bubble(t, func(w *world) { w.words = []spec.RestartWord{held} }, func(w *world) {
+	held := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
+	bubble(t, func(w *world) { w.words = []spec.RestartReport{held} }, func(w *world) {
 		l := w.links[0]
 		if got := w.restartsSaid(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 || !got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
 			t.Fatalf("at the start: %v, want what there is to say of all", got)
@@ -34,11 +34,11 @@ func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {
 			{Uid: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: durationpb.New(time.Minute)}, {Uid: "u2", Epoch: 1},
 		}}}})
 		synctest.Wait()
-		want := spec.PodGuard{UID: "u1", Epoch: 3, Allowed: true, Version: 5, Holding: true, ReleaseAfter: time.Minute}
+		want := spec.RestartPermit{UID: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: time.Minute}
 		if len(w.guards) != 1 || len(w.guards[0]) != 2 || w.guards[0][0] != want || w.guards[0][1].ReleaseAfter != 10*time.Minute {
 			t.Errorf("told: %+v", w.guards)
 		}
-		w.restarts <- []spec.RestartWord{{UID: "u1", Epoch: 3, Version: 5, Allowed: true, Restarted: true, Ago: time.Second, Live: true}}
+		w.restarts <- []spec.RestartReport{{UID: "u1", Epoch: 3, Version: 5, Allowed: true, Restarted: true, Ago: time.Second, Live: true}}
 		synctest.Wait()
 		if got := w.restartsSaid(0); len(got) != 2 || got[1].GetRestartedAgo().AsDuration() != time.Second || !got[1].GetLive() || !got[1].GetAllowed() {
 			t.Errorf("then: %v", got)

@@ -110,26 +110,26 @@ type Pods interface {
 	// Assign takes assignments in, in order.
 	Assign(a Assignments)
 	// All returns everything that is held; complete means that what is not in it does not run.
-	All(ctx context.Context) (statuses []spec.HeldStatus, complete bool)
+	All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool)
 	// Holdings is every binding that is held, as it stands now.
-	Holdings(ctx context.Context) []spec.Holding
+	Holdings(ctx context.Context) []spec.LocalPod
 	// Next waits for statuses that have changed since they were last returned, and returns at most n.
-	Next(ctx context.Context, n int) ([]spec.HeldStatus, error)
+	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 	// Acked says what is stored, and what is not this node's and has to end.
 	Acked(committed, notYours []Held)
 	// Configure takes in what ConfigMaps and Secrets have, before the assignments that need them.
 	Configure(c Configs)
 	// Guard takes in how the restart guard stands for every guarded pod of the node; CutOff says that the session has ended.
-	Guard(all []spec.PodGuard)
+	Guard(all []spec.RestartPermit)
 	CutOff()
 	// NextRestarts waits for what is new of guarded pods' restarts; with all it returns at once what there is of every one.
-	NextRestarts(ctx context.Context, all bool) ([]spec.RestartWord, error)
+	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)
 	// Reopen is signalled when only a new session can let a fenced pod go on.
 	Reopen() <-chan struct{}
 	// Logs writes what a container of a pod wrote.
 	Logs(ctx context.Context, uid, container string, previous bool, o LogOptions, w io.Writer) error
 	// Evidence is what is kept of how a pod's containers have ended, of one or with "" of all; without results of probes.
-	Evidence(ctx context.Context, uid, container string) ([]spec.ContainerEvidence, error)
+	Evidence(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
 	// RunCommand runs a command in a container of a pod on the streams given, and returns its exit code.
 	RunCommand(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
 	// Dial connects to a TCP port of a pod.
@@ -177,7 +177,7 @@ type Config struct {
 	Node, Version string
 	Life          fence.Life
 	// Facts returns what is true of the node now.
-	Facts func() spec.NodeFacts
+	Facts func() spec.NodeInfo
 	// FactsChanged is signalled when Facts returns something else than before. May be nil.
 	FactsChanged <-chan struct{}
 	// Moved is signalled when the machine has another address: the session ends, and the next one begins there. May be nil.
@@ -332,7 +332,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	hello := &agentv1.Hello{
 		Node: s.cfg.Node, Session: number,
 		Instance: s.cfg.Life.Instance, BootId: s.cfg.Life.Boot, Directory: s.cfg.Life.Directory, Machine: s.cfg.Life.Machine,
-		Version: s.cfg.Version, Facts: wire.NodeFactsToProto(&facts), Generation: generation,
+		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&facts), Generation: generation,
 		SaysHoldings: true,
 	}
 	o := &open{Session: s, number: number, client: client, stream: stream, cancel: cancel, sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1)}
@@ -375,7 +375,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
-func holdings(all []spec.Holding) *agentv1.Holdings {
+func holdings(all []spec.LocalPod) *agentv1.Holdings {
 	pb := &agentv1.Holdings{}
 	for _, h := range all {
 		pb.All = append(pb.All, &agentv1.Holding{Uid: h.UID, Epoch: h.Epoch, Live: h.Live, Final: h.Final})
@@ -544,7 +544,7 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 				o.deps.Pods.Configure(configs.take())
 			}
 		case *agentv1.ConnectResponse_RestartGuards:
-			guards, err := wire.RestartGuardsFromProto(m.RestartGuards)
+			guards, err := wire.RestartPermitsFromProto(m.RestartGuards)
 			if err != nil {
 				return fmt.Errorf("restart guards: %w", err)
 			}
@@ -696,11 +696,11 @@ func (o *open) report(ctx context.Context) error {
 	return g.Wait()
 }
 
-func (o *open) sendStatuses(ctx context.Context, statuses []spec.HeldStatus, complete bool) error {
+func (o *open) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
 	for first := true; first || len(statuses) > 0; first = false {
 		batch := &agentv1.StatusBatch{}
 		for size := 0; len(statuses) > 0 && len(batch.GetStatuses()) < batchStatuses && size < batchBytes; statuses = statuses[1:] {
-			pb := wire.HeldStatusToProto(&statuses[0])
+			pb := wire.ReportedStatusToProto(&statuses[0])
 			batch.Statuses, size = append(batch.Statuses, pb), size+proto.Size(pb)
 		}
 		batch.Complete = complete && len(statuses) == 0
@@ -718,8 +718,8 @@ func (o *open) reportRestarts(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		for part := range slices.Chunk(words, wire.MaxGuarded) {
-			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: wire.RestartsToProto(part)}}); err != nil {
+		for part := range slices.Chunk(words, wire.MaxRestartBatch) {
+			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: wire.RestartReportsToProto(part)}}); err != nil {
 				return err
 			}
 		}
@@ -735,7 +735,7 @@ func (o *open) reportFacts(ctx context.Context) error {
 		case <-o.cfg.FactsChanged:
 		}
 		facts := o.cfg.Facts()
-		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeFactsToProto(&facts)}}); err != nil {
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&facts)}}); err != nil {
 			return err
 		}
 	}
@@ -851,7 +851,7 @@ func (o *open) evidence(ctx context.Context, w *answerWriter, q *agentv1.Evidenc
 				all[i].Results = append(all[i].Results, spec.ProbeAttempt{ID: id, Attempt: a})
 			}
 		}
-		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: wire.EvidenceToProto(&all[i])}}); err != nil {
+		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: wire.ContainerHistoryToProto(&all[i])}}); err != nil {
 			return err
 		}
 	}

@@ -63,7 +63,7 @@ type world struct {
 	// stuck keeps the coordinator from reading its Connect streams.
 	stuck bool
 
-	holds     []spec.Holding
+	holds     []spec.LocalPod
 	numbers   int64
 	sent      []string
 	acked     []string
@@ -72,7 +72,7 @@ type world struct {
 	notYours  []Held
 	welcomes  []Welcome
 	network   func(Network)
-	statuses  chan []spec.HeldStatus
+	statuses  chan []spec.ReportedStatus
 	events    chan []spec.Event
 	reopen    chan struct{}
 	moved     chan struct{}
@@ -91,9 +91,9 @@ type world struct {
 	// unfollowed is closed when nobody follows any more.
 	unfollowed chan struct{}
 	// guards has what was told of restart guards, and words what there is to say of all pods; restarts has what is new.
-	guards   [][]spec.PodGuard
-	words    []spec.RestartWord
-	restarts chan []spec.RestartWord
+	guards   [][]spec.RestartPermit
+	words    []spec.RestartReport
+	restarts chan []spec.RestartReport
 	cutOff   int
 }
 
@@ -123,7 +123,7 @@ func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
 
 func (w *world) Configure(Configs) {}
 
-func (w *world) Guard(all []spec.PodGuard) {
+func (w *world) Guard(all []spec.RestartPermit) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.guards = append(w.guards, all)
@@ -135,9 +135,9 @@ func (w *world) CutOff() {
 	w.cutOff++
 }
 
-func (w *world) Holdings(context.Context) []spec.Holding { return w.holds }
+func (w *world) Holdings(context.Context) []spec.LocalPod { return w.holds }
 
-func (w *world) NextRestarts(ctx context.Context, all bool) ([]spec.RestartWord, error) {
+func (w *world) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	if all {
 		return w.words, nil
 	}
@@ -149,8 +149,8 @@ func (w *world) Assign(a Assignments) {
 	w.assigned = append(w.assigned, a)
 }
 
-func (w *world) All(context.Context) ([]spec.HeldStatus, bool) {
-	return []spec.HeldStatus{{UID: "u1", Epoch: 3, Status: spec.PodStatus{Phase: spec.PhaseRunning}}}, true
+func (w *world) All(context.Context) ([]spec.ReportedStatus, bool) {
+	return []spec.ReportedStatus{{UID: "u1", Epoch: 3, Status: spec.PodStatus{Phase: spec.PhaseRunning}}}, true
 }
 
 func next[T any](ctx context.Context, c chan []T) ([]T, error) {
@@ -162,7 +162,7 @@ func next[T any](ctx context.Context, c chan []T) ([]T, error) {
 	}
 }
 
-func (w *world) Next(ctx context.Context, _ int) ([]spec.HeldStatus, error) {
+func (w *world) Next(ctx context.Context, _ int) ([]spec.ReportedStatus, error) {
 	return next(ctx, w.statuses)
 }
 
@@ -181,11 +181,11 @@ func (w *world) Logs(ctx context.Context, uid, container string, _ bool, o LogOp
 	return w.logs(ctx, o, out)
 }
 
-func (w *world) Evidence(_ context.Context, uid, _ string) ([]spec.ContainerEvidence, error) {
+func (w *world) Evidence(_ context.Context, uid, _ string) ([]spec.ContainerHistory, error) {
 	if uid != "u1" {
 		return nil, fmt.Errorf("pod %s: %w", uid, ErrNotFound)
 	}
-	return []spec.ContainerEvidence{{Container: "c", Backoff: 10 * time.Second, Log: []byte("panic")}, {Container: "d"}}, nil
+	return []spec.ContainerHistory{{Container: "c", Backoff: 10 * time.Second, Log: []byte("panic")}, {Container: "d"}}, nil
 }
 
 func (w *world) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
@@ -244,8 +244,8 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
 			t: t, answers: map[uint64][]*agentv1.AnswerRequest{}, answered: map[uint64]error{}, unwanted: make(chan struct{}),
-			statuses: make(chan []spec.HeldStatus), events: make(chan []spec.Event), reopen: make(chan struct{}, 1), moved: make(chan struct{}, 1), changed: make(chan struct{}, 1),
-			restarts: make(chan []spec.RestartWord),
+			statuses: make(chan []spec.ReportedStatus), events: make(chan []spec.Event), reopen: make(chan struct{}, 1), moved: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+			restarts: make(chan []spec.RestartReport),
 		}
 		if prepare != nil {
 			prepare(w)
@@ -256,7 +256,7 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 		go func() { _ = server.Serve(l) }()
 		w.s = New(Config{
 			Node: "node-1", Life: fence.Life{Instance: "i", Boot: "b"}, Version: "1.2.3",
-			Facts: func() spec.NodeFacts { return spec.NodeFacts{Address: "192.0.2.1"} },
+			Facts: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
 			Dial: func(context.Context) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
 					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
@@ -872,9 +872,9 @@ func TestANodeWithManyLongTextsKeepsItsSession(t *testing.T) {
 			states = append(states, spec.ProbeState{ID: spec.ProbeID{PodUID: p.UID, Container: name, Kind: kind}, ErroredReason: text, Last: &last})
 		}
 	}
-	statuses := make([]spec.HeldStatus, batchStatuses)
+	statuses := make([]spec.ReportedStatus, batchStatuses)
 	for i := range statuses {
-		statuses[i] = spec.HeldStatus{UID: fmt.Sprint(i), Epoch: 1, Status: spec.PodStatus{Phase: spec.PhaseRunning, Message: strings.Repeat(text, 30)}}
+		statuses[i] = spec.ReportedStatus{UID: fmt.Sprint(i), Epoch: 1, Status: spec.PodStatus{Phase: spec.PhaseRunning, Message: strings.Repeat(text, 30)}}
 	}
 	bubble(t, func(w *world) {
 		w.states = states
@@ -939,9 +939,9 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		l := w.link(1)
 		w.took(l)
-		many := make([]spec.HeldStatus, batchStatuses+1)
+		many := make([]spec.ReportedStatus, batchStatuses+1)
 		for i := range many {
-			many[i] = spec.HeldStatus{UID: fmt.Sprint(i), Status: spec.PodStatus{Phase: spec.PhaseRunning}}
+			many[i] = spec.ReportedStatus{UID: fmt.Sprint(i), Status: spec.PodStatus{Phase: spec.PhaseRunning}}
 		}
 		w.statuses <- many
 		w.events <- []spec.Event{{Reason: "Started"}}
@@ -1175,7 +1175,7 @@ func TestWhatIsHeldIsSaidOnceWhenTheCoordinatorAsksForIt(t *testing.T) {
 	for _, ask := range []bool{true, false} {
 		var said *agentv1.Holdings
 		bubble(t, func(w *world) {
-			w.holds = []spec.Holding{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
+			w.holds = []spec.LocalPod{{UID: "a", Epoch: 5, Live: true}, {UID: "b", Epoch: 6, Final: true}}
 			w.opening = func(l *link) error {
 				if !l.hello.GetSaysHoldings() {
 					return errors.New("hello does not say that it can")

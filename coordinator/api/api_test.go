@@ -754,7 +754,7 @@ func TestAVerdictOnANodeChangesItsPods(t *testing.T) {
 	defer cancel()
 	a := w.create("a")
 	epoch := w.bind(a, "n1")
-	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.HeldStatus{
+	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.ReportedStatus{
 		UID: a.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}}},
 	})
 	s, err := w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{})
@@ -862,7 +862,7 @@ func TestASlowWatcherIsToldWhereToGoOn(t *testing.T) {
 func TestANodeIsLabelledCordonedAndForgottenOnlyWhenNothingIsOnIt(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeFacts{Labels: map[string]string{"os": "linux", "zone": "a"}})
+	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
 	got, err := w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"})
 	if err != nil || got.GetNode().GetMeta().GetLabels()["os"] != "linux" {
 		t.Fatalf("%v, %v", got, err)
@@ -973,7 +973,7 @@ func TestAPodThatIsMadeFencedSaysWhatThatChangesNow(t *testing.T) {
 func TestANodeThatIsGivenAPodWhileItIsDeletedStays(t *testing.T) {
 	w := serve(t)
 	w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1", UID: "u"}})
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeFacts{Address: "192.0.2.1"})
+	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Address: "192.0.2.1"})
 	a := w.create("a")
 	w.meanwhile = func() { w.bind(a, "n1") }
 	_, err := w.nodes.DeleteNode(t.Context(), &musterv1.DeleteNodeRequest{Name: "n1"})
@@ -1084,7 +1084,7 @@ func TestTheClusterTellsHowItIs(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	w.put(store.Key{Family: store.Leader, Name: "leader"}, &spec.Leadership{Owner: "me"})
-	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeFacts{})
+	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{})
 	w.create("a")
 	w.frozen = "too many"
 	w.probes.Declare("u", spec.ObjectName{Name: "a"}, "n1", 1, []spec.ProbeState{

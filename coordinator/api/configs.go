@@ -19,12 +19,12 @@ func newConfigMapService(a *API) *configMapService {
 	return &configMapService{objects: objects[spec.ConfigMap, *musterv1.ConfigMap]{
 		API: a, kind: "configmap", family: store.ConfigMaps,
 		meta: func(m *spec.ConfigMap) *spec.Meta { return &m.Meta }, toPB: wire.ConfigMapToProto, fromPB: wire.ConfigMapFromProto,
-		check: func(m *spec.ConfigMap) []spec.Finding {
+		check: func(m *spec.ConfigMap) []spec.FieldError {
 			m.Annotations = withoutUnreadable(m.Annotations)
 			spec.DefaultConfigMap(m)
 			return spec.ValidateConfigMap(m)
 		},
-		checkUpdate: func(old, m *spec.ConfigMap) []spec.Finding {
+		checkUpdate: func(old, m *spec.ConfigMap) []spec.FieldError {
 			if why := old.Unreadable(); why != "" {
 				return overwrites(why, len(m.Data)+len(m.Binary))
 			}
@@ -41,11 +41,11 @@ func withoutUnreadable(annotations map[string]string) map[string]string {
 }
 
 // overwrites checks an update of an object whose stored data can't be read: an object without values may be what a client read.
-func overwrites(unreadable string, values int) []spec.Finding {
+func overwrites(unreadable string, values int) []spec.FieldError {
 	if values > 0 {
 		return nil
 	}
-	return []spec.Finding{{Path: "data", Kind: spec.Required, Message: "the stored data can't be read (" + unreadable +
+	return []spec.FieldError{{Path: "data", Kind: spec.Required, Message: "the stored data can't be read (" + unreadable +
 		") and is not overwritten with nothing: apply the object with its data, or delete it first"}}
 }
 
@@ -104,12 +104,12 @@ func newSecretService(a *API) *secretService {
 	return &secretService{objects: objects[spec.Secret, *musterv1.Secret]{
 		API: a, kind: "secret", family: store.Secrets,
 		meta: func(s *spec.Secret) *spec.Meta { return &s.Meta }, toPB: wire.SecretToProto, fromPB: wire.SecretFromProto,
-		check: func(s *spec.Secret) []spec.Finding {
+		check: func(s *spec.Secret) []spec.FieldError {
 			s.Annotations = withoutUnreadable(s.Annotations)
 			spec.DefaultSecret(s)
 			return spec.ValidateSecret(s)
 		},
-		checkUpdate: func(old, s *spec.Secret) []spec.Finding {
+		checkUpdate: func(old, s *spec.Secret) []spec.FieldError {
 			if old.Unreadable != "" {
 				return overwrites(old.Unreadable, len(s.Data))
 			}

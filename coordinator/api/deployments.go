@@ -131,7 +131,7 @@ func (s *deploymentService) checked(pb *musterv1.Deployment) (*spec.Deployment, 
 	d.Status, d.Owner, d.Generation, d.DeleteTime, d.CreateTime, d.DeleteGrace = spec.DeploymentStatus{}, nil, 0, time.Time{}, time.Time{}, 0
 	findings := spec.DefaultDeployment(d)
 	findings = append(findings, spec.ValidateDeployment(d, s.cfg.Validation)...)
-	warnings, bad := spec.Split(findings)
+	warnings, bad := spec.SplitWarnings(findings)
 	if len(bad) > 0 {
 		return nil, nil, &InvalidError{Object: "deployment/" + d.Name, Findings: bad}
 	}
@@ -197,7 +197,7 @@ func (s *deploymentService) UpdateDeployment(ctx context.Context, req *musterv1.
 	if err := checkRevision(key, req.GetDeployment().GetMeta().GetRevision(), revision); err != nil {
 		return nil, err
 	}
-	if _, bad := spec.Split(spec.ValidateDeploymentUpdate(old, d)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(spec.ValidateDeploymentUpdate(old, d)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "deployment/" + d.Name, Findings: bad}
 	}
 	keepIdentity(&d.Meta, &old.Meta)

@@ -188,7 +188,7 @@ func (s *budgetService) checked(pb *musterv1.PodDisruptionBudget) (*spec.PodDisr
 	}
 	b.Owner, b.Generation, b.DeleteTime, b.CreateTime, b.DeleteGrace = nil, 0, time.Time{}, time.Time{}, 0
 	spec.DefaultPodDisruptionBudget(b)
-	if _, bad := spec.Split(spec.ValidatePodDisruptionBudget(b)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(spec.ValidatePodDisruptionBudget(b)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "poddisruptionbudget/" + b.Name, Findings: bad}
 	}
 	return b, nil

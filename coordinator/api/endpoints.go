@@ -24,7 +24,7 @@ func newEndpointsService(a *API) *endpointsService {
 	return &endpointsService{objects: objects[spec.Endpoints, *musterv1.Endpoints]{
 		API: a, kind: "endpoints", family: store.Endpoints,
 		meta: func(e *spec.Endpoints) *spec.Meta { return &e.Meta }, toPB: wire.EndpointsToProto, fromPB: wire.EndpointsFromProto,
-		check: a.checkEndpoints, checkUpdate: func(_, _ *spec.Endpoints) []spec.Finding { return nil },
+		check: a.checkEndpoints, checkUpdate: func(_, _ *spec.Endpoints) []spec.FieldError { return nil },
 	}}
 }
 
@@ -34,14 +34,14 @@ func (a *API) selectsPods(namespace, service string) bool {
 	return ok && s.Spec.SelectsPods()
 }
 
-func (a *API) checkEndpoints(e *spec.Endpoints) []spec.Finding {
+func (a *API) checkEndpoints(e *spec.Endpoints) []spec.FieldError {
 	e.Namespace = cmp.Or(e.Namespace, "default")
 	found := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
 		return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)
 	})
 	slices.SortStableFunc(e.Endpoints, func(a, b spec.Endpoint) int { return cmp.Compare(a.IP, b.IP) })
 	if a.selectsPods(e.Namespace, e.Name) {
-		found = append(found, spec.Finding{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"})
+		found = append(found, spec.FieldError{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"})
 	}
 	return found
 }

@@ -118,7 +118,7 @@ var table = []struct {
 type InvalidError struct {
 	// Object names what was refused, "pod/web"; may be empty.
 	Object   string
-	Findings []spec.Finding
+	Findings []spec.FieldError
 }
 
 // Error has every finding on one line.
@@ -136,7 +136,7 @@ func (e *InvalidError) Error() string {
 
 // invalid is an InvalidError with one finding.
 func invalid(path, message string) error {
-	return &InvalidError{Findings: []spec.Finding{{Path: path, Kind: spec.Invalid, Message: message}}}
+	return &InvalidError{Findings: []spec.FieldError{{Path: path, Kind: spec.Invalid, Message: message}}}
 }
 
 // Status is the gRPC status that err travels as. What the table does not list is Internal with a plain message.

@@ -67,7 +67,7 @@ func (w *world) ready(name string, ready bool) {
 	if ready {
 		truth = spec.ConditionTrue
 	}
-	w.put(store.StatusKey(p.Key()), &spec.HeldStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{
+	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: truth}},
 	}})
 }
@@ -147,7 +147,7 @@ func TestABarePodMovesIfThereIsAPlaceForIt(t *testing.T) {
 	_, err = w.evict("web-1")
 	refused(t, "the other one meanwhile", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	// What has finished stays: it would run anew.
-	w.put(store.StatusKey(p.Key()), &spec.HeldStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
+	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 	w.put(store.StopKey(p.Key()), nil)
 	_, err = w.evict("web-0")
 	refused(t, "finished", err, codes.FailedPrecondition, "FINISHED")

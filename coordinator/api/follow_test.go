@@ -76,14 +76,14 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 		"unbound": {func(w *world, _ *musterv1.Pod, _ int64) { w.put(store.BindingKey(key), nil) }, "pod default/a has left node n1"},
 		"gone":    {func(w *world, _ *musterv1.Pod, _ int64) { w.put(store.PodKey(key), nil) }, "pod default/a is gone"},
 		"ended": {func(w *world, p *musterv1.Pod, epoch int64) {
-			w.put(store.StatusKey(key), &spec.HeldStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
+			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 		}, "pod default/a has ended: Succeeded"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := serve(t)
 			p := w.probedPod("a")
 			epoch := w.bind(p, "n1")
-			w.put(store.StatusKey(key), &spec.HeldStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}})
+			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}})
 			w.connected["n1"] = true
 			w.following = func(ctx context.Context, take func(*agentv1.AnswerRequest) error) error {
 				for _, m := range []*agentv1.AnswerRequest{followedPiece(0), followedPiece(0, "one", "two"), followedPiece(3, "six")} {

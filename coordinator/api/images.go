@@ -124,7 +124,7 @@ var noInput = make(<-chan *agentv1.InteractResponse)
 func (s *imageService) ask(
 	ctx context.Context, node string, q *agentv1.ImageAsk, input <-chan *agentv1.InteractResponse,
 ) (images []*musterv1.Image, err error) {
-	switch facts, _, ok := store.Get[*spec.NodeFacts](s.deps.Cache.View(), store.Key{Family: store.NodeFacts, Name: node}); {
+	switch facts, _, ok := store.Get[*spec.NodeInfo](s.deps.Cache.View(), store.Key{Family: store.NodeFacts, Name: node}); {
 	case node == "":
 		return nil, invalid("node", "required")
 	case !ok:

@@ -27,7 +27,7 @@ func (s *nodeService) shown(v *store.View, n *fleet.Node, pods int32) *musterv1.
 		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
 	}
 	if n.Facts != nil {
-		pb.Facts = wire.NodeFactsToProto(n.Facts)
+		pb.Facts = wire.NodeInfoToProto(n.Facts)
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
@@ -141,7 +141,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		Meta:          spec.Meta{Name: meta.Name, Labels: meta.Labels, Annotations: meta.Annotations},
 		Unschedulable: req.GetNode().GetUnschedulable(), Taints: taints,
 	}
-	if _, bad := spec.Split(spec.ValidateNode(node)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(spec.ValidateNode(node)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Findings: bad}
 	}
 	// What the agent says of its labels is not the user's to store, unless it was changed.

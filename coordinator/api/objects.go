@@ -27,8 +27,8 @@ type objects[T any, M proto.Message] struct {
 	toPB   func(*T) M
 	fromPB func(M) (*T, error)
 	// check fills in defaults and finds what is wrong; checkUpdate what may not change.
-	check       func(*T) []spec.Finding
-	checkUpdate func(old, is *T) []spec.Finding
+	check       func(*T) []spec.FieldError
+	checkUpdate func(old, is *T) []spec.FieldError
 	// reserve, if set, completes an object with what the cluster allocates. done gets the result of the write.
 	reserve func(*T) (done func(error), err error)
 }
@@ -160,7 +160,7 @@ func (s *objects[T, M]) checked(pb M, set bool) (*T, []string, error) {
 	}
 	m := s.meta(value)
 	m.Owner, m.Generation, m.DeleteTime, m.CreateTime, m.DeleteGrace = nil, 0, time.Time{}, time.Time{}, 0
-	warnings, bad := spec.Split(s.check(value))
+	warnings, bad := spec.SplitWarnings(s.check(value))
 	if len(bad) > 0 {
 		return nil, nil, &InvalidError{Object: s.kind + "/" + m.Name, Findings: bad}
 	}
@@ -221,7 +221,7 @@ func (s *objects[T, M]) update(ctx context.Context, pb M, set, allowMissing, val
 	if err := checkRevision(key, m.Revision, revision); err != nil {
 		return out, result, nil, err
 	}
-	if _, bad := spec.Split(s.checkUpdate(old, value)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(s.checkUpdate(old, value)); len(bad) > 0 {
 		return out, result, nil, &InvalidError{Object: s.kind + "/" + m.Name, Findings: bad}
 	}
 	keepIdentity(m, s.meta(old))

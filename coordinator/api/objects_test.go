@@ -231,7 +231,7 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 		t.Fatal(err)
 	}
 	epoch := w.bind(created.GetPod(), "n1")
-	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.HeldStatus{UID: created.GetPod().GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
+	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.ReportedStatus{UID: created.GetPod().GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, PodIP: "10.0.0.1", Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}},
 	}})
 	hears(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, "10.0.0.1")

@@ -163,7 +163,7 @@ func (s *podService) checked(pb *musterv1.Pod) (*spec.Pod, []string, error) {
 	pod.Owner, pod.Generation, pod.DeleteTime, pod.CreateTime, pod.DeleteGrace = nil, 0, time.Time{}, time.Time{}, 0
 	findings := spec.DefaultPod(pod)
 	findings = append(findings, spec.ValidatePod(pod, s.cfg.Validation)...)
-	warnings, bad := spec.Split(findings)
+	warnings, bad := spec.SplitWarnings(findings)
 	if len(bad) > 0 {
 		return nil, nil, &InvalidError{Object: "pod/" + pod.Name, Findings: bad}
 	}
@@ -247,7 +247,7 @@ func (s *podService) UpdatePod(ctx context.Context, req *musterv1.UpdatePodReque
 	if err := checkRevision(key, req.GetPod().GetMeta().GetRevision(), revision); err != nil {
 		return nil, err
 	}
-	if _, bad := spec.Split(spec.ValidatePodUpdate(old, pod)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(spec.ValidatePodUpdate(old, pod)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "pod/" + pod.Name, Findings: bad}
 	}
 	keepIdentity(&pod.Meta, &old.Meta)

@@ -22,7 +22,7 @@ func newServiceService(a *API) *serviceService {
 	return &serviceService{objects: objects[spec.Service, *musterv1.Service]{
 		API: a, kind: "service", family: store.Services,
 		meta: func(s *spec.Service) *spec.Meta { return &s.Meta }, toPB: wire.ServiceToProto, fromPB: wire.ServiceFromProto,
-		check: func(s *spec.Service) []spec.Finding {
+		check: func(s *spec.Service) []spec.FieldError {
 			spec.DefaultService(s)
 			return append(spec.ValidateService(s), a.proxyWarning(s)...)
 		},
@@ -36,7 +36,7 @@ const uncertainFor = 5 * time.Minute
 func (a *API) reserveAddresses(s *spec.Service) (done func(error), err error) {
 	release, refused := a.allocator.Reserve(s)
 	if refused != nil {
-		return nil, &InvalidError{Object: "service/" + s.Name, Findings: []spec.Finding{*refused}}
+		return nil, &InvalidError{Object: "service/" + s.Name, Findings: []spec.FieldError{*refused}}
 	}
 	return func(err error) {
 		if err == nil || errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrFull) || errors.Is(err, store.ErrTooLarge) {
@@ -48,10 +48,10 @@ func (a *API) reserveAddresses(s *spec.Service) (done func(error), err error) {
 }
 
 // proxyWarning warns if the Service's virtual address does not work on some nodes.
-func (a *API) proxyWarning(s *spec.Service) []spec.Finding {
+func (a *API) proxyWarning(s *spec.Service) []spec.FieldError {
 	v, count, example := a.deps.Cache.View(), 0, ""
 	for rec := range v.All(store.NodeFacts) {
-		if why := rec.Value.(*spec.NodeFacts).ServiceProxy; why != spec.ServiceProxyReady {
+		if why := rec.Value.(*spec.NodeInfo).ServiceProxy; why != spec.ServiceProxyReady {
 			this := rec.Key.Name + ": " + cmp.Or(why, "its agent needs an upgrade")
 			count, example = count+1, min(cmp.Or(example, this), this)
 		}
@@ -61,7 +61,7 @@ func (a *API) proxyWarning(s *spec.Service) []spec.Finding {
 	}
 	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
 		"there the name resolves to the pods, and clients have to dial the targetPort"
-	return []spec.Finding{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
+	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
 }
 
 // UpgradeServices gives defaults and cluster IPs to the Services that a version without virtual addresses stored.

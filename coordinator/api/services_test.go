@@ -103,8 +103,8 @@ func TestOldServicesGetAnAddressAndOldAgentsCauseAWarning(t *testing.T) {
 		old := &spec.Service{Meta: spec.Meta{Namespace: "default", Name: name}, Spec: spec.ServiceSpec{ClusterIP: ip}}
 		w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, old)
 	}
-	w.put(store.Key{Family: store.NodeFacts, Name: "old"}, &spec.NodeFacts{})
-	w.put(store.Key{Family: store.NodeFacts, Name: "new"}, &spec.NodeFacts{ServiceProxy: spec.ServiceProxyReady})
+	w.put(store.Key{Family: store.NodeFacts, Name: "old"}, &spec.NodeInfo{})
+	w.put(store.Key{Family: store.NodeFacts, Name: "new"}, &spec.NodeInfo{ServiceProxy: spec.ServiceProxyReady})
 	s := w.restartWith("10.96.0.0/24")
 	s.UpgradeServices(t.Context())
 	for name, want := range map[string]string{"plain": "10.96.0.", "headless": "None"} {

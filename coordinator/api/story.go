@@ -61,7 +61,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		}
 	}
 	told := story.Tell(f)
-	return &musterv1.GetPodStoryResponse{Story: wire.StoryToProto(&told)}, nil
+	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&told)}, nil
 }
 
 // movesOf are a pod's moves, oldest first.
@@ -76,7 +76,7 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 }
 
 // evidence asks the agent of a pod's node what it keeps; unasked says why it could not be had, in words for people.
-func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerEvidence, unasked string, err error) {
+func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerHistory, unasked string, err error) {
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: p.UID, Container: container}}}
 	actx, cancel := context.WithTimeout(ctx, evidenceTimeout)
 	defer cancel()
@@ -90,7 +90,7 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 		if a.GetEvidence() == nil {
 			return nil
 		}
-		e, err := wire.EvidenceFromProto(a.GetEvidence())
+		e, err := wire.ContainerHistoryFromProto(a.GetEvidence())
 		if err != nil {
 			return fmt.Errorf("evidence of node %s: %w", p.Node(), err)
 		}
@@ -115,12 +115,12 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 }
 
 // recentEvidence is what this coordinator has of a pod's probes itself.
-func (s *podService) recentEvidence(rows []probes.Row) (all []spec.ContainerEvidence) {
+func (s *podService) recentEvidence(rows []probes.Row) (all []spec.ContainerHistory) {
 	for i := range rows {
 		id := rows[i].ID
-		n := slices.IndexFunc(all, func(e spec.ContainerEvidence) bool { return e.Container == id.Container })
+		n := slices.IndexFunc(all, func(e spec.ContainerHistory) bool { return e.Container == id.Container })
 		if n < 0 {
-			n, all = len(all), append(all, spec.ContainerEvidence{Container: id.Container})
+			n, all = len(all), append(all, spec.ContainerHistory{Container: id.Container})
 		}
 		for _, a := range s.deps.Probes.Recent(id) {
 			all[n].Results = append(all[n].Results, spec.ProbeAttempt{ID: id, Attempt: a})

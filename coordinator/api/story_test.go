@@ -60,7 +60,7 @@ func TestAStoryIsToldFromWhatTheAgentKeepsElseFromWhatIsHere(t *testing.T) {
 		}
 	}
 	many := &agentv1.ContainerEvidence{Container: "c"}
-	for range spec.KeptEnds + 1 {
+	for range spec.MaxTerminationRecords + 1 {
 		many.Ends = append(many.Ends, end)
 	}
 	w.answers = []*agentv1.AnswerRequest{evidence(many)}
@@ -87,7 +87,7 @@ func TestWithoutItsAgentAStoryHasTheLastEightAttemptsOfTheCoordinator(t *testing
 	status := spec.PodStatus{Phase: spec.PhaseRunning, Containers: []spec.ContainerStatus{{Name: "c", Restarts: 1,
 		State: spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}},
 		Last:  spec.ContainerState{Terminated: &spec.Terminated{ExitCode: 137, Signal: 9, FinishedAt: time.Unix(100, 0), ID: "i"}}}}}
-	w.put(store.StatusKey(name), &spec.HeldStatus{UID: id.PodUID, Epoch: epoch, Status: status})
+	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: id.PodUID, Epoch: epoch, Status: status})
 	r, err := w.pods.GetPodStory(t.Context(), &musterv1.GetPodStoryRequest{Name: "a"})
 	if err != nil {
 		t.Fatal(err)

@@ -97,7 +97,7 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 			Name: n.Name, Pods: counts[i], Machine: &musterv1.Usage{}, Agent: &musterv1.Usage{}, Supervisors: &musterv1.Usage{},
 		}
 		if n.Facts != nil {
-			pb.Allocatable = wire.NodeFactsToProto(n.Facts).GetAllocatable()
+			pb.Allocatable = wire.NodeInfoToProto(n.Facts).GetAllocatable()
 		}
 		if r := s.deps.Usage.Node(n.Name, s.deps.Now()); r != nil {
 			pb.Time, pb.Window = timestamppb.New(r.At), durationpb.New(r.Window)

@@ -27,7 +27,7 @@ func (w *world) runs(p *musterv1.Pod, node string, phase spec.Phase, containers 
 		st.Containers = append(st.Containers, spec.ContainerStatus{Name: c, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Unix(1, 0)}}})
 	}
 	name := spec.ObjectName{Namespace: p.GetMeta().GetNamespace(), Name: p.GetMeta().GetName()}
-	w.put(store.StatusKey(name), &spec.HeldStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: st})
+	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: st})
 	return epoch
 }
 
@@ -99,11 +99,11 @@ func TestAPodUsesWhatItsRunningContainersUse(t *testing.T) {
 func TestANodeShowsItsMachineAndWhatMusterTakesOfIt(t *testing.T) {
 	w := serve(t)
 	for _, name := range []string{"n1", "n2"} {
-		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeFacts{Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30}})
+		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30}})
 	}
 	w.bind(w.create("a"), "n1")
 	w.usage.Put("n1", &usage.Report{At: time.Now(), Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: 700_000, MemoryBytes: 1 << 29},
-		Agent: spec.Usage{MicroCPU: 9000, MemoryBytes: 1 << 20}, Supervisors: spec.Usage{MicroCPU: 100, MemoryBytes: -1}, Probes: spec.ProbeLateness{Begun: 10, Late: 4, Most: time.Second, Overloaded: true}})
+		Agent: spec.Usage{MicroCPU: 9000, MemoryBytes: 1 << 20}, Supervisors: spec.Usage{MicroCPU: 100, MemoryBytes: -1}, Probes: spec.ProbeLateness{Started: 10, Late: 4, Max: time.Second, Overloaded: true}})
 	w.usage.Put("n2", &usage.Report{At: time.Now().Add(-usage.Fresh - time.Second), Machine: spec.Usage{MicroCPU: 1, MemoryBytes: 1}})
 	r, err := w.usages.ListNodeUsages(t.Context(), &musterv1.ListNodeUsagesRequest{})
 	if err != nil || len(r.GetNodes()) != 2 {

@@ -109,7 +109,7 @@ func BenchmarkBegin(b *testing.B) {
 			p := podWithProbes(i, j)
 			writes = append(writes, store.Write{Key: store.PodKey(p.Key()), Value: p},
 				store.Write{Key: store.BindingKey(p.Key()), Value: &spec.Binding{UID: p.UID, Node: fmt.Sprint("node-", i)}},
-				store.Write{Key: store.StatusKey(p.Key()), Value: &spec.HeldStatus{UID: p.UID, Status: runningStatus(true)}})
+				store.Write{Key: store.StatusKey(p.Key()), Value: &spec.ReportedStatus{UID: p.UID, Status: runningStatus(true)}})
 		}
 		if _, err := kv.Commit(b.Context(), store.Txn{Then: writes}); err != nil {
 			b.Fatal(err)

@@ -316,7 +316,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 		case store.Stops:
 			d.wakeLocked(d.bound[name])
 		case store.PodStatuses:
-			if c.Record == nil || c.Record.Value.(*spec.HeldStatus).Stopped { // most are what the agent has just said itself
+			if c.Record == nil || c.Record.Value.(*spec.ReportedStatus).Stopped { // most are what the agent has just said itself
 				d.wakeLocked(d.bound[name])
 			}
 		case store.Config:

@@ -210,10 +210,10 @@ func (a *agent) full() *agentv1.Assignments {
 	return set
 }
 
-func (a *agent) say(h *spec.HeldStatus) *agentv1.StatusAck {
+func (a *agent) say(h *spec.ReportedStatus) *agentv1.StatusAck {
 	a.w.t.Helper()
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
-		Statuses: []*musterv1.HeldStatus{wire.HeldStatusToProto(h)},
+		Statuses: []*musterv1.HeldStatus{wire.ReportedStatusToProto(h)},
 	}}})
 	for {
 		if m := a.recv(); m.GetStatusAck() != nil {
@@ -233,7 +233,7 @@ func TestASessionBeginsWithEverythingThatIsBoundToItsNode(t *testing.T) {
 	if a := set.GetAssignments()[0]; a.GetEpoch() != epoch || a.GetPod().GetMeta().GetName() != "web" || a.GetFirstProbeHandle() == 0 {
 		t.Errorf("assignment %v, want web under epoch %d", a, epoch)
 	}
-	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeFacts, Name: "node-1"}); err != nil || rec.Value.(*spec.NodeFacts).Address != "127.0.0.1" {
+	if rec, err := w.store.Get(t.Context(), store.Key{Family: store.NodeFacts, Name: "node-1"}); err != nil || rec.Value.(*spec.NodeInfo).Address != "127.0.0.1" {
 		t.Errorf("facts %v, %v", rec, err)
 	}
 	if got := <-w.delivered; got != epoch {
@@ -269,7 +269,7 @@ func TestFactsThatChangeDuringASessionAreStored(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: &musterv1.NodeFacts{Address: "127.0.0.1", CannotStart: "no space left"}}})
 	key := store.Key{Family: store.NodeFacts, Name: "node-1"}
 	for range 500 {
-		if rec := w.cache.View().Lookup(key); rec != nil && rec.Value.(*spec.NodeFacts).CannotStart == "no space left" {
+		if rec := w.cache.View().Lookup(key); rec != nil && rec.Value.(*spec.NodeInfo).CannotStart == "no space left" {
 			return
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -352,13 +352,13 @@ func TestAStatusIsStoredOnlyForTheBindingItSpeaksOf(t *testing.T) {
 	a.open()
 	running := spec.PodStatus{Phase: spec.PhaseRunning}
 	for name, tc := range map[string]struct {
-		held      spec.HeldStatus
+		held      spec.ReportedStatus
 		committed bool
 	}{
-		"an older epoch":     {spec.HeldStatus{UID: "uid-web", Epoch: epoch - 1, Status: running}, false},
-		"another node's pod": {spec.HeldStatus{UID: "uid-other", Epoch: theirs, Status: running}, false},
-		"no pod at all":      {spec.HeldStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
-		"its own":            {spec.HeldStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
+		"an older epoch":     {spec.ReportedStatus{UID: "uid-web", Epoch: epoch - 1, Status: running}, false},
+		"another node's pod": {spec.ReportedStatus{UID: "uid-other", Epoch: theirs, Status: running}, false},
+		"no pod at all":      {spec.ReportedStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
+		"its own":            {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
 	} {
 		ack := a.say(&tc.held)
 		if got := len(ack.GetCommitted()) == 1; got != tc.committed || len(ack.GetNotYours()) == 1 == tc.committed {
@@ -366,7 +366,7 @@ func TestAStatusIsStoredOnlyForTheBindingItSpeaksOf(t *testing.T) {
 		}
 	}
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "web"}))
-	if err != nil || rec.Value.(*spec.HeldStatus).Epoch != epoch {
+	if err != nil || rec.Value.(*spec.ReportedStatus).Epoch != epoch {
 		t.Errorf("stored %v, %v", rec, err)
 	}
 	if _, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "other"})); !errors.Is(err, store.ErrNotFound) {
@@ -379,7 +379,7 @@ func TestWhatIsSaidAgainIsNotWrittenAgainAndStoppedIsFinal(t *testing.T) {
 	epoch := w.bind("web", "node-1")
 	a := w.connect(1)
 	a.open()
-	held := &spec.HeldStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}
+	held := &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}
 	a.say(held)
 	before := w.cache.View().Revision()
 	if ack := a.say(held); len(ack.GetCommitted()) != 1 {
@@ -393,7 +393,7 @@ func TestWhatIsSaidAgainIsNotWrittenAgainAndStoppedIsFinal(t *testing.T) {
 	a.say(&stopped)
 	a.say(held)
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "web"}))
-	if err != nil || !rec.Value.(*spec.HeldStatus).Stopped {
+	if err != nil || !rec.Value.(*spec.ReportedStatus).Stopped {
 		t.Errorf("stored %+v, %v after Stopped was followed by another status", rec.Value, err)
 	}
 	if again := w.connect(2).open(); len(again.GetAssignments()) != 0 {
@@ -408,16 +408,16 @@ func TestAnAgentIsToldWhichOfItsPodsHaveFinished(t *testing.T) {
 	if set := a.open(); set.GetAssignments()[0].GetFinished() {
 		t.Error("a pod that nothing was said of is finished")
 	}
-	held := &spec.HeldStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
+	held := &spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
 	a.say(held)
 	b := w.connect(2)
 	if set := b.open(); len(set.GetAssignments()) != 1 || !set.GetAssignments()[0].GetFinished() {
 		t.Errorf("after it has succeeded: %v, want it finished", set)
 	}
 	// An agent that has lost what it knew, and is asked to stop the pod.
-	b.say(&spec.HeldStatus{UID: "uid-job", Epoch: epoch, Stopped: true, Status: spec.PodStatus{Phase: spec.PhasePending}})
+	b.say(&spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Stopped: true, Status: spec.PodStatus{Phase: spec.PhasePending}})
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "job"}))
-	if err != nil || !rec.Value.(*spec.HeldStatus).Stopped || rec.Value.(*spec.HeldStatus).Status.Phase != spec.PhaseSucceeded {
+	if err != nil || !rec.Value.(*spec.ReportedStatus).Stopped || rec.Value.(*spec.ReportedStatus).Status.Phase != spec.PhaseSucceeded {
 		t.Errorf("stored %+v, %v; want Stopped, and that it has succeeded", rec.Value, err)
 	}
 	w.bind("job", "node-1")
@@ -504,7 +504,7 @@ func TestProbesAreBelievedByTheirHandles(t *testing.T) {
 func TestProbesAreAsPodsWereUntilTheirAgentsSpeak(t *testing.T) {
 	w := serve(t)
 	held := func(name string, epoch int64) {
-		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.HeldStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
+		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
 			Containers: []spec.ContainerStatus{{Name: "c", Started: true, State: spec.ContainerState{Running: &spec.Running{StartedAt: time.Now()}}}},
 		}})
 	}
@@ -654,7 +654,7 @@ func TestANodeSpeaksOfItselfAndItsPodsOnly(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: &agentv1.EventBatch{Events: []*musterv1.Event{
 		event("Pod", "web"), event("Pod", "other"), event("Node", "node-1"), event("Node", "node-2"), event("Deployment", "web"),
 	}}}})
-	a.say(&spec.HeldStatus{UID: "uid-web", Epoch: epoch}) // what came before it has been taken in
+	a.say(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // what came before it has been taken in
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.events) != 2 || w.events[0].Involved.Name != "web" || w.events[1].Involved.Name != "node-1" || w.events[0].Node != "node-1" {
@@ -685,8 +685,8 @@ func TestAStatusThatIsTooLargeHoldsNoOther(t *testing.T) {
 	large := status
 	large.Message = "too large"
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
-		wire.HeldStatusToProto(&spec.HeldStatus{UID: "uid-big", Epoch: big, Status: large}),
-		wire.HeldStatusToProto(&spec.HeldStatus{UID: "uid-small", Epoch: small, Status: status}),
+		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-big", Epoch: big, Status: large}),
+		wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-small", Epoch: small, Status: status}),
 	}}}})
 	for {
 		if ack := a.recv().GetStatusAck(); ack != nil {
@@ -703,7 +703,7 @@ type tight struct{ store.Store }
 
 func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
 	for _, t := range ts {
-		if h, ok := t.Then[0].Value.(*spec.HeldStatus); ok && h.Status.Message != "" {
+		if h, ok := t.Then[0].Value.(*spec.ReportedStatus); ok && h.Status.Message != "" {
 			return 0, nil, store.ErrTooLarge
 		}
 	}
@@ -713,7 +713,7 @@ func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, 
 func TestWhatCouldNotBeWrittenDoesNotReplaceWhatWasSaidSince(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
 	said := func(phase spec.Phase, epoch int64, stopped bool) pending {
-		return pending{name: name, held: &spec.HeldStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
+		return pending{name: name, held: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
 	}
 	const earlier, later = spec.PhasePending, spec.PhaseRunning
 	for what, tc := range map[string]struct {
@@ -745,7 +745,7 @@ func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}
 		if err := d.takeStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
-			wire.HeldStatusToProto(&spec.HeldStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}),
+			wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}),
 		}}); err != nil {
 			t.Fatal(err)
 		}
@@ -764,7 +764,7 @@ func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
 func TestStoppedIsTheWordOfTheLastSessionThatSaidAnything(t *testing.T) {
 	over, now := &session{number: 1}, &session{number: 2}
 	said := func(from *session, stopped bool) pending {
-		return pending{name: spec.ObjectName{Name: "web"}, held: &spec.HeldStatus{Epoch: 1, Stopped: stopped}, from: from}
+		return pending{name: spec.ObjectName{Name: "web"}, held: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}
 	}
 	for what, add := range map[string]func(q *statusQueue){
 		"said again":                func(q *statusQueue) { q.put(said(over, true)); q.put(said(now, true)) },

@@ -17,9 +17,9 @@ import (
 // Guards is what the sessions need of coordinator/restarts.
 type Guards interface {
 	// Guarded is how the restart guard stands for a pod's binding; false where there is none.
-	Guarded(v *store.View, p *fleet.Pod) (spec.PodGuard, bool)
+	Guarded(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool)
 	// Heard takes in what a node's agent says of the restarts of its pods.
-	Heard(node string, words []spec.RestartWord)
+	Heard(node string, words []spec.RestartReport)
 }
 
 // Wake has sessions look for something new to tell their agents.
@@ -37,7 +37,7 @@ func (d *Dispatch) guards(stream agentv1.AgentService_ConnectServer, s *session)
 		return nil
 	}
 	v := d.deps.Cache.View()
-	var now []spec.PodGuard
+	var now []spec.RestartPermit
 	for _, sent := range s.sent {
 		p, ok := fleet.LookupPod(v, sent.name)
 		if !ok || p.Epoch != sent.epoch {
@@ -47,17 +47,17 @@ func (d *Dispatch) guards(stream agentv1.AgentService_ConnectServer, s *session)
 			now = append(now, g)
 		}
 	}
-	slices.SortFunc(now, func(a, b spec.PodGuard) int { return cmp.Compare(a.UID, b.UID) })
+	slices.SortFunc(now, func(a, b spec.RestartPermit) int { return cmp.Compare(a.UID, b.UID) })
 	if slices.Equal(now, s.sentGuards) {
 		return nil
 	}
 	s.sentGuards = now
-	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: wire.RestartGuardsToProto(now)}})
+	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: wire.RestartPermitsToProto(now)}})
 }
 
 // takeRestarts hands on what an agent says of restarts, as long as its session is the node's.
 func (d *Dispatch) takeRestarts(s *session, pb *agentv1.RestartBatch) error {
-	words, err := wire.RestartsFromProto(pb)
+	words, err := wire.RestartReportsFromProto(pb)
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "restarts: %v", err)
 	}

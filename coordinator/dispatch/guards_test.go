@@ -16,21 +16,21 @@ import (
 // guardTable guards the pods that the test names.
 type guardTable struct {
 	mu    sync.Mutex
-	pods  map[string]spec.PodGuard
-	heard chan spec.RestartWord
+	pods  map[string]spec.RestartPermit
+	heard chan spec.RestartReport
 }
 
-func (g *guardTable) set(uid string, pg spec.PodGuard) {
+func (g *guardTable) set(uid string, pg spec.RestartPermit) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.pods == nil {
-		g.pods, g.heard = map[string]spec.PodGuard{}, make(chan spec.RestartWord, 10)
+		g.pods, g.heard = map[string]spec.RestartPermit{}, make(chan spec.RestartReport, 10)
 	}
 	pg.UID, pg.ReleaseAfter = uid, time.Minute
 	g.pods[uid] = pg
 }
 
-func (g *guardTable) Guarded(_ *store.View, p *fleet.Pod) (spec.PodGuard, bool) {
+func (g *guardTable) Guarded(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	pg, ok := g.pods[p.UID]
@@ -38,7 +38,7 @@ func (g *guardTable) Guarded(_ *store.View, p *fleet.Pod) (spec.PodGuard, bool) 
 	return pg, ok
 }
 
-func (g *guardTable) Heard(node string, words []spec.RestartWord) {
+func (g *guardTable) Heard(node string, words []spec.RestartReport) {
 	for _, w := range words {
 		w.UID = node + "/" + w.UID
 		g.heard <- w
@@ -47,7 +47,7 @@ func (g *guardTable) Heard(node string, words []spec.RestartWord) {
 
 func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
 	w := serve(t)
-	w.guards.set("uid-a", spec.PodGuard{Allowed: true, Version: 3})
+	w.guards.set("uid-a", spec.RestartPermit{Allowed: true, Version: 3})
 	w.bind("a", "node-1")
 	w.bind("bare", "node-1")
 	a := w.connect(1)
@@ -61,13 +61,13 @@ func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
 	if len(got) != 1 || got[0].GetUid() != "uid-a" || !got[0].GetAllowed() || got[0].GetVersion() != 3 || got[0].GetReleaseAfter().AsDuration() != time.Minute {
 		t.Fatalf("guards %v, want a's", got)
 	}
-	w.guards.set("uid-a", spec.PodGuard{Version: 4, Holding: true})
+	w.guards.set("uid-a", spec.RestartPermit{Version: 4, Limiting: true})
 	w.d.Wake([]string{"node-1", "node-none"})
 	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetHolding() || got[0].GetVersion() != 4 {
 		t.Errorf("guards %v, want the change", got)
 	}
 	w.d.Wake([]string{"node-1"}) // nothing has changed, so nothing comes before what follows
-	w.guards.set("uid-b", spec.PodGuard{})
+	w.guards.set("uid-b", spec.RestartPermit{})
 	w.bind("b", "node-1")
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetGuarded() {
 		t.Errorf("delta %v, want b, guarded", d)
@@ -79,14 +79,14 @@ func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
 
 func TestWordsOfRestartsAreHandedOnAndWrongOnesEndTheSession(t *testing.T) {
 	w := serve(t)
-	w.guards.set("uid-a", spec.PodGuard{})
+	w.guards.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)
 	a.open()
 	say := func(word *agentv1.RestartWord) {
 		a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: &agentv1.RestartBatch{Words: []*agentv1.RestartWord{word}}}})
 	}
 	say(&agentv1.RestartWord{Uid: "uid-a", Epoch: 2, Version: 5, Held: true, RestartedAgo: durationpb.New(time.Second), Live: true})
-	want := spec.RestartWord{UID: "node-1/uid-a", Epoch: 2, Version: 5, Held: true, Restarted: true, Ago: time.Second, Live: true}
+	want := spec.RestartReport{UID: "node-1/uid-a", Epoch: 2, Version: 5, Deferred: true, Restarted: true, Ago: time.Second, Live: true}
 	if got := <-w.guards.heard; got != want {
 		t.Errorf("heard %+v, want %+v", got, want)
 	}

@@ -25,7 +25,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 		delete(d.routes, node)
 		return true
 	}
-	facts, before := rec.Value.(*spec.NodeFacts), d.routes[node]
+	facts, before := rec.Value.(*spec.NodeInfo), d.routes[node]
 	d.routes[node] = routeFacts{facts.Address, facts.Network}
 	return d.routes[node] != before
 }

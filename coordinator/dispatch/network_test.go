@@ -14,7 +14,7 @@ import (
 
 // member makes a node of the network known, with a CIDR.
 func (w *world) member(name, address, cidr string) {
-	w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeFacts{Address: address, Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: address, Network: spec.NetworkHostGW})
 	w.put(store.Key{Family: store.NodeNetworks, Name: name}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix(cidr)})
 }
 
@@ -61,20 +61,20 @@ func TestANodeOfTheNetworkHearsItWholeAndThenItsChanges(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.PodCIDR = netip.MustParsePrefix("10.77.0.0/16")
 	w.member("node-2", "192.0.2.2", "10.77.2.0/24")
-	w.put(store.Key{Family: store.NodeFacts, Name: "plain"}, &spec.NodeFacts{Address: "192.0.2.9"})
+	w.put(store.Key{Family: store.NodeFacts, Name: "plain"}, &spec.NodeInfo{Address: "192.0.2.9"})
 	a := w.take(1)
 	a.hears(`full true own "" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.2] removed []`)
 	a.full()
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-1"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.1.0/24")})
 	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.3.0/24")})
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeFacts{Address: "192.0.2.3", Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW})
 	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-3 10.77.3.0/24 via 192.0.2.3] removed []`)
 	// Another address is a change, other facts are none.
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeFacts{Address: "192.0.2.3", Network: spec.NetworkHostGW, Kernel: "x"})
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeFacts{Address: "192.0.2.22", Network: spec.NetworkHostGW})
+	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW, Kernel: "x"})
+	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkHostGW})
 	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.22] removed []`)
-	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeFacts{Address: "192.0.2.22", Network: spec.NetworkNone})
+	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkNone})
 	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-2]`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, nil)
 	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-3]`)
@@ -93,7 +93,7 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 		for j := i; j < min(i+50, nodes); j++ {
 			name := fmt.Sprintf("n%05d", j)
 			txn.Then = append(txn.Then,
-				store.Write{Key: store.Key{Family: store.NodeFacts, Name: name}, Value: &spec.NodeFacts{Address: "192.0.2.2", Network: spec.NetworkHostGW}},
+				store.Write{Key: store.Key{Family: store.NodeFacts, Name: name}, Value: &spec.NodeInfo{Address: "192.0.2.2", Network: spec.NetworkHostGW}},
 				store.Write{Key: store.Key{Family: store.NodeNetworks, Name: name}, Value: &spec.NodeNetwork{PodCIDR: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(j >> 8), byte(j), 0}), 24)}})
 		}
 		rev, err := w.store.Commit(t.Context(), txn)

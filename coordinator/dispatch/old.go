@@ -56,8 +56,8 @@ func (d *Dispatch) endOld(ctx context.Context, old []store.Key) error {
 
 // stopped takes in what an agent says of bindings that its node does not have: the old ones among them that it has stopped have ended. An
 // error ends the session, and the next one says it all again.
-func (d *Dispatch) stopped(s *session, notYours []*spec.HeldStatus) error {
-	if !slices.ContainsFunc(notYours, func(h *spec.HeldStatus) bool { return h.Stopped }) {
+func (d *Dispatch) stopped(s *session, notYours []*spec.ReportedStatus) error {
+	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil
 	}
 	old, err := d.oldBindings(s)

@@ -77,7 +77,7 @@ func TestAssignmentReportsThatANeverPodMayHaveStarted(t *testing.T) {
 			w.put(store.PodKey(p.Key()), p)
 			epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: "u", Node: "node-1", Class: c.class, Instance: c.instance})
 			status := spec.PodStatus{Phase: spec.PhasePending, InitContainers: []spec.ContainerStatus{{Name: "c", ID: c.id}}}
-			w.put(store.StatusKey(p.Key()), &spec.HeldStatus{UID: "u", Epoch: epoch, Status: status})
+			w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: "u", Epoch: epoch, Status: status})
 			got := w.connect(1).open().GetAssignments()
 			if (len(got) == 1) != c.assigned || c.assigned && got[0].GetMayHaveStarted() != c.started {
 				t.Errorf("got %v, want %+v", got, c)

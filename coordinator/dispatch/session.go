@@ -77,7 +77,7 @@ type session struct {
 	// sentServices and sentConfigs are too: what the agent was told of Services, and the revisions of what its pods use.
 	sentServices map[spec.ObjectName]*spec.ServiceRoute
 	sentConfigs  map[spec.ConfigKey]int64
-	sentGuards   []spec.PodGuard
+	sentGuards   []spec.RestartPermit
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
@@ -282,9 +282,9 @@ func (d *Dispatch) holdings(stream agentv1.AgentService_ConnectServer, s *sessio
 		case len(h.GetAll()) > maxHoldings:
 			return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxHoldings)
 		}
-		all := make([]spec.Holding, len(h.GetAll()))
+		all := make([]spec.LocalPod, len(h.GetAll()))
 		for i, pb := range h.GetAll() {
-			all[i] = spec.Holding{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
+			all[i] = spec.LocalPod{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
 		}
 		d.deps.Restored.Take(d.deps.Cache.View(), s.node, all)
 		return nil
@@ -331,7 +331,7 @@ func remote(ctx context.Context) string {
 
 // facts stores what the agent says of its node, if that has changed.
 func (d *Dispatch) facts(ctx context.Context, node string, pb *musterv1.NodeFacts) error {
-	facts, err := wire.NodeFactsFromProto(pb)
+	facts, err := wire.NodeInfoFromProto(pb)
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "hello.facts: %v", err)
 	}

@@ -35,7 +35,7 @@ func (w *world) pod(name, app, ip string, ready bool) {
 	if ready {
 		st = spec.ConditionTrue
 	}
-	w.put(store.StatusKey(n), &spec.HeldStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
+	w.put(store.StatusKey(n), &spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, PodIP: ip, Conditions: []spec.Condition{{Type: "Ready", Status: st}},
 	}})
 }

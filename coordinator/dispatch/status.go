@@ -24,7 +24,7 @@ const maxStatuses = 500
 // pending is one status on its way into the store.
 type pending struct {
 	name spec.ObjectName
-	held *spec.HeldStatus
+	held *spec.ReportedStatus
 	from *session
 }
 
@@ -119,9 +119,9 @@ func (d *Dispatch) takeStatuses(s *session, batch *agentv1.StatusBatch) error {
 	}
 	v := d.deps.Cache.View()
 	ack := &agentv1.StatusAck{}
-	var notYours []*spec.HeldStatus
+	var notYours []*spec.ReportedStatus
 	for _, pb := range batch.GetStatuses() {
-		held, err := wire.HeldStatusFromProto(pb)
+		held, err := wire.ReportedStatusFromProto(pb)
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "statuses: %v", err)
 		}
@@ -173,13 +173,13 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) error {
 
 // same tells whether two statuses would be kept as the same bytes. Mostly they are equal field by field, as when agents come back and say
 // it all again, which costs less to see.
-func same(a, b *spec.HeldStatus) bool {
+func same(a, b *spec.ReportedStatus) bool {
 	return !differ(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
 }
 
 // differ tells at a glance that statuses are not the same: comparing them whole costs much more. Those that it does not tell apart
 // may be.
-func differ(a, b *spec.HeldStatus) bool {
+func differ(a, b *spec.ReportedStatus) bool {
 	return a.Epoch != b.Epoch || a.Stopped != b.Stopped || a.Status.Phase != b.Status.Phase ||
 		!slices.EqualFunc(a.Status.Conditions, b.Status.Conditions, func(x, y spec.Condition) bool {
 			return x.Type == y.Type && x.Status == y.Status && x.TransitionTime.Equal(y.TransitionTime)
@@ -203,7 +203,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pending) bool {
 			a.Committed = append(a.Committed, key)
 		} else {
 			a.NotYours = append(a.NotYours, key)
-			if err := d.stopped(p.from, []*spec.HeldStatus{p.held}); err != nil {
+			if err := d.stopped(p.from, []*spec.ReportedStatus{p.held}); err != nil {
 				p.from.cancel(err)
 			}
 		}
@@ -216,10 +216,10 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pending) bool {
 			answer(p, false)
 			continue
 		}
-		if old, _, ok := store.Get[*spec.HeldStatus](v, store.StatusKey(p.name)); ok {
+		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.held.UID && old.Epoch == p.held.Epoch
 			if sameBinding && old.Status.Phase.Final() && !p.held.Status.Phase.Final() { // by an agent that has lost what it knew
-				p.held = &spec.HeldStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.held.Stopped, Status: old.Status}
+				p.held = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.held.Stopped, Status: old.Status}
 			}
 			if same(old, p.held) || sameBinding && old.Stopped {
 				answer(p, true) // a steady fleet writes nothing, and Stopped is final

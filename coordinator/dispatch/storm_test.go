@@ -65,12 +65,12 @@ func BenchmarkStorm(b *testing.B) {
 	}
 	type seat struct {
 		*session
-		held []*spec.HeldStatus
+		held []*spec.ReportedStatus
 	}
 	seats := make([]seat, nodes)
 	for i := range seats {
 		node := fmt.Sprintf("node-%d", i)
-		writes := []store.Write{{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{State: spec.LeaseOpen, Owner: "me", Session: 1, TTL: 5 * time.Second}}}
+		writes := []store.Write{{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second}}}
 		for j := range pods {
 			n := spec.ObjectName{Namespace: "default", Name: fmt.Sprintf("web-%d-%d", i, j)}
 			p := &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name, UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j)}}
@@ -82,7 +82,7 @@ func BenchmarkStorm(b *testing.B) {
 		sctx, end := context.WithCancelCause(ctx)
 		seats[i].session = &session{node: node, number: 1, ctx: sctx, cancel: end, woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, 1024)}
 		for j := range pods {
-			seats[i].held = append(seats[i].held, &spec.HeldStatus{
+			seats[i].held = append(seats[i].held, &spec.ReportedStatus{
 				UID: fmt.Sprintf("%08d-0000-0000-0000-%012d", i, j), Epoch: epoch, Status: runningStatus(false),
 			})
 		}
@@ -122,7 +122,7 @@ func BenchmarkStorm(b *testing.B) {
 				for _, h := range s.held {
 					said := *h
 					said.Status = runningStatus(ready)
-					batch = append(batch, wire.HeldStatusToProto(&said))
+					batch = append(batch, wire.ReportedStatusToProto(&said))
 				}
 				if err := d.takeStatuses(s.session, &agentv1.StatusBatch{Statuses: batch}); err != nil {
 					b.Error(err)

@@ -118,7 +118,7 @@ func (w *world) says(n string, epoch int64, ip string, ready bool, phase spec.Ph
 	if ready {
 		st = spec.ConditionTrue
 	}
-	w.put(store.StatusKey(name(n)), &spec.HeldStatus{UID: "uid-" + n, Epoch: epoch, Status: spec.PodStatus{
+	w.put(store.StatusKey(name(n)), &spec.ReportedStatus{UID: "uid-" + n, Epoch: epoch, Status: spec.PodStatus{
 		Phase: phase, PodIP: ip, Conditions: []spec.Condition{{Type: "Ready", Status: st}},
 	}})
 }

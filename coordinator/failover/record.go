@@ -77,7 +77,7 @@ func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 
 // Observe takes what is seen of the moved pod under its new epoch, and reports whether a phase has ended. A pod that is
 // seen ready was running before that.
-func (m *Move) Observe(now time.Duration, held *spec.HeldStatus) bool {
+func (m *Move) Observe(now time.Duration, held *spec.ReportedStatus) bool {
 	if held == nil || held.Epoch != m.Epoch || held.UID != m.UID {
 		return false
 	}

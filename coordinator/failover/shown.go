@@ -10,7 +10,7 @@ import (
 // Shown is the status that everyone who reads a pod is given: what its holder says, if that is of the present binding,
 // with what the verdict on its node does to it. Only Failed is written in a holder's place. held and binding may
 // be nil, and node where the leader has said nothing yet.
-func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.HeldStatus, node *spec.NodeStatus) spec.PodStatus {
+func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.ReportedStatus, node *spec.NodeStatus) spec.PodStatus {
 	if binding == nil || held == nil || held.Epoch != epoch || held.UID != p.UID {
 		return pending(p, binding, held)
 	}
@@ -63,7 +63,7 @@ func Failed(s spec.PodStatus, now time.Time, reason, message string) spec.PodSta
 }
 
 // pending is a pod that nobody speaks for yet. Restart counts of an earlier holder go on.
-func pending(p *spec.Pod, binding *spec.Binding, held *spec.HeldStatus) spec.PodStatus {
+func pending(p *spec.Pod, binding *spec.Binding, held *spec.ReportedStatus) spec.PodStatus {
 	scheduled := spec.Condition{Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime}
 	if binding != nil {
 		scheduled.Status, scheduled.Reason = spec.ConditionTrue, ""

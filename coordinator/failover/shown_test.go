@@ -13,13 +13,13 @@ import (
 var wall = time.Unix(1_800_000_000, 0)
 
 // aPod is a pod with one container, bound at epoch 7, and a holder that says that it is ready.
-func aPod() (*spec.Pod, *spec.Binding, *spec.HeldStatus) {
+func aPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u", CreateTime: wall}}
 	p.Spec.Containers = []spec.Container{{Name: "c", Image: "img"}}
 	condition := func(kind string) spec.Condition {
 		return spec.Condition{Type: kind, Status: spec.ConditionTrue, TransitionTime: wall}
 	}
-	return p, &spec.Binding{UID: "u", Node: "n1"}, &spec.HeldStatus{UID: "u", Epoch: 7, Status: spec.PodStatus{
+	return p, &spec.Binding{UID: "u", Node: "n1"}, &spec.ReportedStatus{UID: "u", Epoch: 7, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, PodIP: "10.0.0.1",
 		Conditions: []spec.Condition{condition(spec.ConditionContainersReady), condition(spec.ConditionReady)},
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true, Restarts: 4, State: spec.ContainerState{Running: &spec.Running{}}}},

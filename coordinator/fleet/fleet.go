@@ -24,14 +24,14 @@ type Pod struct {
 	// Stop is set while the holder of this binding is asked to stop it.
 	Stop *spec.Stop
 	// Held is what a holder said last, of whatever epoch; HeldRevision is its revision. Nil before.
-	Held         *spec.HeldStatus
+	Held         *spec.ReportedStatus
 	HeldRevision int64
 	// Revision is the newest of all of these.
 	Revision int64
 }
 
 // Current is what the holder of the present binding said, nil before it has said anything.
-func (p *Pod) Current() *spec.HeldStatus {
+func (p *Pod) Current() *spec.ReportedStatus {
 	if p.Held == nil || p.Binding == nil || p.Held.Epoch != p.Epoch || p.Held.UID != p.UID {
 		return nil
 	}
@@ -69,7 +69,7 @@ func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	if s, r, ok := store.Get[*spec.Stop](v, store.StopKey(name)); ok && p.Binding != nil && s.Epoch == p.Epoch {
 		p.Stop, p.Revision = s, max(p.Revision, r)
 	}
-	if h, r, ok := store.Get[*spec.HeldStatus](v, store.StatusKey(name)); ok && h.UID == pod.UID {
+	if h, r, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(name)); ok && h.UID == pod.UID {
 		p.Held, p.HeldRevision, p.Revision = h, r, max(p.Revision, r)
 	}
 	return p
@@ -109,7 +109,7 @@ func (p *Pod) Phase() spec.Phase {
 type Node struct {
 	Name   string
 	User   *spec.Node
-	Facts  *spec.NodeFacts
+	Facts  *spec.NodeInfo
 	Status *spec.NodeStatus
 	Lease  *spec.NodeLease
 	// Network is what its pods have addresses of.
@@ -172,7 +172,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 	var user, facts, ok bool
 	n.User, rev, user = store.Get[*spec.Node](v, store.Key{Family: store.Nodes, Name: name})
 	n.UserRevision = see(rev, user)
-	n.Facts, rev, facts = store.Get[*spec.NodeFacts](v, store.Key{Family: store.NodeFacts, Name: name})
+	n.Facts, rev, facts = store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: name})
 	n.FactsRevision = see(rev, facts)
 	n.Status, rev, ok = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: name})
 	see(rev, ok)

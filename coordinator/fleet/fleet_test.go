@@ -71,7 +71,7 @@ func TestAPodIsJoinedFromWhatIsStoredOfIt(t *testing.T) {
 	if p := w.pod(); p.Node() != "n1" || p.Epoch != epoch || p.Stop == nil || p.Revision != stop || p.PodRevision != rev || p.Current() != nil {
 		t.Errorf("bound: %+v", p)
 	}
-	held := w.put(store.StatusKey(name), &spec.HeldStatus{UID: "u", Epoch: epoch, Stopped: true})
+	held := w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Stopped: true})
 	if p := w.pod(); !p.Stopped() || p.Current() == nil || p.HeldRevision != held || p.Revision != held {
 		t.Errorf("stopped: %+v", p)
 	}
@@ -86,12 +86,12 @@ func TestWhatIsOfAnotherBindingOrAnotherPodDoesNotCount(t *testing.T) {
 	}
 	old := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
 	w.put(store.StopKey(name), &spec.Stop{Epoch: old})
-	w.put(store.StatusKey(name), &spec.HeldStatus{UID: "u", Epoch: old, Stopped: true})
+	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: old, Stopped: true})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n2"})
 	if p := w.pod(); p.Stop != nil || p.Stopped() || p.Current() != nil || p.Held == nil {
 		t.Errorf("an older binding's end ends this one: %+v", p)
 	}
-	w.put(store.StatusKey(name), &spec.HeldStatus{UID: "older", Epoch: old})
+	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "older", Epoch: old})
 	if p := w.pod(); p.Held != nil {
 		t.Errorf("an older pod speaks for this one: %+v", p)
 	}
@@ -115,7 +115,7 @@ func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
 	w := begin(t)
 	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
-	w.put(store.StatusKey(name), &spec.HeldStatus{UID: "u", Epoch: epoch, Status: spec.PodStatus{
+	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
 	}})
 	ready := func() bool {
@@ -144,7 +144,7 @@ func TestANodeIsWhatAUserOrAnAgentHasSpokenFor(t *testing.T) {
 	if n, ok := LookupNode(w.cache.View(), "ghost"); ok || n.LeaseRevision != lease {
 		t.Errorf("%+v, %v: a lease alone is no node, and is still seen", n, ok)
 	}
-	w.put(key(store.NodeFacts, "n2"), &spec.NodeFacts{Labels: map[string]string{"os": "linux", "zone": "a"}})
+	w.put(key(store.NodeFacts, "n2"), &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
 	user := w.put(key(store.Nodes, "n2"), &spec.Node{Meta: spec.Meta{Name: "n2", Labels: map[string]string{"zone": "b"}}})
 	w.put(key(store.Nodes, "n1"), &spec.Node{Meta: spec.Meta{Name: "n1"}})
 	last := w.put(key(store.NodeStatus, "n2"), &spec.NodeStatus{Verdict: spec.VerdictLost})

@@ -27,6 +27,6 @@ func (p *Pod) Orphaned(instance string) bool {
 
 // Orphaned is Pod.Orphaned for the present agent of the pod's node.
 func Orphaned(v *store.View, p *Pod) bool {
-	facts, _, ok := store.Get[*spec.NodeFacts](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
+	facts, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: p.Node()})
 	return ok && p.Orphaned(facts.Instance)
 }

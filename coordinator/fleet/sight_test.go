@@ -36,14 +36,14 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 				if rapid.Bool().Draw(r, "deleted") {
 					pod.DeleteTime = time.Unix(1, 0)
 				}
-				held := &spec.HeldStatus{UID: uid, Epoch: epoch, Stopped: rapid.Bool().Draw(r, "stopped")}
+				held := &spec.ReportedStatus{UID: uid, Epoch: epoch, Stopped: rapid.Bool().Draw(r, "stopped")}
 				put := rapid.SampledFrom([]store.Write{
 					{Key: store.PodKey(name), Value: pod}, {Key: store.PodKey(name)},
 					{Key: store.BindingKey(name), Value: &spec.Binding{UID: uid, Node: node}}, {Key: store.BindingKey(name)},
 					{Key: store.OldBindingKey(name, 7), Value: &spec.Binding{UID: uid, Node: node, Owner: pod.Owner.UID}}, {Key: store.OldBindingKey(name, 7)},
 					{Key: store.StopKey(name), Value: &spec.Stop{Epoch: epoch}}, {Key: store.StatusKey(name), Value: held},
 					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}}, {Key: store.Key{Family: store.Nodes, Name: node}},
-					{Key: store.Key{Family: store.NodeFacts, Name: node}, Value: &spec.NodeFacts{}}, {Key: store.Key{Family: store.NodeFacts, Name: node}},
+					{Key: store.Key{Family: store.NodeFacts, Name: node}, Value: &spec.NodeInfo{}}, {Key: store.Key{Family: store.NodeFacts, Name: node}},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{PodsNotReady: true}},
 					{Key: store.Key{Family: store.NodeLeases, Name: node}, Value: &spec.NodeLease{}},
 				}).Draw(r, "write")
@@ -174,9 +174,9 @@ func BenchmarkSee(b *testing.B) {
 			txn.Then = nil
 		}
 	}
-	w.put(store.StatusKey(name(1)), &spec.HeldStatus{UID: "1"})
+	w.put(store.StatusKey(name(1)), &spec.ReportedStatus{UID: "1"})
 	before := w.cache.View()
-	w.put(store.StatusKey(name(1)), &spec.HeldStatus{UID: "1"})
+	w.put(store.StatusKey(name(1)), &spec.ReportedStatus{UID: "1"})
 	after := w.cache.View()
 	w.put(store.PodKey(name(-1)), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "-1", UID: "-1"}})
 	more := w.cache.View()

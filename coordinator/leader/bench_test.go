@@ -45,9 +45,9 @@ func BenchmarkPass(b *testing.B) {
 	}
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
-		put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeFacts{MaxPods: 100, Images: "ignore"})
+		put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{MaxPods: 100, Images: "ignore"})
 		put(store.Key{Family: store.NodeStatus, Name: name}, &spec.NodeStatus{Verdict: spec.VerdictReady})
-		put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Owner: "me", Session: 1, TTL: 5 * time.Second})
+		put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second})
 	}
 	for i := range deployments {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: fmt.Sprint("d", i), UID: fmt.Sprint("d", i), Generation: 1}}
@@ -75,7 +75,7 @@ func BenchmarkPass(b *testing.B) {
 	status := spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}
 	for rec := range w.cache.View().All(store.Bindings) {
 		name := spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}
-		put(store.StatusKey(name), &spec.HeldStatus{UID: rec.Value.(*spec.Binding).UID, Epoch: rec.Revision, Status: status})
+		put(store.StatusKey(name), &spec.ReportedStatus{UID: rec.Value.(*spec.Binding).UID, Epoch: rec.Revision, Status: status})
 	}
 	for t.acted == nil || t.acted != w.cache.View() {
 		put(store.Key{Family: store.Nodes, Name: "n2"}, &spec.Node{Meta: spec.Meta{Name: "n2"}})

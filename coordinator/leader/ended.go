@@ -80,7 +80,7 @@ func stop(p *fleet.Pod, reason string) store.Txn {
 func fail(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil)
-	held := &spec.HeldStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: failover.Failed(last, time.Now(), reason, cause+neverAgain)}
+	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: failover.Failed(last, time.Now(), reason, cause+neverAgain)}
 	return store.Txn{
 		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.HeldRevision}},
 		Then: []store.Write{{Key: store.StatusKey(name), Value: held}, {Key: store.StopKey(name)}},

@@ -212,8 +212,8 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 		wg.Go(func() { _ = w.cache.Run(ctx) })
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
-			w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeFacts{GuardAddress: name, MaxPods: 10, Images: "ignore"})
-			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Owner: "me", Session: 1, TTL: 5 * time.Second})
+			w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
+			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second})
 		}
 		wg.Go(func() { _ = election.New(election.Config{Owner: "me"}, w.store, log).Run(ctx, w.leader.Run) })
 		time.Sleep(3 * time.Second)
@@ -261,7 +261,7 @@ func (w *world) finish(name string, stopped bool) {
 
 func (w *world) report(name string, stopped bool, st spec.PodStatus) {
 	p := w.look(name)
-	w.put(store.StatusKey(p.Key()), &spec.HeldStatus{UID: p.UID, Epoch: p.Epoch, Stopped: stopped, Status: st})
+	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: stopped, Status: st})
 	time.Sleep(500 * time.Millisecond)
 }
 
@@ -430,7 +430,7 @@ func TestTheWaitForASealedLeaseCountsFromTheViewThatHasIt(t *testing.T) {
 func TestALeaderIsNotInAHurryForANodeWhoseLeaseIsOver(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(0, "x"))
-		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Owner: "me", Session: 1, Remaining: time.Second})
+		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, Remaining: time.Second})
 		w.kill("n0")
 		time.Sleep(10 * time.Second)
 		before := w.looks.Load()
@@ -679,7 +679,7 @@ func TestPodsThatFitNowhereDoNotUseUpThePaceOfAMassLoss(t *testing.T) {
 	lead(t, 9, func(w *world) {
 		for i := range 4 {
 			name := fmt.Sprint("n", i)
-			w.put(factsKey(name), &spec.NodeFacts{GuardAddress: name, MaxPods: 10, Images: "ignore", Labels: map[string]string{"disk": "big"}})
+			w.put(factsKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Labels: map[string]string{"disk": "big"}})
 		}
 		for i := range 20 {
 			p := &spec.Pod{Meta: spec.Meta{

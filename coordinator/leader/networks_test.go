@@ -27,7 +27,7 @@ func networkKey(node string) store.Key { return store.Key{Family: store.NodeNetw
 
 // join makes a node of the flat network known.
 func (w *world) join(name string) {
-	w.put(factsKey(name), &spec.NodeFacts{GuardAddress: name, MaxPods: 10, Images: "ignore", Network: spec.NetworkHostGW})
+	w.put(factsKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Network: spec.NetworkHostGW})
 }
 
 // cidrs are the networks by node.
@@ -42,7 +42,7 @@ func cidrs(v *store.View) map[string]string {
 func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 	lead(t, 0, func(w *world) {
 		w.pod("early", spec.Fast)
-		w.put(factsKey("plain"), &spec.NodeFacts{GuardAddress: "plain", Network: spec.NetworkNone})
+		w.put(factsKey("plain"), &spec.NodeInfo{GuardAddress: "plain", Network: spec.NetworkNone})
 		w.join("b")
 		time.Sleep(time.Second)
 		w.join("a")
@@ -54,7 +54,7 @@ func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 		if p := w.look("early"); p.Node() == "" || p.Epoch < w.cache.View().Lookup(networkKey(p.Node())).Revision {
 			t.Errorf("pod on %q at %d: want it bound after its node had a network", p.Node(), p.Epoch)
 		}
-		w.put(factsKey("b"), &spec.NodeFacts{GuardAddress: "b", MaxPods: 10, Network: spec.NetworkNone})
+		w.put(factsKey("b"), &spec.NodeInfo{GuardAddress: "b", MaxPods: 10, Network: spec.NetworkNone})
 		time.Sleep(time.Minute)
 		if got := cidrs(w.cache.View()); !maps.Equal(got, want) {
 			t.Errorf("networks %v, want %v: a node keeps what it has", got, want)
@@ -218,7 +218,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 					rt.Fatal(err)
 				}
 			case 2, 3:
-				f := &spec.NodeFacts{Network: spec.NetworkHostGW, Instance: fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "instance"))}
+				f := &spec.NodeInfo{Network: spec.NetworkHostGW, Instance: fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "instance"))}
 				if err := commit(store.Txn{Then: []store.Write{{Key: factsKey(node), Value: f}}}); err != nil {
 					rt.Fatal(err)
 				}

@@ -358,7 +358,7 @@ func (t *terms) seal(now time.Duration, nodes []*fleet.Node, perNode map[string]
 	for i, w := range t.commitAll(txns) {
 		if !t.lost(w.err, "seal the lease of node "+names[i]) {
 			rec := txns[i].Then[0].Value.(*spec.NodeLease)
-			t.deps.Log.Info("sealing lease", "node", names[i], "session", rec.Session, "barred", rec.Barred)
+			t.deps.Log.Info("sealing lease", "node", names[i], "session", rec.Session, "barred", rec.Quarantined)
 		}
 	}
 	return recheck

@@ -29,7 +29,7 @@ func (w *world) delete(name string) {
 
 // sealed answers the leader's seal of a node's lease, with no time left.
 func (w *world) sealed(node string) {
-	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{State: spec.LeaseSealed, Owner: "me", Session: 1, TTL: 5 * time.Second})
+	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, TTL: 5 * time.Second})
 	time.Sleep(500 * time.Millisecond)
 }
 
@@ -179,9 +179,9 @@ func TestARecreatedDeploymentIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing
 func TestAMachineThatWasReplacedCantEndWhatTheFirstOneStarted(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
-		w.put(facts, &spec.NodeFacts{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "first"})
+		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "first"})
 		w.pod("db", spec.Fast)
-		w.put(facts, &spec.NodeFacts{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "second"})
+		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "second"})
 		w.edit("db", spec.Fenced)
 		w.say("db", true)
 		if p := w.look("db"); p.Binding != nil {

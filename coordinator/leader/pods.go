@@ -185,7 +185,7 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 			}
 		}
 		one := choice{candidate: c, to: r.Node, move: t.moveOf(now, c, r.Node)}
-		if facts, revision, ok := store.Get[*spec.NodeFacts](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
+		if facts, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
 			one.facts, one.instance = revision, facts.Instance
 		}
 		chosen, txns = append(chosen, one), append(txns, one.txn())

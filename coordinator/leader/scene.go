@@ -84,7 +84,7 @@ func boundTo(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []place
 }
 
 // lacks is what pods may need and do not get on a node.
-func lacks(f *spec.NodeFacts) (lacks placement.Need) {
+func lacks(f *spec.NodeInfo) (lacks placement.Need) {
 	for need, has := range map[placement.Need]bool{
 		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, placement.RunImages: f.Images == spec.ImagesRun,
 		placement.Mounts: f.Isolation != "none", placement.Root: f.Isolation == "full",

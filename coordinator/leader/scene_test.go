@@ -40,10 +40,10 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 				write := rapid.SampledFrom([]store.Write{
 					{Key: store.PodKey(pod), Value: &spec.Pod{Meta: meta}}, {Key: store.PodKey(pod), Value: &spec.Pod{Meta: owner}}, {Key: store.PodKey(pod)},
 					{Key: store.BindingKey(pod), Value: &spec.Binding{UID: "uid", Node: node}}, {Key: store.BindingKey(pod)},
-					{Key: store.StatusKey(pod), Value: &spec.HeldStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}},
-					{Key: store.StatusKey(pod), Value: &spec.HeldStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}},
+					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}},
+					{Key: store.StatusKey(pod), Value: &spec.ReportedStatus{UID: "uid", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}},
 					{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node, Labels: map[string]string{"a": "b"}}, Unschedulable: true}},
-					{Key: store.Key{Family: store.Nodes, Name: node}}, {Key: facts, Value: &spec.NodeFacts{MaxPods: 7}}, {Key: facts},
+					{Key: store.Key{Family: store.Nodes, Name: node}}, {Key: facts, Value: &spec.NodeInfo{MaxPods: 7}}, {Key: facts},
 					{Key: store.Key{Family: store.NodeStatus, Name: node}, Value: &spec.NodeStatus{Verdict: spec.VerdictReady}},
 				}).Draw(r, "write")
 				rev, err := kv.Commit(t.Context(), store.Txn{Then: []store.Write{write}})
@@ -83,7 +83,7 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
 	root := spec.ContainerSecurity{RunAsUser: new(int64)}
 	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Image: "app", Command: []string{"id"}, Security: root}}}}
-	for facts, want := range map[*spec.NodeFacts]bool{
+	for facts, want := range map[*spec.NodeInfo]bool{
 		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
 	} {
 		if got := placement.PodOf(p).Needs&lacks(facts) == 0; got != want {

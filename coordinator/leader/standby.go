@@ -59,7 +59,7 @@ func fleetChanged(v, earlier *store.View) bool {
 
 func runsImages(v *store.View) bool {
 	for rec := range v.All(store.NodeFacts) {
-		if rec.Value.(*spec.NodeFacts).Images == spec.ImagesRun {
+		if rec.Value.(*spec.NodeInfo).Images == spec.ImagesRun {
 			return true
 		}
 	}
@@ -119,7 +119,7 @@ func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	for i := range pods {
 		p := &pods[i]
 		h := p.Current()
-		if h == nil || h.Status.Phase.Final() || p.Deleting() || !p.Spec.NamesImage() || !startedImage(&h.Status) {
+		if h == nil || h.Status.Phase.Final() || p.Deleting() || !p.Spec.HasImage() || !startedImage(&h.Status) {
 			continue
 		}
 		key := groupKey{uid: p.UID}

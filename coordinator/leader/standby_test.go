@@ -14,7 +14,7 @@ func TestOneOtherNodePullsAheadAlsoAfterItsLoss(t *testing.T) {
 	lead(t, 4, func(w *world) {
 		nodes := []string{"n0", "n1", "n2", "n3"}
 		for _, n := range nodes {
-			w.put(factsKey(n), &spec.NodeFacts{GuardAddress: n, MaxPods: 10, Images: spec.ImagesRun})
+			w.put(factsKey(n), &spec.NodeInfo{GuardAddress: n, MaxPods: 10, Images: spec.ImagesRun})
 		}
 		standbys := func(want int) (found []string) {
 			w.t.Helper()

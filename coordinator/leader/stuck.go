@@ -35,7 +35,7 @@ func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 }
 
 // stuckOn returns what keeps a pod from starting on a node, as a predicate of that node; empty if the pod should stay.
-func stuckOn(node *spec.NodeFacts, p *fleet.Pod) string {
+func stuckOn(node *spec.NodeInfo, p *fleet.Pod) string {
 	h := p.Current()
 	switch {
 	case p.Stop != nil || p.Deleting() || h == nil || h.Status.Phase.Final():

@@ -28,7 +28,7 @@ func TestPodsThatNeverStartedLeaveANodeWhereNoneCan(t *testing.T) {
 				for _, name := range []string{"n0", "n1"} {
 					w.put(store.Key{Family: store.Nodes, Name: name}, &spec.Node{Meta: spec.Meta{Name: name}})
 				}
-				w.put(factsKey(node), &spec.NodeFacts{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
+				w.put(factsKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
 				time.Sleep(time.Second)
 				if got := w.look("waits").Stop; got == nil || got.Reason != stopStuck {
 					t.Fatalf("the holder of the pod that never started is asked %v", got)

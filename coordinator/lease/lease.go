@@ -127,9 +127,9 @@ func Record(l *spec.NodeLease) fence.Record {
 		return fence.Record{}
 	}
 	return fence.Record{
-		State: fence.State(l.State), Owner: l.Owner, Session: l.Session,
+		State: fence.State(l.State), Owner: l.Grantor, Session: l.Session,
 		Life: fence.Life{Instance: l.Instance, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine},
-		TTL:  l.TTL, Remaining: l.Remaining, Barred: l.Barred,
+		TTL:  l.TTL, Remaining: l.Remaining, Barred: l.Quarantined,
 	}
 }
 
@@ -137,9 +137,9 @@ func Record(l *spec.NodeLease) fence.Record {
 // certainty counts nothing.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
-		State: spec.LeaseState(r.State), Owner: r.Owner, Session: r.Session,
+		State: spec.LeaseState(r.State), Grantor: r.Owner, Session: r.Session,
 		Instance: r.Instance, Boot: r.Boot, Directory: r.Directory, Machine: r.Machine,
-		TTL: r.TTL, Remaining: r.Remaining, Barred: r.Barred,
+		TTL: r.TTL, Remaining: r.Remaining, Quarantined: r.Barred,
 	}
 }
 

@@ -143,7 +143,7 @@ func TestAnOpenedSessionIsStoredAndAcknowledged(t *testing.T) {
 	bubble(t, func(b *bench) {
 		o := b.open(hello(1))
 		l, revision := b.stored()
-		want := spec.NodeLease{State: spec.LeaseOpen, Owner: "B", Session: 1, Instance: "i", Boot: "b", TTL: ttl}
+		want := spec.NodeLease{State: spec.LeaseOpen, Grantor: "B", Session: 1, Instance: "i", Boot: "b", TTL: ttl}
 		if *l != want || o.Revision != revision || o.TTL != ttl || o.RenewEvery != time.Second {
 			t.Errorf("stored %+v at %d, opened %+v", l, revision, o)
 		}
@@ -458,7 +458,7 @@ func TestSignsOfLife(t *testing.T) {
 func TestALeaseOfSeveralCoordinatorsIsRefusedByName(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1"), Value: &spec.NodeLease{
-			State: spec.LeaseOpen, Owner: "x", Session: 1, Instance: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
+			State: spec.LeaseOpen, Grantor: "x", Session: 1, Instance: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
 		}}}}); err != nil {
 			t.Fatal(err)
 		}

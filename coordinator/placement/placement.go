@@ -120,7 +120,7 @@ func PodOf(p *spec.Pod) Pod {
 		privilege = ImageRoot
 	}
 	for need, has := range map[Need]bool{
-		Images: s.NamesImage(), Mounts: s.NeedsMounts(), Root: s.NeedsRoot() != "", privilege: out.Privilege != "",
+		Images: s.HasImage(), Mounts: s.NeedsMounts(), Root: s.NeedsRoot() != "", privilege: out.Privilege != "",
 	} {
 		if has {
 			out.Needs |= need

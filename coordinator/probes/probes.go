@@ -610,7 +610,7 @@ func (t *Table) tell(e *entry) {
 
 // Declared returns the probes that a pod's spec declares, with what its last status says of them, which may be nil: a container that is
 // ready has met its readiness probe, and one that has started the others. How they stand is known again when its agent speaks.
-func Declared(p *spec.Pod, held *spec.HeldStatus, now time.Time) []spec.ProbeState {
+func Declared(p *spec.Pod, held *spec.ReportedStatus, now time.Time) []spec.ProbeState {
 	all := p.Spec.AllContainers()
 	out := make([]spec.ProbeState, 0, len(all)*len(spec.ProbeKinds))
 	for _, c := range all {

@@ -26,16 +26,16 @@ type container struct {
 // link is one session: what is under way on it comes in order, late, or never.
 type link struct {
 	up     bool
-	down   [][]spec.PodGuard
-	words  [][]spec.RestartWord
-	told   map[Key]spec.PodGuard
-	spoken map[Key]spec.RestartWord
+	down   [][]spec.RestartPermit
+	words  [][]spec.RestartReport
+	told   map[Key]spec.RestartPermit
+	spoken map[Key]spec.RestartReport
 }
 
 // fleet is a coordinator, agents, and the network between them.
 type fleet struct {
 	now      time.Duration
-	settings spec.RestartGuard
+	settings spec.RestartLimit
 	guard    *Guard
 	last     Decision
 	runs     uint64
@@ -50,7 +50,7 @@ type restart struct {
 	at  time.Duration
 }
 
-func newFleet(pods, nodes int, settings spec.RestartGuard) *fleet {
+func newFleet(pods, nodes int, settings spec.RestartLimit) *fleet {
 	f := &fleet{settings: settings, links: map[string]*link{}}
 	for i := range nodes {
 		f.links[fmt.Sprint("n", i)] = &link{}
@@ -86,7 +86,7 @@ func (f *fleet) cut(node string) { *f.links[node] = link{} }
 
 func (f *fleet) connect(node string) {
 	if l := f.links[node]; !l.up {
-		*l = link{up: true, told: map[Key]spec.PodGuard{}, spoken: map[Key]spec.RestartWord{}}
+		*l = link{up: true, told: map[Key]spec.RestartPermit{}, spoken: map[Key]spec.RestartReport{}}
 		f.speak(node)
 		f.tell()
 	}
@@ -104,7 +104,7 @@ func (f *fleet) tell() {
 		if !l.up {
 			continue
 		}
-		var list []spec.PodGuard
+		var list []spec.RestartPermit
 		for _, c := range f.pods {
 			if s := f.guard.Standing(c.Key); c.Node == node && (l.told[c.Key] != s || len(l.told) == 0) {
 				list = append(list, s)
@@ -125,10 +125,10 @@ func (f *fleet) speak(node string) {
 	if !l.up {
 		return
 	}
-	var words []spec.RestartWord
+	var words []spec.RestartReport
 	for _, c := range f.pods {
 		// Ago is by the moment of the restart here, and counts from the moment of arrival there.
-		w := spec.RestartWord{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Held: c.failing && !c.allowed,
+		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
 			l.spoken[c.Key] = w
@@ -232,13 +232,13 @@ func (f *fleet) chance(t *rapid.T) {
 	}
 }
 
-func settings() spec.RestartGuard {
-	g := spec.DefaultRestartGuard()
+func settings() spec.RestartLimit {
+	g := spec.DefaultRestartLimit()
 	g.ReleaseAfter = 1000 * time.Hour // nothing is let go by time alone
 	return g
 }
 
-func drawFleet(t *rapid.T, s spec.RestartGuard) *fleet {
+func drawFleet(t *rapid.T, s spec.RestartLimit) *fleet {
 	s.Share = rapid.SampledFrom([]int{50, 50, 50, 1, 34, 99}).Draw(t, "share")
 	return newFleet(rapid.IntRange(3, 9).Draw(t, "pods"), rapid.IntRange(1, 4).Draw(t, "nodes"), s)
 }
@@ -338,7 +338,7 @@ func TestAFewThatFailAreRestartedWhereverTheyAre(t *testing.T) {
 
 func TestAfterReleaseAfterOneAtATimeIsLetGo(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		s := spec.DefaultRestartGuard()
+		s := spec.DefaultRestartLimit()
 		f := newFleet(rapid.IntRange(3, 9).Draw(t, "pods"), rapid.IntRange(1, 4).Draw(t, "nodes"), s)
 		f.settle()
 		f.now += time.Second

@@ -59,7 +59,7 @@ type pod struct {
 // Guard is the restart guard of one owner. It is not safe for concurrent use. Times are durations on one clock that only
 // goes forward.
 type Guard struct {
-	settings spec.RestartGuard
+	settings spec.RestartLimit
 	replicas int
 	start    time.Duration
 	version  uint64
@@ -83,7 +83,7 @@ func New(now time.Duration, version uint64) *Guard {
 }
 
 // Set says what the owner wants and which pods it has. Pods that are not named are forgotten.
-func (g *Guard) Set(settings spec.RestartGuard, replicas int, pods []Pod) {
+func (g *Guard) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
 	g.settings, g.replicas = settings, replicas
 	there := make(map[Key]bool, len(pods))
 	for _, p := range pods {
@@ -100,7 +100,7 @@ func (g *Guard) Set(settings spec.RestartGuard, replicas int, pods []Pod) {
 }
 
 // Heard takes what an agent says of a pod. Words of pods that the owner has not are dropped, and stale ones do no harm.
-func (g *Guard) Heard(now time.Duration, w *spec.RestartWord) {
+func (g *Guard) Heard(now time.Duration, w *spec.RestartReport) {
 	p := g.pods[Key{w.UID, w.Epoch}]
 	if p == nil {
 		return
@@ -112,10 +112,10 @@ func (g *Guard) Heard(now time.Duration, w *spec.RestartWord) {
 		p.maybe = false
 	}
 	p.known = true
-	if w.Held && !p.held {
+	if w.Deferred && !p.held {
 		p.heldSince = now
 	}
-	p.held = w.Held
+	p.held = w.Deferred
 	if w.Restarted { // a restart is never taken back
 		p.live = w.Live
 		if at := now - max(0, w.Ago); !p.restarted || at > p.at {
@@ -134,8 +134,8 @@ func (g *Guard) Resume() bool {
 }
 
 // Standing is what the agent of a pod is to be told.
-func (g *Guard) Standing(k Key) spec.PodGuard {
-	s := spec.PodGuard{UID: k.UID, Epoch: k.Epoch, Holding: g.holding, ReleaseAfter: g.settings.ReleaseAfter}
+func (g *Guard) Standing(k Key) spec.RestartPermit {
+	s := spec.RestartPermit{UID: k.UID, Epoch: k.Epoch, Limiting: g.holding, ReleaseAfter: g.settings.ReleaseAfter}
 	if p := g.pods[k]; p != nil {
 		s.Allowed, s.Version = p.allowed, p.version
 	}

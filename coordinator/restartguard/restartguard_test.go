@@ -137,8 +137,8 @@ func TestFewerPodsThanAreWantedCountAsFew(t *testing.T) {
 func TestWordsOfPodsThatAreUnknownAreDropped(t *testing.T) {
 	g := New(0, 1)
 	g.Set(settings(), 3, []Pod{{Key: Key{"a", 2}, Fresh: true}})
-	g.Heard(0, &spec.RestartWord{UID: "a", Epoch: 1, Held: true})
-	g.Heard(0, &spec.RestartWord{UID: "b", Epoch: 2, Held: true})
+	g.Heard(0, &spec.RestartReport{UID: "a", Epoch: 1, Deferred: true})
+	g.Heard(0, &spec.RestartReport{UID: "b", Epoch: 2, Deferred: true})
 	if d := g.Decide(0); d.Held != 0 || g.Resume() {
 		t.Errorf("%+v, want nothing held, and nothing to resume", d)
 	}

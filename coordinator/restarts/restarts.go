@@ -60,10 +60,10 @@ type owner struct {
 	// guard is nil while it is off, and before the first decision; off is whether one has said so.
 	guard    *restartguard.Guard
 	off      bool
-	settings spec.RestartGuard
+	settings spec.RestartLimit
 	last     restartguard.Decision
 	// told is what each binding's agent is to be told, as of the last decision.
-	told map[restartguard.Key]spec.PodGuard
+	told map[restartguard.Key]spec.RestartPermit
 }
 
 // Table has the restart guards of all Deployments. Its methods may be called from any goroutine.
@@ -241,7 +241,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		var on bool
 		d := deployment(v, o.name, o.uid)
 		if d != nil {
-			o.settings, on = d.RestartGuard()
+			o.settings, on = d.RestartLimit()
 		}
 		was := o.last.Holding
 		wasWhy, wasKnown := t.whyLocked(uid)
@@ -282,7 +282,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 
 // tellLocked notes the nodes whose agents have to be told something new.
 func (t *Table) tellLocked(o *owner, nodes map[string]bool) {
-	told := make(map[restartguard.Key]spec.PodGuard, len(o.pods))
+	told := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
 		told[p.Key] = o.guard.Standing(p.Key)
 		if was, ok := o.told[p.Key]; !ok || was != told[p.Key] {
@@ -307,7 +307,7 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 }
 
 // text says why restarts are held, in the same words for as long as they are.
-func text(g *spec.RestartGuard) string {
+func text(g *spec.RestartLimit) string {
 	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are held for at most %v", g.Share, g.Window, g.ReleaseAfter)
 }
 
@@ -340,12 +340,12 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 }
 
 // Heard takes in what a node's agent says. Words of pods that the node does not hold are dropped.
-func (t *Table) Heard(node string, words []spec.RestartWord) {
+func (t *Table) Heard(node string, words []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
 	// An agent may speak of what this table has not looked at yet: its pods and their guards must be there to hear it.
-	unseen := func(w spec.RestartWord) bool { _, ok := t.byUID[w.UID]; return !ok }
+	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
 	if t.began == 0 || slices.ContainsFunc(words, unseen) {
 		t.fillLocked(v)
 	}
@@ -369,17 +369,17 @@ func (t *Table) Heard(node string, words []spec.RestartWord) {
 
 // Guarded is how the guard stands for a pod's binding; false where there is none. It goes by the view, so that a pod which
 // this table has not heard of yet is guarded from the start.
-func (t *Table) Guarded(v *store.View, p *fleet.Pod) (spec.PodGuard, bool) {
+func (t *Table) Guarded(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
-		return spec.PodGuard{}, false
+		return spec.RestartPermit{}, false
 	}
 	d := deployment(v, spec.ObjectName{Namespace: p.Namespace, Name: p.Owner.Name}, p.Owner.UID)
 	if d == nil {
-		return spec.PodGuard{}, false
+		return spec.RestartPermit{}, false
 	}
-	settings, on := d.RestartGuard()
+	settings, on := d.RestartLimit()
 	if !on {
-		return spec.PodGuard{}, false
+		return spec.RestartPermit{}, false
 	}
 	key := restartguard.Key{UID: p.UID, Epoch: p.Epoch}
 	t.mu.Lock()
@@ -387,7 +387,7 @@ func (t *Table) Guarded(v *store.View, p *fleet.Pod) (spec.PodGuard, bool) {
 	if o := t.owners[p.Owner.UID]; o != nil && o.guard != nil {
 		return o.guard.Standing(key), true
 	}
-	return spec.PodGuard{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
+	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
 // Why says why restarts of a Deployment are held, empty when they are not; known is false while that has to be heard from

@@ -38,7 +38,7 @@ type world struct {
 type agent struct {
 	name     string
 	failing  bool
-	word     spec.RestartWord
+	word     spec.RestartReport
 	last     time.Time
 	restarts int
 }
@@ -71,7 +71,7 @@ var siteKey = store.Key{Family: store.Deployments, Namespace: "default", Name: "
 func (w *world) deployment(replicas int32, annotation string) {
 	d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "site", UID: "d"}, Spec: spec.DeploymentSpec{Replicas: replicas}}
 	if annotation != "" {
-		d.Annotations = map[string]string{spec.AnnotationRestartGuard: annotation}
+		d.Annotations = map[string]string{spec.AnnotationRestartLimit: annotation}
 	}
 	w.put(siteKey, d)
 }
@@ -81,10 +81,10 @@ func (w *world) bind(name string) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Owner: &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}}}
 	w.put(store.PodKey(p.Key()), p)
 	epoch := w.put(store.BindingKey(p.Key()), &spec.Binding{UID: p.UID, Node: "node-" + name, Class: spec.Fast})
-	w.pods[name] = &agent{name: name, word: spec.RestartWord{UID: p.UID, Epoch: epoch}}
+	w.pods[name] = &agent{name: name, word: spec.RestartReport{UID: p.UID, Epoch: epoch}}
 }
 
-func (w *world) guarded(name string) (spec.PodGuard, bool) {
+func (w *world) guarded(name string) (spec.RestartPermit, bool) {
 	w.t.Helper()
 	v := w.cache.View()
 	p, ok := fleet.LookupPod(v, spec.ObjectName{Namespace: "default", Name: name})
@@ -122,12 +122,12 @@ func (w *world) settle() {
 				a.failing, a.word.Restarted, a.word.Live, a.last = false, true, false, time.Now()
 				a.restarts++
 			}
-			a.word.Held = a.failing
+			a.word.Deferred = a.failing
 			word := a.word
 			if word.Restarted {
 				word.Ago = time.Since(a.last)
 			}
-			w.table.Heard("node-"+name, []spec.RestartWord{word})
+			w.table.Heard("node-"+name, []spec.RestartReport{word})
 		}
 		w.pause()
 	}
@@ -211,7 +211,7 @@ func TestTheAllowanceIsThereBeforeAnythingFails(t *testing.T) {
 		allowed := 0
 		for _, name := range w.names() {
 			g, on := w.guarded(name)
-			if !on || g.ReleaseAfter != 10*time.Minute || g.Holding {
+			if !on || g.ReleaseAfter != 10*time.Minute || g.Limiting {
 				t.Errorf("pod %s: %+v, %v", name, g, on)
 			}
 			if g.Allowed {
@@ -376,10 +376,10 @@ func TestOnlyTheHolderSpeaksForAPod(t *testing.T) {
 		w.deployment(3, "")
 		w.bind("a")
 		held := w.pods["a"].word
-		held.Held = true
-		w.table.Heard("elsewhere", []spec.RestartWord{held})
+		held.Deferred = true
+		w.table.Heard("elsewhere", []spec.RestartReport{held})
 		held.Epoch++
-		w.table.Heard("node-a", []spec.RestartWord{held, {UID: "none", Epoch: 1}})
+		w.table.Heard("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
 		if s := w.standing(); s.Held != 0 {
 			t.Errorf("%+v, want nothing held", s)
 		}
@@ -398,8 +398,8 @@ func TestAnAgentIsHeardThoughItSpeaksBeforeItsPodWasLookedAt(t *testing.T) {
 					w.table.fill(v)
 				}
 				word := w.pods["a"].word
-				word.Held = true
-				w.table.Heard("node-a", []spec.RestartWord{word})
+				word.Deferred = true
+				w.table.Heard("node-a", []spec.RestartReport{word})
 				w.table.pass()
 				if s := w.standing(); s.Held != 1 {
 					t.Errorf("%+v, want it held", s)

@@ -187,13 +187,13 @@ func change(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep
 			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or --without-secrets to go on and apply them anew (%s: %s)", ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
 		}
 	case store.PodStatuses:
-		if r.Value, err = codec.Encode(unreported(value.(*spec.HeldStatus), o.Now)); err != nil {
+		if r.Value, err = codec.Encode(unreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
 			return false, err
 		}
 	case store.NodeLeases:
 		// Whatever became of it since, acknowledgements of the longest T may be under way.
 		l := *value.(*spec.NodeLease)
-		l.State, l.TTL, l.Remaining, l.Barred = spec.LeaseOpen, state.Longest, 0, false
+		l.State, l.TTL, l.Remaining, l.Quarantined = spec.LeaseOpen, state.Longest, 0, false
 		if r.Value, err = codec.Encode(&l); err != nil {
 			return false, err
 		}

@@ -116,9 +116,9 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 		for range rapid.IntRange(0, 3).Draw(t, "joins") {
 			h.now += rapid.IntRange(0, 6).Draw(t, "late")
 			n := rapid.IntRange(0, 1).Draw(t, "who")
-			var all []spec.Holding
+			var all []spec.LocalPod
 			for e, i := range h.held[n] {
-				all = append(all, spec.Holding{UID: "u", Epoch: e, Live: !i.stopped && i.deadline > h.now})
+				all = append(all, spec.LocalPod{UID: "u", Epoch: e, Live: !i.stopped && i.deadline > h.now})
 			}
 			w.Take(v, nodes[n], all)
 			if w.May(v, &p) && epoch != newest {

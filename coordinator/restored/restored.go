@@ -124,7 +124,7 @@ func (w *Window) pending(v *store.View) (State, bool) {
 }
 
 // Take takes in what the agent of a node holds, said in a session with this run.
-func (w *Window) Take(v *store.View, node string, all []spec.Holding) {
+func (w *Window) Take(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.names == nil {
@@ -199,7 +199,7 @@ func Unreported(p *fleet.Pod) bool {
 }
 
 // unreported returns a pod's status as it counts until its node reports it again.
-func unreported(h *spec.HeldStatus, now time.Time) *spec.HeldStatus {
+func unreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
 	if h.Stopped || h.Status.Phase.Final() {
 		return h
 	}

@@ -47,7 +47,7 @@ func TestARestoredStoreBeginsAboveAllThatTheLostOneCanHaveReached(t *testing.T) 
 }
 
 // a restored store in memory with one pod, bound to n1, and its view.
-func restoredStore(t *testing.T, status *spec.HeldStatus) (*store.Cache, *memory.Store, int64) {
+func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *memory.Store, int64) {
 	t.Helper()
 	db := memory.New()
 	cache := store.NewCache(db, quiet)
@@ -73,7 +73,7 @@ func restoredStore(t *testing.T, status *spec.HeldStatus) (*store.Cache, *memory
 	return cache, db, epoch
 }
 
-func inWindow(t *testing.T, status *spec.HeldStatus, test func(w *Window, cache *store.Cache, db *memory.Store, epoch int64)) {
+func inWindow(t *testing.T, status *spec.ReportedStatus, test func(w *Window, cache *store.Cache, db *memory.Store, epoch int64)) {
 	synctest.Test(t, func(t *testing.T) {
 		cache, db, epoch := restoredStore(t, status)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -94,17 +94,17 @@ func inWindow(t *testing.T, status *spec.HeldStatus, test func(w *Window, cache 
 func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 	for name, c := range map[string]struct {
 		node  string
-		holds spec.Holding
+		holds spec.LocalPod
 		later int64 // added to the epoch
 		may   bool
 	}{
-		"live":                 {"n1", spec.Holding{Live: true}, 0, true},
-		"finished":             {"n1", spec.Holding{Final: true}, 0, true},
-		"its lease has ended":  {"n1", spec.Holding{}, 0, false},
-		"another node":         {"n2", spec.Holding{Live: true}, 0, false},
-		"a later epoch":        {"n1", spec.Holding{Live: true}, 5, false},
-		"an earlier epoch":     {"n1", spec.Holding{Live: true}, -1, false},
-		"a pod of another uid": {"n1", spec.Holding{UID: "v", Live: true}, 0, false},
+		"live":                 {"n1", spec.LocalPod{Live: true}, 0, true},
+		"finished":             {"n1", spec.LocalPod{Final: true}, 0, true},
+		"its lease has ended":  {"n1", spec.LocalPod{}, 0, false},
+		"another node":         {"n2", spec.LocalPod{Live: true}, 0, false},
+		"a later epoch":        {"n1", spec.LocalPod{Live: true}, 5, false},
+		"an earlier epoch":     {"n1", spec.LocalPod{Live: true}, -1, false},
+		"a pod of another uid": {"n1", spec.LocalPod{UID: "v", Live: true}, 0, false},
 	} {
 		inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
 			p := pods(cache.View())[0]
@@ -115,7 +115,7 @@ func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 				c.holds.UID = "u"
 			}
 			c.holds.Epoch = epoch + c.later
-			w.Take(cache.View(), c.node, []spec.Holding{c.holds})
+			w.Take(cache.View(), c.node, []spec.LocalPod{c.holds})
 			if got := w.May(cache.View(), p); got != c.may {
 				t.Errorf("%s: goes on: %v, want %v", name, got, c.may)
 			}
@@ -129,8 +129,8 @@ func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 
 func TestABindingOfWhichSomebodyHoldsALaterEpochIsWrittenAnewThoughItIsHeld(t *testing.T) {
 	inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
-		w.Take(cache.View(), "n1", []spec.Holding{{UID: "u", Epoch: epoch, Live: true}})
-		w.Take(cache.View(), "n2", []spec.Holding{{UID: "u", Epoch: epoch + 3, Live: true}})
+		w.Take(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
+		w.Take(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
 		time.Sleep(144 * time.Second)
 		if len(w.Rewrites(cache.View(), pods(cache.View()))) != 1 {
 			t.Error("it stays at the older epoch")
@@ -139,7 +139,7 @@ func TestABindingOfWhichSomebodyHoldsALaterEpochIsWrittenAnewThoughItIsHeld(t *t
 }
 
 func TestWhatHadFinishedStaysUnlessItsNodeKnowsNothingOfIt(t *testing.T) {
-	inWindow(t, &spec.HeldStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}, func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
+	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}, func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
 		time.Sleep(144 * time.Second)
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
 			t.Errorf("%d rewrites while its node is away", n)
@@ -187,7 +187,7 @@ func TestTheWaitIsTheLongestLeaseWithItsMarginAndBeginsAnewWithEachRun(t *testin
 }
 
 func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady(t *testing.T) {
-	ready := &spec.HeldStatus{Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}}
+	ready := &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}}
 	inWindow(t, unreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
 		write := func(txn store.Txn) int64 {
 			t.Helper()
@@ -245,7 +245,7 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 }
 
 func TestWhatWasReadyInTheSnapshotIsNotBeforeItsNodeReportsIt(t *testing.T) {
-	was := &spec.HeldStatus{Status: spec.PodStatus{
+	was := &spec.ReportedStatus{Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true}},
 	}}
@@ -312,7 +312,7 @@ func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *test
 			store.Write{Key: store.BindingKey(name(2*i + 1)), Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}})
 		epochs[store.BindingKey(name(2*i)).String()], epochs[store.BindingKey(name(2*i+1)).String()] = rev, rev
 	}
-	put(db, store.Write{Key: store.Key{Family: store.NodeLeases, Name: "n1"}, Value: &spec.NodeLease{State: spec.LeaseSealed, Owner: "o", Session: 3, TTL: 5 * time.Minute, Barred: true}})
+	put(db, store.Write{Key: store.Key{Family: store.NodeLeases, Name: "n1"}, Value: &spec.NodeLease{State: spec.LeaseSealed, Grantor: "o", Session: 3, TTL: 5 * time.Minute, Quarantined: true}})
 	put(db, store.Write{Key: store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, Value: &spec.Secret{Meta: spec.Meta{Namespace: "default", Name: "s"}, Type: "Opaque", Data: map[string][]byte{"a": []byte("b")}}})
 	put(db, store.Write{Key: store.Key{Family: store.Leader, Name: "leader"}, Value: &spec.Leadership{Owner: "o"}})
 	save(t, db, file)
@@ -355,7 +355,7 @@ func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *test
 				t.Errorf("%s is of epoch %d, was %d", r.Key, r.Revision, epochs[r.Key.String()])
 			}
 		case *spec.NodeLease:
-			if v.State != spec.LeaseOpen || v.TTL != 5*time.Minute || v.Barred || v.Session != 3 || r.Revision != revision {
+			if v.State != spec.LeaseOpen || v.TTL != 5*time.Minute || v.Quarantined || v.Session != 3 || r.Revision != revision {
 				t.Errorf("the lease is %+v at %d", v, r.Revision)
 			}
 		case *spec.Secret:

@@ -90,7 +90,7 @@ func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
 
 // Reserve fills in the cluster IP and node ports that the valid Service s lacks, and reserves all its values. It returns a finding if
 // a value is unavailable. Call release once, when the cache has s or the write has certainly failed.
-func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.Finding) {
+func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.FieldError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.syncLocked()
@@ -137,7 +137,7 @@ func (a *Allocator) availableLocked(c claim, s *spec.Service) bool {
 	return len(a.owners[c]) == 0 || a.owners[c][0] == s.Key()
 }
 
-func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.Finding {
+func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.FieldError {
 	const path = "spec.clusterIP"
 	switch ip := s.Spec.Address(); {
 	case !s.Spec.NeedsAddress():
@@ -159,7 +159,7 @@ func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.Finding {
 	return nil
 }
 
-func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.Finding {
+func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
 	if !s.Spec.HasNodePorts() {
 		return nil
 	}
@@ -199,6 +199,6 @@ func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	return false
 }
 
-func refuse(path string, value any, format string, args ...any) *spec.Finding {
-	return &spec.Finding{Path: path, Kind: spec.Invalid, Value: value, Message: fmt.Sprintf(format, args...)}
+func refuse(path string, value any, format string, args ...any) *spec.FieldError {
+	return &spec.FieldError{Path: path, Kind: spec.Invalid, Value: value, Message: fmt.Sprintf(format, args...)}
 }

@@ -246,7 +246,7 @@ func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, 
 
 // nodeName holds the name of a node or coordinator to DNS-1123 (a subdomain, at most 253 bytes).
 func nodeName(name string) error {
-	if why := spec.NodeName(name); why != "" {
+	if why := spec.CheckNodeName(name); why != "" {
 		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, why)
 	}
 	return nil

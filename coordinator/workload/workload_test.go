@@ -215,7 +215,7 @@ func TestTheStatusSaysHowADeploymentStands(t *testing.T) {
 	if out.Status.ObservedGeneration != 7 {
 		t.Errorf("observed generation %d, want 7", out.Status.ObservedGeneration)
 	}
-	check := func(what string, wantStatus [4]int32, available spec.Truth, message, progressing string, at time.Time) {
+	check := func(what string, wantStatus [4]int32, available spec.ConditionStatus, message, progressing string, at time.Time) {
 		t.Helper()
 		out := w.decide(at)
 		w.d.Status = out.Status

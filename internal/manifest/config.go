@@ -38,7 +38,7 @@ func (d *decoder) service(k *corev1.Service) *spec.Service {
 }
 
 // endpoints flattens the subsets and validates the result.
-func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.Finding) { //nolint:staticcheck // deprecated, but manifests use it
+func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.FieldError) { //nolint:staticcheck // deprecated, but manifests use it
 	out := &spec.Endpoints{Meta: meta(&k.ObjectMeta)}
 	var paths [][2]string
 	for i, subset := range k.Subsets {

@@ -77,7 +77,7 @@ type Object struct {
 	// Findings are errors and warnings, by their Kubernetes paths within the object. Those beyond MaxFindings are not
 	// listed; an item of a List may then have failed without a finding of its own, and an object after the items, of the
 	// kind List, says how many there are.
-	Findings []spec.Finding
+	Findings []spec.FieldError
 	// Claims are what the manifest says of a live object; nil without KeepClaims.
 	Claims []Claim
 
@@ -177,7 +177,7 @@ func badUTF8(data []byte) int {
 }
 
 // refused is a document of which nothing could be read.
-func refused(source string, findings ...spec.Finding) Object {
+func refused(source string, findings ...spec.FieldError) Object {
 	o := Object{Source: source}
 	d := newDecoder(Options{}, &o)
 	for _, f := range findings {
@@ -190,7 +190,7 @@ func refused(source string, findings ...spec.Finding) Object {
 func decodeDocument(doc []byte, source string, opts Options) (objects []Object, empty bool) {
 	if len(doc) > maxSize(doc) {
 		message := fmt.Sprintf("%d bytes; a document has at most %d (2 MiB)", len(doc), MaxDocument)
-		return []Object{refused(source, spec.Finding{Kind: spec.TooLong, Message: message})}, false
+		return []Object{refused(source, spec.FieldError{Kind: spec.TooLong, Message: message})}, false
 	}
 	j, v, bad := parse(doc)
 	if len(bad) > 0 {
@@ -255,8 +255,10 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 
 // parse reads the value of a document, and the same as JSON in which every number is written as v has it. What begins like
 // JSON is read as that if it can be, because YAML refuses some of its escapes; otherwise it may still be YAML.
-func parse(doc []byte) (j []byte, v any, bad []spec.Finding) {
-	invalid := func(message string) []spec.Finding { return []spec.Finding{{Kind: spec.Invalid, Message: message}} }
+func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
+	invalid := func(message string) []spec.FieldError {
+		return []spec.FieldError{{Kind: spec.Invalid, Message: message}}
+	}
 	var notJSON string
 	if text := bytes.TrimSpace(withoutSeparator(doc)); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
 		var raw any
@@ -268,7 +270,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.Finding) {
 			return nil, nil, invalid(`a text has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
 		case len(twice) > 0:
 			for _, err := range twice {
-				bad = append(bad, spec.Finding{Kind: spec.Invalid, Message: err.Error()})
+				bad = append(bad, spec.FieldError{Kind: spec.Invalid, Message: err.Error()})
 			}
 			return nil, nil, bad
 		default:
@@ -378,19 +380,19 @@ func newDecoder(opts Options, o *Object) decoder {
 	return decoder{opts: opts, object: o, told: &told{}}
 }
 
-func (d *decoder) add(path string, kind spec.FindingKind, value any, message string) {
-	d.keep(spec.Finding{Path: path, Kind: kind, Value: value, Message: message})
+func (d *decoder) add(path string, kind spec.ErrorKind, value any, message string) {
+	d.keep(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
 func (d *decoder) warn(path, message string) {
-	d.keep(spec.Finding{Path: path, Message: message, Warning: true})
+	d.keep(spec.FieldError{Path: path, Message: message, Warning: true})
 }
 
 // full tells whether no more errors are listed.
 func (d *decoder) full() bool { return d.told.listed == MaxFindings }
 
 // keep lists a finding, or counts it where enough are listed.
-func (d *decoder) keep(f spec.Finding) {
+func (d *decoder) keep(f spec.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	if d.full() || f.Warning && d.told.warnings == MaxFindings/2 {
 		d.told.more++
@@ -416,7 +418,7 @@ func (d *decoder) tellMore() {
 		return
 	}
 	d.object.failed = d.object.failed || d.told.moreErrors > 0
-	d.object.Findings = append(d.object.Findings, spec.Finding{
+	d.object.Findings = append(d.object.Findings, spec.FieldError{
 		Kind: spec.TooLong, Warning: d.told.moreErrors == 0,
 		Message: fmt.Sprintf("%d more findings are not listed, %d of them errors", d.told.more, d.told.moreErrors),
 	})
@@ -534,7 +536,7 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 			}
 		}
 	}
-	var found []spec.Finding
+	var found []spec.FieldError
 	switch d.object.Kind {
 	case "Pod":
 		if k, ok := decodeAs[corev1.Pod](d, j, fields, podFields); ok {
@@ -595,13 +597,13 @@ func decodeAs[K any](d *decoder, j []byte, fields map[string]any, uses fieldUses
 }
 
 // validate fills in the defaults of object and checks it.
-func validate[T any](object T, setDefaults func(T), check func(T) []spec.Finding) []spec.Finding {
+func validate[T any](object T, setDefaults func(T), check func(T) []spec.FieldError) []spec.FieldError {
 	setDefaults(object)
 	return check(object)
 }
 
 // merge takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.
-func (d *decoder) merge(found []spec.Finding) {
+func (d *decoder) merge(found []spec.FieldError) {
 	own := len(d.object.Findings)
 	for _, f := range found {
 		f.Path = cut(f.Path)

@@ -46,7 +46,7 @@ func one(t *testing.T, text string, opts Options) Object {
 	return objects[0]
 }
 
-func lines(findings []spec.Finding) []string {
+func lines(findings []spec.FieldError) []string {
 	var out []string
 	for i := range findings {
 		out = append(out, findings[i].String())
@@ -358,7 +358,7 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 						return
 					}
 					seen++
-					convert := func(fill func(reflect.Value)) (any, []spec.Finding) {
+					convert := func(fill func(reflect.Value)) (any, []spec.FieldError) {
 						v := reflect.New(c.root)
 						fill(v.Elem())
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
@@ -390,7 +390,7 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 }
 
 // parents converts an object with the same structs around a field, but that field zero.
-func parents(convert func(func(reflect.Value)) (any, []spec.Finding), fill func(reflect.Value), root reflect.Type) any {
+func parents(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
 		zeroLeaves(v)
@@ -561,7 +561,7 @@ func TestGeneratedPodsAreJudgedAsKubernetesJudgesThem(t *testing.T) {
 		for _, f := range kept.Findings {
 			want = append(want, f.Path+" "+f.Kind)
 		}
-		_, errs := spec.Split(one(t, string(kept.Pod), Options{}).Findings)
+		_, errs := spec.SplitWarnings(one(t, string(kept.Pod), Options{}).Findings)
 		for _, f := range errs {
 			got = append(got, f.Path+" "+string(f.Kind))
 		}

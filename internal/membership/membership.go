@@ -144,7 +144,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 			cfg.Sockets.Close()
 		}
 	}()
-	if why := spec.NodeName(cfg.Name); why != "" {
+	if why := spec.CheckNodeName(cfg.Name); why != "" {
 		return nil, fmt.Errorf("gossip: name %q: %s", cfg.Name, why)
 	}
 	if len(cfg.Cluster) == 0 || len(cfg.Cluster) > 200 {

@@ -14,7 +14,7 @@ type difference struct {
 	ours bool
 	// path is general, or the end of a general one after a *, or its beginning before a *.
 	path string
-	kind spec.FindingKind
+	kind spec.ErrorKind
 	why  string
 }
 

@@ -34,7 +34,7 @@ func init() {
 // Finding is one error by its path and kind: what it says in words is each side's own.
 type Finding struct {
 	Path string           `json:"path"`
-	Kind spec.FindingKind `json:"kind"`
+	Kind spec.ErrorKind `json:"kind"`
 	// text is what the side says itself, for people.
 	text string
 }
@@ -65,7 +65,7 @@ func Kubernetes(p *corev1.Pod) (*corev1.Pod, []Finding, error) {
 	return p, tidy(all), nil
 }
 
-var kinds = map[field.ErrorType]spec.FindingKind{
+var kinds = map[field.ErrorType]spec.ErrorKind{
 	field.ErrorTypeRequired: spec.Required, field.ErrorTypeInvalid: spec.Invalid, field.ErrorTypeNotSupported: spec.NotSupported,
 	field.ErrorTypeForbidden: spec.Forbidden, field.ErrorTypeDuplicate: spec.Duplicate, field.ErrorTypeTooLong: spec.TooLong,
 	field.ErrorTypeTooMany: spec.TooMany, field.ErrorTypeTypeInvalid: spec.Invalid, field.ErrorTypeNotFound: spec.NotFound,
@@ -87,7 +87,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []Finding, error) {
 		return nil, nil, fmt.Errorf("%d objects of one", len(objects))
 	}
 	var all []Finding
-	_, errs := spec.Split(objects[0].Findings)
+	_, errs := spec.SplitWarnings(objects[0].Findings)
 	for _, f := range errs {
 		all = append(all, Finding{Path: f.Path, Kind: f.Kind, text: f.String()})
 	}

@@ -37,7 +37,7 @@ func capabilitySet(names []string) (set CapabilitySet) {
 // EffectiveCapabilities are what a container may have at most: the usual Capabilities, with ALL added or dropped first, then
 // with the rest that it adds, less the rest that it drops.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
-	set := capabilitySet(Capabilities)
+	set := capabilitySet(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {
 		set = capabilitySet(add)
 	}

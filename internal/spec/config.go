@@ -107,7 +107,7 @@ func DefaultSecret(s *Secret) {
 }
 
 // ValidateConfigMap finds what is wrong with a ConfigMap whose defaults are filled in.
-func ValidateConfigMap(m *ConfigMap) []Finding {
+func ValidateConfigMap(m *ConfigMap) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &m.Meta, true)
 	size := 0
@@ -124,7 +124,7 @@ func ValidateConfigMap(m *ConfigMap) []Finding {
 }
 
 // ValidateSecret finds what is wrong with a Secret whose defaults are filled in.
-func ValidateSecret(s *Secret) []Finding {
+func ValidateSecret(s *Secret) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &s.Meta, true)
 	c.configSize(c.configValues("data", s.Data))
@@ -188,25 +188,25 @@ func configKey(s string) string {
 }
 
 // ValidateConfigMapUpdate finds changes of an immutable ConfigMap.
-func ValidateConfigMapUpdate(old, m *ConfigMap) []Finding {
+func ValidateConfigMapUpdate(old, m *ConfigMap) []FieldError {
 	return immutable(old.Immutable, m.Immutable, sameBytes(old.Values(), m.Values()))
 }
 
 // ValidateSecretUpdate finds changes of a Secret's type, and of an immutable one.
-func ValidateSecretUpdate(old, s *Secret) []Finding {
+func ValidateSecretUpdate(old, s *Secret) []FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
-		found = append(found, Finding{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable"})
+		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable"})
 	}
 	return found
 }
 
-func immutable(was, is, same bool) (found []Finding) {
+func immutable(was, is, same bool) (found []FieldError) {
 	if was && !is {
-		found = append(found, Finding{Path: "immutable", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
+		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
 	}
 	if was && !same {
-		found = append(found, Finding{Path: "data", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
+		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: "field is immutable when `immutable` is set"})
 	}
 	return found
 }
@@ -309,8 +309,8 @@ func (f *Files) clone() *Files {
 	return f
 }
 
-// Secret tells whether anything of the volume is secret.
-func (f *Files) Secret() bool {
+// HasSecret tells whether anything of the volume is secret.
+func (f *Files) HasSecret() bool {
 	return slices.ContainsFunc(f.Sources, func(s FileSource) bool { return s.Kind == FilesSecret })
 }
 

@@ -24,7 +24,7 @@ const (
 
 // DefaultPod fills in what was left out and applies the probe overrides of the pod's annotation. The findings are about
 // that annotation.
-func DefaultPod(p *Pod) []Finding {
+func DefaultPod(p *Pod) []FieldError {
 	if p.Namespace == "" {
 		p.Namespace = "default"
 	}
@@ -33,7 +33,7 @@ func DefaultPod(p *Pod) []Finding {
 }
 
 // DefaultDeployment does the same for a Deployment and its template.
-func DefaultDeployment(d *Deployment) []Finding {
+func DefaultDeployment(d *Deployment) []FieldError {
 	if d.Namespace == "" {
 		d.Namespace = "default"
 	}
@@ -110,15 +110,15 @@ func defaultProbe(p *Probe) {
 
 // applyOverrides gives probes the sub-second times that a manifest's whole seconds cannot say:
 // "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
-func applyOverrides(path string, annotations map[string]string, s *PodSpec) []Finding {
+func applyOverrides(path string, annotations map[string]string, s *PodSpec) []FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {
 		return nil
 	}
 	path += "[" + AnnotationProbeOverride + "]"
-	var findings []Finding
+	var findings []FieldError
 	bad := func(part, why string) {
-		findings = append(findings, Finding{Path: path, Kind: Invalid, Value: part, Message: why})
+		findings = append(findings, FieldError{Path: path, Kind: Invalid, Value: part, Message: why})
 	}
 	for part := range strings.SplitSeq(text, ";") {
 		if part = strings.TrimSpace(part); part == "" {

@@ -55,7 +55,7 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 
 // ValidatePodDisruptionBudget finds what is wrong with a budget whose defaults are filled in. A budget of neither bound,
 // which in Kubernetes refuses every eviction, is an error.
-func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []Finding {
+func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &b.Meta, true)
 	least, most := b.Spec.MinAvailable, b.Spec.MaxUnavailable

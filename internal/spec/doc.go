@@ -1,5 +1,5 @@
 // Package spec has the plain values of muster: what a user asks for (Pod, Deployment, Node), what is seen of it
-// (PodStatus, NodeFacts), and the records that the coordinator keeps (Binding, NodeLease and their kin), each with
+// (PodStatus, NodeInfo), and the records that the coordinator keeps (Binding, NodeLease and their kin), each with
 // its defaults and its validation.
 //
 // It knows neither Kubernetes YAML (internal/manifest converts that) nor protobuf (internal/wire converts that), has

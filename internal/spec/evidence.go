@@ -4,14 +4,14 @@ import "time"
 
 // The bounds of what an agent keeps of how containers have ended.
 const (
-	// KeptEnds is how many ends are kept of a container.
-	KeptEnds = 3
-	// KeptEndAttempts is how many attempts of a probe are kept with an end.
-	KeptEndAttempts = 8
+	// MaxTerminationRecords is how many ends are kept of a container.
+	MaxTerminationRecords = 3
+	// MaxRecordedAttempts is how many attempts of a probe are kept with an end.
+	MaxRecordedAttempts = 8
 )
 
-// InstanceEnd is how one instance of a container ended, and what led to it.
-type InstanceEnd struct {
+// TerminationRecord is how one instance of a container ended, and what led to it.
+type TerminationRecord struct {
 	Terminated
 	// Attempt is the instance's number, 0 for the first.
 	Attempt int32
@@ -26,18 +26,18 @@ type InstanceEnd struct {
 	// StopTime is when it was asked to end, Grace what it was given; zero when it ended by itself.
 	StopTime time.Time     `json:",omitzero"`
 	Grace    time.Duration `json:",omitempty"`
-	// Attempts are those of the probe that led to it, oldest first, at most KeptEndAttempts.
+	// Attempts are those of the probe that led to it, oldest first, at most MaxRecordedAttempts.
 	Attempts []Attempt `json:",omitempty"`
 	// MemoryBytes is what it was last seen with, at MemoryTime; 0 when that is not known.
 	MemoryBytes int64     `json:",omitempty"`
 	MemoryTime  time.Time `json:",omitzero"`
 }
 
-// ContainerEvidence is what an agent keeps of one container.
-type ContainerEvidence struct {
+// ContainerHistory is what an agent keeps of one container.
+type ContainerHistory struct {
 	Container string
-	// Ends are the last ones, oldest first, at most KeptEnds.
-	Ends []InstanceEnd
+	// Terminations are the last ones, oldest first, at most MaxTerminationRecords.
+	Terminations []TerminationRecord
 	// RestartTime is when the next instance may start; zero while none waits.
 	RestartTime time.Time
 	// Backoff is how long after its end the next failure waits.

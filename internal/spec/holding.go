@@ -1,7 +1,7 @@
 package spec
 
-// Holding is one binding that a node holds, in its own words.
-type Holding struct {
+// LocalPod is one binding that a node holds, in its own words.
+type LocalPod struct {
 	UID   string
 	Epoch int64
 	// Live: it may go on under this epoch: it runs, nobody has said that it ends, and if it is fenced its deadline has not passed.

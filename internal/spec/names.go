@@ -42,8 +42,8 @@ func subdomain(s string) string {
 	return ""
 }
 
-// NodeName says why s is no name of a node, which is a DNS-1123 subdomain; empty when it is one.
-func NodeName(s string) string { return subdomain(s) }
+// CheckNodeName says why s is no name of a node, which is a DNS-1123 subdomain; empty when it is one.
+func CheckNodeName(s string) string { return subdomain(s) }
 
 // qualified tells whether s is what the name part of a label's key, or a label's value, may be.
 func qualified(s string) bool {
@@ -58,11 +58,11 @@ func qualified(s string) bool {
 	return true
 }
 
-// LabelKey says why s is no key of a label; empty when it is one. An annotation's key is one in lower case.
-func LabelKey(s string) string { return labelKey(s) }
+// CheckLabelKey says why s is no key of a label; empty when it is one. An annotation's key is one in lower case.
+func CheckLabelKey(s string) string { return labelKey(s) }
 
-// LabelValue says why s is no value of a label; empty when it is one.
-func LabelValue(s string) string { return labelValue(s) }
+// CheckLabelValue says why s is no value of a label; empty when it is one.
+func CheckLabelValue(s string) string { return labelValue(s) }
 
 // labelKey says why s is no key of a label.
 func labelKey(s string) string {

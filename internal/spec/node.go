@@ -13,8 +13,8 @@ type Node struct {
 	Taints []Taint
 }
 
-// NodeFacts is what an agent says of its node.
-type NodeFacts struct {
+// NodeInfo is what an agent says of its node.
+type NodeInfo struct {
 	// Address is where pods of other nodes, coordinators and witnesses reach the node.
 	Address string
 	// GuardAddress and GossipAddress are HOST:PORT.
@@ -67,7 +67,7 @@ const (
 	ImagesRefuse = "refuse"
 )
 
-// Limits of the images in NodeFacts. The coordinator keeps the facts of all nodes in memory: 80 MiB of names at most for 5,000 nodes.
+// Limits of the images in NodeInfo. The coordinator keeps the facts of all nodes in memory: 80 MiB of names at most for 5,000 nodes.
 const (
 	MaxNodeImages     = 128
 	MaxNodeImageBytes = 16 << 10
@@ -143,8 +143,8 @@ type Stop struct {
 	Reason string
 }
 
-// HeldStatus is a pod's status with the epoch it speaks for.
-type HeldStatus struct {
+// ReportedStatus is a pod's status with the epoch it speaks for.
+type ReportedStatus struct {
 	UID   string
 	Epoch int64
 	// Stopped is final: no process of that epoch lives, none will start.
@@ -165,8 +165,8 @@ const (
 // NodeLease is the record of a node's claim. It is written once a session, never by a renewal.
 type NodeLease struct {
 	State LeaseState
-	// Owner is one run of a coordinator, never its name.
-	Owner string
+	// Grantor is one run of a coordinator, never its name.
+	Grantor string
 	// Session is the agent's session number.
 	Session int64
 	// Instance and Boot are the agent's; Directory and Machine identify its data directory: see fence.Life.
@@ -175,8 +175,8 @@ type NodeLease struct {
 	TTL, Certainty time.Duration
 	// Remaining is what a sealed lease still has to wait, from the moment it is seen sealed.
 	Remaining time.Duration
-	// Barred refuses every open until its wait and 5 s for the moves are over.
-	Barred bool
+	// Quarantined refuses every open until its wait and 5 s for the moves are over.
+	Quarantined bool
 }
 
 // Failover is the record of one pod's move, by phase.

@@ -369,7 +369,7 @@ func (s *PodSpec) HostPaths() (all []string) {
 	return all
 }
 
-// NamesImage tells whether any container names an image.
-func (s *PodSpec) NamesImage() bool {
+// HasImage tells whether any container names an image.
+func (s *PodSpec) HasImage() bool {
 	return slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image != "" })
 }

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// Capabilities are what a container that runs as user 0 has unless it drops them, without CAP_. Other users have those of
+// DefaultCapabilities are what a container that runs as user 0 has unless it drops them, without CAP_. Other users have those of
 // them that the container adds by name, and can gain the rest through programs that give them.
-var Capabilities = []string{
+var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
@@ -58,7 +58,7 @@ func privilegeOf(path string, containers []Container, runImages bool) string {
 			return fmt.Sprintf("%s[%d].securityContext.runAsGroup: 0", path, i)
 		}
 		for _, c := range sec.AddCapabilities {
-			if c != freeCapability && (!confined || !slices.Contains(Capabilities, c)) {
+			if c != freeCapability && (!confined || !slices.Contains(DefaultCapabilities, c)) {
 				return fmt.Sprintf("%s[%d].securityContext.capabilities.add: %s", path, i, c)
 			}
 		}

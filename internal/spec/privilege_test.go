@@ -30,7 +30,7 @@ func TestPrivilegesAreFoundByTheirPath(t *testing.T) {
 }
 
 func TestTheUsualCapabilitiesArePrivilegesWhereAPodAddsThemButForPorts(t *testing.T) {
-	for _, c := range Capabilities {
+	for _, c := range DefaultCapabilities {
 		s := PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{c}}}}}
 		if got := s.Privilege(false); (got == "") != (c == "NET_BIND_SERVICE") {
 			t.Errorf("%s: %q", c, got)

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// AnnotationRestartGuard, on a Deployment, sets its restart guard: "off", or any of
+// AnnotationRestartLimit, on a Deployment, sets its restart guard: "off", or any of
 // "share=50% window=60s min=3 release-after=10m".
-const AnnotationRestartGuard = "muster.dev/restart-guard"
+const AnnotationRestartLimit = "muster.dev/restart-guard"
 
-// RestartGuard holds liveness restarts when too many pods of one owner fail at once.
-type RestartGuard struct {
+// RestartLimit holds liveness restarts when too many pods of one owner fail at once.
+type RestartLimit struct {
 	// Off: every liveness restart is done at once.
 	Off bool
 	// Share, in percent, is how many of the owner's pods may be restarted within Window: 1 to 99, default 50, rounded down.
@@ -25,14 +25,14 @@ type RestartGuard struct {
 	ReleaseAfter time.Duration
 }
 
-// DefaultRestartGuard is what counts without the annotation.
-func DefaultRestartGuard() RestartGuard {
-	return RestartGuard{Share: 50, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute}
+// DefaultRestartLimit is what counts without the annotation.
+func DefaultRestartLimit() RestartLimit {
+	return RestartLimit{Share: 50, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute}
 }
 
-// ParseRestartGuard understands the annotation. The error says what is wrong and what is understood.
-func ParseRestartGuard(text string) (RestartGuard, error) {
-	g := DefaultRestartGuard()
+// ParseRestartLimit understands the annotation. The error says what is wrong and what is understood.
+func ParseRestartLimit(text string) (RestartLimit, error) {
+	g := DefaultRestartLimit()
 	if strings.TrimSpace(text) == "off" {
 		g.Off = true
 		return g, nil
@@ -75,41 +75,41 @@ func ParseRestartGuard(text string) (RestartGuard, error) {
 	return g, nil
 }
 
-// RestartGuard is the Deployment's guard, and whether it is on: it is not for one that wants too few pods or is being
+// RestartLimit is the Deployment's guard, and whether it is on: it is not for one that wants too few pods or is being
 // deleted. An annotation that can't be read, which apply refuses, counts as none.
-func (d *Deployment) RestartGuard() (g RestartGuard, on bool) {
-	g = DefaultRestartGuard()
-	if text, ok := d.Annotations[AnnotationRestartGuard]; ok {
-		if said, err := ParseRestartGuard(text); err == nil {
+func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
+	g = DefaultRestartLimit()
+	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {
+		if said, err := ParseRestartLimit(text); err == nil {
 			g = said
 		}
 	}
 	return g, !g.Off && d.Spec.Replicas >= g.Min && !d.Deleting()
 }
 
-// PodGuard is how the restart guard stands for one binding of a pod.
-type PodGuard struct {
+// RestartPermit is how the restart guard stands for one binding of a pod.
+type RestartPermit struct {
 	UID   string
 	Epoch int64
 	// Allowed: liveness may restart it without asking.
 	Allowed bool
 	// Version rises with each change of Allowed.
 	Version uint64
-	// Holding: too many pods of its owner fail. Without it a pod that is not allowed is asked for and mostly let go at once.
-	Holding bool
+	// Limiting: too many pods of its owner fail. Without it a pod that is not allowed is asked for and mostly let go at once.
+	Limiting bool
 	// ReleaseAfter is the owner's.
 	ReleaseAfter time.Duration
 }
 
-// RestartWord is what an agent says of one binding of a guarded pod.
-type RestartWord struct {
+// RestartReport is what an agent says of one binding of a guarded pod.
+type RestartReport struct {
 	UID   string
 	Epoch int64
-	// Version is that of the newest PodGuard that the agent has taken in, and Allowed what it says.
+	// Version is that of the newest RestartPermit that the agent has taken in, and Allowed what it says.
 	Version uint64
 	Allowed bool
-	// Held: liveness fails, and the restart waits.
-	Held bool
+	// Deferred: liveness fails, and the restart waits.
+	Deferred bool
 	// Restarted: liveness has restarted it, and Ago is when last.
 	Restarted bool
 	Ago       time.Duration
@@ -118,16 +118,16 @@ type RestartWord struct {
 }
 
 func (c *checker) restartGuard(at string, annotations map[string]string) {
-	if v, ok := annotations[AnnotationRestartGuard]; ok {
-		if _, err := ParseRestartGuard(v); err != nil {
-			c.add(at+"["+AnnotationRestartGuard+"]", Invalid, v, err.Error())
+	if v, ok := annotations[AnnotationRestartLimit]; ok {
+		if _, err := ParseRestartLimit(v); err != nil {
+			c.add(at+"["+AnnotationRestartLimit+"]", Invalid, v, err.Error())
 		}
 	}
 }
 
 // noRestartGuard refuses the annotation where nobody would read it.
 func (c *checker) noRestartGuard(at string, annotations map[string]string) {
-	if _, ok := annotations[AnnotationRestartGuard]; ok {
-		c.add(at+"["+AnnotationRestartGuard+"]", Forbidden, nil, "it is read from a Deployment's own metadata.annotations: set it there")
+	if _, ok := annotations[AnnotationRestartLimit]; ok {
+		c.add(at+"["+AnnotationRestartLimit+"]", Forbidden, nil, "it is read from a Deployment's own metadata.annotations: set it there")
 	}
 }

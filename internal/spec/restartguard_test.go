@@ -9,14 +9,14 @@ import (
 )
 
 func TestTheRestartGuardsAnnotationIsReadStrictly(t *testing.T) {
-	standard := spec.DefaultRestartGuard()
-	for text, want := range map[string]spec.RestartGuard{
+	standard := spec.DefaultRestartLimit()
+	for text, want := range map[string]spec.RestartLimit{
 		"off":       {Off: true, Share: 50, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute},
 		"share=30%": {Share: 30, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute},
 		"share=50% window=60s min=3 release-after=10m":  standard,
 		" release-after=24h  window=1s share=99% min=9": {Share: 99, Window: time.Second, Min: 9, ReleaseAfter: 24 * time.Hour},
 	} {
-		if got, err := spec.ParseRestartGuard(text); err != nil || got != want {
+		if got, err := spec.ParseRestartLimit(text); err != nil || got != want {
 			t.Errorf("%q: %+v, %v; want %+v", text, got, err, want)
 		}
 	}
@@ -36,7 +36,7 @@ func TestTheRestartGuardsAnnotationIsReadStrictly(t *testing.T) {
 		"release-after=0s":      "release-after must be 1s to 24h",
 		"release-after=24h0m1s": "release-after must be 1s to 24h",
 	} {
-		if _, err := spec.ParseRestartGuard(text); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := spec.ParseRestartLimit(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
@@ -50,23 +50,23 @@ func TestTheRestartGuardIsOnWhereItsDeploymentWantsEnoughPods(t *testing.T) {
 		want     bool
 	}{{2, "", false}, {3, "", true}, {3, "off", false}, {3, "min=4", false}, {4, "min=4", true}, {3, "nonsense", true}} {
 		d.Spec.Replicas = tc.replicas
-		delete(d.Annotations, spec.AnnotationRestartGuard)
+		delete(d.Annotations, spec.AnnotationRestartLimit)
 		if tc.text != "" {
-			d.Annotations[spec.AnnotationRestartGuard] = tc.text
+			d.Annotations[spec.AnnotationRestartLimit] = tc.text
 		}
-		if _, on := d.RestartGuard(); on != tc.want {
+		if _, on := d.RestartLimit(); on != tc.want {
 			t.Errorf("%d replicas, %q: %v", tc.replicas, tc.text, on)
 		}
 	}
 	d.DeleteTime = time.Unix(1, 0)
-	if _, on := d.RestartGuard(); on {
+	if _, on := d.RestartLimit(); on {
 		t.Error("it is on while the Deployment is deleted")
 	}
 }
 
 func TestTheRestartGuardsAnnotationBelongsOnTheDeployment(t *testing.T) {
 	p := web()
-	p.Namespace, p.Annotations = "default", map[string]string{spec.AnnotationRestartGuard: "off"}
+	p.Namespace, p.Annotations = "default", map[string]string{spec.AnnotationRestartLimit: "off"}
 	spec.DefaultPod(p)
 	check(t, spec.ValidatePod(p, spec.Options{}), "metadata.annotations[muster.dev/restart-guard]: Forbidden: "+
 		"it is read from a Deployment's own metadata.annotations: set it there")

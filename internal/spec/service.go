@@ -151,7 +151,7 @@ func DefaultService(s *Service) {
 }
 
 // ValidateService finds what is wrong with a Service whose defaults are filled in.
-func ValidateService(s *Service) []Finding {
+func ValidateService(s *Service) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &s.Meta, true)
 	if why := label(s.Name); s.Name != "" && why != "" {
@@ -246,12 +246,12 @@ func (c *checker) among(at, value string, supported ...string) {
 
 // InheritAllocations gives s the cluster IP and node ports of its stored version where s has none, and refuses another cluster IP.
 // Ports are matched by name, as in Kubernetes.
-func InheritAllocations(old, s *Service) []Finding {
+func InheritAllocations(old, s *Service) []FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
 		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
 			const why = "field is immutable; delete it first, or apply with --replace"
-			return []Finding{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: why}}
+			return []FieldError{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: why}}
 		}
 	}
 	for _, was := range old.Spec.Ports {
@@ -265,7 +265,7 @@ func InheritAllocations(old, s *Service) []Finding {
 }
 
 // ValidateEndpoints checks Endpoints that a user wrote. paths returns where the address and the ports of each endpoint are in the input.
-func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []Finding {
+func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &e.Meta, true)
 	c.atMost("subsets", len(e.Endpoints), maxEndpoints)
@@ -305,7 +305,7 @@ func (c *checker) endpointPorts(at string, ports []EndpointPort) {
 }
 
 func (c *checker) warn(path, message string) {
-	c.findings = append(c.findings, Finding{Path: path, Message: message, Warning: true})
+	c.findings = append(c.findings, FieldError{Path: path, Message: message, Warning: true})
 }
 
 func (c *checker) protocol(at, protocol string) {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// ServiceProxyReady is the NodeFacts.ServiceProxy of a node on which virtual addresses work.
+// ServiceProxyReady is the NodeInfo.ServiceProxy of a node on which virtual addresses work.
 const ServiceProxyReady = "ready"
 
 // ServiceUpdate tells a node how the cluster's Services have changed. Receivers may keep its contents and must not modify them.

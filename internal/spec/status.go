@@ -74,25 +74,25 @@ func (s *PodStatus) Ready() bool {
 
 // The condition types of pods. Nodes have ConditionReady only.
 const (
-	ConditionPodScheduled          = "PodScheduled"
-	ConditionPodReadyToStart       = "PodReadyToStartContainers"
-	ConditionInitialized           = "Initialized"
-	ConditionContainersReady       = "ContainersReady"
-	ConditionReady                 = "Ready"
-	ConditionProbeErrored          = "ProbeErrored"
-	ConditionRestartHeld           = "RestartHeld"
-	ConditionTrue            Truth = "True"
-	ConditionFalse           Truth = "False"
-	ConditionUnknown         Truth = "Unknown"
+	ConditionPodScheduled                    = "PodScheduled"
+	ConditionPodReadyToStart                 = "PodReadyToStartContainers"
+	ConditionInitialized                     = "Initialized"
+	ConditionContainersReady                 = "ContainersReady"
+	ConditionReady                           = "Ready"
+	ConditionProbeErrored                    = "ProbeErrored"
+	ConditionRestartHeld                     = "RestartHeld"
+	ConditionTrue            ConditionStatus = "True"
+	ConditionFalse           ConditionStatus = "False"
+	ConditionUnknown         ConditionStatus = "Unknown"
 )
 
-// Truth is a condition's status.
-type Truth string
+// ConditionStatus is a condition's status.
+type ConditionStatus string
 
 // Condition is one claim about an object.
 type Condition struct {
 	Type            string
-	Status          Truth
+	Status          ConditionStatus
 	Reason, Message string
 	// TransitionTime changes only when Status does.
 	TransitionTime time.Time

@@ -13,12 +13,12 @@ const maxUpdateFindings = 10
 
 // ValidatePodUpdate finds changes of what cannot change in a pod that exists, all of its spec: the first ten fields that
 // differ, each by its path. Lists are compared by position; an empty list is the same as none.
-func ValidatePodUpdate(old, pod *Pod) []Finding {
+func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	var d changes
 	d.compare("spec", reflect.ValueOf(old.Spec), reflect.ValueOf(pod.Spec))
-	var findings []Finding
+	var findings []FieldError
 	for _, path := range d.paths {
-		findings = append(findings, Finding{
+		findings = append(findings, FieldError{
 			Path: path, Kind: Forbidden,
 			Message: "a pod's spec cannot change while it exists; delete it first, or apply with --replace",
 		})

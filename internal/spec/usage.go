@@ -32,10 +32,10 @@ type ContainerUsage struct {
 
 // ProbeLateness is how late attempts of a node's probes began.
 type ProbeLateness struct {
-	// Begun is how many began, Late how many of them more than a tenth of their period, and 500 ms, after their time.
-	Begun, Late int64
-	// Most is how late the latest began.
-	Most time.Duration
+	// Started is how many began, Late how many of them more than a tenth of their period, and 500 ms, after their time.
+	Started, Late int64
+	// Max is how late the latest began.
+	Max time.Duration
 	// Overloaded: too many are late for the agent to keep up.
 	Overloaded bool
 }

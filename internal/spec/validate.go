@@ -9,36 +9,36 @@ import (
 	"time"
 )
 
-// FindingKind is what is wrong with a field, in Kubernetes' words where it has one.
-type FindingKind string
+// ErrorKind is what is wrong with a field, in Kubernetes' words where it has one.
+type ErrorKind string
 
 // The kinds of findings.
 const (
-	Required     FindingKind = "Required"
-	Invalid      FindingKind = "Invalid"
-	NotSupported FindingKind = "NotSupported"
-	Forbidden    FindingKind = "Forbidden"
-	Duplicate    FindingKind = "Duplicate"
-	TooLong      FindingKind = "TooLong"
-	TooMany      FindingKind = "TooMany"
-	NotFound     FindingKind = "NotFound"
+	Required     ErrorKind = "Required"
+	Invalid      ErrorKind = "Invalid"
+	NotSupported ErrorKind = "NotSupported"
+	Forbidden    ErrorKind = "Forbidden"
+	Duplicate    ErrorKind = "Duplicate"
+	TooLong      ErrorKind = "TooLong"
+	TooMany      ErrorKind = "TooMany"
+	NotFound     ErrorKind = "NotFound"
 	// NotBuilt is what Kubernetes knows and muster does not yet.
-	NotBuilt FindingKind = "NotBuilt"
+	NotBuilt ErrorKind = "NotBuilt"
 )
 
-// Finding is one thing that a person should know of an object: an error unless Warning is set.
-type Finding struct {
+// FieldError is one thing that a person should know of an object: an error unless Warning is set.
+type FieldError struct {
 	// Path is the field as Kubernetes writes it: spec.containers[0].livenessProbe.periodSeconds.
 	Path    string
-	Kind    FindingKind
+	Kind    ErrorKind
 	Value   any
 	Message string
 	Warning bool
 }
 
 // Detail is the finding without its path.
-func (f *Finding) Detail() string {
-	words := map[FindingKind]string{
+func (f *FieldError) Detail() string {
+	words := map[ErrorKind]string{
 		Required: "Required value", Invalid: "Invalid value", NotSupported: "Unsupported value", Forbidden: "Forbidden",
 		Duplicate: "Duplicate value", TooLong: "Too long", TooMany: "Too many", NotFound: "Not found", NotBuilt: "Not built yet",
 	}[f.Kind]
@@ -60,15 +60,15 @@ func (f *Finding) Detail() string {
 }
 
 // String is the path and the detail, on one line.
-func (f *Finding) String() string {
+func (f *FieldError) String() string {
 	if f.Path == "" {
 		return f.Detail()
 	}
 	return f.Path + ": " + f.Detail()
 }
 
-// Split parts warnings, as text, from errors.
-func Split(findings []Finding) (warnings []string, errs []Finding) {
+// SplitWarnings parts warnings, as text, from errors.
+func SplitWarnings(findings []FieldError) (warnings []string, errs []FieldError) {
 	for i := range findings {
 		if findings[i].Warning {
 			warnings = append(warnings, findings[i].Path+": "+findings[i].Message)
@@ -107,11 +107,11 @@ const (
 // checker collects findings.
 type checker struct {
 	opts     Options
-	findings []Finding
+	findings []FieldError
 }
 
-func (c *checker) add(path string, kind FindingKind, value any, message string) {
-	c.findings = append(c.findings, Finding{Path: path, Kind: kind, Value: value, Message: message})
+func (c *checker) add(path string, kind ErrorKind, value any, message string) {
+	c.findings = append(c.findings, FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
 // atMost finds a list that is longer than it may be.
@@ -122,7 +122,7 @@ func (c *checker) atMost(path string, n, most int) {
 }
 
 // ValidatePod finds what is wrong with a pod whose defaults are filled in.
-func ValidatePod(p *Pod, opts Options) []Finding {
+func ValidatePod(p *Pod, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &p.Meta, true)
 	c.failover("metadata.annotations", p.Annotations)
@@ -131,14 +131,14 @@ func ValidatePod(p *Pod, opts Options) []Finding {
 	}
 	c.podSpec("spec", &p.Spec)
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.findings = append(c.findings, Finding{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: at the end of the node's " +
+		c.findings = append(c.findings, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: at the end of the node's " +
 			"lease the kernel kills the containers' main processes, and what they have detached is found and killed soon after"})
 	}
 	return c.findings
 }
 
 // ValidateDeployment finds what is wrong with a Deployment whose defaults are filled in.
-func ValidateDeployment(d *Deployment, opts Options) []Finding {
+func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &d.Meta, true)
 	c.restartGuard("metadata.annotations", d.Annotations)
@@ -167,7 +167,7 @@ func ValidateDeployment(d *Deployment, opts Options) []Finding {
 }
 
 // ValidateNode finds what is wrong with what a user says of a node.
-func ValidateNode(n *Node) []Finding {
+func ValidateNode(n *Node) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &n.Meta, false)
 	c.taints("spec.taints", n.Taints)
@@ -175,12 +175,12 @@ func ValidateNode(n *Node) []Finding {
 }
 
 // ValidateDeploymentUpdate finds changes of what cannot change in a Deployment that exists: its selector.
-func ValidateDeploymentUpdate(old, d *Deployment) []Finding {
+func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
 	hash := func(s Selector) string {
 		return TemplateHash(&PodTemplate{Labels: s.Labels, Annotations: map[string]string{"expressions": fmt.Sprint(s.Expressions)}})
 	}
 	if hash(old.Spec.Selector) != hash(d.Spec.Selector) {
-		return []Finding{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable; delete it first, or apply with --replace"}}
+		return []FieldError{{Path: "spec.selector", Kind: Invalid, Message: "field is immutable; delete it first, or apply with --replace"}}
 	}
 	return nil
 }
@@ -288,7 +288,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		}
 	}
 	if len(s.ReadinessGates) > 0 {
-		c.findings = append(c.findings, Finding{Path: at + ".readinessGates", Warning: true,
+		c.findings = append(c.findings, FieldError{Path: at + ".readinessGates", Warning: true,
 			Message: "nothing sets conditions of pods from outside yet: the pod will not be Ready"})
 	}
 	c.podSecurity(at+".securityContext", &s.Security)

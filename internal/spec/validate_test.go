@@ -44,7 +44,7 @@ func container(change func(*spec.Container)) func(*spec.Pod) {
 	return func(p *spec.Pod) { change(&p.Spec.Containers[0]) }
 }
 
-func check(t *testing.T, findings []spec.Finding, want ...string) {
+func check(t *testing.T, findings []spec.FieldError, want ...string) {
 	t.Helper()
 	var got []string
 	for i := range findings {
@@ -494,7 +494,7 @@ func TestANodeHasNoNamespace(t *testing.T) {
 }
 
 func TestWarningsAreApartFromErrors(t *testing.T) {
-	warnings, errs := spec.Split([]spec.Finding{{Path: "a", Kind: spec.Required}, {Path: "b", Message: "mind", Warning: true}})
+	warnings, errs := spec.SplitWarnings([]spec.FieldError{{Path: "a", Kind: spec.Required}, {Path: "b", Message: "mind", Warning: true}})
 	if len(warnings) != 1 || warnings[0] != "b: mind" || len(errs) != 1 || errs[0].Path != "a" {
 		t.Errorf("%v, %v", warnings, errs)
 	}

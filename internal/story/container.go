@@ -30,40 +30,40 @@ func (t *teller) containers() []*spec.Container {
 	return slices.DeleteFunc(t.Pod.Spec.AllContainers(), func(c *spec.Container) bool { return t.Container != "" && c.Name != t.Container })
 }
 
-func (t *teller) evidence(name string) *spec.ContainerEvidence {
+func (t *teller) evidence(name string) *spec.ContainerHistory {
 	for i := range t.Evidence {
 		if t.Evidence[i].Container == name {
 			return &t.Evidence[i]
 		}
 	}
-	return &spec.ContainerEvidence{Container: name}
+	return &spec.ContainerHistory{Container: name}
 }
 
 // ends are those of a container, oldest first: as its agent kept them, else the ones that its status has.
-func (t *teller) ends(name string) []spec.InstanceEnd {
-	if e := t.evidence(name); len(e.Ends) > 0 {
-		return e.Ends
+func (t *teller) ends(name string) []spec.TerminationRecord {
+	if e := t.evidence(name); len(e.Terminations) > 0 {
+		return e.Terminations
 	}
 	st := t.Status.Container(name)
 	if st == nil {
 		return nil
 	}
-	var ends []spec.InstanceEnd
+	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
 		last = st.Restarts // it waits: the newest instance is the one that has ended
 	}
 	if st.Last.Terminated != nil {
-		ends = append(ends, spec.InstanceEnd{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
+		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
 	}
 	if st.State.Terminated != nil {
-		ends = append(ends, spec.InstanceEnd{Terminated: *st.State.Terminated, Attempt: st.Restarts})
+		ends = append(ends, spec.TerminationRecord{Terminated: *st.State.Terminated, Attempt: st.Restarts})
 	}
 	return ends
 }
 
 // lastEnd is the newest end of a container, of those that end by design but for failures.
-func (t *teller) lastEnd() (c *spec.Container, last *spec.InstanceEnd) {
+func (t *teller) lastEnd() (c *spec.Container, last *spec.TerminationRecord) {
 	for _, sc := range t.containers() {
 		ends := t.ends(sc.Name)
 		if len(ends) == 0 {
@@ -98,7 +98,7 @@ func (t *teller) trouble() bool {
 			st = &spec.ContainerStatus{Name: sc.Name}
 		}
 		ends := t.ends(sc.Name)
-		var last *spec.InstanceEnd
+		var last *spec.TerminationRecord
 		if len(ends) > 0 {
 			last = &ends[len(ends)-1]
 		}
@@ -227,7 +227,7 @@ func (t *teller) attempt(sc *spec.Container, a spec.ProbeAttempt) {
 }
 
 // ended tells how an instance ended, as what the story is about.
-func (t *teller) ended(sc *spec.Container, e *spec.InstanceEnd) {
+func (t *teller) ended(sc *spec.Container, e *spec.TerminationRecord) {
 	kind, what := endKind(e)
 	if e.Reason == "StartError" && e.Message != "" {
 		what += " (" + e.Message + ")"
@@ -245,7 +245,7 @@ func (t *teller) ended(sc *spec.Container, e *spec.InstanceEnd) {
 }
 
 // end tells how one instance ended, step by step.
-func (t *teller) end(sc *spec.Container, e *spec.InstanceEnd) {
+func (t *teller) end(sc *spec.Container, e *spec.TerminationRecord) {
 	if e.Hint != "" {
 		t.note("%s", e.Hint)
 	}
@@ -292,7 +292,7 @@ func (t *teller) end(sc *spec.Container, e *spec.InstanceEnd) {
 	}
 }
 
-func (t *teller) endText(sc *spec.Container, e *spec.InstanceEnd) string {
+func (t *teller) endText(sc *spec.Container, e *spec.TerminationRecord) string {
 	_, what := endKind(e)
 	text := what + exitNote(e)
 	if e.Reason == "OOMKilled" {
@@ -350,7 +350,7 @@ func (t *teller) again(sc *spec.Container) {
 }
 
 // endKind is what an end was, and words for it.
-func endKind(e *spec.InstanceEnd) (Kind, string) {
+func endKind(e *spec.TerminationRecord) (Kind, string) {
 	switch {
 	case e.Probe == spec.Liveness:
 		return Liveness, "was killed by its liveness probe"
@@ -378,7 +378,7 @@ func endKind(e *spec.InstanceEnd) (Kind, string) {
 	return Crashed, "crashed"
 }
 
-func exitNote(e *spec.InstanceEnd) string {
+func exitNote(e *spec.TerminationRecord) string {
 	if e.Signal != 0 {
 		return fmt.Sprintf(" (signal %d, exit code %d)", e.Signal, e.ExitCode)
 	}

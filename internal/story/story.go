@@ -31,7 +31,7 @@ type Facts struct {
 	// Probes are what is believed of its probes.
 	Probes []spec.ProbeState
 	// Evidence is what is known of its containers: by the agent, or without its Ends, by what the coordinator has.
-	Evidence []spec.ContainerEvidence
+	Evidence []spec.ContainerHistory
 	// FromAgent: the agent was asked. Otherwise Unasked says why it could not be.
 	FromAgent bool
 	Unasked   string

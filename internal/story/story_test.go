@@ -48,19 +48,19 @@ func TestThereIsAlwaysAStory(t *testing.T) {
 			f.Status.Conditions = []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionFalse, TransitionTime: now}}
 		}
 		if rapid.Bool().Draw(t, "kept") {
-			e := spec.ContainerEvidence{Container: "c", Backoff: time.Second, Log: []byte("a\nb")}
+			e := spec.ContainerHistory{Container: "c", Backoff: time.Second, Log: []byte("a\nb")}
 			for i := range rapid.IntRange(0, 3).Draw(t, "ends") {
-				end := spec.InstanceEnd{Attempt: int32(i), Probe: spec.ProbeKind(rapid.IntRange(0, 3).Draw(t, "by"))}
+				end := spec.TerminationRecord{Attempt: int32(i), Probe: spec.ProbeKind(rapid.IntRange(0, 3).Draw(t, "by"))}
 				end.FinishedAt, end.ID = moment.Draw(t, "end"), fmt.Sprint(i)
 				for range rapid.IntRange(0, 8).Draw(t, "attempts") {
 					end.Attempts = append(end.Attempts, spec.Attempt{Outcome: spec.OutcomeFailure})
 				}
-				e.Ends = append(e.Ends, end)
+				e.Terminations = append(e.Terminations, end)
 			}
 			for range rapid.IntRange(0, 100).Draw(t, "results") {
 				e.Results = append(e.Results, spec.ProbeAttempt{ID: spec.ProbeID{Container: "c", Kind: spec.Liveness}, Attempt: spec.Attempt{Start: now, Result: spec.ResultFailure}})
 			}
-			f.Evidence = []spec.ContainerEvidence{e}
+			f.Evidence = []spec.ContainerHistory{e}
 		}
 		if rapid.Bool().Draw(t, "moved") {
 			f.Moves = []spec.Failover{{From: "a", To: rapid.SampledFrom([]string{"", "b"}).Draw(t, "to"), Time: moment.Draw(t, "moved at"), Phases: spec.FailoverPhases{Ready: -1}}}

@@ -22,12 +22,12 @@ func message(v any) (proto.Message, error) {
 		return bindingToProto(v), nil
 	case *spec.Stop:
 		return &musterv1.Stop{Epoch: v.Epoch, Reason: v.Reason}, nil
-	case *spec.HeldStatus:
-		return HeldStatusToProto(v), nil
+	case *spec.ReportedStatus:
+		return ReportedStatusToProto(v), nil
 	case *spec.Node:
 		return nodeToProto(v), nil
-	case *spec.NodeFacts:
-		return NodeFactsToProto(v), nil
+	case *spec.NodeInfo:
+		return NodeInfoToProto(v), nil
 	case *spec.NodeStatus:
 		return NodeStatusToProto(v), nil
 	case *spec.NodeLease:
@@ -77,7 +77,7 @@ type Codec struct {
 	// Secrets encrypts Secrets; without it they are refused.
 	Secrets Sealer
 	// Specs has pods share what they are made of; nil: each has its own.
-	Specs *Specs
+	Specs *SpecCache
 }
 
 // Encode returns the record's bytes; equal records have equal bytes, but for Secrets.
@@ -112,11 +112,11 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 			return &spec.Stop{Epoch: m.GetEpoch(), Reason: m.GetReason()}, nil
 		})
 	case "podstatus":
-		return decode(data, &musterv1.HeldStatus{}, HeldStatusFromProto)
+		return decode(data, &musterv1.HeldStatus{}, ReportedStatusFromProto)
 	case "nodes":
 		return decode(data, &musterv1.Node{}, nodeFromProto)
 	case "nodefacts":
-		return decode(data, &musterv1.NodeFacts{}, NodeFactsFromProto)
+		return decode(data, &musterv1.NodeFacts{}, NodeInfoFromProto)
 	case "nodestatus":
 		return decode(data, &musterv1.NodeStatus{}, nodeStatusFromProto)
 	case "nodelease":

@@ -10,11 +10,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// EvidenceToProto converts what an agent keeps of a container.
-func EvidenceToProto(e *spec.ContainerEvidence) *agentv1.ContainerEvidence {
+// ContainerHistoryToProto converts what an agent keeps of a container.
+func ContainerHistoryToProto(e *spec.ContainerHistory) *agentv1.ContainerEvidence {
 	pb := &agentv1.ContainerEvidence{Container: e.Container, RestartTime: stamp(e.RestartTime), Backoff: durationpb.New(e.Backoff), Log: e.Log}
-	for i := range e.Ends {
-		end := &e.Ends[i]
+	for i := range e.Terminations {
+		end := &e.Terminations[i]
 		id := spec.ProbeID{Container: e.Container, Kind: end.Probe}
 		one := &agentv1.InstanceEnd{
 			Attempt: end.Attempt, Terminated: terminatedToProto(&end.Terminated), Probe: probeKinds.to[end.Probe], HookFailed: end.HookFailed,
@@ -32,30 +32,30 @@ func EvidenceToProto(e *spec.ContainerEvidence) *agentv1.ContainerEvidence {
 	return pb
 }
 
-// EvidenceFromProto is the inverse of EvidenceToProto, but for the uids of its probes' pod. What is over the bounds is refused.
-func EvidenceFromProto(pb *agentv1.ContainerEvidence) (*spec.ContainerEvidence, error) {
-	if len(pb.GetEnds()) > spec.KeptEnds || len(pb.GetResults()) > len(spec.ProbeKinds)*spec.KeptEndAttempts {
+// ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, but for the uids of its probes' pod. What is over the bounds is refused.
+func ContainerHistoryFromProto(pb *agentv1.ContainerEvidence) (*spec.ContainerHistory, error) {
+	if len(pb.GetEnds()) > spec.MaxTerminationRecords || len(pb.GetResults()) > len(spec.ProbeKinds)*spec.MaxRecordedAttempts {
 		return nil, fmt.Errorf("%d ends and %d results, at most %d and %d", len(pb.GetEnds()), len(pb.GetResults()),
-			spec.KeptEnds, len(spec.ProbeKinds)*spec.KeptEndAttempts)
+			spec.MaxTerminationRecords, len(spec.ProbeKinds)*spec.MaxRecordedAttempts)
 	}
 	p := &parser{}
-	e := &spec.ContainerEvidence{Container: pb.GetContainer(), RestartTime: p.time("restart_time", pb.GetRestartTime()),
+	e := &spec.ContainerHistory{Container: pb.GetContainer(), RestartTime: p.time("restart_time", pb.GetRestartTime()),
 		Backoff: p.duration("backoff", pb.GetBackoff()), Log: pb.GetLog()}
 	for i, one := range pb.GetEnds() {
 		field := fmt.Sprintf("ends[%d]", i)
-		end := spec.InstanceEnd{
+		end := spec.TerminationRecord{
 			Terminated: *p.terminated(field+".terminated", one.GetTerminated()), Attempt: one.GetAttempt(), Probe: p.anyKind(field+".probe", one.GetProbe()),
 			HookFailed: one.GetHookFailed(), Why: one.GetWhy(), StopTime: p.time(field+".stop_time", one.GetStopTime()),
 			Grace: p.duration(field+".grace", one.GetGrace()), MemoryBytes: one.GetMemoryBytes(), MemoryTime: p.time(field+".memory_time", one.GetMemoryTime()),
 			Hint: one.GetHint(),
 		}
-		if len(one.GetResults()) > spec.KeptEndAttempts {
-			return nil, fmt.Errorf("%s.results: %d, at most %d", field, len(one.GetResults()), spec.KeptEndAttempts)
+		if len(one.GetResults()) > spec.MaxRecordedAttempts {
+			return nil, fmt.Errorf("%s.results: %d, at most %d", field, len(one.GetResults()), spec.MaxRecordedAttempts)
 		}
 		for j, a := range one.GetResults() {
 			end.Attempts = append(end.Attempts, p.attempt(fmt.Sprintf("%s.results[%d]", field, j), a))
 		}
-		e.Ends = append(e.Ends, end)
+		e.Terminations = append(e.Terminations, end)
 	}
 	for i, a := range pb.GetResults() {
 		field := fmt.Sprintf("results[%d]", i)

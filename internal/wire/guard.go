@@ -10,48 +10,48 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxGuarded bounds the pods in one message about restart guards.
-const MaxGuarded = 5000
+// MaxRestartBatch bounds the pods in one message about restart guards.
+const MaxRestartBatch = 5000
 
-// RestartGuardsToProto makes the message.
-func RestartGuardsToProto(all []spec.PodGuard) *agentv1.RestartGuards {
+// RestartPermitsToProto makes the message.
+func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
 	pb := &agentv1.RestartGuards{}
 	for i := range all {
 		g := &all[i]
 		pb.Pods = append(pb.Pods, &agentv1.RestartGuard{
-			Uid: g.UID, Epoch: g.Epoch, Allowed: g.Allowed, Version: g.Version, Holding: g.Holding, ReleaseAfter: durationpb.New(g.ReleaseAfter),
+			Uid: g.UID, Epoch: g.Epoch, Allowed: g.Allowed, Version: g.Version, Holding: g.Limiting, ReleaseAfter: durationpb.New(g.ReleaseAfter),
 		})
 	}
 	return pb
 }
 
-// RestartGuardsFromProto reads the message; it fails when it is too long, or a time is out of bounds.
-func RestartGuardsFromProto(pb *agentv1.RestartGuards) ([]spec.PodGuard, error) {
-	if n := len(pb.GetPods()); n > MaxGuarded {
-		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxGuarded)
+// RestartPermitsFromProto reads the message; it fails when it is too long, or a time is out of bounds.
+func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, error) {
+	if n := len(pb.GetPods()); n > MaxRestartBatch {
+		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
 	}
-	all := make([]spec.PodGuard, 0, len(pb.GetPods()))
+	all := make([]spec.RestartPermit, 0, len(pb.GetPods()))
 	for _, g := range pb.GetPods() {
-		after := spec.DefaultRestartGuard().ReleaseAfter
+		after := spec.DefaultRestartLimit().ReleaseAfter
 		if g.GetReleaseAfter() != nil {
 			after = g.GetReleaseAfter().AsDuration()
 		}
 		if after < time.Second || after > 24*time.Hour {
 			return nil, fmt.Errorf("release_after: %v, must be 1s to 24h", after)
 		}
-		all = append(all, spec.PodGuard{
-			UID: g.GetUid(), Epoch: g.GetEpoch(), Allowed: g.GetAllowed(), Version: g.GetVersion(), Holding: g.GetHolding(), ReleaseAfter: after,
+		all = append(all, spec.RestartPermit{
+			UID: g.GetUid(), Epoch: g.GetEpoch(), Allowed: g.GetAllowed(), Version: g.GetVersion(), Limiting: g.GetHolding(), ReleaseAfter: after,
 		})
 	}
 	return all, nil
 }
 
-// RestartsToProto makes the message.
-func RestartsToProto(words []spec.RestartWord) *agentv1.RestartBatch {
+// RestartReportsToProto makes the message.
+func RestartReportsToProto(words []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range words {
 		w := &words[i]
-		word := &agentv1.RestartWord{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Held: w.Held, Live: w.Live}
+		word := &agentv1.RestartWord{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Held: w.Deferred, Live: w.Live}
 		if w.Restarted {
 			word.RestartedAgo = durationpb.New(w.Ago)
 		}
@@ -60,14 +60,14 @@ func RestartsToProto(words []spec.RestartWord) *agentv1.RestartBatch {
 	return pb
 }
 
-// RestartsFromProto reads the message; it fails when it is too long, or a time is negative.
-func RestartsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartWord, error) {
-	if n := len(pb.GetWords()); n > MaxGuarded {
-		return nil, fmt.Errorf("words: %d, at most %d", n, MaxGuarded)
+// RestartReportsFromProto reads the message; it fails when it is too long, or a time is negative.
+func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, error) {
+	if n := len(pb.GetWords()); n > MaxRestartBatch {
+		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)
 	}
-	words := make([]spec.RestartWord, 0, len(pb.GetWords()))
+	words := make([]spec.RestartReport, 0, len(pb.GetWords()))
 	for _, w := range pb.GetWords() {
-		word := spec.RestartWord{UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Held: w.GetHeld(), Live: w.GetLive()}
+		word := spec.RestartReport{UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive()}
 		if w.GetRestartedAgo() != nil {
 			if word.Restarted, word.Ago = true, w.GetRestartedAgo().AsDuration(); word.Ago < 0 {
 				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", word.Ago)

@@ -21,8 +21,8 @@ func nodeFromProto(pb *musterv1.Node) (*spec.Node, error) {
 	return n, p.err
 }
 
-// NodeFactsToProto converts what an agent says of its node.
-func NodeFactsToProto(f *spec.NodeFacts) *musterv1.NodeFacts {
+// NodeInfoToProto converts what an agent says of its node.
+func NodeInfoToProto(f *spec.NodeInfo) *musterv1.NodeFacts {
 	var images []*musterv1.NodeImage
 	for _, image := range f.StoredImages {
 		images = append(images, &musterv1.NodeImage{Names: image.Names, SizeBytes: image.SizeBytes})
@@ -37,8 +37,8 @@ func NodeFactsToProto(f *spec.NodeFacts) *musterv1.NodeFacts {
 	}
 }
 
-// NodeFactsFromProto is the inverse of NodeFactsToProto.
-func NodeFactsFromProto(pb *musterv1.NodeFacts) (*spec.NodeFacts, error) {
+// NodeInfoFromProto is the inverse of NodeInfoToProto.
+func NodeInfoFromProto(pb *musterv1.NodeFacts) (*spec.NodeInfo, error) {
 	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
 		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)
 	}
@@ -49,7 +49,7 @@ func NodeFactsFromProto(pb *musterv1.NodeFacts) (*spec.NodeFacts, error) {
 	for _, image := range pb.GetStoredImages() {
 		images = append(images, spec.NodeImage{Names: image.GetNames(), SizeBytes: image.GetSizeBytes()})
 	}
-	return &spec.NodeFacts{
+	return &spec.NodeInfo{
 		Address: pb.GetAddress(), GuardAddress: pb.GetGuardAddress(), GossipAddress: pb.GetGossipAddress(),
 		HTTPAddress: pb.GetHttpAddress(), Labels: pb.GetLabels(), Allocatable: resourcesFromProto(pb.GetAllocatable()),
 		MaxPods: pb.GetMaxPods(), Runtimes: pb.GetRuntimes(), Isolation: pb.GetIsolation(), Images: pb.GetImages(),
@@ -80,19 +80,19 @@ func nodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
 // NodeLeaseToProto converts a node's lease.
 func NodeLeaseToProto(l *spec.NodeLease) *musterv1.NodeLease {
 	return &musterv1.NodeLease{
-		State: leaseStates.to[l.State], Owner: l.Owner, Session: l.Session,
+		State: leaseStates.to[l.State], Owner: l.Grantor, Session: l.Session,
 		Instance: l.Instance, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine,
-		Ttl: durationpb.New(l.TTL), Certainty: durationpb.New(l.Certainty), Remaining: durationpb.New(l.Remaining), Barred: l.Barred,
+		Ttl: durationpb.New(l.TTL), Certainty: durationpb.New(l.Certainty), Remaining: durationpb.New(l.Remaining), Barred: l.Quarantined,
 	}
 }
 
 func nodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
 	p := &parser{}
 	l := &spec.NodeLease{
-		State: in(p, "state", leaseStates, pb.GetState()), Owner: pb.GetOwner(), Session: pb.GetSession(),
+		State: in(p, "state", leaseStates, pb.GetState()), Grantor: pb.GetOwner(), Session: pb.GetSession(),
 		Instance: pb.GetInstance(), Boot: pb.GetBoot(), Directory: pb.GetDirectory(), Machine: pb.GetMachine(), TTL: p.duration("ttl", pb.GetTtl()),
 		Certainty: p.duration("certainty", pb.GetCertainty()), Remaining: p.duration("remaining", pb.GetRemaining()),
-		Barred: pb.GetBarred(),
+		Quarantined: pb.GetBarred(),
 	}
 	return l, p.err
 }

@@ -328,15 +328,15 @@ func (p *parser) state(field string, pb *musterv1.ContainerState) spec.Container
 	return spec.ContainerState{}
 }
 
-// HeldStatusToProto converts a status with its epoch.
-func HeldStatusToProto(h *spec.HeldStatus) *musterv1.HeldStatus {
+// ReportedStatusToProto converts a status with its epoch.
+func ReportedStatusToProto(h *spec.ReportedStatus) *musterv1.HeldStatus {
 	return &musterv1.HeldStatus{Uid: h.UID, Epoch: h.Epoch, Stopped: h.Stopped, Status: PodStatusToProto(&h.Status)}
 }
 
-// HeldStatusFromProto is the inverse of HeldStatusToProto.
-func HeldStatusFromProto(pb *musterv1.HeldStatus) (*spec.HeldStatus, error) {
+// ReportedStatusFromProto is the inverse of ReportedStatusToProto.
+func ReportedStatusFromProto(pb *musterv1.HeldStatus) (*spec.ReportedStatus, error) {
 	p := &parser{}
-	h := &spec.HeldStatus{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Stopped: pb.GetStopped(), Status: p.podStatus("status", pb.GetStatus())}
+	h := &spec.ReportedStatus{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Stopped: pb.GetStopped(), Status: p.podStatus("status", pb.GetStatus())}
 	return h, p.err
 }
 

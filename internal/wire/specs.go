@@ -16,16 +16,16 @@ const (
 	maxSharedSpec = 16 << 10
 )
 
-// Specs has records of pods with equal specs share what these are made of, as all pods of a Deployment do: it is decoded once, and takes
+// SpecCache has records of pods with equal specs share what these are made of, as all pods of a Deployment do: it is decoded once, and takes
 // memory once. Methods may be called from any goroutine.
-type Specs struct {
+type SpecCache struct {
 	mu sync.Mutex
 	// known are specs by their bytes.
 	known map[string]spec.PodSpec
 }
 
 // decode is the inverse of encoding a pod.
-func (s *Specs) decode(data []byte) (any, error) {
+func (s *SpecCache) decode(data []byte) (any, error) {
 	meta, encoded := splitPod(data)
 	if s == nil || len(encoded) == 0 || len(encoded) > maxSharedSpec {
 		return decode(data, &musterv1.Pod{}, PodFromProto)

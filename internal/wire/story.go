@@ -25,8 +25,8 @@ var storySteps = newEnum("story step kind", map[story.StepKind]musterv1.StorySte
 	story.Asked: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
 })
 
-// StoryToProto converts a story.
-func StoryToProto(s *story.Story) *musterv1.PodStory {
+// DiagnosisToProto converts a story.
+func DiagnosisToProto(s *story.Story) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
 		Node: s.Node, Kind: storyKinds.to[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: stamp(s.Time), Since: stamp(s.Since),

@@ -77,8 +77,8 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 		At: now.Add(-max(p.duration("age", pb.GetAge()), 0)), Window: p.duration("window", pb.GetWindow()),
 		Machine: usageFromProto(pb.GetMachine()), Agent: usageFromProto(pb.GetAgent()), Supervisors: usageFromProto(pb.GetSupervisors()),
 		Probes: spec.ProbeLateness{
-			Begun: max(pb.GetProbes().GetBegun(), 0), Late: max(pb.GetProbes().GetLate(), 0),
-			Most: max(p.duration("probes.most", pb.GetProbes().GetMost()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
+			Started: max(pb.GetProbes().GetBegun(), 0), Late: max(pb.GetProbes().GetLate(), 0),
+			Max: max(p.duration("probes.most", pb.GetProbes().GetMost()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
 		},
 	}
 	containers := make([]HandleUsage, n)
@@ -92,7 +92,7 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 
 // LatenessToProto converts how late probes were asked.
 func LatenessToProto(l spec.ProbeLateness) *musterv1.ProbeLateness {
-	return &musterv1.ProbeLateness{Begun: l.Begun, Late: l.Late, Most: durationpb.New(l.Most), Overloaded: l.Overloaded}
+	return &musterv1.ProbeLateness{Begun: l.Started, Late: l.Late, Most: durationpb.New(l.Max), Overloaded: l.Overloaded}
 }
 
 // knownPlusOne keeps 0 for what is not known.

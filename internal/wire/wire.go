@@ -231,7 +231,7 @@ func (p *parser) conditions(field string, pbs []*musterv1.Condition) []spec.Cond
 	out := make([]spec.Condition, len(pbs))
 	for i, c := range pbs {
 		out[i] = spec.Condition{
-			Type: c.GetType(), Status: spec.Truth(c.GetStatus()), Reason: c.GetReason(), Message: c.GetMessage(),
+			Type: c.GetType(), Status: spec.ConditionStatus(c.GetStatus()), Reason: c.GetReason(), Message: c.GetMessage(),
 			TransitionTime: p.time(field+".transition_time", c.GetTransitionTime()),
 		}
 	}

@@ -27,9 +27,9 @@ var records = map[string]func(*rapid.T) any{
 	"pods":       func(t *rapid.T) any { return spectest.Draw[spec.Pod](t) },
 	"bindings":   func(t *rapid.T) any { return spectest.Draw[spec.Binding](t) },
 	"stops":      func(t *rapid.T) any { return spectest.Draw[spec.Stop](t) },
-	"podstatus":  func(t *rapid.T) any { return spectest.Draw[spec.HeldStatus](t) },
+	"podstatus":  func(t *rapid.T) any { return spectest.Draw[spec.ReportedStatus](t) },
 	"nodes":      func(t *rapid.T) any { return spectest.Draw[spec.Node](t) },
-	"nodefacts":  func(t *rapid.T) any { return spectest.Draw[spec.NodeFacts](t) },
+	"nodefacts":  func(t *rapid.T) any { return spectest.Draw[spec.NodeInfo](t) },
 	"nodestatus": func(t *rapid.T) any { return spectest.Draw[spec.NodeStatus](t) },
 	"nodelease":  func(t *rapid.T) any { return spectest.Draw[spec.NodeLease](t) },
 	"nodenetwork": func(t *rapid.T) any {
@@ -61,7 +61,7 @@ func TestEveryRecordComesBackAsItWas(t *testing.T) {
 			t.Parallel()
 			rapid.Check(t, func(t *rapid.T) {
 				want := draw(t)
-				codec := Codec{Secrets: clear{}, Specs: &Specs{}}
+				codec := Codec{Secrets: clear{}, Specs: &SpecCache{}}
 				data, err := codec.Encode(want)
 				if err != nil {
 					t.Fatal(err)
@@ -333,7 +333,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte("\x0a\x04\x0a\x02ns"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, family := range families {
-			codec := Codec{Secrets: clear{}, Specs: &Specs{}}
+			codec := Codec{Secrets: clear{}, Specs: &SpecCache{}}
 			v, err := codec.Decode(family, data)
 			if s, ok := v.(*spec.Secret); err != nil || ok && s.Unreadable != "" {
 				continue

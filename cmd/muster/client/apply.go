@@ -449,7 +449,7 @@ func (x object) heed(ctx context.Context, c *client) (warnings []string, err err
 		switch {
 		case reflect.DeepEqual(is, claim.Value):
 		case wish && !x.lenient:
-			f := spec.Finding{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
+			f := spec.FieldError{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
 			wishes = append(wishes, f.String())
 		case wish:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")

@@ -152,7 +152,7 @@ func (g *getFlags) parse(p *printer) (err error) {
 		return usagef("-L: %d labels, at most %d", len(g.labels), maxColumns)
 	}
 	for _, key := range g.labels {
-		if why := spec.LabelKey(key); why != "" {
+		if why := spec.CheckLabelKey(key); why != "" {
 			return usagef("-L %q: %s", key, why)
 		}
 	}

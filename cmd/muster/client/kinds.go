@@ -452,9 +452,9 @@ func guardText(d *musterv1.Deployment) string {
 }
 
 // guardOf is a Deployment's restart guard, and whether it is on.
-func guardOf(d *musterv1.Deployment) (spec.RestartGuard, bool) {
+func guardOf(d *musterv1.Deployment) (spec.RestartLimit, bool) {
 	wanted := spec.Deployment{Meta: spec.Meta{Annotations: d.GetMeta().GetAnnotations()}, Spec: spec.DeploymentSpec{Replicas: replicas(d)}}
-	return wanted.RestartGuard()
+	return wanted.RestartLimit()
 }
 
 // replicas is how many pods are wanted.

@@ -32,10 +32,10 @@ var labelMarks = &marks{
 	verb: "label", noun: "label", plural: "labels", done: "labeled",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Labels },
 	check: func(key, value string) string {
-		if why := spec.LabelKey(key); why != "" {
+		if why := spec.CheckLabelKey(key); why != "" {
 			return fmt.Sprintf("%q: %s", key, why)
 		}
-		if why := spec.LabelValue(value); why != "" {
+		if why := spec.CheckLabelValue(value); why != "" {
 			return fmt.Sprintf("%q: %s", value, why)
 		}
 		return ""
@@ -46,7 +46,7 @@ var annotationMarks = &marks{
 	verb: "annotate", noun: "annotation", plural: "annotations", done: "annotated",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Annotations },
 	check: func(key, _ string) string {
-		if why := spec.LabelKey(strings.ToLower(key)); why != "" {
+		if why := spec.CheckLabelKey(strings.ToLower(key)); why != "" {
 			return fmt.Sprintf("%q: %s", key, why)
 		}
 		return ""

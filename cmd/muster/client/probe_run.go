@@ -59,7 +59,7 @@ func askedHost(address string) (host string, here bool, err error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return host, ip.IsLoopback(), nil
 	}
-	if host != address || spec.NodeName(strings.ToLower(host)) != "" {
+	if host != address || spec.CheckNodeName(strings.ToLower(host)) != "" {
 		return "", false, usagef("--address %q: want a host name or an IP address, without a port", address)
 	}
 	return host, strings.EqualFold(host, "localhost"), nil
@@ -125,7 +125,7 @@ var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix
 // plainPod is the pod, or the one that a Deployment's template makes, with its defaults; an object of another type has none.
 func (x object) plainPod() (*spec.Pod, error) {
 	var pod *spec.Pod
-	var findings []spec.Finding
+	var findings []spec.FieldError
 	switch value := x.value.(type) {
 	case *musterv1.Pod:
 		p, err := wire.PodFromProto(value)

@@ -510,7 +510,7 @@ func TestHeldRestartsAreShownAndResumed(t *testing.T) {
 	d := f.deployments["default/site"]
 	for want, change := range map[string]func(){
 		"on":      func() {},
-		"off":     func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartGuard: "off"} },
+		"off":     func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
 		"holding": func() { d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsHeld", Status: "True"}} },
 	} {
 		d.Meta.Annotations, d.Status.Conditions = nil, nil

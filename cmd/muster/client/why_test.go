@@ -52,16 +52,16 @@ func storyAttempt(kind spec.ProbeKind, ago time.Duration, o spec.Outcome, output
 		Attempt: spec.Attempt{Start: before(ago), Outcome: o, Result: result, Duration: time.Second, CPU: -1, Lag: lag, Output: output}}
 }
 
-func storyEnd(code, signal int32, reason string, started, finished time.Duration) spec.InstanceEnd {
-	return spec.InstanceEnd{Attempt: 1, Terminated: spec.Terminated{ExitCode: code, Signal: signal, Reason: reason, ID: "process://old",
+func storyEnd(code, signal int32, reason string, started, finished time.Duration) spec.TerminationRecord {
+	return spec.TerminationRecord{Attempt: 1, Terminated: spec.Terminated{ExitCode: code, Signal: signal, Reason: reason, ID: "process://old",
 		StartedAt: before(started), FinishedAt: before(finished)}}
 }
 
 // storyFacts are the facts of a pod that is ready on node-1 and whose agent has answered.
-func storyFacts(e spec.ContainerEvidence) *story.Facts {
+func storyFacts(e spec.ContainerHistory) *story.Facts {
 	e.Container = "main"
 	return &story.Facts{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
-		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Evidence: []spec.ContainerEvidence{e}}
+		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Evidence: []spec.ContainerHistory{e}}
 }
 
 func TestStoriesAreToldAsTheyWere(t *testing.T) {
@@ -77,27 +77,27 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 	} {
 		liveness.Attempts = append(liveness.Attempts, a.Attempt)
 	}
-	killed := storyFacts(spec.ContainerEvidence{Ends: []spec.InstanceEnd{liveness}, Backoff: 20 * time.Second})
+	killed := storyFacts(spec.ContainerHistory{Terminations: []spec.TerminationRecord{liveness}, Backoff: 20 * time.Second})
 
 	oom := storyEnd(137, 9, "OOMKilled", 10*time.Minute, 20*time.Second)
 	oom.MemoryBytes, oom.MemoryTime = 61<<20, before(25*time.Second)
-	oomed := storyFacts(spec.ContainerEvidence{Ends: []spec.InstanceEnd{oom}, Backoff: 40 * time.Second, RestartTime: told.Add(20 * time.Second),
+	oomed := storyFacts(spec.ContainerHistory{Terminations: []spec.TerminationRecord{oom}, Backoff: 40 * time.Second, RestartTime: told.Add(20 * time.Second),
 		Log: []byte("loading the index\n")})
 	oomed.Status.Containers[0].State = spec.ContainerState{Waiting: &spec.Waiting{Reason: "CrashLoopBackOff"}}
 	oomed.Status.Containers[0].Ready = false
 
 	first := storyEnd(1, 0, "Error", 20*time.Minute, 19*time.Minute)
 	first.Attempt = 0
-	crashed := storyFacts(spec.ContainerEvidence{Ends: []spec.InstanceEnd{first, storyEnd(139, 11, "Error", 10*time.Minute, 130*time.Second)},
+	crashed := storyFacts(spec.ContainerHistory{Terminations: []spec.TerminationRecord{first, storyEnd(139, 11, "Error", 10*time.Minute, 130*time.Second)},
 		Backoff: 20 * time.Second, Log: []byte("reading /data/index\npanic: runtime error\x1b[0m\n")})
 
-	moved := storyFacts(spec.ContainerEvidence{})
+	moved := storyFacts(spec.ContainerHistory{})
 	moved.Node, moved.Status.Containers[0].Restarts = "node-2", 0
 	moved.Moves = []spec.Failover{{ID: "f1", Cause: "Lost", Class: spec.Fenced, PodUID: "u1", From: "node-1", To: "node-2", Time: before(26 * time.Hour),
 		Phases: spec.FailoverPhases{Detect: 1600 * time.Millisecond, Confirm: 400 * time.Millisecond, Fence: 9 * time.Second,
 			Place: 12 * time.Millisecond, Deliver: 3 * time.Millisecond, Start: 80 * time.Millisecond, Ready: -1}}}
 
-	unready := storyFacts(spec.ContainerEvidence{Results: []spec.ProbeAttempt{
+	unready := storyFacts(spec.ContainerHistory{Results: []spec.ProbeAttempt{
 		storyAttempt(spec.Readiness, 30*time.Second, spec.OutcomeSuccess, "", 0),
 		storyAttempt(spec.Readiness, 25*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
 		storyAttempt(spec.Readiness, 20*time.Second, spec.OutcomeFailure, "dial tcp 127.77.1.2:80: connect: connection refused", 0),
@@ -105,28 +105,28 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 	unready.Status = storyStatus(before(time.Hour), false, 0)
 	unready.Probes = []spec.ProbeState{{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: spec.Readiness}, Since: before(19 * time.Second), Verdict: spec.ResultFailure}}
 
-	lost := storyFacts(spec.ContainerEvidence{Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)}})
+	lost := storyFacts(spec.ContainerHistory{Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)}})
 	lost.FromAgent, lost.Unasked = false, "there is no session with it"
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
 
-	pending := storyFacts(spec.ContainerEvidence{})
+	pending := storyFacts(spec.ContainerHistory{})
 	pending.Node, pending.Refusal, pending.Status, pending.NodeStatus = "", "0/1 nodes fit: 1 runs no images (--images=refuse)", spec.PodStatus{}, nil
 
 	hook := storyEnd(143, 15, "Error", 30*time.Second, 27*time.Second)
 	hook.HookFailed, hook.Why, hook.StopTime, hook.Grace = true, "FailedPostStartHook", before(28*time.Second), 30*time.Second
-	hooked := storyFacts(spec.ContainerEvidence{Ends: []spec.InstanceEnd{hook}, Backoff: 10 * time.Second})
+	hooked := storyFacts(spec.ContainerHistory{Terminations: []spec.TerminationRecord{hook}, Backoff: 10 * time.Second})
 	hooked.Status.Containers[0].State.Running.StartedAt = before(17 * time.Second)
 
-	startup := storyFacts(spec.ContainerEvidence{Results: []spec.ProbeAttempt{
+	startup := storyFacts(spec.ContainerHistory{Results: []spec.ProbeAttempt{
 		storyAttempt(spec.Startup, 8*time.Second, spec.OutcomeFailure, "not yet", 0), storyAttempt(spec.Startup, 6*time.Second, spec.OutcomeFailure, "not yet", 0)}})
 	startup.Pod.Spec.Containers[0].Startup = &spec.Probe{Period: 2 * time.Second, Timeout: time.Second, FailureThreshold: 30}
 	startup.Status = storyStatus(before(10*time.Second), false, 0)
 	startup.Status.Containers[0].Started = false
 
-	healthy := storyFacts(spec.ContainerEvidence{})
+	healthy := storyFacts(spec.ContainerHistory{})
 	healthy.Status = storyStatus(before(50*time.Minute), true, 0)
 
-	held := storyFacts(spec.ContainerEvidence{Results: []spec.ProbeAttempt{
+	held := storyFacts(spec.ContainerHistory{Results: []spec.ProbeAttempt{
 		storyAttempt(spec.Liveness, 20*time.Second, spec.OutcomeFailure, "no database", 0), storyAttempt(spec.Liveness, 10*time.Second, spec.OutcomeFailure, "no database", 0)}})
 	held.Status.Conditions = append(held.Status.Conditions, spec.Condition{Type: spec.ConditionRestartHeld, Status: spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
@@ -139,7 +139,7 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := story.Tell(f)
 			var got strings.Builder
-			if err := printStory(&got, "", wire.StoryToProto(&s)); err != nil {
+			if err := printStory(&got, "", wire.DiagnosisToProto(&s)); err != nil {
 				t.Fatal(err)
 			}
 			golden := filepath.Join("testdata", "why", name+".golden")
