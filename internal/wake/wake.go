@@ -1,0 +1,49 @@
+// Package wake lets goroutines wait for a notification or a timeout, and wake each other without blocking.
+//
+// A notification channel has a buffer of one. Notifications that arrive while the receiver is busy merge into one.
+package wake
+
+import (
+	"context"
+	"time"
+)
+
+// Notify sends a notification unless one is already pending. It never blocks.
+func Notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Clear discards the pending value, if there is one. It never blocks.
+func Clear[T any](c <-chan T) {
+	select {
+	case <-c:
+	default:
+	}
+}
+
+// Wait blocks until c is notified or closed, and returns true. It returns false if ctx ends first.
+func Wait(ctx context.Context, c <-chan struct{}) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-c:
+		return true
+	}
+}
+
+// WaitAtMost is like Wait, but also returns true after d has passed.
+func WaitAtMost(ctx context.Context, c <-chan struct{}, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-c:
+	case <-time.After(d):
+	}
+	return true
+}
+
+// Sleep blocks for d and returns true. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool { return WaitAtMost(ctx, nil, d) }
