@@ -162,7 +162,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 		return nil
 	}
 	m := &member{labels: p.Labels, spec: &p.Spec, node: p.Node(), revision: p.Revision}
-	st := failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil)
+	st := p.LastStatus()
 	if st.PodIP == "" || st.Phase.Final() {
 		return m
 	}

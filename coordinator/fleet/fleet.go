@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -86,23 +85,6 @@ func Pods(v *store.View) []Pod {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
 	return pods
-}
-
-// Shown is the status to show of a pod, with what the verdict on its node does to it.
-func Shown(v *store.View, p *Pod) spec.PodStatus {
-	var node *spec.NodeStatus
-	if p.Binding != nil {
-		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
-	}
-	if node != nil && p.RunsOnce() && Orphaned(v, p) {
-		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.Stays()}
-	}
-	return failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, node)
-}
-
-// Phase is that of the status to show, which no verdict on a node changes.
-func (p *Pod) Phase() spec.Phase {
-	return failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil).Phase
 }
 
 // Node is a node with all that is stored of it. Parts that are not there are nil.

@@ -3,7 +3,6 @@ package leader
 import (
 	"time"
 
-	"github.com/musterhq/muster/coordinator/failover"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
@@ -79,8 +78,8 @@ func stop(p *fleet.Pod, reason string) store.Txn {
 // Stopped keeps it out of the node's assignments.
 func fail(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
-	last := failover.Shown(p.Pod, p.Binding, p.Epoch, p.Held, nil)
-	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: failover.Failed(last, time.Now(), reason, cause+neverAgain)}
+	last := p.LastStatus()
+	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.Failed(last, time.Now(), reason, cause+neverAgain)}
 	return store.Txn{
 		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.HeldRevision}},
 		Then: []store.Write{{Key: store.StatusKey(name), Value: held}, {Key: store.StopKey(name)}},

@@ -1,20 +1,38 @@
-package failover
+package fleet
 
 import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Shown is the status that everyone who reads a pod is given: what its holder says, if that is of the present binding,
-// with what the verdict on its node does to it. Only Failed is written in a holder's place. held and binding may
-// be nil, and node where the leader has said nothing yet.
-func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.ReportedStatus, node *spec.NodeStatus) spec.PodStatus {
-	if binding == nil || held == nil || held.Epoch != epoch || held.UID != p.UID {
-		return pending(p, binding, held)
+// Shown is the status to show of a pod, with what the verdict on its node does to it.
+func Shown(v *store.View, p *Pod) spec.PodStatus {
+	var node *spec.NodeStatus
+	if p.Binding != nil {
+		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
 	}
-	s := held.Status
+	if node != nil && p.RunsOnce() && Orphaned(v, p) {
+		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.Stays()}
+	}
+	return p.statusOn(node)
+}
+
+// Phase is that of the status to show, which no verdict on a node changes.
+func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
+
+// LastStatus returns the status that the agent reported for the current binding, or a Pending status if there is none.
+// It ignores the health of the pod's node.
+func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }
+
+// statusOn returns the pod's status, marked as not ready if the status of its node requires that. node may be nil.
+func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
+	if p.Current() == nil {
+		return p.pendingStatus()
+	}
+	s := p.Held.Status
 	if node == nil || !node.PodsNotReady || s.Phase.Final() {
 		return s
 	}
@@ -22,7 +40,7 @@ func Shown(p *spec.Pod, binding *spec.Binding, epoch int64, held *spec.ReportedS
 	for i := range s.Conditions {
 		c := &s.Conditions[i]
 		if (c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady) && c.Status == spec.ConditionTrue {
-			c.Status, c.Reason, c.Message = spec.ConditionFalse, "NodeUnreachable", "node "+binding.Node+": "+node.Cause
+			c.Status, c.Reason, c.Message = spec.ConditionFalse, "NodeUnreachable", "node "+p.Node()+": "+node.Cause
 			c.TransitionTime = node.Since
 		}
 	}
@@ -63,9 +81,11 @@ func Failed(s spec.PodStatus, now time.Time, reason, message string) spec.PodSta
 }
 
 // pending is a pod that nobody speaks for yet. Restart counts of an earlier holder go on.
-func pending(p *spec.Pod, binding *spec.Binding, held *spec.ReportedStatus) spec.PodStatus {
-	scheduled := spec.Condition{Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime}
-	if binding != nil {
+func (p *Pod) pendingStatus() spec.PodStatus {
+	scheduled := spec.Condition{
+		Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime,
+	}
+	if p.Binding != nil {
 		scheduled.Status, scheduled.Reason = spec.ConditionTrue, ""
 	}
 	s := spec.PodStatus{Phase: spec.PhasePending, Conditions: []spec.Condition{scheduled}}
@@ -75,8 +95,8 @@ func pending(p *spec.Pod, binding *spec.Binding, held *spec.ReportedStatus) spec
 	}
 	for i, sc := range p.Spec.AllContainers() {
 		c := spec.ContainerStatus{Name: sc.Name, Image: sc.Image, State: spec.ContainerState{Waiting: &spec.Waiting{Reason: waiting}}}
-		if held != nil && held.UID == p.UID {
-			if old := held.Status.Container(c.Name); old != nil {
+		if p.Held != nil && p.Held.UID == p.UID {
+			if old := p.Held.Status.Container(c.Name); old != nil {
 				c.Restarts = old.Restarts
 			}
 		}
