@@ -98,7 +98,7 @@ func (s *nodeService) WatchNodes(req *musterv1.WatchNodesRequest, stream musterv
 		return err
 	}
 	return watched[string, *musterv1.Node]{
-		interest: store.Interest{Families: []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeLeases, store.NodeNetworks}},
+		interest: store.Interest{Families: fleet.NodeFamilies},
 		all: func(*store.View) (names []string) {
 			s.deps.Fleet.Look(func(f *fleet.Sight) {
 				for _, n := range f.Nodes {

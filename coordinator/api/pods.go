@@ -91,7 +91,7 @@ func (s *podService) WatchPods(req *musterv1.WatchPodsRequest, stream musterv1.P
 	}
 	return watched[spec.ObjectName, *musterv1.Pod]{
 		interest: store.Interest{
-			Families: []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses, store.NodeStatus}, Namespace: req.GetFilter().GetNamespace(),
+			Families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...), Namespace: req.GetFilter().GetNamespace(),
 		},
 		all: func(*store.View) (names []spec.ObjectName) {
 			s.deps.Fleet.Look(func(f *fleet.Sight) { // what it has seen later comes as a change too
@@ -136,10 +136,10 @@ func podsConcerned(v *store.View, c store.Change) []spec.ObjectName {
 	if _, _, old := c.Key.OldBinding(); old {
 		return nil
 	}
-	switch c.Key.Family {
-	case store.Pods, store.Bindings, store.Stops, store.PodStatuses:
+	switch {
+	case fleet.IsPodRecord(c.Key):
 		return []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
-	case store.NodeStatus:
+	case c.Key.Family == store.NodeStatus:
 		var names []spec.ObjectName
 		for rec := range v.All(store.Bindings) {
 			if rec.Value.(*spec.Binding).Node == c.Key.Name {

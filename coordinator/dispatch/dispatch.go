@@ -313,8 +313,6 @@ func (d *Dispatch) apply(changes store.Changes) {
 				d.deps.Probes.Forget(was, c.Revision)
 			}
 			d.wakeLocked(d.bound[name])
-		case store.Stops:
-			d.wakeLocked(d.bound[name])
 		case store.PodStatuses:
 			if c.Record == nil || c.Record.Value.(*spec.ReportedStatus).Stopped { // most are what the agent has just said itself
 				d.wakeLocked(d.bound[name])
@@ -344,6 +342,10 @@ func (d *Dispatch) apply(changes store.Changes) {
 					s.mark(c.Key.Name)
 					s.wake()
 				}
+			}
+		default:
+			if fleet.IsPodRecord(c.Key) {
+				d.wakeLocked(d.bound[name])
 			}
 		}
 	}

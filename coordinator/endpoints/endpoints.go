@@ -137,12 +137,12 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	pods, services := map[spec.ObjectName]bool{}, map[spec.ObjectName]bool{}
 	for _, c := range changes.Changes {
 		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
-		switch c.Key.Family {
-		case store.Pods, store.Bindings, store.Stops, store.PodStatuses:
+		switch family := c.Key.Family; {
+		case fleet.IsPodRecord(c.Key):
 			pods[name] = true
-		case store.NodeStatus:
+		case family == store.NodeStatus:
 			maps.Copy(pods, t.byNode[c.Key.Name])
-		case store.Services, store.Endpoints:
+		case family == store.Services, family == store.Endpoints:
 			services[name] = true
 		}
 	}

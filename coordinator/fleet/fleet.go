@@ -12,6 +12,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
+// PodFamilies lists the store families whose records make up a Pod. Code that follows changes to pods must watch all of them.
+// The order matters: a record is checked against the records before it.
+var PodFamilies = []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
+
+// NodeFamilies lists the store families whose records make up a Node.
+var NodeFamilies = []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeLeases, store.NodeNetworks}
+
+// IsPodRecord reports whether the key belongs to one of PodFamilies.
+func IsPodRecord(k store.Key) bool { return slices.Contains(PodFamilies, k.Family) }
+
 // Pod is a pod with all that is stored of it.
 type Pod struct {
 	*spec.Pod
@@ -60,16 +70,25 @@ func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 	return join(v, name, pod, rev), true
 }
 
+// join adds the other records of a pod. It skips records that an earlier pod of the same name has left behind.
 func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	p := Pod{Pod: pod, PodRevision: rev, Revision: rev}
-	if b, r, ok := store.Get[*spec.Binding](v, store.BindingKey(name)); ok && b.UID == pod.UID {
-		p.Binding, p.Epoch, p.Revision = b, r, max(p.Revision, r)
-	}
-	if s, r, ok := store.Get[*spec.Stop](v, store.StopKey(name)); ok && p.Binding != nil && s.Epoch == p.Epoch {
-		p.Stop, p.Revision = s, max(p.Revision, r)
-	}
-	if h, r, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(name)); ok && h.UID == pod.UID {
-		p.Held, p.HeldRevision, p.Revision = h, r, max(p.Revision, r)
+	for _, family := range PodFamilies[1:] {
+		value, rev, _ := store.Get[store.Value](v, store.Key{Family: family, Namespace: name.Namespace, Name: name.Name})
+		switch r := value.(type) {
+		case *spec.Binding:
+			if r.UID == pod.UID {
+				p.Binding, p.Epoch, p.Revision = r, rev, max(p.Revision, rev)
+			}
+		case *spec.Stop:
+			if p.Binding != nil && r.Epoch == p.Epoch {
+				p.Stop, p.Revision = r, max(p.Revision, rev)
+			}
+		case *spec.ReportedStatus:
+			if r.UID == pod.UID {
+				p.Held, p.HeldRevision, p.Revision = r, rev, max(p.Revision, rev)
+			}
+		}
 	}
 	return p
 }
@@ -143,26 +162,23 @@ func (n *Node) Verdict() spec.Verdict {
 // LookupNode returns one node: a name that a user or an agent has spoken for.
 func LookupNode(v *store.View, name string) (Node, bool) {
 	n := Node{Name: name}
-	see := func(rev int64, ok bool) int64 {
-		if !ok {
-			return 0
-		}
+	for _, family := range NodeFamilies {
+		value, rev, _ := store.Get[store.Value](v, store.Key{Family: family, Name: name})
 		n.Revision = max(n.Revision, rev)
-		return rev
+		switch r := value.(type) {
+		case *spec.Node:
+			n.User, n.UserRevision = r, rev
+		case *spec.NodeInfo:
+			n.Facts, n.FactsRevision = r, rev
+		case *spec.NodeStatus:
+			n.Status = r
+		case *spec.NodeLease:
+			n.Lease, n.LeaseRevision = r, rev
+		case *spec.NodeNetwork:
+			n.Network = r
+		}
 	}
-	var rev int64
-	var user, facts, ok bool
-	n.User, rev, user = store.Get[*spec.Node](v, store.Key{Family: store.Nodes, Name: name})
-	n.UserRevision = see(rev, user)
-	n.Facts, rev, facts = store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: name})
-	n.FactsRevision = see(rev, facts)
-	n.Status, rev, ok = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: name})
-	see(rev, ok)
-	n.Lease, rev, ok = store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: name})
-	n.LeaseRevision = see(rev, ok)
-	n.Network, rev, ok = store.Get[*spec.NodeNetwork](v, store.Key{Family: store.NodeNetworks, Name: name})
-	see(rev, ok)
-	return n, user || facts
+	return n, n.User != nil || n.Facts != nil
 }
 
 // Nodes returns every node, by name.

@@ -3,6 +3,7 @@ package fleet
 import (
 	"context"
 	"log/slog"
+	"reflect"
 	"regexp"
 	"testing"
 
@@ -170,5 +171,20 @@ func TestAUIDIsARandomUUID(t *testing.T) {
 			t.Fatalf("%q", uid)
 		}
 		seen[uid] = true
+	}
+}
+
+// A record that is missing from its list would change without waking any watch.
+func TestEveryRecordOfPodAndNodeHasAListedFamily(t *testing.T) {
+	for object, families := range map[reflect.Type][]store.Family{reflect.TypeFor[Pod](): PodFamilies, reflect.TypeFor[Node](): NodeFamilies} {
+		var records []string
+		for f := range object.Fields() {
+			if f.Type.Kind() == reflect.Pointer {
+				records = append(records, f.Name)
+			}
+		}
+		if len(records) != len(families) {
+			t.Errorf("%s has the records %v, but the listed families are %v", object, records, families)
+		}
 	}
 }

@@ -40,12 +40,12 @@ func (s *Sight) See(v *store.View) (changed bool) {
 		s.Touched, s.TouchedNodes, s.unsettled = map[string]bool{}, map[string]bool{}, map[*Pod]bool{}
 		s.oldOfOwner = map[string]map[store.Key]Old{}
 	}
-	of := []store.Family{store.Pods, store.Bindings, store.Stops, store.PodStatuses}
+	of := PodFamilies
 	if len(s.Pods) == 0 {
 		of = of[:1] // whatever there is of a pod, it is seen if it has a record of its own
 	}
 	pods := changedNames(v, s.View, of...)
-	nodes := changedNames(v, s.View, store.Nodes, store.NodeFacts, store.NodeStatus, store.NodeLeases, store.NodeNetworks)
+	nodes := changedNames(v, s.View, NodeFamilies...)
 	s.seeOld(v, s.View)
 	s.View = v
 	if len(pods) > 0 {

@@ -169,10 +169,10 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	defer t.mu.Unlock()
 	for _, c := range changes.Changes {
 		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
-		switch c.Key.Family {
-		case store.Pods, store.Bindings, store.PodStatuses:
+		switch {
+		case fleet.IsPodRecord(c.Key):
 			t.podLocked(v, name)
-		case store.Deployments:
+		case c.Key.Family == store.Deployments:
 			for uid, o := range t.owners {
 				if o.name == name {
 					t.staleLocked(uid)
