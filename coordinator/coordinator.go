@@ -310,7 +310,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	recorder := event.New("coordinator", "")
 	writer := events.New(records, log)
 	table, used, behind := probes.New(), usage.New(), endpoints.New(cache)
-	seen := fleet.Share(cache)
+	seen := fleet.NewSharedIndex(cache)
 	measured, err := telemetry.NewMetrics("coordinator", c.cfg.Name, version.Version, log)
 	if err != nil {
 		return err
@@ -396,7 +396,7 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 	g.Go(func() error { return sessions.Run(work) })
 	// What agents need is there before they are let in, and before anybody counts as late. Who is told to stop meanwhile stops below.
 	var looked sync.WaitGroup
-	looked.Go(func() { seen.Look(func(*fleet.Sight) {}) }) // the first look is long, and longer once thousands come: the leader and the API have it
+	looked.Go(func() { seen.Read(func(*fleet.Index) {}) }) // the first look is long, and longer once thousands come: the leader and the API have it
 	_ = behind.Wait(starting)
 	_ = sessions.Wait(starting)
 	looked.Wait()

@@ -156,7 +156,7 @@ func witnesses(m *membership.Membership, local func(address string) bool) leader
 		var wg sync.WaitGroup
 		var answered atomic.Int32
 		n := q.Node
-		all := independent(m.Members(), n.Facts.GuardAddress, local)
+		all := independent(m.Members(), n.Info.GuardAddress, local)
 		for _, member := range witnessesOf(n.Name, n.Label("topology.kubernetes.io/zone"), q.Turn, all, q.Most) {
 			if q.Known[member.Name] {
 				answered.Add(1)
@@ -164,7 +164,7 @@ func witnesses(m *membership.Membership, local func(address string) bool) leader
 			}
 			wg.Go(func() {
 				sight, err := m.Ask(ctx, member.Name, membership.Request{
-					Node: n.Name, Gossip: n.Facts.GossipAddress, Guard: n.Facts.GuardAddress,
+					Node: n.Name, Gossip: n.Info.GossipAddress, Guard: n.Info.GuardAddress,
 				})
 				if err != nil {
 					return // a witness that does not answer says nothing

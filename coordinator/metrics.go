@@ -23,7 +23,7 @@ type metrics struct {
 // failoverBuckets are in seconds.
 var failoverBuckets = []float64{0.05, 0.1, 0.25, 0.5, 1, 2, 3.5, 5, 7.5, 10, 15, 20, 30, 60, 180}
 
-func newMetrics(t *telemetry.Metrics, cache *store.Cache, seen *fleet.Shared) (*metrics, error) {
+func newMetrics(t *telemetry.Metrics, cache *store.Cache, seen *fleet.SharedIndex) (*metrics, error) {
 	meter := t.Meter("coordinator")
 	m := &metrics{phases: map[string]metric.Float64Histogram{}}
 	buckets := metric.WithExplicitBucketBoundaries(failoverBuckets...)
@@ -43,7 +43,7 @@ func newMetrics(t *telemetry.Metrics, cache *store.Cache, seen *fleet.Shared) (*
 	_, err = meter.Int64ObservableGauge("muster_nodes", metric.WithDescription("Nodes by verdict."),
 		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
 			counts := map[spec.Verdict]int64{}
-			seen.Look(func(f *fleet.Sight) {
+			seen.Read(func(f *fleet.Index) {
 				for _, n := range f.Nodes {
 					counts[n.Verdict()]++
 				}
@@ -59,7 +59,7 @@ func newMetrics(t *telemetry.Metrics, cache *store.Cache, seen *fleet.Shared) (*
 	_, err = meter.Int64ObservableGauge("muster_pods", metric.WithDescription("Pods by phase, as they are shown."),
 		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
 			counts := map[spec.Phase]int64{}
-			seen.Look(func(f *fleet.Sight) {
+			seen.Read(func(f *fleet.Index) {
 				for _, p := range f.Pods {
 					counts[p.Phase()]++
 				}

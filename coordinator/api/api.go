@@ -95,7 +95,7 @@ type Tokens interface {
 type Deps struct {
 	Store  store.Store
 	Cache  *store.Cache
-	Fleet  *fleet.Shared
+	Fleet  *fleet.SharedIndex
 	Probes *probes.Table
 	Usage  *usage.Table
 	// Endpoints are those of all Services.

@@ -34,7 +34,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			resp.Probes[verdict.String()] = int32(n)
 		}
 	}
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
 		resp.Revision = f.View.Revision()
 		if l, _, ok := store.Get[*spec.Leadership](f.View, store.Key{Family: store.Leader, Name: "leader"}); ok {
 			resp.Leader = l.Owner

@@ -31,7 +31,7 @@ func budgetStateKey(n spec.ObjectName) store.Key {
 
 // budgeted is a pod as budgets see it.
 func budgeted(v *store.View, p *fleet.Pod) disruption.Pod {
-	st := fleet.Shown(v, p)
+	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
 	if p.Owner != nil {
 		d, _, ok := store.Get[*spec.Deployment](v, deploymentKey(spec.ObjectName{Namespace: p.Namespace, Name: p.Owner.Name}))

@@ -115,7 +115,7 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
 	case seen.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
-	case n.Verdict() == spec.VerdictLost && p.Stays() != "", p.RunsOnce() && fleet.Orphaned(v, p):
+	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
@@ -133,7 +133,7 @@ func (s *podService) withinBudgets(v *store.View, p *fleet.Pod, seen *disruption
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
 	if !seen.Ready {
 		// That it is not ready must still be so.
-		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.HeldRevision})
+		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
 	if disruption.Exempt(seen) {
 		return txn, nil

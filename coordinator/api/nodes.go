@@ -26,8 +26,8 @@ func (s *nodeService) shown(v *store.View, n *fleet.Node, pods int32) *musterv1.
 	if n.User != nil {
 		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
 	}
-	if n.Facts != nil {
-		pb.Facts = wire.NodeInfoToProto(n.Facts)
+	if n.Info != nil {
+		pb.Facts = wire.NodeInfoToProto(n.Info)
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
@@ -43,15 +43,15 @@ func (s *nodeService) shown(v *store.View, n *fleet.Node, pods int32) *musterv1.
 
 // podsOn is how many pods are bound to a node now.
 func (a *API) podsOn(node string) (n int32) {
-	a.deps.Fleet.Look(func(f *fleet.Sight) { n = int32(len(f.OnNode[node])) })
+	a.deps.Fleet.Read(func(f *fleet.Index) { n = int32(len(f.ByNode[node])) })
 	return n
 }
 
 // podCounts is how many pods are bound to each node.
-func podCounts(f *fleet.Sight, nodes []fleet.Node) []int32 {
+func podCounts(f *fleet.Index, nodes []fleet.Node) []int32 {
 	counts := make([]int32, len(nodes))
 	for i := range nodes {
-		counts[i] = int32(len(f.OnNode[nodes[i].Name]))
+		counts[i] = int32(len(f.ByNode[nodes[i].Name]))
 	}
 	return counts
 }
@@ -76,7 +76,7 @@ func (s *nodeService) ListNodes(_ context.Context, req *musterv1.ListNodesReques
 	var nodes []fleet.Node
 	var counts []int32
 	var next string
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
 		v = f.View
 		match := func(n *fleet.Node) bool { return sel.Matches(n.Meta().Labels) }
 		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.GetPageSize(), req.GetPageToken())
@@ -100,7 +100,7 @@ func (s *nodeService) WatchNodes(req *musterv1.WatchNodesRequest, stream musterv
 	return watched[string, *musterv1.Node]{
 		interest: store.Interest{Families: fleet.NodeFamilies},
 		all: func(*store.View) (names []string) {
-			s.deps.Fleet.Look(func(f *fleet.Sight) {
+			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, n := range f.Nodes {
 					names = append(names, n.Name)
 				}
@@ -145,8 +145,8 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		return nil, &InvalidError{Object: "node/" + meta.Name, Findings: bad}
 	}
 	// What the agent says of its labels is not the user's to store, unless it was changed.
-	if n.Facts != nil {
-		for k, v := range n.Facts.Labels {
+	if n.Info != nil {
+		for k, v := range n.Info.Labels {
 			if node.Labels[k] == v {
 				delete(node.Labels, k)
 			}
@@ -235,8 +235,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 // bare pods, whose names are used again, stay until a person decides about each, because the machine may only be cut off.
 func (s *nodeService) forgetOld(ctx context.Context, node string) error {
 	var gone []store.Write
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
-		for _, old := range f.Old {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
+		for _, old := range f.OldBindings {
 			for _, o := range old {
 				if o.Node == node && o.Owner != "" {
 					gone = append(gone, store.Write{Key: o.Key})
@@ -269,8 +269,8 @@ func (s *nodeService) putBack(ctx context.Context, n *fleet.Node, t store.Txn) e
 	if n.User != nil {
 		put(store.Nodes, n.User)
 	}
-	if n.Facts != nil {
-		put(store.NodeFacts, n.Facts)
+	if n.Info != nil {
+		put(store.NodeFacts, n.Info)
 	}
 	rev, err := s.deps.Store.Commit(ctx, t)
 	if err == nil {

@@ -25,7 +25,7 @@ func shownPod(v *store.View, p *fleet.Pod) *musterv1.Pod {
 	shown := *p.Pod
 	shown.Revision = p.Revision
 	pb := wire.PodToProto(&shown)
-	status := fleet.Shown(v, p)
+	status := fleet.PodStatus(v, p)
 	pb.Status = wire.PodStatusToProto(&status)
 	pb.Node, pb.Epoch = p.Node(), p.Epoch
 	class := p.FailoverClass()
@@ -70,7 +70,7 @@ func (s *podService) ListPods(_ context.Context, req *musterv1.ListPodsRequest) 
 	var v *store.View
 	var pods []fleet.Pod
 	var next string
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
 		v = f.View
 		pods, next, err = pageWhere(f.Pods, match, podSortKey, req.GetPageSize(), req.GetPageToken())
 	})
@@ -94,7 +94,7 @@ func (s *podService) WatchPods(req *musterv1.WatchPodsRequest, stream musterv1.P
 			Families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...), Namespace: req.GetFilter().GetNamespace(),
 		},
 		all: func(*store.View) (names []spec.ObjectName) {
-			s.deps.Fleet.Look(func(f *fleet.Sight) { // what it has seen later comes as a change too
+			s.deps.Fleet.Read(func(f *fleet.Index) { // what it has seen later comes as a change too
 				for _, p := range f.Pods {
 					if match(p) {
 						names = append(names, p.Key())

@@ -40,14 +40,14 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		}
 		return nil, invalid("container", fmt.Sprintf("pod %s has no container %q: it has %s", name, c, strings.Join(has, ", ")))
 	}
-	f := &story.Facts{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.Shown(v, &p), Stop: p.Stop, Container: req.GetContainer()}
+	f := &story.Facts{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves = movesOf(v, p.UID)
 	if p.Binding == nil {
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {
 		if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
-			f.Refusal = p.Stays()
+			f.Refusal = p.StayReason()
 		}
 		rows := s.deps.Probes.List(probes.Filter{Namespace: p.Namespace, Pod: p.Name, Match: func(r *probes.Row) bool { return r.ID.PodUID == p.UID }})
 		for i := range rows {

@@ -30,7 +30,7 @@ func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsa
 	}
 	var pods []fleet.Pod
 	var next string
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
 		pods, next, err = pageWhere(f.Pods, uses, podSortKey, req.GetPageSize(), req.GetPageToken())
 	})
 	if err != nil {
@@ -83,7 +83,7 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 	var nodes []fleet.Node
 	var counts []int32
 	var next string
-	s.deps.Fleet.Look(func(f *fleet.Sight) {
+	s.deps.Fleet.Read(func(f *fleet.Index) {
 		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.GetPageSize(), req.GetPageToken())
 		counts = podCounts(f, nodes)
 	})
@@ -96,8 +96,8 @@ func (s *usageService) ListNodeUsages(_ context.Context, req *musterv1.ListNodeU
 		pb := &musterv1.NodeUsage{
 			Name: n.Name, Pods: counts[i], Machine: &musterv1.Usage{}, Agent: &musterv1.Usage{}, Supervisors: &musterv1.Usage{},
 		}
-		if n.Facts != nil {
-			pb.Allocatable = wire.NodeInfoToProto(n.Facts).GetAllocatable()
+		if n.Info != nil {
+			pb.Allocatable = wire.NodeInfoToProto(n.Info).GetAllocatable()
 		}
 		if r := s.deps.Usage.Node(n.Name, s.deps.Now()); r != nil {
 			pb.Time, pb.Window = timestamppb.New(r.At), durationpb.New(r.Window)

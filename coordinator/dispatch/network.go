@@ -105,6 +105,6 @@ func networkNode(v *store.View, name string) (spec.NetworkNode, bool) {
 	if n.Network == nil || !n.InNetwork() {
 		return spec.NetworkNode{}, false
 	}
-	address, err := netip.ParseAddr(n.Facts.Address)
+	address, err := netip.ParseAddr(n.Info.Address)
 	return spec.NetworkNode{Node: name, Address: address, PodCIDR: n.Network.PodCIDR}, err == nil && address.Is4()
 }

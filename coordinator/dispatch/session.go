@@ -502,9 +502,9 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	switch now := p.Current(); {
 	case now != nil:
 		a.Finished = now.Status.Phase.Final()
-	case p.Held != nil: // of an earlier binding: its counts go on
+	case p.Reported != nil: // of an earlier binding: its counts go on
 		a.Restarts = map[string]int32{}
-		for _, list := range [][]spec.ContainerStatus{p.Held.Status.InitContainers, p.Held.Status.Containers} {
+		for _, list := range [][]spec.ContainerStatus{p.Reported.Status.InitContainers, p.Reported.Status.Containers} {
 			for i := range list {
 				a.Restarts[list[i].Name] = list[i].Restarts
 			}

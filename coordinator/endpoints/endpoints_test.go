@@ -240,7 +240,7 @@ func naive(v *store.View, service string) string {
 	}
 	found := map[string]bool{}
 	for _, p := range fleet.Pods(v) {
-		st := fleet.Shown(v, &p)
+		st := fleet.PodStatus(v, &p)
 		if p.Labels["app"] == s.Spec.Selector["app"] && p.Binding != nil && st.PodIP != "" && !st.Phase.Final() {
 			found[st.PodIP] = s.Spec.PublishNotReady || st.Ready() && !p.Deleting()
 		}

@@ -32,19 +32,19 @@ type Pod struct {
 	Epoch   int64
 	// Stop is set while the holder of this binding is asked to stop it.
 	Stop *spec.Stop
-	// Held is what a holder said last, of whatever epoch; HeldRevision is its revision. Nil before.
-	Held         *spec.ReportedStatus
-	HeldRevision int64
+	// Reported is what a holder said last, of whatever epoch; ReportedRevision is its revision. Nil before.
+	Reported         *spec.ReportedStatus
+	ReportedRevision int64
 	// Revision is the newest of all of these.
 	Revision int64
 }
 
 // Current is what the holder of the present binding said, nil before it has said anything.
 func (p *Pod) Current() *spec.ReportedStatus {
-	if p.Held == nil || p.Binding == nil || p.Held.Epoch != p.Epoch || p.Held.UID != p.UID {
+	if p.Reported == nil || p.Binding == nil || p.Reported.Epoch != p.Epoch || p.Reported.UID != p.UID {
 		return nil
 	}
-	return p.Held
+	return p.Reported
 }
 
 // Stopped tells whether the holder of the present binding has ended it for good.
@@ -86,7 +86,7 @@ func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 			}
 		case *spec.ReportedStatus:
 			if r.UID == pod.UID {
-				p.Held, p.HeldRevision, p.Revision = r, rev, max(p.Revision, rev)
+				p.Reported, p.ReportedRevision, p.Revision = r, rev, max(p.Revision, rev)
 			}
 		}
 	}
@@ -110,14 +110,14 @@ func Pods(v *store.View) []Pod {
 type Node struct {
 	Name   string
 	User   *spec.Node
-	Facts  *spec.NodeInfo
+	Info   *spec.NodeInfo
 	Status *spec.NodeStatus
 	Lease  *spec.NodeLease
 	// Network is what its pods have addresses of.
 	Network *spec.NodeNetwork
-	// UserRevision, FactsRevision and LeaseRevision are those of the records, 0 where there is none; Revision is the
+	// UserRevision, InfoRevision and LeaseRevision are those of the records, 0 where there is none; Revision is the
 	// newest of all.
-	UserRevision, FactsRevision, LeaseRevision, Revision int64
+	UserRevision, InfoRevision, LeaseRevision, Revision int64
 }
 
 // Meta is the node's name with its labels: those of its facts, and above them the user's.
@@ -127,8 +127,8 @@ func (n *Node) Meta() spec.Meta {
 		m = n.User.Meta
 	}
 	labels := map[string]string{}
-	if n.Facts != nil {
-		maps.Copy(labels, n.Facts.Labels)
+	if n.Info != nil {
+		maps.Copy(labels, n.Info.Labels)
 	}
 	maps.Copy(labels, m.Labels)
 	m.Labels, m.Revision = labels, n.Revision
@@ -142,14 +142,14 @@ func (n *Node) Label(name string) string {
 			return v
 		}
 	}
-	if n.Facts != nil {
-		return n.Facts.Labels[name]
+	if n.Info != nil {
+		return n.Info.Labels[name]
 	}
 	return ""
 }
 
 // InNetwork tells whether the node takes part in the flat pod network.
-func (n *Node) InNetwork() bool { return n.Facts != nil && n.Facts.Network == spec.NetworkHostGW }
+func (n *Node) InNetwork() bool { return n.Info != nil && n.Info.Network == spec.NetworkHostGW }
 
 // Verdict is what the leader believes of the node, empty before it has said.
 func (n *Node) Verdict() spec.Verdict {
@@ -169,7 +169,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 		case *spec.Node:
 			n.User, n.UserRevision = r, rev
 		case *spec.NodeInfo:
-			n.Facts, n.FactsRevision = r, rev
+			n.Info, n.InfoRevision = r, rev
 		case *spec.NodeStatus:
 			n.Status = r
 		case *spec.NodeLease:
@@ -178,7 +178,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 			n.Network = r
 		}
 	}
-	return n, n.User != nil || n.Facts != nil
+	return n, n.User != nil || n.Info != nil
 }
 
 // Nodes returns every node, by name.

@@ -12,17 +12,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a store in memory, written step by step.
-type world struct {
+// fixture is a store in memory, written step by step.
+type fixture struct {
 	t     testing.TB
 	store *memory.Store
 	cache *store.Cache
 }
 
-func begin(t testing.TB) *world {
+func newFixture(t testing.TB) *fixture {
 	t.Helper()
 	s := memory.New()
-	w := &world{t: t, store: s, cache: store.NewCache(s, slog.New(slog.DiscardHandler))}
+	w := &fixture{t: t, store: s, cache: store.NewCache(s, slog.New(slog.DiscardHandler))}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- w.cache.Run(ctx) }()
@@ -35,7 +35,7 @@ func begin(t testing.TB) *world {
 	return w
 }
 
-func (w *world) put(k store.Key, v store.Value) int64 {
+func (w *fixture) put(k store.Key, v store.Value) int64 {
 	w.t.Helper()
 	rev, err := w.store.Commit(w.t.Context(), store.Txn{Then: []store.Write{{Key: k, Value: v}}})
 	if err != nil {
@@ -49,7 +49,7 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 
 var name = spec.ObjectName{Namespace: "default", Name: "a"}
 
-func (w *world) pod() Pod {
+func (w *fixture) pod() Pod {
 	w.t.Helper()
 	p, ok := LookupPod(w.cache.View(), name)
 	if !ok {
@@ -59,7 +59,7 @@ func (w *world) pod() Pod {
 }
 
 func TestAPodIsJoinedFromWhatIsStoredOfIt(t *testing.T) {
-	w := begin(t)
+	w := newFixture(t)
 	if _, ok := LookupPod(w.cache.View(), name); ok {
 		t.Error("a pod that nobody has made is found")
 	}
@@ -73,13 +73,13 @@ func TestAPodIsJoinedFromWhatIsStoredOfIt(t *testing.T) {
 		t.Errorf("bound: %+v", p)
 	}
 	held := w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Stopped: true})
-	if p := w.pod(); !p.Stopped() || p.Current() == nil || p.HeldRevision != held || p.Revision != held {
+	if p := w.pod(); !p.Stopped() || p.Current() == nil || p.ReportedRevision != held || p.Revision != held {
 		t.Errorf("stopped: %+v", p)
 	}
 }
 
 func TestWhatIsOfAnotherBindingOrAnotherPodDoesNotCount(t *testing.T) {
-	w := begin(t)
+	w := newFixture(t)
 	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "older", Node: "n1"})
 	if p := w.pod(); p.Binding != nil || p.Epoch != 0 {
@@ -89,17 +89,17 @@ func TestWhatIsOfAnotherBindingOrAnotherPodDoesNotCount(t *testing.T) {
 	w.put(store.StopKey(name), &spec.Stop{Epoch: old})
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: old, Stopped: true})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n2"})
-	if p := w.pod(); p.Stop != nil || p.Stopped() || p.Current() != nil || p.Held == nil {
+	if p := w.pod(); p.Stop != nil || p.Stopped() || p.Current() != nil || p.Reported == nil {
 		t.Errorf("an older binding's end ends this one: %+v", p)
 	}
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "older", Epoch: old})
-	if p := w.pod(); p.Held != nil {
+	if p := w.pod(); p.Reported != nil {
 		t.Errorf("an older pod speaks for this one: %+v", p)
 	}
 }
 
 func TestPodsComeByNamespaceAndName(t *testing.T) {
-	w := begin(t)
+	w := newFixture(t)
 	for _, n := range []spec.ObjectName{{Namespace: "b", Name: "a"}, {Namespace: "a", Name: "z"}, {Namespace: "a", Name: "b"}} {
 		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name}})
 	}
@@ -113,7 +113,7 @@ func TestPodsComeByNamespaceAndName(t *testing.T) {
 }
 
 func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
-	w := begin(t)
+	w := newFixture(t)
 	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "u", Epoch: epoch, Status: spec.PodStatus{
@@ -121,7 +121,7 @@ func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
 	}})
 	ready := func() bool {
 		p := w.pod()
-		st := Shown(w.cache.View(), &p)
+		st := PodStatus(w.cache.View(), &p)
 		return st.Ready()
 	}
 	if !ready() {
@@ -138,7 +138,7 @@ func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
 }
 
 func TestANodeIsWhatAUserOrAnAgentHasSpokenFor(t *testing.T) {
-	w := begin(t)
+	w := newFixture(t)
 	key := func(f store.Family, n string) store.Key { return store.Key{Family: f, Name: n} }
 	w.put(key(store.NodeStatus, "ghost"), &spec.NodeStatus{})
 	lease := w.put(key(store.NodeLeases, "ghost"), &spec.NodeLease{})
@@ -157,7 +157,7 @@ func TestANodeIsWhatAUserOrAnAgentHasSpokenFor(t *testing.T) {
 	if m := n.Meta(); m.Labels["os"] != "linux" || m.Labels["zone"] != "b" || m.Revision != last || n.UserRevision != user {
 		t.Errorf("%+v: the user's labels are above the agent's", m)
 	}
-	if n.Facts.Labels["zone"] != "a" || len(n.User.Labels) != 1 {
+	if n.Info.Labels["zone"] != "a" || len(n.User.Labels) != 1 {
 		t.Error("what is stored was changed")
 	}
 }

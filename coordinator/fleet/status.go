@@ -8,14 +8,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Shown is the status to show of a pod, with what the verdict on its node does to it.
-func Shown(v *store.View, p *Pod) spec.PodStatus {
+// PodStatus is the status to show of a pod, with what the verdict on its node does to it.
+func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
 		node, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Binding.Node})
 	}
 	if node != nil && p.RunsOnce() && Orphaned(v, p) {
-		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.Stays()}
+		node = &spec.NodeStatus{PodsNotReady: true, Since: node.Since, Cause: "its data directory was replaced; " + p.StayReason()}
 	}
 	return p.statusOn(node)
 }
@@ -32,7 +32,7 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	if p.Current() == nil {
 		return p.pendingStatus()
 	}
-	s := p.Held.Status
+	s := p.Reported.Status
 	if node == nil || !node.PodsNotReady || s.Phase.Final() {
 		return s
 	}
@@ -54,9 +54,9 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	return s
 }
 
-// Failed returns the final status of a pod whose holder can't report its end. s is the last known status, and is not modified.
+// FailedStatus returns the final status of a pod whose holder can't report its end. s is the last known status, and is not modified.
 // Containers without a known end get the kubelet's ContainerStatusUnknown and exit code 137.
-func Failed(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
+func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
 	s.Phase, s.Reason, s.Message = spec.PhaseFailed, reason, message
 	s.Conditions, s.InitContainers, s.Containers = slices.Clone(s.Conditions), slices.Clone(s.InitContainers), slices.Clone(s.Containers)
 	for _, kind := range []string{spec.ConditionPodReadyToStart, spec.ConditionContainersReady, spec.ConditionReady} {
@@ -95,8 +95,8 @@ func (p *Pod) pendingStatus() spec.PodStatus {
 	}
 	for i, sc := range p.Spec.AllContainers() {
 		c := spec.ContainerStatus{Name: sc.Name, Image: sc.Image, State: spec.ContainerState{Waiting: &spec.Waiting{Reason: waiting}}}
-		if p.Held != nil && p.Held.UID == p.UID {
-			if old := p.Held.Status.Container(c.Name); old != nil {
+		if p.Reported != nil && p.Reported.UID == p.UID {
+			if old := p.Reported.Status.Container(c.Name); old != nil {
 				c.Restarts = old.Restarts
 			}
 		}

@@ -9,8 +9,8 @@ import (
 
 var wall = time.Unix(1_800_000_000, 0)
 
-// aPod is a pod with one container, bound at epoch 7, and a holder that says that it is ready.
-func aPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
+// readyPod is a pod with one container, bound at epoch 7, and a holder that says that it is ready.
+func readyPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u", CreateTime: wall}}
 	p.Spec.Containers = []spec.Container{{Name: "c", Image: "img"}}
 	condition := func(kind string) spec.Condition {
@@ -24,7 +24,7 @@ func aPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
 }
 
 func TestTheHoldersWordIsShown(t *testing.T) {
-	p, b, h := aPod()
+	p, b, h := readyPod()
 	for _, node := range []*spec.NodeStatus{nil, {Verdict: spec.VerdictUnreachable}, {Verdict: spec.VerdictAgentDown}} {
 		if s := statusOf(p, b, 7, h, node); s.Phase != spec.PhaseRunning || !s.Ready() || s.PodIP != "10.0.0.1" {
 			t.Errorf("node %+v: %+v", node, s)
@@ -33,7 +33,7 @@ func TestTheHoldersWordIsShown(t *testing.T) {
 }
 
 func TestAStatusOfAnotherBindingIsNotShown(t *testing.T) {
-	p, b, h := aPod()
+	p, b, h := readyPod()
 	other := *h
 	other.UID = "of a pod that had the name before"
 	for name, s := range map[string]spec.PodStatus{
@@ -62,7 +62,7 @@ func TestAStatusOfAnotherBindingIsNotShown(t *testing.T) {
 }
 
 func TestPodsOfANodeThatIsUnreachableAreShownNotReady(t *testing.T) {
-	p, b, h := aPod()
+	p, b, h := readyPod()
 	node := &spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true, Cause: "silent", Since: wall.Add(time.Minute)}
 	s := statusOf(p, b, 7, h, node)
 	for _, kind := range []string{spec.ConditionContainersReady, spec.ConditionReady} {
@@ -84,5 +84,5 @@ func TestPodsOfANodeThatIsUnreachableAreShownNotReady(t *testing.T) {
 }
 
 func statusOf(p *spec.Pod, b *spec.Binding, epoch int64, reported *spec.ReportedStatus, node *spec.NodeStatus) spec.PodStatus {
-	return (&Pod{Pod: p, Binding: b, Epoch: epoch, Held: reported}).statusOn(node)
+	return (&Pod{Pod: p, Binding: b, Epoch: epoch, Reported: reported}).statusOn(node)
 }

@@ -58,7 +58,7 @@ func BenchmarkPass(b *testing.B) {
 	settle()
 	n := 0
 	l := New(Config{AgentGrace: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/16"), Now: w.now}, Deps{
-		Store: w.store, Cache: w.cache, Fleet: fleet.Share(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
+		Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 		Members: func() map[string]string { return nil }, Suffix: func() string { n++; return strconv.Itoa(n) },
 	})
 	l.leading = true
@@ -90,7 +90,7 @@ func BenchmarkPass(b *testing.B) {
 		}
 	})
 	b.Run("change", func(b *testing.B) {
-		h := t.sight.Pods[7].Held
+		h := t.sight.Pods[7].Reported
 		for b.Loop() {
 			put(store.StatusKey(t.sight.Pods[7].Key()), h)
 			settle()

@@ -57,7 +57,7 @@ func ended(p *fleet.Pod) *store.Txn {
 		return &store.Txn{
 			If: []store.Cond{
 				{Key: store.BindingKey(name), Revision: p.Epoch},
-				{Key: store.StatusKey(name), Revision: p.HeldRevision},
+				{Key: store.StatusKey(name), Revision: p.ReportedRevision},
 			},
 			Then: []store.Write{{Key: store.BindingKey(name)}, {Key: store.StopKey(name)}},
 		}
@@ -79,9 +79,9 @@ func stop(p *fleet.Pod, reason string) store.Txn {
 func fail(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
-	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.Failed(last, time.Now(), reason, cause+neverAgain)}
+	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.FailedStatus(last, time.Now(), reason, cause+neverAgain)}
 	return store.Txn{
-		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.HeldRevision}},
+		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.ReportedRevision}},
 		Then: []store.Write{{Key: store.StatusKey(name), Value: held}, {Key: store.StopKey(name)}},
 	}
 }

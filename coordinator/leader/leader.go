@@ -96,7 +96,7 @@ type Deps struct {
 	Store store.Store
 	Cache *store.Cache
 	// Fleet is for questions between the passes.
-	Fleet     *fleet.Shared
+	Fleet     *fleet.SharedIndex
 	Leases    Leases
 	Guards    Guards
 	Witnesses Witnesses
@@ -257,7 +257,7 @@ func (t *terms) commitAll(txns []store.Txn) []written {
 }
 
 // Move moves a pod to another node, after its holder has stopped it. A pod whose node is lost moves by itself as soon as that is safe. If
-// that takes a person's word (see fleet.Pod.Stays and fleet.Sight.Waits), acceptRisk gives it.
+// that takes a person's word (see fleet.Pod.Stays and fleet.Index.Waits), acceptRisk gives it.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -269,7 +269,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	case p.Binding == nil && !acceptRisk:
 		return fmt.Errorf("pod %s: %w", name, ErrRisk)
 	case p.Binding == nil:
-		return l.giveUp(ctx, name, func(f *fleet.Sight) []fleet.Old { return f.Before(p.Pod) })
+		return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	case final(&p):
 		return fmt.Errorf("pod %s %w", name, ErrFinished)
 	case p.RunsOnce() && fleet.Orphaned(v, &p):
@@ -281,7 +281,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
 	if n.Verdict() == spec.VerdictLost {
-		stays := p.Stays() != ""
+		stays := p.StayReason() != ""
 		if !stays && l.waits(p.Pod) == "" {
 			return nil // it moves by itself as soon as that is safe
 		}
@@ -294,7 +294,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 			l.mu.Unlock()
 			l.poke()
 		}
-		return l.giveUp(ctx, name, func(f *fleet.Sight) []fleet.Old { return f.Before(p.Pod) })
+		return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	}
 	if p.RunsOnce() && p.Started() {
 		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
@@ -314,14 +314,14 @@ func (l *Leader) waits(p *spec.Pod) (why string) {
 	if p.FailoverClass() != spec.Fenced {
 		return ""
 	}
-	l.deps.Fleet.Look(func(f *fleet.Sight) { why = f.Waits(p) })
+	l.deps.Fleet.Read(func(f *fleet.Index) { why = f.WaitReason(p) })
 	return why
 }
 
 // giveUp forgets earlier instances of a pod, because a person has accepted that they may still run.
-func (l *Leader) giveUp(ctx context.Context, name spec.ObjectName, which func(*fleet.Sight) []fleet.Old) error {
+func (l *Leader) giveUp(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
 	var gone []store.Write
-	l.deps.Fleet.Look(func(f *fleet.Sight) {
+	l.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, o := range which(f) {
 			l.deps.Log.Warn("earlier instance given up: a second copy may run", "pod", name.String(), "node", o.Node, "epoch", o.Epoch)
 			gone = append(gone, store.Write{Key: o.Key})
@@ -355,7 +355,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 			return err
 		}
 	}
-	return l.giveUp(ctx, name, func(f *fleet.Sight) []fleet.Old { return f.Old[name] })
+	return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.OldBindings[name] })
 }
 
 // Run leads until ctx, which ends with the term.

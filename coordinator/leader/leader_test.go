@@ -192,7 +192,7 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 			t.Fatal(err)
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
-			Store: led{w.store, t}, Cache: w.cache, Fleet: fleet.Share(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
+			Store: led{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 			Guards: func(_ context.Context, address string) failover.Guard {
 				w.mu.Lock()
 				defer w.mu.Unlock()

@@ -39,8 +39,8 @@ func (t *terms) networks(v *store.View, nodes []*fleet.Node) {
 	var in []podnet.Node
 	for _, n := range nodes {
 		node := podnet.Node{Name: n.Name, Has: t.given[n.Name].cidr, Wants: n.InNetwork()}
-		if n.Facts != nil {
-			node.Address, _ = netip.ParseAddr(n.Facts.Address)
+		if n.Info != nil {
+			node.Address, _ = netip.ParseAddr(n.Info.Address)
 		}
 		if n.Network != nil {
 			node.Has = n.Network.PodCIDR
@@ -68,7 +68,7 @@ func (t *terms) networks(v *store.View, nodes []*fleet.Node) {
 func (t *terms) give(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{
-		If:   []store.Cond{{Key: store.Key{Family: store.NodeFacts, Name: n.Name}, Revision: n.FactsRevision}, {Key: key}},
+		If:   []store.Cond{{Key: store.Key{Family: store.NodeFacts, Name: n.Name}, Revision: n.InfoRevision}, {Key: key}},
 		Then: []store.Write{{Key: key, Value: &spec.NodeNetwork{PodCIDR: cidr}}},
 	})
 	if t.lost(err, "give node "+n.Name+" its pod network") {

@@ -202,7 +202,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			views = append(views, cache.View())
 			at = len(views) - 1
-			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{Store: answers, Cache: cache, Fleet: fleet.Share(cache), Events: &world{}, Log: log})
+			l := New(Config{PodCIDR: netip.MustParsePrefix("10.77.0.0/20")}, Deps{Store: answers, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Events: &world{}, Log: log})
 			l.term, l.leading = election.Term{Owner: "me", Revision: rev}, true
 			term = l.newTerm(ctx)
 		}
@@ -253,8 +253,8 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 }
 
 // seen is what is seen of a view without an earlier one.
-func seen(v *store.View) *fleet.Sight {
-	var s fleet.Sight
-	s.See(v)
+func seen(v *store.View) *fleet.Index {
+	var s fleet.Index
+	s.Update(v)
 	return &s
 }

@@ -35,7 +35,7 @@ type terms struct {
 	given   map[string]network // what nodes were given in this term, by name
 	refused string             // what was said of those that get none
 	tested  int                // which node the next look tests first
-	sight   fleet.Sight
+	sight   fleet.Index
 	scene   scene
 	// acted is the view that all was done for at last, nil where something is still to be done for it; due is when time alone
 	// asks for more.
@@ -83,7 +83,7 @@ func (t *terms) pass(woke, late time.Duration, poked bool) time.Duration {
 	// Waits count from when this view is seen, so the clock is read after it. What passed since the loop woke is lateness.
 	now := t.cfg.Now()
 	late += now - woke
-	t.sight.See(v)
+	t.sight.Update(v)
 	in := t.look(now, late)
 	t.mu.Lock()
 	t.plan = t.tracker.Decide(in)
@@ -115,7 +115,7 @@ func (t *terms) pass(woke, late time.Duration, poked bool) time.Duration {
 
 // act does what follows from a view and the plan.
 func (t *terms) act(now time.Duration, v *store.View) {
-	nodes, perNode := t.sight.Nodes, t.sight.OnNode
+	nodes, perNode := t.sight.Nodes, t.sight.ByNode
 	t.verdicts(v, nodes)
 	t.testAll(now, nodes)
 	t.networks(v, nodes)
@@ -147,14 +147,14 @@ func (t *terms) frozenChanged() {
 
 // look gathers the signs.
 func (t *terms) look(now, late time.Duration) failover.Input {
-	nodes, perNode := t.sight.Nodes, t.sight.OnNode
+	nodes, perNode := t.sight.Nodes, t.sight.ByNode
 	in := failover.Input{Now: now, Wall: time.Now(), Lateness: late, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signs[:0]}
 	members := t.deps.Members()
 	for _, n := range nodes {
 		sign := t.deps.Leases.Sign(n.Name)
 		s := failover.Signs{
 			Asked: -1, Node: n.Name, Domain: n.Label(labelZone), Up: sign.Up, Comeback: sign.Comeback, Member: members[n.Name],
-			Local: n.Facts != nil && t.deps.Local(n.Facts.GuardAddress), Stored: n.Verdict(),
+			Local: n.Info != nil && t.deps.Local(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
@@ -178,8 +178,8 @@ func (t *terms) look(now, late time.Duration) failover.Input {
 			}
 		}
 		t.mu.Unlock()
-		if n.Verdict() == spec.VerdictReady && n.Facts != nil {
-			in.FreePods += max(0, int(n.Facts.MaxPods)-len(perNode[n.Name]))
+		if n.Verdict() == spec.VerdictReady && n.Info != nil {
+			in.FreePods += max(0, int(n.Info.MaxPods)-len(perNode[n.Name]))
 		}
 		in.Nodes = append(in.Nodes, s)
 		sealer := t.sealers[n.Name]
@@ -280,7 +280,7 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 		ts = &test{witnesses: map[string]failover.Witness{}, asked: -1, last: now - failover.TestEvery}
 		t.tests[n.Name] = ts
 	}
-	if ts.running || now-ts.last < failover.TestEvery || n.Facts == nil || !t.testing.rate.AllowN(time.Time{}.Add(now), 1) {
+	if ts.running || now-ts.last < failover.TestEvery || n.Info == nil || !t.testing.rate.AllowN(time.Time{}.Add(now), 1) {
 		t.mu.Unlock()
 		return false
 	}
@@ -300,7 +300,7 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 		defer cancel()
 		asking := sync.WaitGroup{}
 		asking.Go(func() {
-			g := t.deps.Guards(ctx, node.Facts.GuardAddress)
+			g := t.deps.Guards(ctx, node.Info.GuardAddress)
 			t.mu.Lock()
 			ts.guard = g
 			t.mu.Unlock()

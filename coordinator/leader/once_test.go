@@ -25,7 +25,7 @@ func (w *world) wantFailed(was *fleet.Pod, want bool, when string) {
 	w.t.Helper()
 	time.Sleep(3 * time.Second)
 	p := w.look(was.Name)
-	if s := fleet.Shown(w.cache.View(), p); p.Epoch != was.Epoch || (s.Phase == spec.PhaseFailed && s.Reason != "") != want || s.Ready() {
+	if s := fleet.PodStatus(w.cache.View(), p); p.Epoch != was.Epoch || (s.Phase == spec.PhaseFailed && s.Reason != "") != want || s.Ready() {
 		w.t.Errorf("%s: epoch %d, was %d; status %+v, want failed: %v", when, p.Epoch, was.Epoch, s, want)
 	}
 }

@@ -53,7 +53,7 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 			if t.restoring && p.FailoverClass() != spec.Fast {
 				continue
 			}
-			if why := t.sight.Waits(p.Pod); why != "" {
+			if why := t.sight.WaitReason(p.Pod); why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
@@ -102,7 +102,7 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 	t.mu.Lock()
 	accepted := t.accepted[p.Epoch]
 	t.mu.Unlock()
-	why := p.Stays()
+	why := p.StayReason()
 	switch is := p.Binding.Class; {
 	case is == spec.Fenced && (why == "" || accepted || p.Deleting()):
 		revision, ok := t.sealers[p.Node()].Over(now)
@@ -349,7 +349,7 @@ func (t *terms) pace(now time.Duration, v *store.View, wanted []candidate) int {
 	ready := map[string]bool{}
 	for _, p := range t.sight.Pods {
 		if p.Owner != nil {
-			if st := fleet.Shown(v, p); st.Ready() {
+			if st := fleet.PodStatus(v, p); st.Ready() {
 				ready[p.Owner.UID] = true
 			}
 		}

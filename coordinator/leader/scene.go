@@ -13,25 +13,25 @@ import (
 // scene is the fleet as placement sees it, kept from one look to the next: only nodes of which something has changed are
 // described anew. The zero value has described none.
 type scene struct {
-	of     *fleet.Sight
+	of     *fleet.Index
 	byName map[string]placement.Node
 }
 
 // nodes are those of a sight that pods may be placed on, without what the pods hold that leave where they are. They are the
 // caller's, but for what they refer to, which nobody changes.
-func (s *scene) nodes(sight *fleet.Sight, leave []spec.ObjectName) []placement.Node {
+func (s *scene) nodes(sight *fleet.Index, leave []spec.ObjectName) []placement.Node {
 	if s.of != sight {
 		s.of, s.byName = sight, map[string]placement.Node{}
 	}
-	if len(sight.TouchedNodes) > 0 {
+	if len(sight.DirtyNodes) > 0 {
 		for _, n := range sight.Nodes {
-			if sight.TouchedNodes[n.Name] && n.Facts != nil {
-				s.byName[n.Name] = placeNode(n, sight.OnNode[n.Name])
-				delete(sight.TouchedNodes, n.Name)
+			if sight.DirtyNodes[n.Name] && n.Info != nil {
+				s.byName[n.Name] = placeNode(n, sight.ByNode[n.Name])
+				delete(sight.DirtyNodes, n.Name)
 			}
 		}
-		maps.DeleteFunc(s.byName, func(name string, _ placement.Node) bool { return sight.TouchedNodes[name] }) // there no more
-		clear(sight.TouchedNodes)
+		maps.DeleteFunc(s.byName, func(name string, _ placement.Node) bool { return sight.DirtyNodes[name] }) // there no more
+		clear(sight.DirtyNodes)
 	}
 	leaving := map[string]map[spec.ObjectName]bool{}
 	for _, name := range leave {
@@ -51,7 +51,7 @@ func (s *scene) nodes(sight *fleet.Sight, leave []spec.ObjectName) []placement.N
 			continue
 		}
 		if without := leaving[n.Name]; without != nil {
-			node.Bound = boundTo(sight.OnNode[n.Name], without)
+			node.Bound = boundTo(sight.ByNode[n.Name], without)
 		}
 		out = append(out, node)
 	}
@@ -61,11 +61,11 @@ func (s *scene) nodes(sight *fleet.Sight, leave []spec.ObjectName) []placement.N
 // placeNode is one node with what the pods on it hold.
 func placeNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
-		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Facts.CannotStart,
-		Lacks: lacks(n.Facts), AnyHostPath: n.Facts.PrivilegedPods, HostPaths: n.Facts.HostPathAllow,
-		NoImages: n.Facts.NoImages, Images: n.Facts.StoredImages, NoSpaceFor: n.Facts.NoSpaceFor,
+		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Info.CannotStart,
+		Lacks: lacks(n.Info), AnyHostPath: n.Info.PrivilegedPods, HostPaths: n.Info.HostPathAllow,
+		NoImages: n.Info.NoImages, Images: n.Info.StoredImages, NoSpaceFor: n.Info.NoSpaceFor,
 		LacksNetwork: n.InNetwork() && n.Network == nil, SharesNetwork: !n.InNetwork(),
-		Allocatable: n.Facts.Allocatable, MaxPods: int(n.Facts.MaxPods), Bound: boundTo(pods, nil),
+		Allocatable: n.Info.Allocatable, MaxPods: int(n.Info.MaxPods), Bound: boundTo(pods, nil),
 	}
 	if n.User != nil {
 		node.Cordoned, node.Taints = n.User.Unschedulable, n.User.Taints
@@ -99,7 +99,7 @@ func lacks(f *spec.NodeInfo) (lacks placement.Need) {
 
 // outlook answers where pods would go, whether this coordinator leads or not. Its methods may be called from any goroutine.
 type outlook struct {
-	fleet *fleet.Shared
+	fleet *fleet.SharedIndex
 	now   func() time.Duration
 	scene scene // under fleet's lock
 
@@ -113,7 +113,7 @@ const surveyFor = 10
 
 // nodes is the fleet as it is now, without what these pods hold.
 func (o *outlook) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
-	o.fleet.Look(func(f *fleet.Sight) { nodes = o.scene.nodes(f, leave) })
+	o.fleet.Read(func(f *fleet.Index) { nodes = o.scene.nodes(f, leave) })
 	return nodes
 }
 

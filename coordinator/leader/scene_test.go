@@ -23,7 +23,7 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 	t.Cleanup(func() { _ = kv.Close(); <-done })
 	<-cache.Ready()
 	rapid.Check(t, func(r *rapid.T) {
-		var sight fleet.Sight
+		var sight fleet.Index
 		var kept scene
 		name := rapid.Custom(func(r *rapid.T) spec.ObjectName {
 			return spec.ObjectName{Namespace: "default", Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(r, "pod")}
@@ -56,17 +56,17 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 				r.Fatal(err)
 			}
 			leave := rapid.SliceOfNDistinct(name, 0, 2, rapid.ID).Draw(r, "leave")
-			sight.See(cache.View())
+			sight.Update(cache.View())
 			got := kept.nodes(&sight, leave)
-			var fresh fleet.Sight
-			fresh.See(cache.View())
+			var fresh fleet.Index
+			fresh.Update(cache.View())
 			if want := (&scene{}).nodes(&fresh, leave); !reflect.DeepEqual(got, want) {
 				r.Fatalf("kept:\n%+v\nfresh:\n%+v", got, want)
 			}
 			onNodes := 0
 			for _, p := range fresh.Pods {
 				n, _ := fleet.LookupNode(cache.View(), p.Node())
-				if h := p.Current(); n.Facts != nil && (h == nil || h.Status.Phase == spec.PhaseRunning) && !slices.Contains(leave, p.Key()) {
+				if h := p.Current(); n.Info != nil && (h == nil || h.Status.Phase == spec.PhaseRunning) && !slices.Contains(leave, p.Key()) {
 					onNodes++
 				}
 			}

@@ -70,7 +70,7 @@ func runsImages(v *store.View) bool {
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
-	l.deps.Fleet.Look(func(f *fleet.Sight) { // only copy under the lock
+	l.deps.Fleet.Read(func(f *fleet.Index) { // only copy under the lock
 		nodes, pods = l.outlook.scene.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
 		for i, p := range f.Pods {
 			pods[i] = *p
@@ -150,7 +150,7 @@ func appendImages(images []spec.StandbyImage, p *fleet.Pod) []spec.StandbyImage 
 	for _, name := range p.Spec.ImagePullSecrets {
 		secrets = append(secrets, spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
 	}
-	for _, status := range slices.Concat(p.Held.Status.InitContainers, p.Held.Status.Containers) {
+	for _, status := range slices.Concat(p.Reported.Status.InitContainers, p.Reported.Status.Containers) {
 		c := p.Spec.Container(status.Name)
 		if c == nil || status.ImageID == "" || c.PullPolicy() == spec.PullNever {
 			continue

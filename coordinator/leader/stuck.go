@@ -15,11 +15,11 @@ func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var txns []store.Txn
 	for _, n := range nodes {
 		// The pods of a lost node move by themselves.
-		if n.Facts == nil || n.Facts.CannotStart == "" && len(n.Facts.NoSpaceFor) == 0 || n.Verdict() == spec.VerdictLost {
+		if n.Info == nil || n.Info.CannotStart == "" && len(n.Info.NoSpaceFor) == 0 || n.Verdict() == spec.VerdictLost {
 			continue
 		}
 		for _, p := range perNode[n.Name] {
-			if why := stuckOn(n.Facts, p); why != "" {
+			if why := stuckOn(n.Info, p); why != "" {
 				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stop(p, stopStuck))
 			}
 		}

@@ -52,7 +52,7 @@ func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
 			seen.held, seen.heldKnown = t.deps.Held(d.UID)
 			in.Held, in.HeldUnknown = seen.held, !seen.heldKnown
 		}
-		if was, ok := t.rolled[d.UID]; ok && was.seen == seen && now < was.due && !t.sight.Touched[d.UID] {
+		if was, ok := t.rolled[d.UID]; ok && was.seen == seen && now < was.due && !t.sight.DirtyOwners[d.UID] {
 			recheck = min(recheck, was.due)
 			continue
 		}
@@ -63,7 +63,7 @@ func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
 			delete(t.rolled, d.UID)
 		} else {
 			t.rolled[d.UID] = rolled{seen, due}
-			delete(t.sight.Touched, d.UID)
+			delete(t.sight.DirtyOwners, d.UID)
 		}
 		t.failed = t.failed || failed
 		recheck = min(recheck, due)
@@ -76,7 +76,7 @@ func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
 		}
 	}
 	maps.DeleteFunc(t.rolled, func(uid string, _ rolled) bool { return !known[uid] })
-	maps.DeleteFunc(t.sight.Touched, func(uid string, _ bool) bool { return !known[uid] })
+	maps.DeleteFunc(t.sight.DirtyOwners, func(uid string, _ bool) bool { return !known[uid] })
 	return recheck
 }
 
@@ -86,9 +86,9 @@ func (t *terms) roll(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
 	revisions := map[string]int64{}
-	for _, p := range t.sight.OfOwner[d.UID] {
+	for _, p := range t.sight.ByOwner[d.UID] {
 		revisions[p.UID] = p.PodRevision
-		shown := fleet.Shown(v, p)
+		shown := fleet.PodStatus(v, p)
 		w := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase}
 		if c := shown.Condition(spec.ConditionReady); c != nil {
 			w.ReadySince = c.TransitionTime
@@ -96,7 +96,7 @@ func (t *terms) roll(
 		in.Pods = append(in.Pods, w)
 	}
 	out := workload.Decide(in)
-	if t.restoring && slices.ContainsFunc(t.sight.OfOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLost(v, p) }) {
+	if t.restoring && slices.ContainsFunc(t.sight.ByOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLost(v, p) }) {
 		out = workload.Decision{Status: out.Status} // pods that look unready may run well
 	}
 	due := now + atLeast

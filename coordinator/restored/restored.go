@@ -175,7 +175,7 @@ func (w *Window) Replace(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 		return store.Txn{}, false
 	}
 	for _, p := range pods {
-		shown := fleet.Shown(v, p)
+		shown := fleet.PodStatus(v, p)
 		if p.FailoverClass() == spec.Fast && !p.Deleting() && !shown.Phase.Final() && !shown.Ready() {
 			return store.Txn{}, false
 		}

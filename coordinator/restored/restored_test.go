@@ -250,7 +250,7 @@ func TestWhatWasReadyInTheSnapshotIsNotBeforeItsNodeReportsIt(t *testing.T) {
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true}},
 	}}
 	got := unreported(was, time.Now())
-	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{}, Held: got}) {
+	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{}, Reported: got}) {
 		t.Errorf("got %+v", got.Status)
 	}
 	if !was.Status.Ready() || !was.Status.Containers[0].Ready {
@@ -379,7 +379,7 @@ func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *test
 }
 
 func pods(v *store.View) []*fleet.Pod {
-	var s fleet.Sight
-	s.See(v)
+	var s fleet.Index
+	s.Update(v)
 	return s.Pods
 }

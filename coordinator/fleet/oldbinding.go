@@ -9,68 +9,68 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Stays says why a bound pod does not leave a lost node without a person's word; empty if it does. Only the processes of a binding
+// StayReason says why a bound pod does not leave a lost node without a person's word; empty if it does. Only the processes of a binding
 // with the class fenced end by themselves, so only those can be replaced safely. A class that was edited since counts at once.
-func (p *Pod) Stays() string {
+func (p *Pod) StayReason() string {
 	why := ""
-	switch class, is := p.FailoverClass(), p.Binding.Class; {
-	case p.RunsOnce() && (is != spec.Fenced || class == spec.Stay):
+	switch class, current := p.FailoverClass(), p.Binding.Class; {
+	case p.RunsOnce() && (current != spec.Fenced || class == spec.Stay):
 		return fmt.Sprintf("the pod has restartPolicy Never and may still run: \"muster move %s --accept-risk\" marks it as Failed, "+
 			"once you know that it no longer runs", p.Name)
 	case class == spec.Stay:
 		why = "the pod's failover class is stay"
-	case class == spec.Fenced && is != spec.Fenced:
-		why = fmt.Sprintf("the pod was started with the failover class %s, so it may still run on node %s", is, p.Node())
+	case class == spec.Fenced && current != spec.Fenced:
+		why = fmt.Sprintf("the pod was started with the failover class %s, so it may still run on node %s", current, p.Node())
 	default:
 		return ""
 	}
 	return fmt.Sprintf("%s: it moves with \"muster move %s --accept-risk\", once you know that it no longer runs there", why, p.Name)
 }
 
-// Old is a binding that was replaced, or whose pod was deleted, before its processes had certainly ended.
-type Old struct {
+// OldBinding is a binding that was replaced, or whose pod was deleted, before its processes had certainly ended.
+type OldBinding struct {
 	Key   store.Key
 	Epoch int64
 	*spec.Binding
 }
 
-// seeOld takes in which old bindings have come and gone.
-func (s *Sight) seeOld(v, earlier *store.View) {
+// updateOldBindings takes in which old bindings have come and gone.
+func (s *Index) updateOldBindings(v, earlier *store.View) {
 	for k := range v.Since(earlier, store.Bindings) {
 		name, epoch, ok := k.OldBinding()
 		if !ok {
 			continue
 		}
 		if b, _, ok := store.Get[*spec.Binding](earlier, k); ok {
-			s.Old[name] = slices.DeleteFunc(s.Old[name], func(o Old) bool { return o.Epoch == epoch })
-			if len(s.Old[name]) == 0 {
-				delete(s.Old, name)
+			s.OldBindings[name] = slices.DeleteFunc(s.OldBindings[name], func(o OldBinding) bool { return o.Epoch == epoch })
+			if len(s.OldBindings[name]) == 0 {
+				delete(s.OldBindings, name)
 			}
-			delete(s.oldOfOwner[b.Owner], k)
-			if len(s.oldOfOwner[b.Owner]) == 0 {
-				delete(s.oldOfOwner, b.Owner)
+			delete(s.oldByOwner[b.Owner], k)
+			if len(s.oldByOwner[b.Owner]) == 0 {
+				delete(s.oldByOwner, b.Owner)
 			}
 		}
 		if b, _, ok := store.Get[*spec.Binding](v, k); ok {
-			o := Old{k, epoch, b}
-			s.Old[name] = append(s.Old[name], o)
+			o := OldBinding{k, epoch, b}
+			s.OldBindings[name] = append(s.OldBindings[name], o)
 			if b.Owner != "" {
-				if s.oldOfOwner[b.Owner] == nil {
-					s.oldOfOwner[b.Owner] = map[store.Key]Old{}
+				if s.oldByOwner[b.Owner] == nil {
+					s.oldByOwner[b.Owner] = map[store.Key]OldBinding{}
 				}
-				s.oldOfOwner[b.Owner][k] = o
+				s.oldByOwner[b.Owner][k] = o
 			}
 		}
 	}
 }
 
-// Before are the old bindings that have to end before a pod is bound: those of its name, if its class is fenced, and those of its owner's
+// BlockingBindings are the old bindings that have to end before a pod is bound: those of its name, if its class is fenced, and those of its owner's
 // other pods, if a Deployment also wants all of them gone first.
-func (s *Sight) Before(p *spec.Pod) []Old {
-	if len(s.Old) == 0 || p.FailoverClass() != spec.Fenced {
+func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
+	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil
 	}
-	all := slices.Clone(s.Old[p.Key()])
+	all := slices.Clone(s.OldBindings[p.Key()])
 	if p.Owner == nil {
 		return all
 	}
@@ -78,7 +78,7 @@ func (s *Sight) Before(p *spec.Pod) []Old {
 	if !ok || d.Spec.Strategy.Type != spec.Recreate {
 		return all
 	}
-	for k, o := range s.oldOfOwner[p.Owner.UID] {
+	for k, o := range s.oldByOwner[p.Owner.UID] {
 		if name, _, _ := k.OldBinding(); name != p.Key() {
 			all = append(all, o)
 		}
@@ -86,9 +86,9 @@ func (s *Sight) Before(p *spec.Pod) []Old {
 	return all
 }
 
-// Waits says why a pod must not be bound yet, wherever it fits; empty if it may be.
-func (s *Sight) Waits(p *spec.Pod) string {
-	before := s.Before(p)
+// WaitReason says why a pod must not be bound yet, wherever it fits; empty if it may be.
+func (s *Index) WaitReason(p *spec.Pod) string {
+	before := s.BlockingBindings(p)
 	if len(before) == 0 {
 		return ""
 	}

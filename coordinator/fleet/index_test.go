@@ -15,9 +15,9 @@ import (
 
 func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		w := begin(t)
-		var s Sight
-		if s.See(w.cache.View()) {
+		w := newFixture(t)
+		var s Index
+		if s.Update(w.cache.View()) {
 			r.Fatal("something has changed where nothing is")
 		}
 		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") { // few changes among many pods are seen in another way
@@ -52,7 +52,7 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 			v := w.cache.View()
 			wasPods, wasNodes := Pods(before), Nodes(before)
 			pods, all := Pods(v), Nodes(v)
-			changed := s.See(v)
+			changed := s.Update(v)
 			if want := !reflect.DeepEqual(pods, wasPods) || !reflect.DeepEqual(all, wasNodes); want && !changed {
 				r.Fatal("it has not noticed that something has changed")
 			}
@@ -62,47 +62,47 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 			if seen := values(s.Nodes); !reflect.DeepEqual(seen, all) {
 				r.Fatalf("seen:\n%+v\nthere:\n%+v", seen, all)
 			}
-			on, of := map[string][]*Pod{}, map[string][]*Pod{}
+			on, list := map[string][]*Pod{}, map[string][]*Pod{}
 			for i := range pods {
 				if n := pods[i].Node(); n != "" {
 					on[n] = append(on[n], &pods[i])
 				}
-				of[pods[i].Owner.UID] = append(of[pods[i].Owner.UID], &pods[i])
+				list[pods[i].Owner.UID] = append(list[pods[i].Owner.UID], &pods[i])
 			}
-			for node, held := range s.OnNode {
+			for node, held := range s.ByNode {
 				for _, p := range held {
 					if s.Pod(p.Key()) != p {
 						r.Fatalf("%s on %s is not the pod that is shown", p.Key(), node)
 					}
 				}
 			}
-			if !reflect.DeepEqual(s.OnNode, on) || !reflect.DeepEqual(s.OfOwner, of) {
-				r.Fatalf("on nodes %v, of owners %v, want %v and %v", s.OnNode, s.OfOwner, on, of)
+			if !reflect.DeepEqual(s.ByNode, on) || !reflect.DeepEqual(s.ByOwner, list) {
+				r.Fatalf("on nodes %v, of owners %v, want %v and %v", s.ByNode, s.ByOwner, on, list)
 			}
-			var fresh Sight
-			if fresh.See(v); !reflect.DeepEqual(s.Old, fresh.Old) || !reflect.DeepEqual(s.oldOfOwner, fresh.oldOfOwner) {
-				r.Fatalf("old bindings %v, of owners %v, want %v and %v", s.Old, s.oldOfOwner, fresh.Old, fresh.oldOfOwner)
+			var fresh Index
+			if fresh.Update(v); !reflect.DeepEqual(s.OldBindings, fresh.OldBindings) || !reflect.DeepEqual(s.oldByOwner, fresh.oldByOwner) {
+				r.Fatalf("old bindings %v, of owners %v, want %v and %v", s.OldBindings, s.oldByOwner, fresh.OldBindings, fresh.oldByOwner)
 			}
 			for _, uid := range []string{"d1", "d2"} {
-				if was, is := shownOf(before, uid), shownOf(v, uid); !reflect.DeepEqual(was, is) && !s.Touched[uid] {
-					r.Fatalf("%s is not said to be touched: from %+v to %+v", uid, was, is)
+				if before, current := podsWithStatus(before, uid), podsWithStatus(v, uid); !reflect.DeepEqual(before, current) && !s.DirtyOwners[uid] {
+					r.Fatalf("%s is not said to be touched: from %+v to %+v", uid, before, current)
 				}
 			}
 			for _, node := range []string{"n1", "n2", "n3"} {
-				if was, is := there(before, node), there(v, node); !reflect.DeepEqual(was, is) && !s.TouchedNodes[node] {
-					r.Fatalf("%s is not said to be touched: from %+v to %+v", node, was, is)
+				if before, current := nodeWithPods(before, node), nodeWithPods(v, node); !reflect.DeepEqual(before, current) && !s.DirtyNodes[node] {
+					r.Fatalf("%s is not said to be touched: from %+v to %+v", node, before, current)
 				}
 			}
-			leave := map[string]string{}
+			evacuating := map[string]string{}
 			if rapid.Bool().Draw(r, "leave") {
-				leave["n1"] = "lost"
+				evacuating["n1"] = "lost"
 			}
-			unsettled := s.Unsettled(leave)
+			unsettled := s.Unsettled(evacuating)
 			if !slices.IsSortedFunc(unsettled, func(a, b *Pod) int { return byName(a.Key(), b.Key()) }) {
 				r.Fatalf("out of order: %+v", values(unsettled))
 			}
 			for _, p := range s.Pods {
-				if (p.Binding == nil || p.Deleting() || p.Stopped() || leave[p.Node()] != "") && !slices.Contains(unsettled, p) {
+				if (p.Binding == nil || p.Deleting() || p.Stopped() || evacuating[p.Node()] != "") && !slices.Contains(unsettled, p) {
 					r.Fatalf("pod %s is not among those that are unsettled", p.Key())
 				}
 			}
@@ -119,9 +119,9 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 			if got := s.Pod(spec.ObjectName{Namespace: "a", Name: "z"}); got != nil {
 				r.Fatalf("a pod that is not there is %+v", got)
 			}
-			clear(s.Touched)
-			clear(s.TouchedNodes)
-			if s.See(v) {
+			clear(s.DirtyOwners)
+			clear(s.DirtyNodes)
+			if s.Update(v) {
 				r.Fatal("the same view has changed")
 			}
 		}
@@ -136,18 +136,18 @@ func values[T any](all []*T) (out []T) {
 	return out
 }
 
-// shownOf is what is shown of an owner's pods.
-func shownOf(v *store.View, uid string) (all []any) {
+// podsWithStatus is what is shown of an owner's pods.
+func podsWithStatus(v *store.View, uid string) (all []any) {
 	for _, p := range Pods(v) {
 		if p.Owner.UID == uid {
-			all = append(all, p, Shown(v, &p))
+			all = append(all, p, PodStatus(v, &p))
 		}
 	}
 	return all
 }
 
-// there is a node with the pods that are bound to it.
-func there(v *store.View, node string) (all []any) {
+// nodeWithPods is a node with the pods that are bound to it.
+func nodeWithPods(v *store.View, node string) (all []any) {
 	if n, ok := LookupNode(v, node); ok {
 		all = append(all, n)
 	}
@@ -161,7 +161,7 @@ func there(v *store.View, node string) (all []any) {
 
 // BenchmarkSee is what one pod costs somebody who looks again, among 150,000.
 func BenchmarkSee(b *testing.B) {
-	w := begin(b)
+	w := newFixture(b)
 	var txn store.Txn
 	name := func(i int) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: fmt.Sprint(i)} }
 	for i := range 150_000 {
@@ -182,24 +182,24 @@ func BenchmarkSee(b *testing.B) {
 	more := w.cache.View()
 	w.put(store.PodKey(name(-1)), nil)
 	less := w.cache.View()
-	var s Sight
-	s.See(before)
+	var s Index
+	s.Update(before)
 	b.Run("change", func(b *testing.B) {
 		for b.Loop() {
 			s.View = before
-			s.See(after)
+			s.Update(after)
 		}
 	})
 	b.Run("come and gone", func(b *testing.B) {
 		for b.Loop() {
 			s.View = after
-			s.See(more)
-			s.See(less)
+			s.Update(more)
+			s.Update(less)
 		}
 	})
 	b.Run("nothing", func(b *testing.B) {
 		for b.Loop() {
-			s.See(after)
+			s.Update(after)
 		}
 	})
 	b.Run("all", func(b *testing.B) {
