@@ -69,7 +69,7 @@ func TestSecurityContextIsRefusedByValue(t *testing.T) {
 	if len(o.Findings) > 0 {
 		t.Fatal(lines(o.Findings))
 	}
-	s := o.Pod.Spec.Containers[0].Security
+	s := o.Value.(*spec.Pod).Spec.Containers[0].Security
 	if got := spec.EffectiveCapabilities(s.AddCapabilities, s.DropCapabilities).Names(); !slices.Equal(got, []string{"NET_BIND_SERVICE"}) {
 		t.Errorf("capabilities %v", got)
 	}
@@ -114,8 +114,8 @@ func TestListsJSONStreamsAndMerges(t *testing.T) {
 		for _, o := range objects {
 			if o.Failed() {
 				got = append(got, "refused")
-			} else if o.ConfigMap != nil {
-				got = append(got, fmt.Sprint(o.ConfigMap.Data))
+			} else if o.Value != nil {
+				got = append(got, fmt.Sprint(o.Value.(*spec.ConfigMap).Data))
 			}
 		}
 		if err != nil || strings.Join(got, " ") != c.want {

@@ -6,13 +6,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/spec"
 )
 
 func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
 	for _, form := range []string{"%s", "\ufeff \n%s\n", `{"apiVersion":"v1","kind":"List","items":[%s]}`} {
 		o := one(t, fmt.Sprintf(form, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","annotations":{"a":"\ud83d\ude00 \\ud83d"}},
 			"spec":{"containers":[{"name":"c","command":["x"]}]}}`), Options{})
-		if o.Pod == nil || o.Pod.Annotations["a"] != "😀 \\ud83d" {
+		if o.Value == nil || o.Value.(*spec.Pod).Annotations["a"] != "😀 \\ud83d" {
 			t.Errorf("%s: %+v", form, o)
 		}
 	}
@@ -20,7 +22,7 @@ func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
 
 func TestWhatOnlyLooksLikeJSONIsReadAsYAML(t *testing.T) {
 	o := one(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, # here\nspec: {containers: [{name: c, command: [x]}]}}", Options{})
-	if o.Pod == nil {
+	if o.Value == nil {
 		t.Errorf("%+v", o)
 	}
 }
@@ -83,8 +85,8 @@ func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
 			}
 			t.Logf("%d bytes in %v", len(text), time.Since(start))
 			for _, o := range objects {
-				if !o.Failed() || o.Pod != nil {
-					t.Errorf("%s failed is %v, pod %v", o.Source, o.Failed(), o.Pod)
+				if !o.Failed() || o.Value != nil {
+					t.Errorf("%s failed is %v, pod %v", o.Source, o.Failed(), o.Value)
 				}
 			}
 			if name == "twice" { // the JSON decoder tells the first hundred, and each field once
@@ -104,8 +106,8 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 	}
 	text := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[` + containers.String() + `{"name":"c","command":["x"]%s}]}}`
 	o := one(t, fmt.Sprintf(text, ""), Options{})
-	if o.Failed() || o.Pod == nil || len(o.Findings) != MaxFindings/2+1 {
-		t.Errorf("%v, %v", o.Pod, lines(o.Findings))
+	if o.Failed() || o.Value == nil || len(o.Findings) != MaxFindings/2+1 {
+		t.Errorf("%v, %v", o.Value, lines(o.Findings))
 	}
 	if last := o.Findings[len(o.Findings)-1]; !last.Warning || last.Message != "10 more findings are not listed, 0 of them errors" {
 		t.Error(last)
@@ -126,7 +128,7 @@ func TestAnItemBeyondTheListedFindingsFailsAllTheSame(t *testing.T) {
 	if o := objects[299]; !o.Failed() || o.Name != "bad" || len(o.Findings) != 0 {
 		t.Errorf("%+v", o)
 	}
-	if o := objects[300]; o.Failed() || o.Pod == nil {
+	if o := objects[300]; o.Failed() || o.Value == nil {
 		t.Errorf("%+v", o)
 	}
 	if o := objects[301]; !o.Failed() || o.Kind != "List" {

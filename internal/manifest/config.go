@@ -64,11 +64,11 @@ func endpoints(k *corev1.Endpoints) (*spec.Endpoints, []spec.FieldError) { //nol
 // is reports whether an optional field is true.
 func is(p *bool) bool { return ptr.Deref(p, false) }
 
-func (d *decoder) configMap(k *corev1.ConfigMap) *spec.ConfigMap {
+func configMap(k *corev1.ConfigMap) *spec.ConfigMap {
 	return &spec.ConfigMap{Meta: meta(&k.ObjectMeta), Data: k.Data, Binary: k.BinaryData, Immutable: is(k.Immutable)}
 }
 
-func (d *decoder) secret(k *corev1.Secret) *spec.Secret {
+func secret(k *corev1.Secret) *spec.Secret {
 	out := &spec.Secret{Meta: meta(&k.ObjectMeta), Data: k.Data, Type: string(k.Type), Immutable: is(k.Immutable)}
 	if len(k.StringData) > 0 {
 		out.Data = maps.Clone(out.Data)

@@ -97,8 +97,8 @@ const (
 		"allocateLoadBalancerNodePorts trafficDistribution"
 )
 
-var serviceFields, endpointsFields, configMapFields, secretFields = func() (service, endpoints, configMap, secret fieldUses) {
-	service, endpoints, configMap, secret = objectFields(), objectFields(), objectFields(), objectFields()
+var serviceFields, endpointsFields = func() (service, endpoints fieldUses) {
+	service, endpoints = objectFields(), objectFields()
 	service.set("", "status", harmless)
 	service.set("spec", serviceConverted, converted)
 	service.set("spec", serviceHarmless, harmless)
@@ -106,9 +106,7 @@ var serviceFields, endpointsFields, configMapFields, secretFields = func() (serv
 	endpoints.set("subsets.notReadyAddresses", "ip hostname nodeName", converted)
 	endpoints.set("subsets.ports", "name port protocol", converted)
 	endpoints.set("subsets", "addresses.targetRef notReadyAddresses.targetRef ports.appProtocol", harmless)
-	configMap.set("", "data binaryData immutable", converted)
-	secret.set("", "data stringData type immutable", converted)
-	return service, endpoints, configMap, secret
+	return service, endpoints
 }()
 
 var listFields = fieldUses{"apiVersion": converted, "kind": converted, "items": converted, "metadata": harmless}

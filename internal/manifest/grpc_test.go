@@ -21,11 +21,11 @@ func TestAGRPCProbeHasAPortAndMayHaveAService(t *testing.T) {
 		`{"port":9000,"mode":"TLS"}`:           {Port: 9000, Mode: spec.ModeTLS},
 	} {
 		o := one(t, pod(text), Options{})
-		if o.Failed() || o.Pod == nil {
+		if o.Failed() || o.Value == nil {
 			t.Errorf("%s: %v", text, o.Findings)
 			continue
 		}
-		if diff := cmp.Diff(&want, o.Pod.Spec.Containers[0].Readiness.GRPC); diff != "" {
+		if diff := cmp.Diff(&want, o.Value.(*spec.Pod).Spec.Containers[0].Readiness.GRPC); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}
 	}

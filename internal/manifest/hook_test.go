@@ -25,9 +25,9 @@ func TestHooksRunACommandSendAGETOrWait(t *testing.T) {
 	} {
 		o := one(t, pod(text), Options{})
 		want.Name, want.Command = "c", []string{"x"}
-		if o.Failed() || o.Pod == nil {
+		if o.Failed() || o.Value == nil {
 			t.Errorf("%s: %v", text, o.Findings)
-		} else if diff := cmp.Diff(want, o.Pod.Spec.Containers[0]); diff != "" {
+		} else if diff := cmp.Diff(want, o.Value.(*spec.Pod).Spec.Containers[0]); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}
 	}

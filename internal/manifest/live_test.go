@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"sigs.k8s.io/yaml"
+
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const printed = `
@@ -28,7 +30,7 @@ status: {phase: Running, muster: {epoch: 5}}
 
 func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
 	objects, err := Decode([]byte(printed), "test", Options{KeepClaims: true})
-	if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Pod == nil {
+	if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Value == nil {
 		t.Fatalf("%v, %+v", err, objects)
 	}
 	var live any
@@ -98,7 +100,7 @@ func TestAListOfAWholeFleetIsReadThoughItIsLong(t *testing.T) {
 	}
 	for name, text := range map[string][]byte{"json": j, "yaml": y} {
 		objects, err := Decode(text, name, Options{})
-		if err != nil || len(objects) != 1000 || objects[999].Pod == nil {
+		if err != nil || len(objects) != 1000 || objects[999].Value == nil {
 			t.Errorf("%s: %d objects, %v", name, len(objects), err)
 		}
 	}
@@ -107,7 +109,7 @@ func TestAListOfAWholeFleetIsReadThoughItIsLong(t *testing.T) {
 		t.Fatal(err)
 	}
 	objects, err := Decode(j, "long", Options{})
-	if err != nil || len(objects) != 3 || objects[0].Pod == nil || objects[1].Pod != nil || !objects[1].Failed() || objects[2].Pod == nil {
+	if err != nil || len(objects) != 3 || objects[0].Value == nil || objects[1].Value != nil || !objects[1].Failed() || objects[2].Value == nil {
 		t.Errorf("one long item: %+v, %v", objects, err)
 	}
 }
@@ -120,7 +122,7 @@ func TestASecretsDataIsBase64AndNotToldWhereItIsNot(t *testing.T) {
 		}
 		return objects[0]
 	}
-	if o := decode("aGlkZGVu"); o.Failed() || string(o.Secret.Data["a"]) != "hidden" {
+	if o := decode("aGlkZGVu"); o.Failed() || string(o.Value.(*spec.Secret).Data["a"]) != "hidden" {
 		t.Errorf("base64: %+v", o)
 	}
 	for _, data := range []string{"hidden!", "7", "[1]"} {

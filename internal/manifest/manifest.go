@@ -21,9 +21,7 @@ import (
 	"unicode/utf8"
 
 	goyaml "go.yaml.in/yaml/v2"
-	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	policyv1 "k8s.io/api/policy/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 	kjson "sigs.k8s.io/json"
 
@@ -63,15 +61,9 @@ type Object struct {
 	Kind, Namespace, Name string
 	// StoredKind is set if muster stores objects of this kind and apiVersion.
 	StoredKind bool
-	// At most one of these is set; none where Failed, or where muster has no use for the object and a
-	// warning says so. Their defaults are not filled in, the namespace among them.
-	Pod        *spec.Pod
-	Deployment *spec.Deployment
-	Service    *spec.Service
-	Endpoints  *spec.Endpoints
-	ConfigMap  *spec.ConfigMap
-	Secret     *spec.Secret
-	Budget     *spec.PodDisruptionBudget
+	// Value is the converted object, such as a *spec.Pod. It has no defaults yet, not even a namespace.
+	// It is nil if Failed reports true or if muster ignores the kind.
+	Value spec.Object
 	// AnyReplicas is set where the manifest of a Deployment does not say how many pods it has.
 	AnyReplicas bool
 	// Findings are errors and warnings, by their Kubernetes paths within the object. Those beyond MaxFindings are not
@@ -446,11 +438,9 @@ const (
 	noAPI  = "has no effect: pods get no access to a Kubernetes API"
 )
 
-// acceptedKinds has the apiVersion of each kind. Nothing is stored for a kind with a warning.
-var acceptedKinds = map[string]struct{ version, warning string }{
-	"Pod": {version: "v1"}, "Service": {version: "v1"}, "Endpoints": {version: "v1"}, "ConfigMap": {version: "v1"}, "Secret": {version: "v1"},
-	"Deployment": {version: "apps/v1"}, "PodDisruptionBudget": {version: "policy/v1"}, "List": {version: "v1"},
-
+// unstoredKinds are the kinds that Decode accepts although they have no Form.
+var unstoredKinds = map[string]struct{ version, warning string }{
+	"List":               {version: "v1"},
 	"Namespace":          {"v1", "is ignored: a namespace is there as soon as something is in it"},
 	"ServiceAccount":     {"v1", noAPI},
 	"Role":               {rbacV1, noAPI},
@@ -470,8 +460,6 @@ var knownKinds = map[string]bool{
 	"ResourceQuota": true, "RuntimeClass": true,
 	"StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
 }
-
-const supportedKinds = `supported values: "Pod", "Deployment", "Service", "Endpoints", "ConfigMap", "Secret", "PodDisruptionBudget", "List"`
 
 // identify reads what the object is and tells whether it is a kind that is decoded.
 func (d *decoder) identify(fields map[string]any) bool {
@@ -500,12 +488,15 @@ func (d *decoder) identify(fields map[string]any) bool {
 	if !hasKind || !hasVersion {
 		return false
 	}
-	want, ok := acceptedKinds[kind]
+	want, ok := unstoredKinds[kind]
+	if form := formOf(kind); form != nil {
+		want.version, want.warning, ok = form.APIVersion, "", true
+	}
 	switch {
 	case !ok && knownKinds[kind]:
 		d.add("kind", spec.NotBuilt, kind, "")
 	case !ok:
-		d.add("kind", spec.NotSupported, kind, supportedKinds)
+		d.add("kind", spec.NotSupported, kind, supportedKinds())
 	case version != want.version && (want.version != rbacV1 || version != rbacV1+"beta1"):
 		d.add("apiVersion", spec.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want.version))
 		ok = false
@@ -536,64 +527,7 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 			}
 		}
 	}
-	var found []spec.FieldError
-	switch d.object.Kind {
-	case "Pod":
-		if k, ok := decodeAs[corev1.Pod](d, j, fields, podFields); ok {
-			pod := d.pod(k)
-			full := pod.Clone()
-			found = append(spec.DefaultPod(full), spec.ValidatePod(full, anyHost)...)
-			dropIgnoredEnv(&pod.Spec, &k.Spec)
-			d.object.Pod = pod
-		}
-	case "Deployment":
-		if k, ok := decodeAs[appsv1.Deployment](d, j, fields, deploymentFields); ok {
-			dep := d.deployment(k)
-			full := dep.Clone()
-			found = append(spec.DefaultDeployment(full), spec.ValidateDeployment(full, anyHost)...)
-			dropIgnoredEnv(&dep.Spec.Template.Spec, &k.Spec.Template.Spec)
-			d.object.Deployment, d.object.AnyReplicas = dep, k.Spec.Replicas == nil
-		}
-	case "Service":
-		if k, ok := decodeAs[corev1.Service](d, j, fields, serviceFields); ok {
-			d.object.Service = d.service(k)
-			found = validate(d.object.Service.Clone(), spec.DefaultService, spec.ValidateService)
-		}
-	case "Endpoints":
-		if k, ok := decodeAs[corev1.Endpoints](d, j, fields, endpointsFields); ok { //nolint:staticcheck // deprecated, but manifests use it
-			d.object.Endpoints, found = endpoints(k)
-		}
-	case "ConfigMap":
-		if k, ok := decodeAs[corev1.ConfigMap](d, j, fields, configMapFields); ok {
-			d.object.ConfigMap = d.configMap(k)
-			found = validate(d.object.ConfigMap.Clone(), spec.DefaultConfigMap, spec.ValidateConfigMap)
-		}
-	case "Secret":
-		if k, ok := decodeAs[corev1.Secret](d, j, fields, secretFields); ok {
-			d.object.Secret = d.secret(k)
-			found = validate(d.object.Secret.Clone(), spec.DefaultSecret, spec.ValidateSecret)
-		}
-	case "PodDisruptionBudget":
-		if k, ok := decodeAs[policyv1.PodDisruptionBudget](d, j, fields, budgetFields); ok {
-			d.object.Budget = d.budget(k)
-			found = validate(d.object.Budget.Clone(), spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget)
-		}
-	}
-	d.merge(found)
-	if d.object.Failed() {
-		d.object.Pod, d.object.Deployment, d.object.Budget = nil, nil, nil
-		d.object.Service, d.object.Endpoints, d.object.ConfigMap, d.object.Secret = nil, nil, nil, nil
-	}
-}
-
-// decodeAs reads an object as the Kubernetes type K and reports its unsupported fields. It returns false if the object is malformed.
-func decodeAs[K any](d *decoder, j []byte, fields map[string]any, uses fieldUses) (*K, bool) {
-	k := new(K)
-	if !d.strictly(j, fields, k) {
-		return nil, false
-	}
-	d.unsupported(k, uses)
-	return k, true
+	formOf(d.object.Kind).decode(d, j, fields)
 }
 
 // validate fills in the defaults of object and checks it.

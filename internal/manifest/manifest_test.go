@@ -102,7 +102,7 @@ func TestEveryFindingOfAManifestIsToldWithItsPath(t *testing.T) {
 }
 
 func stored(o *Object) bool {
-	return o.Pod != nil || o.Deployment != nil || o.Service != nil || o.ConfigMap != nil || o.Secret != nil
+	return o.Value != nil
 }
 
 func TestAFullPodIsConvertedFieldByField(t *testing.T) {
@@ -180,19 +180,19 @@ spec:
 			}},
 		},
 	}
-	if diff := cmp.Diff(want, o.Pod); diff != "" {
+	if diff := cmp.Diff(want, o.Value.(*spec.Pod)); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestWhatIsLeftOutStaysUnset(t *testing.T) {
 	o := one(t, small, Options{})
-	if o.Pod == nil || o.Pod.Namespace != "" || o.Pod.Spec.TerminationGrace != spec.UnsetGrace || o.Pod.Spec.RestartPolicy != "" {
+	if o.Value == nil || o.Value.(*spec.Pod).Namespace != "" || o.Value.(*spec.Pod).Spec.TerminationGrace != spec.UnsetGrace || o.Value.(*spec.Pod).Spec.RestartPolicy != "" {
 		t.Errorf("%+v", o)
 	}
 	o = one(t, `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},
 		"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","command":["x"]}]}}}}`, Options{})
-	if o.Deployment == nil || o.Deployment.Spec.Replicas != 1 || o.Deployment.Spec.Template.Spec.TerminationGrace != spec.UnsetGrace {
+	if o.Value == nil || o.Value.(*spec.Deployment).Spec.Replicas != 1 || o.Value.(*spec.Deployment).Spec.Template.Spec.TerminationGrace != spec.UnsetGrace {
 		t.Errorf("%+v", o)
 	}
 }
@@ -242,7 +242,7 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(objects) != 3 || objects[0].Pod == nil || !objects[1].Failed() || objects[2].Pod == nil {
+			if len(objects) != 3 || objects[0].Value == nil || !objects[1].Failed() || objects[2].Value == nil {
 				t.Fatalf("%+v", objects)
 			}
 			if got := objects[1].Findings[0].String(); !strings.Contains(got, c.want) {
@@ -257,7 +257,7 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 
 func TestAliasesAreWrittenOut(t *testing.T) {
 	o := one(t, strings.Replace(small, "[/bin/true]", "&c [/bin/true]\n    args: *c", 1), Options{})
-	if o.Failed() || o.Pod.Spec.Containers[0].Args[0] != "/bin/true" {
+	if o.Failed() || o.Value.(*spec.Pod).Spec.Containers[0].Args[0] != "/bin/true" {
 		t.Errorf("%+v", o)
 	}
 }
@@ -346,8 +346,8 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 		{"Pod", reflect.TypeFor[corev1.Pod](), podFields, func(d *decoder, k any) any { return d.pod(k.(*corev1.Pod)) }},
 		{"Deployment", reflect.TypeFor[appsv1.Deployment](), deploymentFields, func(d *decoder, k any) any { return d.deployment(k.(*appsv1.Deployment)) }},
 		{"Service", reflect.TypeFor[corev1.Service](), serviceFields, func(d *decoder, k any) any { return d.service(k.(*corev1.Service)) }},
-		{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), configMapFields, func(d *decoder, k any) any { return d.configMap(k.(*corev1.ConfigMap)) }},
-		{"Secret", reflect.TypeFor[corev1.Secret](), secretFields, func(d *decoder, k any) any { return d.secret(k.(*corev1.Secret)) }},
+		{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), ConfigMapForm.fields, func(d *decoder, k any) any { return configMap(k.(*corev1.ConfigMap)) }},
+		{"Secret", reflect.TypeFor[corev1.Secret](), SecretForm.fields, func(d *decoder, k any) any { return secret(k.(*corev1.Secret)) }},
 		{"PodDisruptionBudget", reflect.TypeFor[policyv1.PodDisruptionBudget](), budgetFields, func(d *decoder, k any) any { return d.budget(k.(*policyv1.PodDisruptionBudget)) }},
 	} {
 		for _, ignore := range []bool{false, true} {
@@ -432,7 +432,7 @@ func zeroLeaves(v reflect.Value) {
 func TestEveryFieldOfTheTableExistsInKubernetes(t *testing.T) {
 	for root, fields := range map[reflect.Type]fieldUses{
 		reflect.TypeFor[corev1.Pod](): podFields, reflect.TypeFor[appsv1.Deployment](): deploymentFields, reflect.TypeFor[corev1.List](): listFields,
-		reflect.TypeFor[corev1.Service](): serviceFields, reflect.TypeFor[corev1.ConfigMap](): configMapFields, reflect.TypeFor[corev1.Secret](): secretFields,
+		reflect.TypeFor[corev1.Service](): serviceFields, reflect.TypeFor[corev1.ConfigMap](): ConfigMapForm.fields, reflect.TypeFor[corev1.Secret](): SecretForm.fields,
 	} {
 		for path := range fields {
 			at := root

@@ -30,8 +30,8 @@ var known = []struct {
 	{"Deployment", reflect.TypeFor[appsv1.Deployment](), deploymentFields},
 	{"Service", reflect.TypeFor[corev1.Service](), serviceFields},
 	{"Endpoints", reflect.TypeFor[corev1.Endpoints](), endpointsFields}, //nolint:staticcheck // deprecated, but manifests use it
-	{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), configMapFields},
-	{"Secret", reflect.TypeFor[corev1.Secret](), secretFields},
+	{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), ConfigMapForm.fields},
+	{"Secret", reflect.TypeFor[corev1.Secret](), SecretForm.fields},
 	{"PodDisruptionBudget", reflect.TypeFor[policyv1.PodDisruptionBudget](), budgetFields},
 }
 

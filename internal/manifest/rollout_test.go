@@ -49,10 +49,10 @@ func TestADeploymentSaysHowItRolls(t *testing.T) {
 		if diff := cmp.Diff(c.bad, got); diff != "" {
 			t.Errorf("%s:\n%s", c.text, diff)
 		}
-		if len(c.bad) > 0 || o.Deployment == nil {
+		if len(c.bad) > 0 || o.Value == nil {
 			continue
 		}
-		s := o.Deployment.Spec
+		s := o.Value.(*spec.Deployment).Spec
 		s.Replicas, s.Selector, s.Template = 0, spec.Selector{}, spec.PodTemplate{}
 		if diff := cmp.Diff(c.want, s); diff != "" {
 			t.Errorf("%s:\n%s", c.text, diff)
@@ -90,15 +90,15 @@ func TestABudgetIsDecoded(t *testing.T) {
 			t.Errorf("%s:\n%s", c.text, diff)
 		}
 		if len(c.bad) > 0 {
-			if o.Budget != nil {
+			if o.Value != nil {
 				t.Errorf("%s: there is a budget in spite of its findings", c.text)
 			}
 			continue
 		}
-		if o.Budget == nil || o.Budget.Namespace != "n" || o.Budget.Labels["x"] != "y" {
-			t.Fatalf("%s: %+v", c.text, o.Budget)
+		if o.Value == nil || o.Value.(*spec.PodDisruptionBudget).Namespace != "n" || o.Value.(*spec.PodDisruptionBudget).Labels["x"] != "y" {
+			t.Fatalf("%s: %+v", c.text, o.Value)
 		}
-		if diff := cmp.Diff(c.want, o.Budget.Spec); diff != "" {
+		if diff := cmp.Diff(c.want, o.Value.(*spec.PodDisruptionBudget).Spec); diff != "" {
 			t.Errorf("%s:\n%s", c.text, diff)
 		}
 	}

@@ -33,7 +33,7 @@ func init() {
 
 // Finding is one error by its path and kind: what it says in words is each side's own.
 type Finding struct {
-	Path string           `json:"path"`
+	Path string         `json:"path"`
 	Kind spec.ErrorKind `json:"kind"`
 	// text is what the side says itself, for people.
 	text string
@@ -91,7 +91,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []Finding, error) {
 	for _, f := range errs {
 		all = append(all, Finding{Path: f.Path, Kind: f.Kind, text: f.String()})
 	}
-	pod := objects[0].Pod
+	pod, _ := objects[0].Value.(*spec.Pod)
 	if pod != nil {
 		spec.DefaultPod(pod)
 	}

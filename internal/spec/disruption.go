@@ -56,8 +56,7 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 // ValidatePodDisruptionBudget finds what is wrong with a budget whose defaults are filled in. A budget of neither bound,
 // which in Kubernetes refuses every eviction, is an error.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
-	c := &checker{}
-	c.meta("metadata", &b.Meta, true)
+	c := &checker{findings: ValidateMeta(&b.Meta, true)}
 	least, most := b.Spec.MinAvailable, b.Spec.MaxUnavailable
 	switch {
 	case least != nil && most != nil:

@@ -29,6 +29,19 @@ type Meta struct {
 	Revision int64
 }
 
+// Object is a pointer to a struct that embeds Meta, such as *Pod.
+type Object interface{ ObjectMeta() *Meta }
+
+// ObjectMeta implements Object.
+func (m *Meta) ObjectMeta() *Meta { return m }
+
+// ValidateMeta checks the name, labels and annotations of an object, and its namespace if namespaced is set.
+func ValidateMeta(m *Meta, namespaced bool) []FieldError {
+	c := &checker{}
+	c.meta("metadata", m, namespaced)
+	return c.findings
+}
+
 // OwnerRef names the workload that an object belongs to; the namespace is the object's own.
 type OwnerRef struct {
 	Kind, Name, UID string

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -55,32 +56,32 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			continue
 		}
 		x := object{source: f.Source, namespace: namespace, name: f.Name, claims: f.Claims, lenient: opts.IgnoreUnsupported}
-		switch {
-		case f.Pod != nil:
-			f.Pod.Namespace = namespace
-			x.kind, x.value = podKind, wire.PodToProto(f.Pod)
-		case f.Deployment != nil:
-			f.Deployment.Namespace = namespace
-			d := wire.DeploymentToProto(f.Deployment)
+		switch v := f.Value.(type) {
+		case *spec.Pod:
+			v.Namespace = namespace
+			x.kind, x.value = podKind, wire.PodToProto(v)
+		case *spec.Deployment:
+			v.Namespace = namespace
+			d := wire.DeploymentToProto(v)
 			if f.AnyReplicas {
 				d.Spec.Replicas = nil
 			}
 			x.kind, x.value = deploymentKind, d
-		case f.Service != nil:
-			f.Service.Namespace = namespace
-			x.kind, x.value = serviceKind, wire.ServiceToProto(f.Service)
-		case f.Endpoints != nil:
-			f.Endpoints.Namespace = namespace
-			x.kind, x.value = endpointsKind, wire.EndpointsToProto(f.Endpoints)
-		case f.ConfigMap != nil:
-			f.ConfigMap.Namespace = namespace
-			x.kind, x.value = configMapKind, wire.ConfigMapToProto(f.ConfigMap)
-		case f.Secret != nil:
-			f.Secret.Namespace = namespace
-			x.kind, x.value = secretKind, wire.SecretToProto(f.Secret)
-		case f.Budget != nil:
-			f.Budget.Namespace = namespace
-			x.kind, x.value = budgetKind, wire.PodDisruptionBudgetToProto(f.Budget, nil)
+		case *spec.Service:
+			v.Namespace = namespace
+			x.kind, x.value = serviceKind, wire.ServiceToProto(v)
+		case *spec.Endpoints:
+			v.Namespace = namespace
+			x.kind, x.value = endpointsKind, wire.EndpointsToProto(v)
+		case *spec.ConfigMap:
+			v.Namespace = namespace
+			x.kind, x.value = configMapKind, wire.ConfigMapToProto(v)
+		case *spec.Secret:
+			v.Namespace = namespace
+			x.kind, x.value = secretKind, wire.SecretToProto(v)
+		case *spec.PodDisruptionBudget:
+			v.Namespace = namespace
+			x.kind, x.value = budgetKind, wire.PodDisruptionBudgetToProto(v, nil)
 		default:
 			continue // a warning has said that there is nothing to store
 		}

@@ -95,27 +95,27 @@ func TestPrintedDeploymentsAndBudgetsAreThoseThatWereApplied(t *testing.T) {
 			if o.Failed() {
 				t.Fatalf("%+v", o)
 			}
-			if o.Budget != nil {
-				spec.DefaultPodDisruptionBudget(o.Budget)
+			if o.Kind == "PodDisruptionBudget" {
+				spec.DefaultPodDisruptionBudget(o.Value.(*spec.PodDisruptionBudget))
 			} else {
-				spec.DefaultDeployment(o.Deployment)
+				spec.DefaultDeployment(o.Value.(*spec.Deployment))
 			}
 		}
 		return objects
 	}
 	for i, o := range decode([]byte(rolling)) {
 		var printed fields
-		if o.Budget != nil {
-			printed = budgetValue(wire.PodDisruptionBudgetToProto(o.Budget, nil)).(fields)
+		if o.Kind == "PodDisruptionBudget" {
+			printed = budgetValue(wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil)).(fields)
 		} else {
-			printed = deploymentValue(wire.DeploymentToProto(o.Deployment)).(fields)
+			printed = deploymentValue(wire.DeploymentToProto(o.Value.(*spec.Deployment))).(fields)
 		}
 		text, err := json.Marshal(printed)
 		if err != nil {
 			t.Fatal(err)
 		}
 		again := decode(text)[0]
-		if diff := cmp.Diff([]any{o.Budget, o.Deployment}, []any{again.Budget, again.Deployment}); diff != "" {
+		if diff := cmp.Diff(o.Value, again.Value); diff != "" {
 			t.Errorf("document %d printed and applied again (-first +again):\n%s\n%s", i+1, diff, text)
 		}
 	}
@@ -126,10 +126,10 @@ func TestPrintedManifestIsTheOneThatWasApplied(t *testing.T) {
 	decode := func(text []byte) *spec.Pod {
 		t.Helper()
 		objects, err := manifest.Decode(text, "test", manifest.Options{KeepClaims: true})
-		if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Pod == nil {
+		if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Value == nil {
 			t.Fatalf("manifest: %v, %+v", err, objects)
 		}
-		p := objects[0].Pod
+		p := objects[0].Value.(*spec.Pod)
 		spec.DefaultPod(p)
 		return p
 	}

@@ -9,6 +9,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -98,7 +99,7 @@ func TestWhereAPodWantsToBeIsShownAsItWasApplied(t *testing.T) {
 		}
 		return &objects[0]
 	}
-	want := read(choosy).Pod
+	want := read(choosy).Value.(*spec.Pod)
 	f := aCluster()
 	f.pods["default/web"].Spec = wire.PodToProto(want).GetSpec()
 	f.pods["default/web"].Node, f.pods["default/web"].Status = "", nil
@@ -110,7 +111,7 @@ func TestWhereAPodWantsToBeIsShownAsItWasApplied(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := read(string(text)).Pod
+	got := read(string(text)).Value.(*spec.Pod)
 	if diff := cmp.Diff(want.Spec.Affinity, got.Spec.Affinity) + cmp.Diff(want.Spec.Tolerations, got.Spec.Tolerations) +
 		cmp.Diff(want.Spec.TopologySpreadConstraints, got.Spec.TopologySpreadConstraints); diff != "" {
 		t.Error(diff)
