@@ -215,7 +215,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		return err
 	}
 	leases, err := lease.New(lease.Config{
-		Dir: dir.Path(), Here: fence.Life{Boot: supervisor.BootID(), Directory: place.Directory, Machine: place.Machine}, Page: func() lease.Page { return keeper.Page() }, Now: supervisor.Boottime,
+		Dir: dir.Path(), Here: fence.Incarnation{Boot: supervisor.BootID(), Directory: place.Directory, Machine: place.Machine}, Page: func() lease.Page { return keeper.Page() }, Now: supervisor.Boottime,
 	}, newInstance)
 	if err != nil {
 		return err

@@ -115,7 +115,7 @@ func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
 
 func TestOnlyAnAnswerOrARefusalSaysAnythingAboutANode(t *testing.T) {
 	answer := func(agent fence.AgentState, supervisors int) membership.GuardSign {
-		return membership.GuardSign{State: membership.GuardAnswered, Answer: fence.GuardAnswer{Agent: agent, Supervisors: supervisors}}
+		return membership.GuardSign{State: membership.GuardAnswered, Answer: fence.GuardStatus{Agent: agent, Supervisors: supervisors}}
 	}
 	for _, c := range []struct {
 		name string

@@ -37,7 +37,7 @@ func guard() (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer := fence.GuardAnswer{BootID: "simulated", Agent: fence.AgentRunning, Supervisors: 1}.String() + "\n"
+	answer := fence.GuardStatus{BootID: "simulated", Agent: fence.AgentRunning, Supervisors: 1}.String() + "\n"
 	go func() { // ends with l
 		for {
 			conn, err := l.Accept()

@@ -122,7 +122,7 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 		a.room = a.maxPods
 	}
 	a.session = session.New(session.Config{
-		Node: node, Life: fence.Life{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeInfo {
+		Node: node, Life: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			facts.MaxPods = a.room

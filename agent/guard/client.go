@@ -22,12 +22,12 @@ import (
 )
 
 const (
-	// askLimit is how long a guard may take to answer before it counts as stuck and is replaced.
-	askLimit = 2 * time.Second
-	// launchLimit is how long a guard may take to be ready.
-	launchLimit = 10 * time.Second
-	// pingEvery is how often Run asks whether the guard still answers.
-	pingEvery = 5 * time.Second
+	// requestTimeout is how long a guard may take to answer before it counts as stuck and is replaced.
+	requestTimeout = 2 * time.Second
+	// launchTimeout is how long a guard may take to be ready.
+	launchTimeout = 10 * time.Second
+	// pingInterval is how often Run asks whether the guard still answers.
+	pingInterval = 5 * time.Second
 )
 
 // Config is what the agent asks of its guard.
@@ -81,12 +81,12 @@ func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 }
 
 func (c *Client) ensure(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, launchLimit)
+	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()
 	for {
 		err := c.connect(ctx)
-		var said *refusedError
-		if err == nil || errors.As(err, &said) {
+		var reply *refusedError
+		if err == nil || errors.As(err, &reply) {
 			return err
 		}
 		// Nobody answers: none runs, or it is stuck and keeps the lock.
@@ -113,9 +113,9 @@ func (e *refusedError) Error() string { return e.text }
 
 // connect registers this agent on a connection that is kept, and takes the page over another.
 func (c *Client) connect(ctx context.Context) error {
-	ask, cancel := context.WithTimeout(ctx, askLimit)
+	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	conn, err := supervisor.Dial(ask, c.cfg.DataDir, supervisor.GuardSocket)
+	conn, err := supervisor.Dial(reqCtx, c.cfg.DataDir, supervisor.GuardSocket)
 	if err != nil {
 		return err
 	}
@@ -128,15 +128,15 @@ func (c *Client) connect(ctx context.Context) error {
 	if c.cfg.Loopback {
 		loopback = "1"
 	}
-	said, err := request(ask, conn, "agent "+strconv.Itoa(me.PID)+" "+strconv.FormatUint(me.StartTime, 10)+" "+loopback+" "+c.cfg.Listen)
+	reply, err := request(reqCtx, conn, "agent "+strconv.Itoa(me.PID)+" "+strconv.FormatUint(me.StartTime, 10)+" "+loopback+" "+c.cfg.Listen)
 	if err != nil {
 		conn.Close()
 		return err
 	}
-	f := strings.Fields(said)
+	f := strings.Fields(reply)
 	if len(f) < 4 {
 		conn.Close()
-		return errors.New("guard: unexpected answer " + strconv.Quote(said))
+		return errors.New("guard: unexpected answer " + strconv.Quote(reply))
 	}
 	pid, e1 := strconv.Atoi(f[0])
 	start, e2 := strconv.ParseUint(f[1], 10, 64)
@@ -144,9 +144,9 @@ func (c *Client) connect(ctx context.Context) error {
 	rec := supervisor.SupervisorRecord{PID: pid, StartTime: start, BootID: supervisor.BootID()}
 	if err := errors.Join(e1, e2, e3); err != nil || !rec.Alive() {
 		conn.Close()
-		return errors.New("guard: unexpected answer " + strconv.Quote(said))
+		return errors.New("guard: unexpected answer " + strconv.Quote(reply))
 	}
-	page, err := supervisor.FetchPage(ask, c.cfg.DataDir)
+	page, err := supervisor.FetchPage(reqCtx, c.cfg.DataDir)
 	if err != nil {
 		conn.Close()
 		return err
@@ -172,16 +172,16 @@ func request(ctx context.Context, conn net.Conn, line string) (string, error) {
 	if _, err := io.WriteString(conn, line+"\n"); err != nil {
 		return "", err
 	}
-	said, err := readLine(conn)
+	reply, err := readLine(conn)
 	if err != nil {
 		return "", err
 	}
-	if text, ok := strings.CutPrefix(said, "error "); ok {
+	if text, ok := strings.CutPrefix(reply, "error "); ok {
 		return "", &refusedError{text}
 	}
-	rest, ok := strings.CutPrefix(said, "ok")
+	rest, ok := strings.CutPrefix(reply, "ok")
 	if !ok {
-		return "", errors.New("guard: unexpected answer " + strconv.Quote(said))
+		return "", errors.New("guard: unexpected answer " + strconv.Quote(reply))
 	}
 	return strings.TrimPrefix(rest, " "), nil
 }
@@ -213,19 +213,19 @@ func (c *Client) launch(ctx context.Context) error {
 	go proc.Wait() // owned by the child's life: reaps it should it end before this process
 	stop := context.AfterFunc(ctx, func() { read.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
-	said, err := io.ReadAll(io.LimitReader(read, maxLine))
+	reply, err := io.ReadAll(io.LimitReader(read, maxLine))
 	switch {
 	case err != nil:
 		proc.Kill()
 		return err
-	case string(said) == "ok":
+	case string(reply) == "ok":
 		return nil
-	case string(said) == errBusy.Error():
+	case string(reply) == errBusy.Error():
 		return errBusy
-	case len(said) == 0:
+	case len(reply) == 0:
 		return errors.New("guard ended at once")
 	}
-	return errors.New(string(said))
+	return errors.New(string(reply))
 }
 
 // Info is what the guard says of itself.
@@ -254,7 +254,7 @@ func (c *Client) Expired(slot int, epoch int64) bool {
 func (c *Client) Run(ctx context.Context) error {
 	pause := 100 * time.Millisecond
 	for outdated := c.outdated(); ; outdated = false {
-		c.attend(ctx, outdated)
+		c.monitor(ctx, outdated)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -278,10 +278,10 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 }
 
-// attend returns when the guard is gone or stuck, or ctx has ended. A guard's end is the end of the connection on which
+// monitor returns when the guard is gone or stuck, or ctx has ended. A guard's end is the end of the connection on which
 // this agent registered. An outdated guard is ended at the first tick: by then the agent has its session, so that the coordinator does
 // not ask for the guard while there is none.
-func (c *Client) attend(ctx context.Context, outdated bool) {
+func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec
 	c.mu.Unlock()
@@ -295,7 +295,7 @@ func (c *Client) attend(ctx context.Context, outdated bool) {
 		conn.SetReadDeadline(time.Unix(1, 0))
 		<-gone
 	}()
-	tick := time.NewTicker(pingEvery)
+	tick := time.NewTicker(pingInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -323,7 +323,7 @@ func (c *Client) outdated() bool {
 }
 
 func (c *Client) ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	conn, err := supervisor.Dial(ctx, c.cfg.DataDir, supervisor.GuardSocket)
 	if err != nil {
@@ -363,24 +363,24 @@ func Stop(ctx context.Context, dataDir string) error {
 }
 
 // Query asks the guard at addr. It is bounded by ctx, and by a second in any case.
-func Query(ctx context.Context, addr string) (fence.GuardAnswer, error) {
+func Query(ctx context.Context, addr string) (fence.GuardStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", addr)
 	if err != nil {
-		return fence.GuardAnswer{}, fmt.Errorf("ask guard %s: %w", addr, err)
+		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	line, err := io.ReadAll(io.LimitReader(conn, fence.MaxGuardAnswer+1))
+	line, err := io.ReadAll(io.LimitReader(conn, fence.MaxGuardStatusBytes+1))
 	if err != nil {
-		return fence.GuardAnswer{}, fmt.Errorf("ask guard %s: %w", addr, err)
+		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
 	}
-	a, err := fence.ParseGuardAnswer(string(line))
+	a, err := fence.ParseGuardStatus(string(line))
 	if err != nil {
-		return fence.GuardAnswer{}, fmt.Errorf("ask guard %s: %w", addr, err)
+		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
 	}
 	return a, nil
 }

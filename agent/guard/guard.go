@@ -30,14 +30,14 @@ const (
 )
 
 const (
-	// linger is how long a guard goes on without agent and supervisors.
-	linger = 30 * time.Second
-	// round is how often it looks at the node.
-	round = time.Second
-	// answerLimit is how long a connection to the port may last. maxAnswers is how many there are at a time: the oldest ones, which have
+	// defaultLinger is how long a guard goes on without agent and supervisors.
+	defaultLinger = 30 * time.Second
+	// checkInterval is how often it looks at the node.
+	checkInterval = time.Second
+	// statusTimeout is how long a connection to the port may last. maxStatusConns is how many there are at a time: the oldest ones, which have
 	// their answers, make room for new ones.
-	answerLimit = 500 * time.Millisecond
-	maxAnswers  = 512
+	statusTimeout  = 500 * time.Millisecond
+	maxStatusConns = 512
 	// maxClients bounds the connections on the socket; more are closed at once. A node has at most 1,000 supervisors,
 	// which hold theirs for a moment each.
 	maxClients = 1100
@@ -54,25 +54,25 @@ type server struct {
 	lock   int
 	page   int
 	mem    *supervisor.MappedPage
-	me     supervisor.SupervisorRecord
+	self   supervisor.SupervisorRecord
 
 	mu     sync.Mutex
 	agent  supervisor.SupervisorRecord
 	listen net.Listener
-	// asked is the address that listen was asked for, which the listener may call by another name.
-	asked  string
-	number int
-	hold   *net.UDPConn
+	// listenAddr is the address that listen was asked for, which the listener may call by another name.
+	listenAddr string
+	number     int
+	numberConn *net.UDPConn
 
-	lineMu sync.Mutex
-	// last is the newest answer on the port, lastAt when the guard began to work it out.
-	last   string
-	lastAt time.Time
+	statusMu sync.Mutex
+	// status is the newest answer on the port, statusAt when the guard began to work it out.
+	status   string
+	statusAt time.Time
 }
 
-// Tiny runs any command of the tiny binary and returns its exit status: the guard, or what supervisor.Main knows. self is
+// RunSupervisorBinary runs any command of the tiny binary and returns its exit status: the guard, or what supervisor.Main knows. self is
 // how this binary is called up to args.
-func Tiny(self, args []string) int {
+func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
 		return Main(args[1:])
@@ -92,7 +92,7 @@ func Main(args []string) int {
 	hup := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM)
 	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT) // a terminal's are not for us
-	s := &server{data: args[0], linger: linger}
+	s := &server{data: args[0], linger: defaultLinger}
 	if len(args) == 3 {
 		d, err := time.ParseDuration(args[2])
 		if err != nil {
@@ -101,7 +101,7 @@ func Main(args []string) int {
 		}
 		s.linger = d
 	}
-	l, err := s.begin(args[1])
+	l, err := s.start(args[1])
 	if err != nil {
 		ready.WriteString(err.Error())
 		return 1
@@ -114,7 +114,7 @@ func Main(args []string) int {
 
 var errBusy = errors.New("busy")
 
-func (s *server) begin(listen string) (*net.UnixListener, error) {
+func (s *server) start(listen string) (*net.UnixListener, error) {
 	unix.Umask(0o077)
 	if err := os.Chdir(s.data); err != nil {
 		return nil, err
@@ -130,8 +130,8 @@ func (s *server) begin(listen string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.me = supervisor.SupervisorRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID(), Version: supervisor.Version}
-	if s.page, err = takePage(supervisors()); err != nil {
+	s.self = supervisor.SupervisorRecord{PID: st.PID, StartTime: st.StartTime, BootID: supervisor.BootID(), Version: supervisor.Version}
+	if s.page, err = openPage(liveSupervisors()); err != nil {
 		return nil, err
 	}
 	if s.mem, err = supervisor.MapPage(s.page); err != nil {
@@ -145,7 +145,7 @@ func (s *server) begin(listen string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l, s.me.Write(guardFile)
+	return l, s.self.Write(guardFile)
 }
 
 // pod is a pod of the data directory with its supervisor, which may be dead.
@@ -154,31 +154,31 @@ type pod struct {
 	sup supervisor.SupervisorRecord
 }
 
-// inventory is what was last read of the data directory.
-type inventory struct {
+// podCache is what was last read of the data directory.
+type podCache struct {
 	pods []pod
-	// changed is when the directory had last changed by then; zero if it has to be read again in any case.
-	changed time.Time
+	// modTime is when the directory had last changed by then; zero if it has to be read again in any case.
+	modTime time.Time
 }
 
-// settled is how long a directory has to be unchanged for the time of its last change to tell whether there was another one.
-const settled = time.Second
+// mtimeGranularity is how long a directory has to be unchanged for the time of its last change to tell whether there was another one.
+const mtimeGranularity = time.Second
 
-// look reads the directory unless nothing in it has changed: a pod that comes, goes, or is made anew changes it.
-func (i *inventory) look() []pod {
+// list reads the directory unless nothing in it has changed: a pod that comes, goes, or is made anew changes it.
+func (i *podCache) list() []pod {
 	now := time.Now()
 	fi, err := os.Stat(podsDir)
 	if err != nil {
-		*i = inventory{}
+		*i = podCache{}
 		return nil
 	}
-	if fi.ModTime().Equal(i.changed) {
+	if fi.ModTime().Equal(i.modTime) {
 		return i.pods
 	}
-	pods, whole := readPods()
-	*i = inventory{pods: pods}
-	if whole && now.Sub(fi.ModTime()) > settled {
-		i.changed = fi.ModTime()
+	pods, complete := readPods()
+	*i = podCache{pods: pods}
+	if complete && now.Sub(fi.ModTime()) > mtimeGranularity {
+		i.modTime = fi.ModTime()
 	}
 	return pods
 }
@@ -186,31 +186,31 @@ func (i *inventory) look() []pod {
 const podsDir = "pods"
 
 // readPods lists the pods; whole is false when one is only being made.
-func readPods() (pods []pod, whole bool) {
+func readPods() (pods []pod, complete bool) {
 	entries, err := os.ReadDir(podsDir)
 	if err != nil {
 		return nil, false
 	}
-	whole = true
+	complete = true
 	for _, e := range entries {
 		dir := filepath.Join(podsDir, e.Name())
 		sup, err := supervisor.ReadSupervisorRecord(dir)
 		if err != nil {
-			whole = false
+			complete = false
 			continue
 		}
 		rec, err := supervisor.ReadPodRecord(dir)
 		if err != nil {
-			whole = false
+			complete = false
 			continue
 		}
 		pods = append(pods, pod{rec, sup})
 	}
-	return pods, whole
+	return pods, complete
 }
 
-// supervisors lists the living ones.
-func supervisors() (alive []supervisor.SupervisorRecord) {
+// liveSupervisors lists the living ones.
+func liveSupervisors() (alive []supervisor.SupervisorRecord) {
 	pods, _ := readPods()
 	for i := range pods {
 		if pods[i].sup.Alive() {
@@ -223,8 +223,8 @@ func supervisors() (alive []supervisor.SupervisorRecord) {
 // watch looks at the node until nobody needs a guard any more.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
-	var known inventory
-	tick := time.NewTicker(min(round, s.linger))
+	var known podCache
+	tick := time.NewTicker(min(checkInterval, s.linger))
 	defer tick.Stop()
 	for {
 		select {
@@ -232,7 +232,7 @@ func (s *server) watch(stop <-chan os.Signal) int {
 			return 0
 		case <-tick.C:
 		}
-		pods := known.look()
+		pods := known.list()
 		s.enforce(pods)
 		s.mu.Lock()
 		agent := s.agent
@@ -248,16 +248,16 @@ func (s *server) watch(stop <-chan os.Signal) int {
 // enforce does for pods without namespaces what the kernel does for others. With a supervisor nearly all of its pod ends, so all of
 // them come first.
 func (s *server) enforce(pods []pod) {
-	var over []*pod
+	var expired []*pod
 	for i := range pods {
 		p := &pods[i]
 		if p.sup.Fence == supervisor.FenceBestEffort && (!p.sup.Alive() || s.mem.Expired(p.FenceSlot, p.Epoch)) {
 			p.sup.Kill()
-			over = append(over, p)
+			expired = append(expired, p)
 		}
 	}
-	for _, p := range over {
-		supervisor.KillPod(context.Background(), p.PodRecord, round)
+	for _, p := range expired {
+		supervisor.KillPod(context.Background(), p.PodRecord, checkInterval)
 	}
 }
 
@@ -277,7 +277,7 @@ func (s *server) relisten(addr string) error {
 	switch {
 	case err != nil:
 		return err
-	case addr == s.asked || (port == "0" || port == p) && (host == h || host == "" && net.ParseIP(h).IsUnspecified()):
+	case addr == s.listenAddr || (port == "0" || port == p) && (host == h || host == "" && net.ParseIP(h).IsUnspecified()):
 		return nil
 	case port == p: // one address may be part of the other, and then both can't be had at a time
 		old.Close()
@@ -299,14 +299,14 @@ func (s *server) listenLocked(addr string) error {
 	if err != nil {
 		return err
 	}
-	s.listen, s.asked = l, addr
-	go s.answer(l)
+	s.listen, s.listenAddr = l, addr
+	go s.serveStatus(l)
 	return nil
 }
 
-// answer serves the port.
-func (s *server) answer(l net.Listener) {
-	l = (&connlimit.Limit{Total: maxAnswers, Each: 1}).Listener(l)
+// serveStatus serves the port.
+func (s *server) serveStatus(l net.Listener) {
+	l = (&connlimit.Limit{Total: maxStatusConns, Each: 1}).Listener(l)
 	for {
 		c, err := l.Accept()
 		if err != nil {
@@ -316,11 +316,11 @@ func (s *server) answer(l net.Listener) {
 			time.Sleep(50 * time.Millisecond) // out of descriptors
 			continue
 		}
-		asked := time.Now()
+		requested := time.Now()
 		go func() {
 			defer c.Close()
-			c.SetDeadline(asked.Add(answerLimit))
-			io.WriteString(c, s.line(asked))
+			c.SetDeadline(requested.Add(statusTimeout))
+			io.WriteString(c, s.cachedStatus(requested))
 			// What the peer has sent is read before closing, or the answer might be lost in a reset.
 			c.(*connlimit.Conn).Conn.(*net.TCPConn).CloseWrite()
 			var b [512]byte
@@ -333,23 +333,23 @@ func (s *server) answer(l net.Listener) {
 	}
 }
 
-// line returns the answer to a question that came at that time. Questions that come together share one, because the guard reads the records
+// cachedStatus returns the answer to a question that came at that time. Questions that come together share one, because the guard reads the records
 // of all pods for it.
-func (s *server) line(asked time.Time) string {
-	s.lineMu.Lock()
-	defer s.lineMu.Unlock()
-	if !s.lastAt.After(asked) {
-		s.lastAt = time.Now()
-		s.last = s.state()
+func (s *server) cachedStatus(requested time.Time) string {
+	s.statusMu.Lock()
+	defer s.statusMu.Unlock()
+	if !s.statusAt.After(requested) {
+		s.statusAt = time.Now()
+		s.status = s.readStatus()
 	}
-	return s.last
+	return s.status
 }
 
-func (s *server) state() string {
+func (s *server) readStatus() string {
 	s.mu.Lock()
 	agent := s.agent
 	s.mu.Unlock()
-	a := fence.GuardAnswer{BootID: supervisor.BootID(), Agent: fence.AgentDead, Supervisors: len(supervisors())}
+	a := fence.GuardStatus{BootID: supervisor.BootID(), Agent: fence.AgentDead, Supervisors: len(liveSupervisors())}
 	switch {
 	case !agent.Alive():
 	case agent.Stopped():
@@ -432,12 +432,12 @@ func (s *server) register(pid, start string, loopback bool, listen string) (stri
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.agent = agent
-	if loopback && s.hold == nil {
+	if loopback && s.numberConn == nil {
 		if err := s.takeNumberLocked(); err != nil {
 			return "", err
 		}
 	}
-	return "ok " + pidText(s.me) + " " + s.listen.Addr().String() + " " + strconv.Itoa(s.number), nil
+	return "ok " + pidText(s.self) + " " + s.listen.Addr().String() + " " + strconv.Itoa(s.number), nil
 }
 
 func pidText(r supervisor.SupervisorRecord) string {
@@ -466,7 +466,7 @@ func (s *server) takeNumberLocked() error {
 			c.Close()
 			return err
 		}
-		s.hold, s.number = c, n
+		s.numberConn, s.number = c, n
 		return nil
 	}
 	return errors.New("no node number from 1 to " + strconv.Itoa(MaxNode) + " is free: " + last.Error())

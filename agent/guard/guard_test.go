@@ -105,32 +105,32 @@ func TestAnswerSaysWhatLives(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := ensure(t, dir)
-	ask := func() fence.GuardAnswer {
+	reqCtx := func() fence.GuardStatus {
 		a, err := guard.Query(t.Context(), c.Info().Addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return a
 	}
-	if got := ask(); got.Agent != fence.AgentRunning || got.Supervisors != 0 || got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
+	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 0 || got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
 		t.Errorf("got %+v", got)
 	}
 	// A sleep stands in for a supervisor, and another for the agent.
 	sup, agent := sleeper(t), sleeper(t)
 	record(t, dir, "a-1", sup)
 	register(t, dir, agent)
-	if got := ask(); got.Agent != fence.AgentRunning || got.Supervisors != 1 {
+	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 1 {
 		t.Errorf("got %+v, want running and 1", got)
 	}
 	if err := agent.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the agent's stop", func() bool { return ask().Agent == fence.AgentStopped })
+	until(t, "the agent's stop", func() bool { return reqCtx().Agent == fence.AgentStopped })
 	agent.Process.Kill()
 	agent.Wait()
 	sup.Process.Kill()
 	sup.Wait()
-	if got := ask(); got.Agent != fence.AgentDead || got.Supervisors != 0 {
+	if got := reqCtx(); got.Agent != fence.AgentDead || got.Supervisors != 0 {
 		t.Errorf("got %+v, want dead and 0", got)
 	}
 }
@@ -175,12 +175,12 @@ func register(t *testing.T, dir string, proc *exec.Cmd) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := talk(t, dir, "agent "+strconv.Itoa(st.PID)+" "+strconv.FormatUint(st.StartTime, 10)+" 0 127.0.0.1:0"); !strings.HasPrefix(got, "ok ") {
+	if got := roundTrip(t, dir, "agent "+strconv.Itoa(st.PID)+" "+strconv.FormatUint(st.StartTime, 10)+" 0 127.0.0.1:0"); !strings.HasPrefix(got, "ok ") {
 		t.Fatalf("guard says %q", got)
 	}
 }
 
-func talk(t *testing.T, dir, line string) string {
+func roundTrip(t *testing.T, dir, line string) string {
 	t.Helper()
 	conn, err := supervisor.Dial(t.Context(), dir, supervisor.GuardSocket)
 	if err != nil {
@@ -211,7 +211,7 @@ func TestNonsenseOnTheSocketIsAnError(t *testing.T) {
 		{strings.Repeat("x", 2000), ""},
 		{"ping", "ok\n"},
 	} {
-		if got := talk(t, dir, tc.line); got != tc.want {
+		if got := roundTrip(t, dir, tc.line); got != tc.want {
 			t.Errorf("%.20s: got %q, want %q", tc.line, got, tc.want)
 		}
 	}
@@ -230,7 +230,7 @@ func TestPortAnswersWhateverIsSentAndCloses(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := io.ReadAll(conn)
-		if _, perr := fence.ParseGuardAnswer(string(got)); err != nil || perr != nil {
+		if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 			t.Errorf("sent %.10q: got %q, %v, %v", sent, got, err, perr)
 		}
 		conn.Close()
@@ -254,7 +254,7 @@ func TestIdleConnectionsDoNotDelayAnAnswer(t *testing.T) {
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(5 * time.Second)) // ample for a busy machine; waiting for the others to end would take longer
 	got, err := io.ReadAll(conn)
-	if _, perr := fence.ParseGuardAnswer(string(got)); err != nil || perr != nil {
+	if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 		t.Errorf("got %q, %v, %v", got, err, perr)
 	}
 }
@@ -342,14 +342,14 @@ func pageHolder(t *testing.T, dir string) {
 	record(t, dir, "holder-1", &exec.Cmd{Process: self})
 }
 
-// halt stops a process. The signal is one thread's to take, which on a busy machine may be a while: until then the others go on,
+// suspend stops a process. The signal is one thread's to take, which on a busy machine may be a while: until then the others go on,
 // and answer.
-func halt(t *testing.T, pid int) {
+func suspend(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	goes := func() bool {
+	running := func() bool {
 		tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 		return err != nil || len(tasks) == 0 || slices.ContainsFunc(tasks, func(f string) bool {
 			b, err := os.ReadFile(f)
@@ -357,7 +357,7 @@ func halt(t *testing.T, pid int) {
 			return err != nil || !strings.HasPrefix(state, "T")
 		})
 	}
-	for end := time.Now().Add(10 * time.Second); goes(); {
+	for end := time.Now().Add(10 * time.Second); running(); {
 		if time.Now().After(end) {
 			t.Fatal("it does not stop")
 		}
@@ -370,7 +370,7 @@ func TestStuckGuardIsReplaced(t *testing.T) {
 	dir := t.TempDir()
 	ensure(t, dir)
 	stuck := identity(t, dir)
-	halt(t, stuck.PID)
+	suspend(t, stuck.PID)
 	c := ensure(t, dir)
 	if c.Info().PID == stuck.PID || stuck.Alive() {
 		stat, err := supervisor.ReadStat(stuck.PID)

@@ -11,9 +11,9 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// takePage returns the descriptor of the node's page: one that a living supervisor of this data directory holds, or else
+// openPage returns the descriptor of the node's page: one that a living supervisor of this data directory holds, or else
 // a new one.
-func takePage(sups []supervisor.SupervisorRecord) (fd int, err error) {
+func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
 			return fd, nil

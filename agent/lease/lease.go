@@ -50,7 +50,7 @@ type Config struct {
 	// Dir is where the session's number is kept; it exists.
 	Dir string
 	// Here is the boot and the place of the data directory, without an instance.
-	Here fence.Life
+	Here fence.Incarnation
 	// Page returns the page to write to. It is another one after a guard has been replaced while no supervisor lived.
 	Page func() Page
 	// Now reads CLOCK_BOOTTIME.
@@ -70,7 +70,7 @@ type Lease struct {
 	mu      sync.Mutex
 	holder  *fence.Holder
 	session int64
-	life    fence.Life
+	life    fence.Incarnation
 	moved   bool
 	slots   map[fence.Binding]*held
 	taken   [MaxSlots + 1]bool
@@ -114,7 +114,7 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 		if err := json.Unmarshal(b, &id); err != nil || id.Instance == "" || id.Session < 0 {
 			return nil, fmt.Errorf("%s is damaged: a session number that may have been used must not be used again; remove the data directory to start over", l.path())
 		}
-		l.moved = cfg.Here.Elsewhere(fence.Life{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
+		l.moved = cfg.Here.DifferentDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}
 	if err != nil || l.moved {
 		l.life.Instance = newInstance()
@@ -127,7 +127,7 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 }
 
 // Life is the instance, which was made with the data directory where it is now, in this boot.
-func (l *Lease) Life() fence.Life { return l.life }
+func (l *Lease) Life() fence.Incarnation { return l.life }
 
 // Moved reports whether the data directory was elsewhere when it was last used.
 func (l *Lease) Moved() bool { return l.moved }
@@ -319,5 +319,5 @@ func (l *Lease) Longest() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.cfg.Now()
-	return max(0, l.holder.Longest(now), l.cfg.Page().Latest()-now)
+	return max(0, l.holder.MaxRemaining(now), l.cfg.Page().Latest()-now)
 }

@@ -110,22 +110,22 @@ func TestSessionNumbersRiseAcrossRestartsAndTheInstanceStays(t *testing.T) {
 }
 
 func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
-	here := fence.Life{Boot: "b", Directory: "d", Machine: "m"}
+	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
-		then  fence.Life // zero: an agent that did not say
-		now   fence.Life
+		then  fence.Incarnation // zero: an agent that did not say
+		now   fence.Incarnation
 		moved bool
 	}{
 		{"a restart", here, here, false},
-		{"a reboot", here, fence.Life{Boot: "c", Directory: "e", Machine: "m"}, false},
-		{"an upgrade", fence.Life{}, here, false},
-		{"a copy on this machine", here, fence.Life{Boot: "b", Directory: "copy", Machine: "copy"}, true},
-		{"a copy on another machine", here, fence.Life{Boot: "c", Directory: "d", Machine: "copy"}, true},
+		{"a reboot", here, fence.Incarnation{Boot: "c", Directory: "e", Machine: "m"}, false},
+		{"an upgrade", fence.Incarnation{}, here, false},
+		{"a copy on this machine", here, fence.Incarnation{Boot: "b", Directory: "copy", Machine: "copy"}, true},
+		{"a copy on another machine", here, fence.Incarnation{Boot: "c", Directory: "d", Machine: "copy"}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := t.TempDir()
-			life := func(here fence.Life, instance string) *Lease {
+			life := func(here fence.Incarnation, instance string) *Lease {
 				l, err := New(Config{Dir: dir, Here: here}, func() string { return instance })
 				if err != nil {
 					t.Fatal(err)

@@ -175,7 +175,7 @@ type Welcome struct {
 // Config is who the agent is.
 type Config struct {
 	Node, Version string
-	Life          fence.Life
+	Life          fence.Incarnation
 	// Facts returns what is true of the node now.
 	Facts func() spec.NodeInfo
 	// FactsChanged is signalled when Facts returns something else than before. May be nil.

@@ -255,7 +255,7 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 		agentv1.RegisterAgentServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
 		w.s = New(Config{
-			Node: "node-1", Life: fence.Life{Instance: "i", Boot: "b"}, Version: "1.2.3",
+			Node: "node-1", Life: fence.Incarnation{Instance: "i", Boot: "b"}, Version: "1.2.3",
 			Facts: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
 			Dial: func(context.Context) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),

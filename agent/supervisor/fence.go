@@ -61,7 +61,7 @@ func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for {
-		switch step := f.steps.Next(Boottime(), f.deadline()); step.Do {
+		switch step := f.steps.Next(Boottime(), f.deadline()); step.Action {
 		case fence.Publish:
 			f.page.publish(f.pod.rec.FenceSlot, step.At)
 		case fence.Arm:
@@ -93,10 +93,10 @@ func (f *podFence) run() {
 		if err != nil { // what is armed is not known any more
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
-		if step.Do == fence.Term {
+		if step.Action == fence.Term {
 			break
 		}
-		time.Sleep(step.Again - Boottime())
+		time.Sleep(step.Until - Boottime())
 	}
 	p := f.pod
 	p.mu.Lock()

@@ -12,4 +12,4 @@ import (
 // A container's init dies with the thread that started it, so that must be the main thread.
 func init() { runtime.LockOSThread() }
 
-func main() { os.Exit(guard.Tiny(os.Args[:1], os.Args[1:])) }
+func main() { os.Exit(guard.RunSupervisorBinary(os.Args[:1], os.Args[1:])) }

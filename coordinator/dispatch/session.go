@@ -134,7 +134,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 
 	opened, err := d.deps.Leases.Open(ctx, lease.Hello{
 		Node: hello.GetNode(),
-		Hello: fence.Hello{Session: hello.GetSession(), Life: fence.Life{
+		Hello: fence.Hello{Session: hello.GetSession(), Incarnation: fence.Incarnation{
 			Instance: hello.GetInstance(), Boot: hello.GetBootId(), Directory: hello.GetDirectory(), Machine: hello.GetMachine(),
 		}},
 	})

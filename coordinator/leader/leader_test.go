@@ -421,7 +421,7 @@ func TestTheWaitForASealedLeaseCountsFromTheViewThatHasIt(t *testing.T) {
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
 		synctest.Wait()
 		term.pass(woke, 0, false)
-		if left, ok := term.sealers["n0"].Left(w.now()); !ok || left != 4*time.Second {
+		if left, ok := term.sealers["n0"].Remaining(w.now()); !ok || left != 4*time.Second {
 			t.Errorf("%v left, want 4s", left)
 		}
 	})

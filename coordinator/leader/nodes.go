@@ -188,7 +188,7 @@ func (t *terms) look(now, late time.Duration) failover.Input {
 			t.sealers[n.Name] = sealer
 		}
 		if n.Lease != nil {
-			sealer.See(now, lease.Record(n.Lease), n.LeaseRevision)
+			sealer.Observe(now, lease.Record(n.Lease), n.LeaseRevision)
 		} else {
 			sealer.Missing()
 		}
@@ -338,7 +338,7 @@ func (t *terms) seal(now time.Duration, nodes []*fleet.Node, perNode map[string]
 	var txns []store.Txn
 	for _, n := range nodes {
 		sealer := t.sealers[n.Name]
-		if left, ok := sealer.Left(now); ok {
+		if left, ok := sealer.Remaining(now); ok {
 			recheck = min(recheck, now+left)
 		}
 		if t.restoring || t.plan.Leave[n.Name] == "" || !t.hasFenced(perNode[n.Name]) {

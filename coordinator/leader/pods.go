@@ -105,7 +105,7 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 	why := p.StayReason()
 	switch is := p.Binding.Class; {
 	case is == spec.Fenced && (why == "" || accepted || p.Deleting()):
-		revision, ok := t.sealers[p.Node()].Over(now)
+		revision, ok := t.sealers[p.Node()].Expired(now)
 		with.If = []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: p.Node()}, Revision: revision}}
 		return with, ok
 	case accepted:

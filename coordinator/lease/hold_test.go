@@ -33,7 +33,7 @@ func TestAHoldWaitsForAnAcknowledgementWithIt(t *testing.T) {
 			t.Fatalf("%d nodes are said to have it, and none was told", n)
 		default:
 		}
-		if got := b.renew(1, 0); got != fence.HoldTTL {
+		if got := b.renew(1, 0); got != fence.ShutdownTTL {
 			t.Errorf("acknowledged with %v", got)
 		}
 		begin := time.Now()
@@ -62,7 +62,7 @@ func TestOnlyWhatMayHaveBeenAcknowledgedWithTheHoldIsHeld(t *testing.T) {
 	}{
 		{"the session ended before", nil, ttl},
 		{"the session ends with the coordinator's", func(b *bench) { b.Closed("n1", 1) }, ttl},
-		{"the session ends after a renewal", func(b *bench) { b.renew(1, 0); b.Closed("n1", 1) }, fence.HoldTTL},
+		{"the session ends after a renewal", func(b *bench) { b.renew(1, 0); b.Closed("n1", 1) }, fence.ShutdownTTL},
 	} {
 		bubble(t, func(b *bench) {
 			b.open(hello(1))

@@ -23,7 +23,7 @@ import (
 var (
 	ErrNodeNameTaken = fence.ErrNameTaken
 	ErrSessionStale  = fence.ErrStale
-	ErrBarred        = fence.ErrBarred
+	ErrBarred        = fence.ErrQuarantined
 	ErrSealed        = fence.ErrNotOpen
 	// ErrSeveral means that a lease was written by one of several coordinators, which count how certain they are.
 	ErrSeveral = errors.New("lease of a cluster with several coordinators: not built yet")
@@ -78,7 +78,7 @@ type Sign struct {
 // slot is one node. Its mutex is the critical section of the protocol: nothing in it waits.
 type slot struct {
 	mu       sync.Mutex
-	owner    *fence.Owner
+	owner    *fence.Grantor
 	up       int64 // the session that is up; 0 for none
 	heard    time.Duration
 	known    bool
@@ -127,9 +127,9 @@ func Record(l *spec.NodeLease) fence.Record {
 		return fence.Record{}
 	}
 	return fence.Record{
-		State: fence.State(l.State), Owner: l.Grantor, Session: l.Session,
-		Life: fence.Life{Instance: l.Instance, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine},
-		TTL:  l.TTL, Remaining: l.Remaining, Barred: l.Quarantined,
+		State: fence.State(l.State), Grantor: l.Grantor, Session: l.Session,
+		Incarnation: fence.Incarnation{Instance: l.Instance, Boot: l.Boot, Directory: l.Directory, Machine: l.Machine},
+		TTL:         l.TTL, Remaining: l.Remaining, Quarantined: l.Quarantined,
 	}
 }
 
@@ -137,9 +137,9 @@ func Record(l *spec.NodeLease) fence.Record {
 // certainty counts nothing.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
-		State: spec.LeaseState(r.State), Grantor: r.Owner, Session: r.Session,
+		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
 		Instance: r.Instance, Boot: r.Boot, Directory: r.Directory, Machine: r.Machine,
-		TTL: r.TTL, Remaining: r.Remaining, Quarantined: r.Barred,
+		TTL: r.TTL, Remaining: r.Remaining, Quarantined: r.Quarantined,
 	}
 }
 
@@ -150,7 +150,7 @@ func (l *Leases) slot(node string) *slot {
 	s := l.slots[node]
 	if s == nil {
 		rec, revision, _ := store.Get[*spec.NodeLease](l.cache.View(), key(node))
-		s = &slot{owner: fence.NewOwner(l.cfg.Owner, l.cfg.TTL, Record(rec), revision, l.start, l.cfg.Now())}
+		s = &slot{owner: fence.NewGrantor(l.cfg.Owner, l.cfg.TTL, Record(rec), revision, l.start, l.cfg.Now())}
 		l.slots[node] = s
 	}
 	return s
@@ -174,7 +174,7 @@ func (l *Leases) read(ctx context.Context, node string, s *slot) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.owner.See(l.cfg.Now(), Record(stored), rec.Revision)
+	s.owner.Observe(l.cfg.Now(), Record(stored), rec.Revision)
 	return nil
 }
 
@@ -206,7 +206,7 @@ func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 		if err := l.up(ctx, h, s, heard, rec, opened); err != nil {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, err)
 		}
-		return Opened{Revision: opened, TTL: rec.TTL, RenewEvery: fence.RenewEvery(l.cfg.TTL)}, nil
+		return Opened{Revision: opened, TTL: rec.TTL, RenewEvery: fence.RenewInterval(l.cfg.TTL)}, nil
 	}
 }
 
@@ -261,7 +261,7 @@ func (l *Leases) Renew(node string, session int64, _ uint64, held bool, longest 
 	if held {
 		s.heard, s.known = now, true
 	}
-	if rec, ok := s.owner.Lower(longest); ok && s.lower == nil {
+	if rec, ok := s.owner.LowerTTL(longest); ok && s.lower == nil {
 		_, revision := s.owner.Record()
 		s.lower = &lowered{rec, revision}
 		l.signal()
@@ -363,7 +363,7 @@ func (l *Leases) see(ctx context.Context, r *store.Record) {
 	s := l.slot(node)
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		s.owner.See(l.cfg.Now(), Record(r.Value.(*spec.NodeLease)), r.Revision)
+		s.owner.Observe(l.cfg.Now(), Record(r.Value.(*spec.NodeLease)), r.Revision)
 		rec, ok := s.owner.Seal(l.cfg.Now())
 		_, revision := s.owner.Record()
 		s.mu.Unlock()
@@ -376,7 +376,7 @@ func (l *Leases) see(ctx context.Context, r *store.Record) {
 			s.mu.Lock()
 			s.owner.Written(l.cfg.Now(), rec, rev)
 			s.mu.Unlock()
-			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Barred)
+			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Quarantined)
 			return
 		case errors.Is(err, store.ErrConflict):
 			return // a newer record comes through the watch
@@ -465,7 +465,7 @@ func (l *Leases) Hold(ctx context.Context) int {
 func (l *Leases) holdOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
-		rec, ok := s.owner.Hold()
+		rec, ok := s.owner.Extend()
 		_, revision := s.owner.Record()
 		ok = ok && s.up != 0
 		s.mu.Unlock()
@@ -493,12 +493,12 @@ func (l *Leases) holdOne(ctx context.Context, node string, s *slot) bool {
 // is taken back.
 func (l *Leases) settled(ctx context.Context, node string, s *slot) (stands, over bool) {
 	s.mu.Lock()
-	stands, over = s.owner.HoldStands(), s.up == 0
+	stands, over = s.owner.ExtensionAcked(), s.up == 0
 	_, revision := s.owner.Record()
 	var rec fence.Record
 	var unhold bool
 	if over {
-		rec, unhold = s.owner.Unhold()
+		rec, unhold = s.owner.CancelExtension()
 	}
 	s.mu.Unlock()
 	if unhold {

@@ -91,10 +91,10 @@ func (b *bench) restart() {
 	synctest.Wait()
 }
 
-func hello(session int64) Hello { return helloOf(session, fence.Life{Instance: "i", Boot: "b"}) }
+func hello(session int64) Hello { return helloOf(session, fence.Incarnation{Instance: "i", Boot: "b"}) }
 
-func helloOf(session int64, life fence.Life) Hello {
-	return Hello{"n1", fence.Hello{Session: session, Life: life}}
+func helloOf(session int64, life fence.Incarnation) Hello {
+	return Hello{"n1", fence.Hello{Session: session, Incarnation: life}}
 }
 
 func (b *bench) open(h Hello) Opened {
@@ -164,8 +164,8 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 			want error
 		}{
 			{hello(3), ErrSessionStale},
-			{helloOf(1, fence.Life{Instance: "other", Boot: "b"}), ErrNodeNameTaken},
-			{helloOf(4, fence.Life{Instance: "i", Boot: "rebooted"}), ErrNodeNameTaken},
+			{helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"}), ErrNodeNameTaken},
+			{helloOf(4, fence.Incarnation{Instance: "i", Boot: "rebooted"}), ErrNodeNameTaken},
 		} {
 			if _, err := b.Open(b.ctx, c.h); !errors.Is(err, c.want) {
 				t.Errorf("%+v: %v, want %v", c.h, err, c.want)
@@ -175,7 +175,7 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 			t.Errorf("an older session renewed: %v", err)
 		}
 		time.Sleep(ttl + fence.Margin(ttl))
-		b.open(helloOf(4, fence.Life{Instance: "i", Boot: "rebooted"}))
+		b.open(helloOf(4, fence.Incarnation{Instance: "i", Boot: "rebooted"}))
 	})
 }
 
@@ -320,20 +320,20 @@ func (b *bench) hold(session int64) (nodes int, last time.Duration) {
 func TestAHoldOutlivesTheRunAndIsTakenBackWhenNothingStandsOnIt(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		if n, last := b.hold(1); n != 1 || last != fence.HoldTTL {
+		if n, last := b.hold(1); n != 1 || last != fence.ShutdownTTL {
 			t.Fatalf("%d nodes hold, acknowledged with %v", n, last)
 		}
 		b.restart()
-		if _, err := b.Open(b.ctx, helloOf(1, fence.Life{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
+		if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
 			t.Errorf("another instance during the hold: %v", err)
 		}
-		if o := b.open(hello(2)); o.TTL != fence.HoldTTL {
+		if o := b.open(hello(2)); o.TTL != fence.ShutdownTTL {
 			t.Errorf("opened with %v", o.TTL)
 		}
 		if got := b.renew(2, time.Minute); got != ttl {
 			t.Errorf("acknowledged with %v", got)
 		}
-		if l, _ := b.stored(); l.TTL != fence.HoldTTL {
+		if l, _ := b.stored(); l.TTL != fence.ShutdownTTL {
 			t.Errorf("taken back with a minute left: %+v", l)
 		}
 		b.renew(2, ttl)
@@ -356,7 +356,7 @@ func TestALoweringThatWaitsDoesNotUndoAHold(t *testing.T) {
 		// The renewal asks for it while its writer is busy; the hold is written first.
 		s := b.slot("n1")
 		s.mu.Lock()
-		rec, ok := s.owner.Lower(0)
+		rec, ok := s.owner.LowerTTL(0)
 		_, revision := s.owner.Record()
 		s.lower = &lowered{rec, revision}
 		s.mu.Unlock()
@@ -367,7 +367,7 @@ func TestALoweringThatWaitsDoesNotUndoAHold(t *testing.T) {
 			t.Fatal("not held")
 		}
 		b.lowerAll(b.ctx)
-		if l, _ := b.stored(); l.TTL != fence.HoldTTL {
+		if l, _ := b.stored(); l.TTL != fence.ShutdownTTL {
 			t.Errorf("stored %+v", l)
 		}
 	})
@@ -384,7 +384,7 @@ func TestAHoldThatLosesARaceIsWrittenOverWhatWon(t *testing.T) {
 			}
 			return commit()
 		})
-		if n, last := b.hold(1); n != 1 || last != fence.HoldTTL {
+		if n, last := b.hold(1); n != 1 || last != fence.ShutdownTTL {
 			t.Errorf("%d nodes hold, acknowledged with %v", n, last)
 		}
 	})
@@ -395,7 +395,7 @@ func TestASessionThatOpensDuringTheHoldIsHeldToo(t *testing.T) {
 		b.open(hello(1))
 		b.hold(1)
 		b.open(hello(2))
-		if got := b.renew(2, 0); got != fence.HoldTTL {
+		if got := b.renew(2, 0); got != fence.ShutdownTTL {
 			t.Errorf("acknowledged with %v", got)
 		}
 	})
@@ -497,7 +497,7 @@ func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 				}
 				b.store.fail = append(b.store.fail, count)
 				write(b)
-				if _, err := b.Open(b.ctx, helloOf(1, fence.Life{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
+				if _, err := b.Open(b.ctx, helloOf(1, fence.Incarnation{Instance: "other", Boot: "b"})); !errors.Is(err, ErrNodeNameTaken) {
 					t.Errorf("another instance: %v", err)
 				}
 				if l, _ := b.stored(); l.State != spec.LeaseOpen || tries > 2 {

@@ -61,7 +61,7 @@ func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, 
 	case len(entries) > 0:
 		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty)
 	}
-	longest := fence.HoldTTL // it may have been stopped in order after the snapshot
+	longest := fence.ShutdownTTL // it may have been stopped in order after the snapshot
 	sum, err := snapshot.Read(file, func(r snapshot.Record) error {
 		if r.Family() == string(store.NodeLeases) {
 			l, err := leaseOf(&r)

@@ -98,7 +98,7 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, e
 	if err != nil {
 		return nil, err
 	}
-	longest := max(s.Longest, ttl, fence.HoldTTL)
+	longest := max(s.Longest, ttl, fence.ShutdownTTL)
 	return &Window{
 		now: now, until: now() + longest + fence.Margin(longest), held: map[binding]bool{}, passed: map[string]bool{}, heard: map[string]bool{},
 	}, nil

@@ -20,21 +20,21 @@ const (
 	MinTTL, MaxTTL = 3 * time.Second, 10 * time.Minute
 	// KillLead is K, how long before its deadline a pod is killed.
 	KillLead = 500 * time.Millisecond
-	// HoldTTL is the T that an orderly stop of a lone coordinator leaves behind.
-	HoldTTL = 2 * time.Minute
-	// BarWindow is the time within which two seals that re-opens have undone make the third a bar; BarGrace is how long
+	// ShutdownTTL is the T that an orderly stop of a lone coordinator leaves behind.
+	ShutdownTTL = 2 * time.Minute
+	// QuarantineWindow is the time within which two seals that re-opens have undone make the third a bar; QuarantineGrace is how long
 	// after its wait a barred node is still kept out, for the moves.
-	BarWindow, BarGrace = 2 * time.Minute, 5 * time.Second
-	// BootTime is the least time between the last renewal of one boot and the first session of the next one. An agent that renewed more
+	QuarantineWindow, QuarantineGrace = 2 * time.Minute, 5 * time.Second
+	// MinRebootTime is the least time between the last renewal of one boot and the first session of the next one. An agent that renewed more
 	// recently still lives, and the newcomer is a copy of its whole machine.
-	BootTime = 3 * time.Second
+	MinRebootTime = 3 * time.Second
 )
 
 // Margin is M: what different clock rates, up to 10 %, can make of a T, and a pause of a hypervisor up to a third of it.
 func Margin(ttl time.Duration) time.Duration { return max(time.Second, ttl/5) }
 
-// RenewEvery is how often an agent renews.
-func RenewEvery(ttl time.Duration) time.Duration { return min(time.Second, ttl/5) }
+// RenewInterval is how often an agent renews.
+func RenewInterval(ttl time.Duration) time.Duration { return min(time.Second, ttl/5) }
 
 // CheckTTL refuses a T out of bounds.
 func CheckTTL(ttl time.Duration) error {
@@ -54,8 +54,8 @@ const (
 	Sealed  State = "sealed"
 )
 
-// Life is one agent's data directory during one boot of its machine.
-type Life struct {
+// Incarnation is one agent's data directory during one boot of its machine.
+type Incarnation struct {
 	// Instance is the id that was made with the data directory. A copy may have it, too.
 	Instance string
 	Boot     string
@@ -65,12 +65,12 @@ type Life struct {
 }
 
 // Same reports whether m is the same life: what runs under one is known to the other.
-func (l Life) Same(m Life) bool {
-	return l.Instance == m.Instance && l.Boot == m.Boot && !l.Elsewhere(m)
+func (l Incarnation) Same(m Incarnation) bool {
+	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
 
-// Elsewhere reports whether the data directory of m certainly is another one than that of l, so that one is a copy of the other.
-func (l Life) Elsewhere(m Life) bool {
+// DifferentDir reports whether the data directory of m certainly is another one than that of l, so that one is a copy of the other.
+func (l Incarnation) DifferentDir(m Incarnation) bool {
 	a, b := l.Machine, m.Machine
 	if l.Boot == m.Boot {
 		a, b = l.Directory, m.Directory
@@ -79,24 +79,24 @@ func (l Life) Elsewhere(m Life) bool {
 }
 
 // EndedBy reports whether m proves that nothing of l runs any more: its machine has booted since.
-func (l Life) EndedBy(m Life) bool {
+func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
 
 // Record is a node's lease as it is stored.
 type Record struct {
 	State State
-	// Owner is one run of a coordinator.
-	Owner string
+	// Grantor is one run of a coordinator.
+	Grantor string
 	// Session and Life are the agent's.
 	Session int64
-	Life
+	Incarnation
 	// TTL is T: no acknowledgement for this session lasts longer.
 	TTL time.Duration
 	// Remaining is what a sealed lease has to wait from the moment it is seen.
 	Remaining time.Duration
-	// Barred keeps every session out until the wait and BarGrace are over.
-	Barred bool
+	// Quarantined keeps every session out until the wait and QuarantineGrace are over.
+	Quarantined bool
 }
 
 // The reasons to refuse a session.
@@ -106,8 +106,8 @@ var (
 		"another data directory; if this data directory is a copy, run only one of the two")
 	// ErrStale means that the session number is not above the last one: an older message, or a copy of the data directory.
 	ErrStale = errors.New("session number is not above the last one")
-	// ErrBarred means that the node is kept out until its pods have moved.
-	ErrBarred = errors.New("node is kept out until its pods have moved")
+	// ErrQuarantined means that the node is kept out until its pods have moved.
+	ErrQuarantined = errors.New("node is kept out until its pods have moved")
 	// ErrNotOpen means that this session's lease is no longer open.
 	ErrNotOpen = errors.New("lease is not open for this session")
 )

@@ -15,8 +15,8 @@ type Holder struct {
 	session int64
 	// sent has when each renewal went out that is not answered yet.
 	sent map[uint64]time.Duration
-	// held is set once this session's full set has come.
-	held     bool
+	// synced is set once this session's full set has come.
+	synced   bool
 	bindings map[Binding]*deadline
 
 	holderFaults
@@ -24,7 +24,7 @@ type Holder struct {
 
 // holderFaults are errors that only tests switch on.
 type holderFaults struct {
-	ackTime, ackBeforeSet, anySession bool
+	ackTime, ackBeforeSync, anySession bool
 }
 
 type deadline struct {
@@ -33,8 +33,8 @@ type deadline struct {
 	session int64
 }
 
-// maxUnanswered bounds the renewals that wait for an answer: older ones are forgotten, and their answers ignored.
-const maxUnanswered = 1024
+// maxUnacked bounds the renewals that wait for an answer: older ones are forgotten, and their answers ignored.
+const maxUnacked = 1024
 
 // NewHolder holds nothing.
 func NewHolder() *Holder {
@@ -43,7 +43,7 @@ func NewHolder() *Holder {
 
 // Begin starts a session: from now on only its messages count.
 func (h *Holder) Begin(session int64) {
-	h.session, h.held = session, false
+	h.session, h.synced = session, false
 	clear(h.sent)
 }
 
@@ -52,9 +52,9 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	if session != h.session {
 		return
 	}
-	if len(h.sent) >= maxUnanswered {
+	if len(h.sent) >= maxUnacked {
 		for k := range h.sent {
-			if k+maxUnanswered <= n {
+			if k+maxUnacked <= n {
 				delete(h.sent, k)
 			}
 		}
@@ -77,12 +77,12 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 	if h.ackTime {
 		at = now
 	}
-	if !h.held && !h.ackBeforeSet {
+	if !h.synced && !h.ackBeforeSync {
 		return nil
 	}
 	var moved []Binding
 	for b, d := range h.bindings {
-		if d.session != session && !h.ackBeforeSet {
+		if d.session != session && !h.ackBeforeSync {
 			continue
 		}
 		if at+ttl != d.at {
@@ -106,7 +106,7 @@ func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 		}
 		d.session = h.session
 	}
-	h.held = h.held || full
+	h.synced = h.synced || full
 }
 
 // Withdraw says that a binding is no longer assigned; what runs of it gets no more time.
@@ -118,7 +118,7 @@ func (h *Holder) Withdraw(session int64, b Binding) {
 
 // Unassigned returns the bindings that this session, whose full set has come, has not assigned.
 func (h *Holder) Unassigned() []Binding {
-	if !h.held {
+	if !h.synced {
 		return nil
 	}
 	var all []Binding
@@ -145,11 +145,11 @@ func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 // Assigned tells whether a binding is assigned in this session and may be started under it.
 func (h *Holder) Assigned(b Binding) bool {
 	d := h.bindings[b]
-	return d != nil && h.held && d.session == h.session
+	return d != nil && h.synced && d.session == h.session
 }
 
-// Longest is the longest time that any binding still has.
-func (h *Holder) Longest(now time.Duration) time.Duration {
+// MaxRemaining is the longest time that any binding still has.
+func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	var longest time.Duration
 	for _, d := range h.bindings {
 		longest = max(longest, d.at-now)

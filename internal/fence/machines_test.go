@@ -10,17 +10,17 @@ import (
 
 const t10 = 10 * time.Second
 
-var webHello = from(1, "i", "b")
+var webHello = newHello(1, "i", "b")
 
-// from is a Hello of an agent that does not say where its data directory is.
-func from(session int64, instance, boot string) Hello {
-	return Hello{Session: session, Life: Life{Instance: instance, Boot: boot}}
+// newHello is a Hello of an agent that does not say where its data directory is.
+func newHello(session int64, instance, boot string) Hello {
+	return Hello{Session: session, Incarnation: Incarnation{Instance: instance, Boot: boot}}
 }
 
 // opened is an owner, begun at 100 s, that has opened session 1 at 101 s, revision 5.
-func opened(t *testing.T) *Owner {
+func opened(t *testing.T) *Grantor {
 	t.Helper()
-	o := NewOwner("run2", t10, Record{}, 0, 100*time.Second, 100*time.Second)
+	o := NewGrantor("run2", t10, Record{}, 0, 100*time.Second, 100*time.Second)
 	rec, err := o.Admit(101*time.Second, webHello)
 	if err != nil || !o.Opened(101*time.Second, rec, 5) {
 		t.Fatalf("session 1 not opened: %v", err)
@@ -45,14 +45,14 @@ func TestMarginAndRenewalFollowTheTTL(t *testing.T) {
 		{10 * time.Second, 2 * time.Second, time.Second},
 		{2 * time.Minute, 24 * time.Second, time.Second},
 	} {
-		if m, e := Margin(c.ttl), RenewEvery(c.ttl); m != c.margin || e != c.every {
+		if m, e := Margin(c.ttl), RenewInterval(c.ttl); m != c.margin || e != c.every {
 			t.Errorf("%v: margin %v, every %v", c.ttl, m, e)
 		}
 	}
 }
 
 func TestOwnerAdmits(t *testing.T) {
-	open := Record{State: Open, Owner: "run1", Session: 7, Life: Life{Instance: "i", Boot: "b"}, TTL: t10}
+	open := Record{State: Open, Grantor: "run1", Session: 7, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}
 	with := func(change func(*Record)) Record {
 		r := open
 		change(&r)
@@ -66,30 +66,30 @@ func TestOwnerAdmits(t *testing.T) {
 		want  error
 	}{
 		{"a node that never had a lease", Record{}, 100 * time.Second, webHello, nil},
-		{"the same life's next session at once", open, 100 * time.Second, from(8, "i", "b"), nil},
-		{"no session number twice", open, 200 * time.Second, from(7, "i", "b"), ErrStale},
-		{"no lower session number of another boot", open, 200 * time.Second, from(6, "i", "c"), ErrStale},
-		{"no other boot while an earlier run's lease may live", open, 111 * time.Second, from(8, "i", "c"), ErrNameTaken},
-		{"another boot when it is over", open, 112 * time.Second, from(8, "i", "c"), nil},
-		{"no other instance while the lease may live", open, 111 * time.Second, from(1, "j", "b"), ErrNameTaken},
-		{"another instance, which numbers again, when it is over", open, 112 * time.Second, from(1, "j", "b"), nil},
-		{"the hold's longer lease is waited for", with(func(r *Record) { r.TTL = HoldTTL }), 243 * time.Second, from(8, "i", "c"), ErrNameTaken},
+		{"the same life's next session at once", open, 100 * time.Second, newHello(8, "i", "b"), nil},
+		{"no session number twice", open, 200 * time.Second, newHello(7, "i", "b"), ErrStale},
+		{"no lower session number of another boot", open, 200 * time.Second, newHello(6, "i", "c"), ErrStale},
+		{"no other boot while an earlier run's lease may live", open, 111 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
+		{"another boot when it is over", open, 112 * time.Second, newHello(8, "i", "c"), nil},
+		{"no other instance while the lease may live", open, 111 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
+		{"another instance, which numbers again, when it is over", open, 112 * time.Second, newHello(1, "j", "b"), nil},
+		{"the hold's longer lease is waited for", with(func(r *Record) { r.TTL = ShutdownTTL }), 243 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
 		{"what remains of a sealed lease is waited for", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
-			103 * time.Second, from(1, "j", "b"), ErrNameTaken},
-		{"and not longer", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, from(1, "j", "b"), nil},
-		{"its own session undoes a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, from(8, "i", "b"), nil},
-		{"but not a bar, for the wait and the moves", with(func(r *Record) { r.State, r.Barred, r.Remaining = Sealed, true, 4*time.Second }),
-			108 * time.Second, from(8, "i", "b"), ErrBarred},
-		{"after which it is let in", with(func(r *Record) { r.State, r.Barred, r.Remaining = Sealed, true, 4*time.Second }),
-			109 * time.Second, from(8, "i", "b"), nil},
+			103 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
+		{"and not longer", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, newHello(1, "j", "b"), nil},
+		{"its own session undoes a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
+		{"but not a bar, for the wait and the moves", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+			108 * time.Second, newHello(8, "i", "b"), ErrQuarantined},
+		{"after which it is let in", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+			109 * time.Second, newHello(8, "i", "b"), nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			o := NewOwner("run2", t10, c.rec, 3, 100*time.Second, 100*time.Second)
+			o := NewGrantor("run2", t10, c.rec, 3, 100*time.Second, 100*time.Second)
 			got, err := o.Admit(c.now, c.hello)
 			if !errors.Is(err, c.want) {
 				t.Fatalf("got %v, want %v", err, c.want)
 			}
-			if err == nil && (got.State != Open || got.Owner != "run2" || got.Session != c.hello.Session || got.Barred || got.Remaining != 0) {
+			if err == nil && (got.State != Open || got.Grantor != "run2" || got.Session != c.hello.Session || got.Quarantined || got.Remaining != 0) {
 				t.Errorf("got %+v", got)
 			}
 		})
@@ -97,43 +97,43 @@ func TestOwnerAdmits(t *testing.T) {
 }
 
 func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing.T) {
-	here := Life{Instance: "i", Boot: "b", Directory: "d", Machine: "m"}
-	with := func(change func(*Life)) Life {
+	here := Incarnation{Instance: "i", Boot: "b", Directory: "d", Machine: "m"}
+	with := func(change func(*Incarnation)) Incarnation {
 		l := here
 		change(&l)
 		return l
 	}
 	for _, c := range []struct {
 		name    string
-		stored  Life
-		next    Life
+		stored  Incarnation
+		next    Incarnation
 		renewed time.Duration // before the Hello; 0: not in this run, which began 3 s before
 		want    error
 	}{
 		{"the same life", here, here, time.Second, nil},
-		{"a copy on the same machine", here, with(func(l *Life) { l.Directory = "copy" }), time.Second, ErrNameTaken},
-		{"a copy on another machine", here, Life{"i", "other", "d", "other"}, 0, ErrNameTaken},
-		{"the next boot of the machine", here, with(func(l *Life) { l.Boot = "c" }), BootTime, nil},
-		{"the next boot, whose device numbers differ", here, with(func(l *Life) { l.Boot, l.Directory = "c", "e" }), BootTime, nil},
-		{"the next boot after a restart of the coordinator", here, with(func(l *Life) { l.Boot = "c" }), 0, nil},
-		{"another boot while the one before renews", here, with(func(l *Life) { l.Boot = "c" }), BootTime - 1, ErrNameTaken},
-		{"another boot of a machine without an id", Life{"i", "b", "d", ""}, Life{"i", "c", "d", ""}, BootTime, ErrNameTaken},
-		{"an upgrade from an agent that did not say where it is", Life{Instance: "i", Boot: "b"}, here, time.Second, nil},
-		{"the way back", here, Life{Instance: "i", Boot: "b"}, time.Second, nil},
+		{"a copy on the same machine", here, with(func(l *Incarnation) { l.Directory = "copy" }), time.Second, ErrNameTaken},
+		{"a copy on another machine", here, Incarnation{"i", "other", "d", "other"}, 0, ErrNameTaken},
+		{"the next boot of the machine", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime, nil},
+		{"the next boot, whose device numbers differ", here, with(func(l *Incarnation) { l.Boot, l.Directory = "c", "e" }), MinRebootTime, nil},
+		{"the next boot after a restart of the coordinator", here, with(func(l *Incarnation) { l.Boot = "c" }), 0, nil},
+		{"another boot while the one before renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
+		{"another boot of a machine without an id", Incarnation{"i", "b", "d", ""}, Incarnation{"i", "c", "d", ""}, MinRebootTime, ErrNameTaken},
+		{"an upgrade from an agent that did not say where it is", Incarnation{Instance: "i", Boot: "b"}, here, time.Second, nil},
+		{"the way back", here, Incarnation{Instance: "i", Boot: "b"}, time.Second, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			const now = 200 * time.Second
-			rec := Record{State: Open, Owner: "run1", Session: 1, Life: c.stored, TTL: HoldTTL}
-			o := NewOwner("run2", t10, rec, 5, now-BootTime, now-BootTime)
+			rec := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: c.stored, TTL: ShutdownTTL}
+			o := NewGrantor("run2", t10, rec, 5, now-MinRebootTime, now-MinRebootTime)
 			if c.renewed != 0 {
-				rec.Owner, rec.TTL = "run2", t10
+				rec.Grantor, rec.TTL = "run2", t10
 				o.Opened(now-c.renewed, rec, 6)
 			}
-			got, err := o.Admit(now, Hello{Session: 2, Life: c.next})
+			got, err := o.Admit(now, Hello{Session: 2, Incarnation: c.next})
 			if !errors.Is(err, c.want) {
 				t.Fatalf("got %v, want %v", err, c.want)
 			}
-			if err == nil && got.Life != c.next {
+			if err == nil && got.Incarnation != c.next {
 				t.Errorf("got %+v", got)
 			}
 			if err == nil && c.next.Boot != c.stored.Boot && got.TTL != t10 {
@@ -145,7 +145,7 @@ func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing
 
 func TestASessionIsNotAcknowledgedAnyMoreOnceAStrangerIsAdmitted(t *testing.T) {
 	o := opened(t)
-	if _, err := o.Admit(113*time.Second, from(1, "j", "b")); err != nil { // 101 s + T + M
+	if _, err := o.Admit(113*time.Second, newHello(1, "j", "b")); err != nil { // 101 s + T + M
 		t.Fatal(err)
 	}
 	// Its record is not written yet.
@@ -157,14 +157,14 @@ func TestASessionIsNotAcknowledgedAnyMoreOnceAStrangerIsAdmitted(t *testing.T) {
 func TestAHoldIsTakenBackOnlyIfNothingWasAcknowledgedWithIt(t *testing.T) {
 	for _, renewed := range []bool{false, true} {
 		o := opened(t)
-		hold, _ := o.Hold()
+		hold, _ := o.Extend()
 		o.Written(103*time.Second, hold, 6)
 		if renewed {
 			if _, err := o.Renew(104*time.Second, 1); err != nil {
 				t.Fatal(err)
 			}
 		}
-		rec, ok := o.Unhold()
+		rec, ok := o.CancelExtension()
 		if ok == renewed || ok && rec.TTL != t10 {
 			t.Fatalf("renewed %v: %+v, %v", renewed, rec, ok)
 		}
@@ -181,7 +181,7 @@ func TestOwnerAnswersASealWithWhatItsLastAcknowledgementLeaves(t *testing.T) {
 	}
 	rec, _ := o.Record()
 	rec.State = Sealing
-	o.See(113*time.Second, rec, 6)
+	o.Observe(113*time.Second, rec, 6)
 	sealed, ok := o.Seal(113 * time.Second)
 	if want := 9 * time.Second; !ok || sealed.State != Sealed || sealed.Remaining != want || sealed.Session != 1 {
 		t.Fatalf("got %+v, want %v left", sealed, want)
@@ -192,23 +192,23 @@ func TestOwnerAnswersASealWithWhatItsLastAcknowledgementLeaves(t *testing.T) {
 }
 
 func TestOwnerAnswersForAnEarlierRunByItsOwnWait(t *testing.T) {
-	rec := Record{State: Sealing, Owner: "run1", Session: 7, TTL: t10}
-	o := NewOwner("run2", t10, rec, 3, 100*time.Second, 104*time.Second)
+	rec := Record{State: Sealing, Grantor: "run1", Session: 7, TTL: t10}
+	o := NewGrantor("run2", t10, rec, 3, 100*time.Second, 104*time.Second)
 	if got, ok := o.Seal(104 * time.Second); !ok || got.Remaining != 8*time.Second {
 		t.Errorf("got %+v", got)
 	}
 }
 
 func TestAnOpenThatWasOvertakenBySealingAcknowledgesNothing(t *testing.T) {
-	o := NewOwner("run2", t10, Record{}, 0, 0, time.Second)
+	o := NewGrantor("run2", t10, Record{}, 0, 0, time.Second)
 	rec, err := o.Admit(time.Second, webHello)
 	if err != nil {
 		t.Fatal(err)
 	}
 	sealing := rec
 	sealing.State = Sealing
-	o.See(2*time.Second, rec, 5)
-	o.See(2*time.Second, sealing, 6)
+	o.Observe(2*time.Second, rec, 5)
+	o.Observe(2*time.Second, sealing, 6)
 	if o.Opened(time.Second, rec, 5) {
 		t.Error("opened")
 	}
@@ -220,21 +220,21 @@ func TestAnOpenThatWasOvertakenBySealingAcknowledgesNothing(t *testing.T) {
 func TestAHoldIsAcknowledgedOnceItIsWritten(t *testing.T) {
 	for _, seenFirst := range []bool{false, true} {
 		o := opened(t)
-		rec, ok := o.Hold()
-		if !ok || rec.TTL != HoldTTL {
+		rec, ok := o.Extend()
+		if !ok || rec.TTL != ShutdownTTL {
 			t.Fatalf("got %+v", rec)
 		}
 		if ttl, _ := o.Renew(102*time.Second, 1); ttl != t10 {
 			t.Errorf("before it was written: %v", ttl)
 		}
 		if seenFirst {
-			o.See(103*time.Second, rec, 6)
+			o.Observe(103*time.Second, rec, 6)
 		}
 		o.Written(103*time.Second, rec, 6)
-		if ttl, err := o.Renew(104*time.Second, 1); err != nil || ttl != HoldTTL {
+		if ttl, err := o.Renew(104*time.Second, 1); err != nil || ttl != ShutdownTTL {
 			t.Errorf("seen first %v: %v %v", seenFirst, ttl, err)
 		}
-		if _, ok := o.Lower(0); ok {
+		if _, ok := o.LowerTTL(0); ok {
 			t.Error("lowered in a session that was acknowledged with it")
 		}
 		if rev, ok := o.Revision(1); !ok || rev != 6 {
@@ -244,63 +244,63 @@ func TestAHoldIsAcknowledgedOnceItIsWritten(t *testing.T) {
 }
 
 func TestAKeptHoldIsLoweredOnlyWhenNothingStandsOnIt(t *testing.T) {
-	old := Record{State: Open, Owner: "run1", Session: 1, Life: Life{Instance: "i", Boot: "b"}, TTL: HoldTTL}
-	o := NewOwner("run2", t10, old, 5, 100*time.Second, 100*time.Second)
-	rec, err := o.Admit(101*time.Second, from(2, "i", "b"))
-	if err != nil || rec.TTL != HoldTTL {
+	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
+	o := NewGrantor("run2", t10, old, 5, 100*time.Second, 100*time.Second)
+	rec, err := o.Admit(101*time.Second, newHello(2, "i", "b"))
+	if err != nil || rec.TTL != ShutdownTTL {
 		t.Fatalf("got %+v, %v: the longer T must be kept", rec, err)
 	}
 	o.Opened(101*time.Second, rec, 6)
 	if ttl, _ := o.Renew(102*time.Second, 2); ttl != t10 {
 		t.Errorf("acknowledged with %v", ttl)
 	}
-	if _, ok := o.Lower(t10 + 1); ok {
+	if _, ok := o.LowerTTL(t10 + 1); ok {
 		t.Error("lowered while a timer stood on it")
 	}
-	low, ok := o.Lower(t10)
+	low, ok := o.LowerTTL(t10)
 	if !ok || low.TTL != t10 {
 		t.Fatalf("not lowered: %+v", low)
 	}
 	o.Written(103*time.Second, low, 7)
 	// A second orderly stop holds again.
-	hold, ok := o.Hold()
+	hold, ok := o.Extend()
 	if !ok {
 		t.Fatal("no second hold")
 	}
 	o.Written(104*time.Second, hold, 8)
-	if ttl, _ := o.Renew(105*time.Second, 2); ttl != HoldTTL {
+	if ttl, _ := o.Renew(105*time.Second, 2); ttl != ShutdownTTL {
 		t.Errorf("second hold acknowledged with %v", ttl)
 	}
 }
 
 func TestAHoldOverAKeptHoldHolds(t *testing.T) {
-	old := Record{State: Open, Owner: "run1", Session: 1, Life: Life{Instance: "i", Boot: "b"}, TTL: HoldTTL}
-	o := NewOwner("run2", t10, old, 5, 0, time.Second)
-	rec, _ := o.Admit(time.Second, from(2, "i", "b"))
+	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
+	o := NewGrantor("run2", t10, old, 5, 0, time.Second)
+	rec, _ := o.Admit(time.Second, newHello(2, "i", "b"))
 	o.Opened(time.Second, rec, 6)
-	hold, _ := o.Hold()
+	hold, _ := o.Extend()
 	o.Written(2*time.Second, hold, 7)
-	if ttl, _ := o.Renew(3*time.Second, 2); ttl != HoldTTL {
+	if ttl, _ := o.Renew(3*time.Second, 2); ttl != ShutdownTTL {
 		t.Errorf("acknowledged with %v", ttl)
 	}
 }
 
 func TestSealerCountsTheWaitFromWhenItSaw(t *testing.T) {
 	var s Sealer
-	s.See(50*time.Second, Record{State: Sealed, Remaining: 8 * time.Second}, 4)
+	s.Observe(50*time.Second, Record{State: Sealed, Remaining: 8 * time.Second}, 4)
 	for now, want := range map[time.Duration]bool{57 * time.Second: false, 58 * time.Second: true} {
-		if rev, ok := s.Over(now); ok != want || ok && rev != 4 {
+		if rev, ok := s.Expired(now); ok != want || ok && rev != 4 {
 			t.Errorf("at %v: %v %d", now, ok, rev)
 		}
 	}
-	if left, ok := s.Left(55 * time.Second); !ok || left != 3*time.Second {
+	if left, ok := s.Remaining(55 * time.Second); !ok || left != 3*time.Second {
 		t.Errorf("left %v %v", left, ok)
 	}
-	if left, ok := s.Left(58 * time.Second); ok {
+	if left, ok := s.Remaining(58 * time.Second); ok {
 		t.Errorf("left %v of what is over", left)
 	}
-	s.See(59*time.Second, Record{State: Open}, 5)
-	if _, ok := s.Over(time.Hour); ok {
+	s.Observe(59*time.Second, Record{State: Open}, 5)
+	if _, ok := s.Expired(time.Hour); ok {
 		t.Error("over after it was opened anew")
 	}
 }
@@ -312,14 +312,14 @@ func TestTheThirdSealOfANodeThatKeepsReopeningIsBarred(t *testing.T) {
 	revision, session, now := int64(5), int64(1), 101*time.Second
 	write := func(rec Record) {
 		revision++
-		o.See(now, rec, revision)
-		s.See(now, rec, revision)
+		o.Observe(now, rec, revision)
+		s.Observe(now, rec, revision)
 	}
 	rec, _ := o.Record()
-	s.See(now, rec, revision)
+	s.Observe(now, rec, revision)
 	for round := 1; round <= 3; round++ {
 		sealing, _, ok := s.Seal(now)
-		if !ok || sealing.Barred != (round == 3) {
+		if !ok || sealing.Quarantined != (round == 3) {
 			t.Fatalf("seal %d: %+v", round, sealing)
 		}
 		write(sealing)
@@ -327,22 +327,22 @@ func TestTheThirdSealOfANodeThatKeepsReopeningIsBarred(t *testing.T) {
 		write(sealed)
 		now += 5 * time.Second
 		session++
-		rec, err := o.Admit(now, from(session, "i", "b"))
+		rec, err := o.Admit(now, newHello(session, "i", "b"))
 		if round < 3 {
 			if err != nil {
 				t.Fatal(err)
 			}
 			revision++
 			o.Opened(now, rec, revision)
-			s.See(now, rec, revision)
+			s.Observe(now, rec, revision)
 			continue
 		}
-		if !errors.Is(err, ErrBarred) {
+		if !errors.Is(err, ErrQuarantined) {
 			t.Fatalf("third: %v", err)
 		}
 	}
 	now += 12 * time.Second
-	if _, ok := s.Over(now); !ok {
+	if _, ok := s.Expired(now); !ok {
 		t.Error("its pods can't move")
 	}
 	if !s.LastChoice(now) {
@@ -351,9 +351,9 @@ func TestTheThirdSealOfANodeThatKeepsReopeningIsBarred(t *testing.T) {
 	// Seals that were undone long ago do not count.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
-		later.See(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
+		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
 	}
-	if rec, _, _ := later.Seal(BarWindow + 5*time.Second); rec.Barred {
+	if rec, _, _ := later.Seal(QuarantineWindow + 5*time.Second); rec.Quarantined {
 		t.Error("barred for old seals")
 	}
 }
@@ -407,10 +407,10 @@ func TestHolderForgetsAnOldSessionsAssignments(t *testing.T) {
 func TestHolderBoundsWhatItRemembersOfRenewals(t *testing.T) {
 	h := NewHolder()
 	h.Begin(1)
-	for n := range uint64(10 * maxUnanswered) {
+	for n := range uint64(10 * maxUnacked) {
 		h.Sent(1, n, time.Duration(n))
 	}
-	if len(h.sent) > maxUnanswered {
+	if len(h.sent) > maxUnacked {
 		t.Errorf("%d are remembered", len(h.sent))
 	}
 }
@@ -418,16 +418,16 @@ func TestHolderBoundsWhatItRemembersOfRenewals(t *testing.T) {
 func TestSupervisorPublishesThenArmsThenLets(t *testing.T) {
 	s := NewSupervisor(30 * time.Second)
 	now := 100 * time.Second
-	if st := s.Next(now, 110*time.Second); st != (Step{Do: Publish, At: 110 * time.Second}) {
+	if st := s.Next(now, 110*time.Second); st != (Step{Action: Publish, At: 110 * time.Second}) {
 		t.Fatalf("first %+v", st)
 	}
 	if s.MayStart(now, 110*time.Second) {
 		t.Error("may start before it is armed")
 	}
-	if st := s.Next(now, 108*time.Second); st != (Step{Do: Arm, At: 108 * time.Second}) {
+	if st := s.Next(now, 108*time.Second); st != (Step{Action: Arm, At: 108 * time.Second}) {
 		t.Fatalf("the page has fallen: %+v", st)
 	}
-	if st := s.Next(now, 108*time.Second); st != (Step{Do: Publish, At: 108 * time.Second}) {
+	if st := s.Next(now, 108*time.Second); st != (Step{Action: Publish, At: 108 * time.Second}) {
 		t.Fatalf("what stands: %+v", st)
 	}
 	if s.MayStart(now, 100500*time.Millisecond) {
@@ -437,20 +437,20 @@ func TestSupervisorPublishesThenArmsThenLets(t *testing.T) {
 		t.Error("may start with a second left, and not with less")
 	}
 	// Half of what is left before SIGTERM, which comes a second before the deadline.
-	if st := s.Next(now, 108*time.Second); st != (Step{Do: Wait, Again: 103500 * time.Millisecond}) {
+	if st := s.Next(now, 108*time.Second); st != (Step{Action: Wait, Until: 103500 * time.Millisecond}) {
 		t.Errorf("%+v", st)
 	}
-	if st := s.Next(107*time.Second, 108*time.Second); st.Do != Term {
+	if st := s.Next(107*time.Second, 108*time.Second); st.Action != Term {
 		t.Errorf("at the end %+v", st)
 	}
-	if st := s.Next(107*time.Second, 120*time.Second); st.Do != Wait || s.MayStart(107*time.Second, 120*time.Second) {
+	if st := s.Next(107*time.Second, 120*time.Second); st.Action != Wait || s.MayStart(107*time.Second, 120*time.Second) {
 		t.Errorf("after the end %+v", st)
 	}
 }
 
 func TestSupervisorRefusesUnderASecond(t *testing.T) {
 	for page, refused := range map[time.Duration]bool{0: true, 100500 * time.Millisecond: true, 101 * time.Second: false} {
-		if st := NewSupervisor(0).Next(100*time.Second, page); (st.Do == Refuse) != refused {
+		if st := NewSupervisor(0).Next(100*time.Second, page); (st.Action == Refuse) != refused {
 			t.Errorf("%v: %+v", page, st)
 		}
 	}
@@ -461,7 +461,7 @@ func TestSupervisorEndsAtOnceWhenItsSlotIsAnothers(t *testing.T) {
 	for range 2 {
 		s.Next(0, t10)
 	}
-	if st := s.Next(time.Second, 0); st != (Step{Do: Arm}) {
+	if st := s.Next(time.Second, 0); st != (Step{Action: Arm}) {
 		t.Errorf("%+v", st)
 	}
 }
@@ -481,7 +481,7 @@ func TestSupervisorNeverArmsWhatIsNotPublishedOrAllowed(t *testing.T) {
 			if armed > 0 && now >= armed-KillLead {
 				return // killed
 			}
-			switch st := s.Next(now, page); st.Do {
+			switch st := s.Next(now, page); st.Action {
 			case Publish:
 				published = st.At
 				if st.At < armed {

@@ -16,8 +16,8 @@ type pageSlot struct {
 // modelNode is a machine with its agent, its supervisors and their kernel.
 type modelNode struct {
 	*machine
-	id       int  // of its lease
-	life     Life // without the boot
+	id       int         // of its lease
+	life     Incarnation // without the boot
 	boot     int
 	session  int64          // on disk
 	stopped  map[int64]bool // on disk
@@ -68,7 +68,7 @@ func (n *modelNode) startAgent() {
 	a := &agent{n: n, holder: NewHolder(), fenced: map[int64]int64{}, slots: map[int64]int{}}
 	a.on = n.machine
 	a.holder.holderFaults = holderFaults{
-		ackTime: n.w.bug == bugAckTime, ackBeforeSet: n.w.bug == bugAckBeforeSet, anySession: n.w.bug == bugOldSessionSet,
+		ackTime: n.w.bug == bugAckTime, ackBeforeSync: n.w.bug == bugAckBeforeSet, anySession: n.w.bug == bugOldSessionSet,
 	}
 	for _, s := range n.sups {
 		a.slots[s.epoch] = s.slot
@@ -119,8 +119,8 @@ func (n *modelNode) deadline(slot int, epoch int64) time.Duration {
 	return n.page[slot].deadline
 }
 
-// say sends something to the coordinator.
-func (a *agent) say(do func(r *run)) {
+// send sends something to the coordinator.
+func (a *agent) send(do func(r *run)) {
 	w := a.n.w
 	if w.chance(w.f.loss) || w.run == nil {
 		return
@@ -129,8 +129,8 @@ func (a *agent) say(do func(r *run)) {
 	w.step(&r.process, w.latency(), func() { do(r) })
 }
 
-// lose ends a session.
-func (a *agent) lose(session int64) {
+// closeSession ends a session.
+func (a *agent) closeSession(session int64) {
 	if session == a.n.session {
 		a.open = false
 	}
@@ -139,16 +139,16 @@ func (a *agent) lose(session int64) {
 // tick is once every renewal's time.
 func (a *agent) tick() {
 	n, w := a.n, a.n.w
-	w.step(&a.process, time.Duration(float64(RenewEvery(w.ttl))/n.rate), a.tick)
+	w.step(&a.process, time.Duration(float64(RenewInterval(w.ttl))/n.rate), a.tick)
 	if !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
 		a.hello()
 	} else {
 		a.renew()
 	}
-	a.pods()
+	a.syncPods()
 	if a.full && a.want.epoch != 0 && n.stopped[a.want.epoch] {
 		session, epoch := n.session, a.want.epoch
-		a.say(func(r *run) { r.status(n, session, epoch) })
+		a.send(func(r *run) { r.status(n, session, epoch) })
 	}
 }
 
@@ -159,7 +159,7 @@ func (a *agent) renew() {
 	a.holder.Sent(session, number, n.clock())
 	// It may take its time from here to the wire.
 	w.step(&a.process, w.between(0, ms), func() {
-		a.say(func(r *run) { r.renew(n, session, number, full, longest) })
+		a.send(func(r *run) { r.renew(n, session, number, full, longest) })
 	})
 }
 
@@ -169,13 +169,13 @@ func (a *agent) hello() {
 	a.open, a.full, a.broken, a.number, a.helloAt = true, false, false, 0, n.clock()
 	a.holder.Begin(n.session)
 	a.holder.Sent(n.session, 0, n.clock())
-	h := Hello{Session: n.session, Life: n.life}
+	h := Hello{Session: n.session, Incarnation: n.life}
 	h.Boot = strconv.Itoa(n.boot)
-	a.say(func(r *run) { r.hello(n, h) })
+	a.send(func(r *run) { r.hello(n, h) })
 }
 
 func (a *agent) longest() time.Duration {
-	longest, now := a.holder.Longest(a.n.clock()), a.n.clock()
+	longest, now := a.holder.MaxRemaining(a.n.clock()), a.n.clock()
 	for i := range a.n.page {
 		longest = max(longest, a.n.page[i].deadline-now)
 		if a.n.w.bug != bugLeftUnarmed {
@@ -192,10 +192,10 @@ func (a *agent) ack(session int64, number uint64, ttl time.Duration) {
 			a.n.page[slot].deadline = at
 		}
 	}
-	a.pods()
+	a.syncPods()
 }
 
-func (a *agent) set(session int64, full bool, is assigned) {
+func (a *agent) assign(session int64, full bool, is assigned) {
 	if session != a.n.session && a.n.w.bug != bugOldSessionSet {
 		return
 	}
@@ -214,7 +214,7 @@ func (a *agent) set(session int64, full bool, is assigned) {
 			delete(a.n.stopped, e)
 		}
 	}
-	a.pods()
+	a.syncPods()
 	a.renew() // at once, so that there is time to start
 }
 
@@ -224,8 +224,8 @@ func (a *agent) committed(_, epoch int64) {
 	}
 }
 
-// pods does what the assignments ask for.
-func (a *agent) pods() {
+// syncPods does what the assignments ask for.
+func (a *agent) syncPods() {
 	n, w := a.n, a.n.w
 	lives := func(epoch int64) bool {
 		return slices.ContainsFunc(n.sups, func(s *sup) bool { return s.epoch == epoch })
@@ -304,14 +304,14 @@ func (s *sup) loop() {
 		w.step(&s.process, time.Duration(w.rng.IntN(2))*w.between(0, 5*ms), func() {
 			s.executing = true
 			w.logf("epoch %d executes on node %d", s.epoch, n.id)
-			w.judge()
+			w.checkSafety()
 		})
 	}
 	const soon = 50 * time.Microsecond
 	if w.chance(w.f.hang * 0.05) {
 		n.hung = max(n.hung, w.now+w.hang())
 	}
-	switch st := s.m.Next(now, page); st.Do {
+	switch st := s.m.Next(now, page); st.Action {
 	case Publish:
 		n.page[s.slot].armed = st.At
 		w.step(&s.process, soon, s.loop)
@@ -326,7 +326,7 @@ func (s *sup) loop() {
 		s.refused = true
 		s.die()
 	case Wait:
-		w.step(&s.process, n.until(st.Again)-w.now, s.loop)
+		w.step(&s.process, n.until(st.Until)-w.now, s.loop)
 	}
 }
 
@@ -340,8 +340,8 @@ func (s *sup) arm(at time.Duration) {
 	check = func() {
 		switch {
 		case s.dead || s.killing || timer != s.timer:
-		case n.still > w.now:
-			w.at(n.still, check)
+		case n.pausedUntil > w.now:
+			w.at(n.pausedUntil, check)
 		case n.clock() < s.killAt:
 			w.at(n.until(s.killAt), check)
 		default:
@@ -362,8 +362,8 @@ func (s *sup) die() {
 	if s.dead {
 		return
 	}
-	if n.still > w.now {
-		w.at(n.still, s.die)
+	if n.pausedUntil > w.now {
+		w.at(n.pausedUntil, s.die)
 		return
 	}
 	w.logf("epoch %d ends on node %d", s.epoch, n.id)

@@ -34,14 +34,14 @@ type run struct {
 	id       string
 	view     snap
 	feedAt   time.Duration
-	owners   [modelNodes]*Owner
+	grantors [modelNodes]*Grantor
 	sealers  [modelNodes]*Sealer
 	conns    [modelNodes]*conn
 	wrong    [modelNodes]bool // the verdict Lost without a reason
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
-	early    bool // bugEarlyHold
+	early    bool // bugEarlyExtension
 	held     [modelNodes]bool
 }
 
@@ -54,15 +54,15 @@ func (w *world) startRun(after time.Duration) {
 		w.run = r
 		w.logf("%s starts", r.id)
 		r.start = r.on.clock()
-		for i := range r.owners {
-			r.owners[i] = NewOwner(r.id, w.ttl, r.view.leases[i], r.view.leaseAt[i], r.start, r.start)
-			r.owners[i].ownerFaults = ownerFaults{
+		for i := range r.grantors {
+			r.grantors[i] = NewGrantor(r.id, w.ttl, r.view.leases[i], r.view.leaseAt[i], r.start, r.start)
+			r.grantors[i].grantorFaults = grantorFaults{
 				noMargin: w.bug == bugMargin, ackAfterSeal: w.bug == bugAckAfterSeal, noRestartWait: w.bug == bugNoRestartWait,
-				unholdStanding: w.bug == bugLostHold,
+				cancelAckedExtension: w.bug == bugLostExtension,
 			}
 		}
 		r.newTerm()
-		r.w.step(&r.process, ms, r.saw)
+		r.w.step(&r.process, ms, r.onWatch)
 		r.w.step(&r.process, 2*ms, r.lead)
 	})
 }
@@ -70,32 +70,32 @@ func (w *world) startRun(after time.Duration) {
 func (r *run) newTerm() {
 	for i := range r.sealers {
 		r.sealers[i] = &Sealer{}
-		r.sealers[i].inherits = r.w.bug == bugInherited
+		r.sealers[i].inheritWait = r.w.bug == bugInherited
 	}
 }
 
-// saw takes in what the watch has brought.
-func (r *run) saw() {
-	for i := range r.owners {
-		r.owners[i].See(r.on.clock(), r.view.leases[i], r.view.leaseAt[i])
-		r.answer(i)
+// onWatch takes in what the watch has brought.
+func (r *run) onWatch() {
+	for i := range r.grantors {
+		r.grantors[i].Observe(r.on.clock(), r.view.leases[i], r.view.leaseAt[i])
+		r.completeSeal(i)
 		r.push(i)
 	}
 }
 
-// answer answers a seal.
-func (r *run) answer(i int) {
-	rec, ok := r.owners[i].Seal(r.on.clock())
+// completeSeal answers a seal.
+func (r *run) completeSeal(i int) {
+	rec, ok := r.grantors[i].Seal(r.on.clock())
 	if !ok {
 		return
 	}
-	_, revision := r.owners[i].Record()
+	_, revision := r.grantors[i].Record()
 	r.writeLease(i, rec, revision, func(rev int64, err error) {
 		switch {
 		case err == nil:
-			r.owners[i].Written(r.on.clock(), rec, rev)
+			r.grantors[i].Written(r.on.clock(), rec, rev)
 		case errors.Is(err, errUnknown):
-			r.w.step(&r.process, 100*ms, func() { r.answer(i) })
+			r.w.step(&r.process, 100*ms, func() { r.completeSeal(i) })
 		}
 	})
 }
@@ -123,8 +123,8 @@ func (r *run) hello(n *modelNode, h Hello) {
 func (r *run) open(n *modelNode, h Hello, heard time.Duration) {
 	s := r.w.db
 	r.w.step(&r.process, r.w.between(ms/10, ms), func() {
-		o := r.owners[n.id]
-		o.See(r.on.clock(), s.leases[n.id], s.leaseAt[n.id])
+		o := r.grantors[n.id]
+		o.Observe(r.on.clock(), s.leases[n.id], s.leaseAt[n.id])
 		rec, err := o.Admit(r.on.clock(), h)
 		if err != nil {
 			r.w.logf("node %d session %d: %v", n.id, h.Session, err)
@@ -144,7 +144,7 @@ func (r *run) open(n *modelNode, h Hello, heard time.Duration) {
 				c := &conn{n: n, session: h.Session, opened: rev}
 				r.conns[n.id] = c
 				if r.w.bug == bugOldSet {
-					r.set(n.id, c, true, &before)
+					r.sendAssignment(n.id, c, true, &before)
 				}
 				r.push(n.id)
 			}
@@ -159,7 +159,7 @@ func (r *run) push(i int) {
 		return
 	}
 	if !c.full || c.sent != r.assigned(i, &r.view) {
-		r.set(i, c, !c.full, &r.view)
+		r.sendAssignment(i, c, !c.full, &r.view)
 	}
 }
 
@@ -170,16 +170,16 @@ func (r *run) assigned(i int, s *snap) assigned {
 	return assigned{s.epoch, s.stop == s.epoch}
 }
 
-func (r *run) set(i int, c *conn, full bool, s *snap) {
+func (r *run) sendAssignment(i int, c *conn, full bool, s *snap) {
 	n := c.n
 	c.full, c.sent = true, r.assigned(i, s)
 	a, session := c.sent, c.session
 	if r.w.chance(r.w.f.loss) { // a stream that loses something is broken
-		r.w.at(r.w.now+r.w.latency(), func() { n.agent.lose(session) })
+		r.w.at(r.w.now+r.w.latency(), func() { n.agent.closeSession(session) })
 		return
 	}
 	agent := n.agent
-	c.stream = append(c.stream, func() { agent.set(session, full, a) })
+	c.stream = append(c.stream, func() { agent.assign(session, full, a) })
 	r.w.step(&agent.process, r.w.latency(), func() { // whichever comes first, they are read in order
 		next := c.stream[0]
 		c.stream = c.stream[1:]
@@ -189,12 +189,12 @@ func (r *run) set(i int, c *conn, full bool, s *snap) {
 
 func (r *run) close(n *modelNode, session int64) {
 	agent := n.agent
-	r.w.step(&agent.process, r.w.latency(), func() { agent.lose(session) })
+	r.w.step(&agent.process, r.w.latency(), func() { agent.closeSession(session) })
 }
 
 // renew is a renewal that has come in.
 func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longest time.Duration) {
-	c, o := r.conns[n.id], r.owners[n.id]
+	c, o := r.conns[n.id], r.grantors[n.id]
 	if c == nil || c.n != n || c.session != session {
 		r.close(n, session)
 		return
@@ -205,14 +205,14 @@ func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longe
 		return
 	}
 	if r.early {
-		ttl = HoldTTL
+		ttl = ShutdownTTL
 	}
 	r.held[n.id] = true
 	if !r.w.chance(r.w.f.loss) {
 		agent := n.agent
 		r.w.step(&agent.process, r.w.latency(), func() { agent.ack(session, number, ttl) })
 	}
-	if rec, ok := o.Lower(longest); ok {
+	if rec, ok := o.LowerTTL(longest); ok {
 		_, revision := o.Record()
 		r.writeLease(n.id, rec, revision, func(rev int64, err error) {
 			if err == nil {
@@ -224,7 +224,7 @@ func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longe
 
 // status is the end of a binding that its holder reports.
 func (r *run) status(n *modelNode, session, epoch int64) {
-	revision, ok := r.owners[n.id].Revision(session)
+	revision, ok := r.grantors[n.id].Revision(session)
 	if !ok {
 		return
 	}
@@ -248,7 +248,7 @@ func (r *run) status(n *modelNode, session, epoch int64) {
 func (r *run) lead() {
 	w := r.w
 	next := w.between(20*ms, 500*ms)
-	if left, ok := r.sealers[r.view.node].Left(r.on.clock()); ok {
+	if left, ok := r.sealers[r.view.node].Remaining(r.on.clock()); ok {
 		next = min(next, r.on.until(r.on.clock()+left)-w.now)
 	}
 	w.step(&r.process, next, r.lead)
@@ -258,11 +258,11 @@ func (r *run) lead() {
 	now := r.on.clock()
 	lost := [modelNodes]bool{}
 	for i := range r.sealers {
-		r.sealers[i].See(now, r.view.leases[i], r.view.leaseAt[i])
+		r.sealers[i].Observe(now, r.view.leases[i], r.view.leaseAt[i])
 		if w.chance(w.f.wrong * 0.1) {
 			r.wrong[i] = !r.wrong[i]
 		}
-		at, ok := r.owners[i].Received()
+		at, ok := r.grantors[i].Received()
 		if !ok {
 			at = r.start
 		}
@@ -330,21 +330,21 @@ func (r *run) lead() {
 			func(s *snap, rev int64) { s.leases[i], s.leaseAt[i] = rec, rev },
 			func(int64, error) {})
 	}
-	if revision, ok := r.sealers[i].Over(now); ok {
+	if revision, ok := r.sealers[i].Expired(now); ok {
 		bind(func(s *snap) bool {
 			return s.epoch == v.epoch && (s.leaseAt[i] == revision || w.bug == bugMoveUnchecked)
 		})
 	}
 }
 
-// hold is an orderly stop.
-func (r *run) hold() {
+// shutDown is an orderly stop.
+func (r *run) shutDown() {
 	w := r.w
 	w.logf("%s stops in order", r.id)
 	r.stopping, r.held = true, [modelNodes]bool{}
-	r.early = w.bug == bugEarlyHold
-	for i, o := range r.owners {
-		rec, ok := o.Hold()
+	r.early = w.bug == bugEarlyExtension
+	for i, o := range r.grantors {
+		rec, ok := o.Extend()
 		if !ok {
 			continue
 		}
@@ -357,11 +357,11 @@ func (r *run) hold() {
 		})
 	}
 	w.step(&r.process, w.between(10*ms, 3*second), func() { // some sessions end before that
-		for i, o := range r.owners {
+		for i, o := range r.grantors {
 			if w.rng.IntN(2) == 0 {
 				continue
 			}
-			if rec, ok := o.Unhold(); ok {
+			if rec, ok := o.CancelExtension(); ok {
 				_, revision := o.Record()
 				r.writeLease(i, rec, revision, func(int64, error) {})
 			}

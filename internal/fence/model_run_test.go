@@ -34,7 +34,7 @@ func TestAFencedNameNeverExecutesTwiceAndComesToRun(t *testing.T) {
 				verdict, _, s := play(seed, noBug, false)
 				if played, steps = played+1, steps+s; verdict != "" {
 					_, trace, _ := play(seed, noBug, true)
-					t.Fatalf("seed %d: %s\n%s", seed, verdict, trail(trace, 60))
+					t.Fatalf("seed %d: %s\n%s", seed, verdict, lastLines(trace, 60))
 				}
 			}
 			t.Logf("%d histories, %d steps", played, steps)
@@ -42,15 +42,15 @@ func TestAFencedNameNeverExecutesTwiceAndComesToRun(t *testing.T) {
 	}
 }
 
-// foundBefore spares the search for the rarest: a seed that no longer finds its bug costs time and nothing else.
-var foundBefore = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyHold: 2973}
+// knownSeeds spares the search for the rarest: a seed that no longer finds its bug costs time and nothing else.
+var knownSeeds = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyExtension: 2973}
 
 func TestEverySeededBugIsCaught(t *testing.T) {
 	for _, b := range []bug{
 		bugMargin, bugAckTime, bugNoSeal, bugAckAfterSeal, bugMoveUnchecked, bugOldSet, bugAckBeforeSet, bugInherited,
 		bugNoRestartWait, bugMonotonic, bugLocalRestart, bugStartUnarmed, bugEpochUnchecked, bugRebound, bugStoppedForgot,
-		bugStartInFlight, bugSealByState, bugLeftUnarmed, bugPublishLate, bugOldSessionSet, bugEarlyHold,
-		bugLostHold, bugCopy, bugCopiedBoot,
+		bugStartInFlight, bugSealByState, bugLeftUnarmed, bugPublishLate, bugOldSessionSet, bugEarlyExtension,
+		bugLostExtension, bugCopy, bugCopiedBoot,
 	} {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
@@ -63,7 +63,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 				t.Logf("caught by history %d: %s", seed, verdict)
 				return true
 			}
-			if caught(foundBefore[b]) {
+			if caught(knownSeeds[b]) {
 				return
 			}
 			for seed := range uint64(60_000) {

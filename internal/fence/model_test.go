@@ -39,8 +39,8 @@ const (
 	bugLeftUnarmed    bug = "left without the armed timer"
 	bugPublishLate    bug = "publish after arming"
 	bugOldSessionSet  bug = "an older session's full set taken"
-	bugEarlyHold      bug = "a hold acknowledged before it is written"
-	bugLostHold       bug = "a hold taken back though it was acknowledged"
+	bugEarlyExtension bug = "a hold acknowledged before it is written"
+	bugLostExtension  bug = "a hold taken back though it was acknowledged"
 	bugCopy           bug = "a copied directory taken for the original"
 	bugCopiedBoot     bug = "a copied machine taken for the next boot"
 )
@@ -98,12 +98,12 @@ func (q *events) pop() event {
 
 // machine has a clock and may stand still. A suspend is counted by its clock, a hypervisor's pause is not.
 type machine struct {
-	w         *world
-	offset    time.Duration
-	rate      float64
-	uncounted time.Duration
-	still     time.Duration // until when it stands still
-	hung      time.Duration // until when no process of muster's runs on it: what it runs for others goes on
+	w           *world
+	offset      time.Duration
+	rate        float64
+	uncounted   time.Duration
+	pausedUntil time.Duration // until when it stands still
+	hung        time.Duration // until when no process of muster's runs on it: what it runs for others goes on
 }
 
 func (m *machine) clock() time.Duration {
@@ -117,16 +117,16 @@ func (m *machine) until(at time.Duration) time.Duration {
 
 // process is something that may be stopped or killed.
 type process struct {
-	on    *machine
-	dead  bool
-	still time.Duration
-	risk  float64 // how much likelier than others it is to be stopped at a step
+	on          *machine
+	dead        bool
+	pausedUntil time.Duration
+	risk        float64 // how much likelier than others it is to be stopped at a step
 }
 
 // faults is what may happen in one history; each history draws its own.
 type modelFaults struct {
-	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, hold, term, reconnect, hang float64
-	lag                                                                                                        time.Duration
+	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
+	lag                                                                                                            time.Duration
 }
 
 // snap is all that is stored.
@@ -185,13 +185,13 @@ func (w *world) step(p *process, d time.Duration, do func()) {
 		if p.dead {
 			return
 		}
-		if until := max(p.still, p.on.still, p.on.hung); until > w.now {
+		if until := max(p.pausedUntil, p.on.pausedUntil, p.on.hung); until > w.now {
 			w.at(until+w.between(time.Microsecond, ms), try) // after the kernel's timers
 			return
 		}
 		if w.chance(w.f.freeze * (1 + p.risk)) {
-			p.still = w.now + w.hang()
-			w.at(p.still, try)
+			p.pausedUntil = w.now + w.hang()
+			w.at(p.pausedUntil, try)
 			return
 		}
 		do()
@@ -201,11 +201,11 @@ func (w *world) step(p *process, d time.Duration, do func()) {
 
 // hang is how long a process is stopped: mostly about as long as a lease, sometimes as long as a hold.
 func (w *world) hang() time.Duration {
-	most := 3 * w.ttl
-	if w.f.hold > 0 && w.rng.IntN(2) == 0 {
-		most = HoldTTL
+	limit := 3 * w.ttl
+	if w.f.shutdown > 0 && w.rng.IntN(2) == 0 {
+		limit = ShutdownTTL
 	}
-	return min(w.between(ms, most), max(0, w.end-w.now))
+	return min(w.between(ms, limit), max(0, w.end-w.now))
 }
 
 // latency is how long a message takes.
@@ -265,16 +265,16 @@ func (w *world) feed() {
 	w.step(&r.process, r.feedAt-w.now, func() {
 		if s.rev > r.view.rev {
 			r.view = s
-			r.saw()
+			r.onWatch()
 		}
 	})
 }
 
-// judge objects when the name executes twice.
-func (w *world) judge() {
+// checkSafety objects when the name executes twice.
+func (w *world) checkSafety() {
 	first := ""
 	for _, n := range w.nodes {
-		if n.still >= w.now {
+		if n.pausedUntil >= w.now {
 			continue // nothing executes on a machine that stands still, or whose kernel is just waking
 		}
 		for _, s := range n.sups {
@@ -316,7 +316,7 @@ func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps 
 			if w.running() && w.now > w.end+2*second {
 				return "", nil, steps
 			}
-			if w.now > w.end+HoldTTL+Margin(HoldTTL)+4*w.ttl+30*second {
+			if w.now > w.end+ShutdownTTL+Margin(ShutdownTTL)+4*w.ttl+30*second {
 				w.failed = fmt.Sprintf("no progress: nothing runs %v after the last fault", w.now-w.end)
 			}
 		}
@@ -327,11 +327,11 @@ func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps 
 func newWorld(seed uint64, b bug, keep bool) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 0x6d7573746572)), bug: b, keep: keep}
 	w.ttl = []time.Duration{3 * second, 3 * second, 5 * second, 10 * second}[w.rng.IntN(4)]
-	some := func(most float64) float64 {
+	some := func(limit float64) float64 {
 		if w.rng.IntN(2) == 0 {
 			return 0
 		}
-		return most * w.rng.Float64()
+		return limit * w.rng.Float64()
 	}
 	w.f = modelFaults{
 		freeze: some(0.01), suspend: some(0.2), pause: some(0.2), reboot: some(0.1), kill: some(0.2), loss: some(0.2),
@@ -339,17 +339,17 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 		lag: time.Duration(some(float64(2 * w.ttl))),
 	}
 	if w.rng.IntN(8) == 0 {
-		w.f.hold = 0.3
+		w.f.shutdown = 0.3
 	}
 	w.end = w.between(15*second, 45*second)
-	if w.f.hold > 0 {
+	if w.f.shutdown > 0 {
 		w.end += 60 * second
 	}
 	w.coord = w.newMachine()
 	w.db.rev = 10
 	for i := range modelNodes {
 		n := &modelNode{machine: w.newMachine(), id: i, stopped: map[int64]bool{}}
-		n.life = Life{Instance: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
+		n.life = Incarnation{Instance: fmt.Sprint("i", i), Directory: fmt.Sprint("d", i), Machine: fmt.Sprint("m", i)}
 		w.nodes = append(w.nodes, n)
 		n.startAgent()
 	}
@@ -365,10 +365,10 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 func (w *world) copyNode() {
 	of := w.nodes[w.rng.IntN(modelNodes)]
 	n := &modelNode{machine: w.newMachine(), id: of.id, session: of.session, stopped: maps.Clone(of.stopped)}
-	n.life = Life{Instance: of.life.Instance, Directory: "copy", Machine: "copy"}
+	n.life = Incarnation{Instance: of.life.Instance, Directory: "copy", Machine: "copy"}
 	switch {
 	case w.bug == bugCopy:
-		n.life, n.boot = Life{Instance: of.life.Instance}, of.boot
+		n.life, n.boot = Incarnation{Instance: of.life.Instance}, of.boot
 	case w.bug == bugCopiedBoot:
 		n.life, n.boot = of.life, of.boot+1
 	case w.rng.IntN(2) == 0: // the agent has seen that it is a copy
@@ -384,17 +384,17 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// stand makes a machine stand still.
-func (m *machine) stand(d time.Duration, counted bool) {
-	if m.still > m.w.now {
+// suspend makes a machine stand still.
+func (m *machine) suspend(d time.Duration, counted bool) {
+	if m.pausedUntil > m.w.now {
 		return
 	}
 	d = min(d, max(0, m.w.end-m.w.now))
-	m.still = m.w.now + d
+	m.pausedUntil = m.w.now + d
 	if !counted {
 		m.uncounted += d
 	}
-	m.w.at(m.still+1, m.w.judge) // after the kernel's timers
+	m.w.at(m.pausedUntil+1, m.w.checkSafety) // after the kernel's timers
 }
 
 // chaos does something bad now and then.
@@ -406,11 +406,11 @@ func (w *world) chaos() {
 	n := w.nodes[w.rng.IntN(modelNodes)]
 	if w.chance(w.f.suspend) {
 		w.logf("node %d is suspended", n.id)
-		n.stand(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
+		n.suspend(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
 	}
 	if w.chance(w.f.pause) && !n.paused {
 		n.paused = true // once: what is paused stays under a third of the margin
-		n.stand(w.between(0, Margin(w.ttl)/3), false)
+		n.suspend(w.between(0, Margin(w.ttl)/3), false)
 	}
 	if w.chance(w.f.reboot) {
 		n.reboot()
@@ -420,14 +420,14 @@ func (w *world) chaos() {
 	}
 	if w.chance(w.f.kill) && len(n.sups) > 0 {
 		s := n.sups[w.rng.IntN(len(n.sups))]
-		if s.still <= w.now {
+		if s.pausedUntil <= w.now {
 			w.logf("supervisor of epoch %d on node %d is stopped", s.epoch, n.id)
-			s.still = w.now + w.hang()
+			s.pausedUntil = w.now + w.hang()
 		}
 	}
-	if a := n.agent; w.chance(w.f.kill) && !a.dead && a.still <= w.now {
+	if a := n.agent; w.chance(w.f.kill) && !a.dead && a.pausedUntil <= w.now {
 		w.logf("agent %d is stopped", n.id)
-		a.still = w.now + w.between(ms, 3*w.ttl)
+		a.pausedUntil = w.now + w.between(ms, 3*w.ttl)
 	}
 	if w.chance(w.f.hang) && n.hung <= w.now {
 		w.logf("agent and supervisors of node %d are stopped", n.id)
@@ -444,8 +444,8 @@ func (w *world) chaos() {
 		w.logf("coordinator is killed")
 		r.dead = true
 		w.startRun(w.between(ms, 2*second))
-	} else if w.chance(w.f.hold) && !r.stopping {
-		w.step(&r.process, 0, r.hold)
+	} else if w.chance(w.f.shutdown) && !r.stopping {
+		w.step(&r.process, 0, r.shutDown)
 	}
 }
 
@@ -455,5 +455,5 @@ func (w *world) heal() {
 	w.calm = true
 }
 
-// trail is the end of a trace.
-func trail(trace []string, n int) string { return strings.Join(trace[max(0, len(trace)-n):], "\n") }
+// lastLines is the end of a trace.
+func lastLines(trace []string, n int) string { return strings.Join(trace[max(0, len(trace)-n):], "\n") }

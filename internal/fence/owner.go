@@ -5,11 +5,11 @@ import "time"
 // Hello is what an agent says of itself to open a session.
 type Hello struct {
 	Session int64
-	Life
+	Incarnation
 }
 
-// Owner is the coordinator's side of one node's lease: one run of a coordinator, its clock, one node.
-type Owner struct {
+// Grantor is the coordinator's side of one node's lease: one run of a coordinator, its clock, one node.
+type Grantor struct {
 	self  string
 	ttl   time.Duration
 	start time.Duration
@@ -24,26 +24,26 @@ type Owner struct {
 	received time.Duration
 	// seen is when rec was first seen here.
 	seen time.Duration
-	// held is set once the hold is written: this session is acknowledged with the record's T. stands is set once it has been, and before is
+	// extended is set once the hold is written: this session is acknowledged with the record's T. stands is set once it has been, and before is
 	// the T that the record had.
-	held, stands bool
-	before       time.Duration
-	ownerFaults
+	extended, extensionAcked bool
+	ttlBeforeExtension       time.Duration
+	grantorFaults
 }
 
-// ownerFaults are errors that only tests switch on, to see that they are caught.
-type ownerFaults struct {
-	noMargin, ackAfterSeal, noRestartWait, unholdStanding bool
+// grantorFaults are errors that only tests switch on, to see that they are caught.
+type grantorFaults struct {
+	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
 
-// NewOwner is the lease of a node as this run finds it now: rec is what is stored (the zero Record where nothing is), at
+// NewGrantor is the lease of a node as this run finds it now: rec is what is stored (the zero Record where nothing is), at
 // revision; start is when this run began: no earlier run has acknowledged anything since.
-func NewOwner(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Owner {
-	return &Owner{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
+func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
+	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
 }
 
 // Record is the lease as it was last seen, with the revision that the next write is conditioned on: 0 if the record is missing.
-func (o *Owner) Record() (Record, int64) {
+func (o *Grantor) Record() (Record, int64) {
 	if o.missing {
 		return o.rec, 0
 	}
@@ -52,27 +52,27 @@ func (o *Owner) Record() (Record, int64) {
 
 // Missing notes that the store has no record, for example because an operator deleted it. The last record still counts for the
 // waits that follow from it.
-func (o *Owner) Missing() { o.missing = true }
+func (o *Grantor) Missing() { o.missing = true }
 
 // Received is when the last sign of life came, and whether there was one in this run.
-func (o *Owner) Received() (at time.Duration, ok bool) { return o.received, o.received != 0 }
+func (o *Grantor) Received() (at time.Duration, ok bool) { return o.received, o.received != 0 }
 
 // margin is M, for the record's T.
-func (o *Owner) margin() time.Duration {
+func (o *Grantor) margin() time.Duration {
 	if o.noMargin {
 		return 0
 	}
 	return Margin(o.rec.TTL)
 }
 
-// over is when every deadline of the record's session has certainly passed.
-func (o *Owner) over() time.Duration {
+// expiry is when every deadline of the record's session has certainly passed.
+func (o *Grantor) expiry() time.Duration {
 	switch {
 	case o.rec.State == "":
 		return o.start
 	case o.rec.State == Sealed:
 		return o.seen + o.rec.Remaining
-	case o.rec.Owner == o.self && o.received != 0:
+	case o.rec.Grantor == o.self && o.received != 0:
 		return o.received + o.rec.TTL + o.margin()
 	case o.noRestartWait:
 		return o.start
@@ -82,22 +82,22 @@ func (o *Owner) over() time.Duration {
 }
 
 // Expired tells whether every deadline of the record's session has certainly passed, sealed or not.
-func (o *Owner) Expired(now time.Duration) bool { return now >= o.over() }
+func (o *Grantor) Expired(now time.Duration) bool { return now >= o.expiry() }
 
 // Admit returns the record to write, on the condition that the lease is still at the revision of Record, to open the session; or why it
 // is refused.
-func (o *Owner) Admit(now time.Duration, h Hello) (Record, error) {
-	same := o.rec.Same(h.Life)
+func (o *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
+	same := o.rec.Same(h.Incarnation)
 	switch {
 	case o.rec.State == "":
-	case o.rec.Barred && now < o.over()+BarGrace:
-		return Record{}, ErrBarred
-	case !same && now < o.over() && !o.booted(now, h.Life):
+	case o.rec.Quarantined && now < o.expiry()+QuarantineGrace:
+		return Record{}, ErrQuarantined
+	case !same && now < o.expiry() && !o.rebooted(now, h.Incarnation):
 		return Record{}, ErrNameTaken
 	case o.rec.Instance == h.Instance && h.Session <= o.rec.Session:
 		return Record{}, ErrStale
 	}
-	next := Record{State: Open, Owner: o.self, Session: h.Session, Life: h.Life, TTL: o.ttl}
+	next := Record{State: Open, Grantor: o.self, Session: h.Session, Incarnation: h.Incarnation, TTL: o.ttl}
 	if same {
 		// Deadlines of the session before may still stand on the longer T.
 		next.TTL = max(next.TTL, o.rec.TTL)
@@ -107,36 +107,36 @@ func (o *Owner) Admit(now time.Duration, h Hello) (Record, error) {
 	return next, nil
 }
 
-// booted reports whether the machine of the record's session has booted since, so that nothing of it runs any more.
-func (o *Owner) booted(now time.Duration, next Life) bool {
-	return o.rec.EndedBy(next) && now-max(o.start, o.received) >= BootTime
+// rebooted reports whether the machine of the record's session has booted since, so that nothing of it runs any more.
+func (o *Grantor) rebooted(now time.Duration, next Incarnation) bool {
+	return o.rec.EndedBy(next) && now-max(o.start, o.received) >= MinRebootTime
 }
 
-// Opened says that the record of Admit was written at revision; heard is when Hello came. An answer that comes after a
+// Opened says that the record of Admit was written at revision; received is when Hello came. An answer that comes after a
 // newer record was seen opens nothing: false.
-func (o *Owner) Opened(heard time.Duration, rec Record, revision int64) bool {
+func (o *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
 	if revision < o.revision {
 		return false
 	}
 	o.missing = false
-	o.rec, o.revision, o.received, o.open, o.held, o.stands = rec, revision, max(o.received, heard), true, false, false
+	o.rec, o.revision, o.received, o.open, o.extended, o.extensionAcked = rec, revision, max(o.received, received), true, false, false
 	return true
 }
 
 // Revision is that of the record while session's lease is open and acknowledged here. A hold, or its end, changes it.
-func (o *Owner) Revision(session int64) (int64, bool) {
+func (o *Grantor) Revision(session int64) (int64, bool) {
 	return o.revision, o.open && session == o.rec.Session
 }
 
-// See takes the record as the store has it. It never goes back to an older one.
-func (o *Owner) See(now time.Duration, rec Record, revision int64) {
+// Observe takes the record as the store has it. It never goes back to an older one.
+func (o *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= o.revision {
 		o.missing = false
 	}
 	if revision <= o.revision {
 		return
 	}
-	if rec.State != Open || rec.Owner != o.self || rec.Session != o.rec.Session {
+	if rec.State != Open || rec.Grantor != o.self || rec.Session != o.rec.Session {
 		if !o.ackAfterSeal {
 			o.open = false
 		}
@@ -145,21 +145,21 @@ func (o *Owner) See(now time.Duration, rec Record, revision int64) {
 }
 
 // Renew takes a renewal and says how long it lasts from when it was sent. ErrNotOpen ends the session.
-func (o *Owner) Renew(now time.Duration, session int64) (ttl time.Duration, err error) {
+func (o *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, err error) {
 	if !o.open || session != o.rec.Session {
 		return 0, ErrNotOpen
 	}
 	o.received = now
-	if o.held {
-		o.stands = true
+	if o.extended {
+		o.extensionAcked = true
 		return o.rec.TTL, nil
 	}
 	return min(o.ttl, o.rec.TTL), nil
 }
 
-// Lower says what record to write when nothing stands on a longer T any more; false when there is nothing to lower.
-func (o *Owner) Lower(longest time.Duration) (Record, bool) {
-	if !o.open || o.held || o.rec.TTL <= o.ttl || longest > o.ttl {
+// LowerTTL says what record to write when nothing stands on a longer T any more; false when there is nothing to lower.
+func (o *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
+	if !o.open || o.extended || o.rec.TTL <= o.ttl || longest > o.ttl {
 		return Record{}, false
 	}
 	next := o.rec
@@ -169,7 +169,7 @@ func (o *Owner) Lower(longest time.Duration) (Record, bool) {
 
 // Seal answers a sealing record that See has taken: from now on nothing of that session is acknowledged, and the sealed
 // record says how long it takes until all that was is over. False when there is nothing to answer.
-func (o *Owner) Seal(now time.Duration) (Record, bool) {
+func (o *Grantor) Seal(now time.Duration) (Record, bool) {
 	if o.rec.State != Sealing {
 		return Record{}, false
 	}
@@ -177,37 +177,37 @@ func (o *Owner) Seal(now time.Duration) (Record, bool) {
 		o.open = false
 	}
 	next := o.rec
-	next.State, next.Remaining = Sealed, max(0, o.over()-now)
+	next.State, next.Remaining = Sealed, max(0, o.expiry()-now)
 	return next, true
 }
 
-// Hold says what record to write before an orderly stop, so that fenced pods outlive it; false when none is open.
-func (o *Owner) Hold() (Record, bool) {
+// Extend says what record to write before an orderly stop, so that fenced pods outlive it; false when none is open.
+func (o *Grantor) Extend() (Record, bool) {
 	if !o.open {
 		return Record{}, false
 	}
 	next := o.rec
-	next.TTL, o.before = max(next.TTL, HoldTTL), next.TTL
+	next.TTL, o.ttlBeforeExtension = max(next.TTL, ShutdownTTL), next.TTL
 	return next, true
 }
 
-// HoldStands reports whether a renewal has been acknowledged with the hold.
-func (o *Owner) HoldStands() bool { return o.stands }
+// ExtensionAcked reports whether a renewal has been acknowledged with the hold.
+func (o *Grantor) ExtensionAcked() bool { return o.extensionAcked }
 
-// Unhold returns the record to write in place of a hold with which nothing was acknowledged, because the session ended first. It ends the
+// CancelExtension returns the record to write in place of a hold with which nothing was acknowledged, because the session ended first. It ends the
 // session for good. False when there is no such hold.
-func (o *Owner) Unhold() (Record, bool) {
-	if !o.held || o.stands && !o.unholdStanding {
+func (o *Grantor) CancelExtension() (Record, bool) {
+	if !o.extended || o.extensionAcked && !o.cancelAckedExtension {
 		return Record{}, false
 	}
 	o.open = false
 	next := o.rec
-	next.TTL = o.before
+	next.TTL = o.ttlBeforeExtension
 	return next, true
 }
 
 // Written says that a record of Lower, Hold or Seal was written at revision.
-func (o *Owner) Written(now time.Duration, rec Record, revision int64) {
+func (o *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision < o.revision {
 		return
 	}
@@ -216,6 +216,6 @@ func (o *Owner) Written(now time.Duration, rec Record, revision int64) {
 		o.seen = now
 	}
 	// See may have taken this very record before.
-	o.held = o.held || o.open && rec.TTL >= max(HoldTTL, o.rec.TTL)
+	o.extended = o.extended || o.open && rec.TTL >= max(ShutdownTTL, o.rec.TTL)
 	o.rec, o.revision = rec, revision
 }

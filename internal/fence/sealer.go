@@ -8,23 +8,23 @@ type Sealer struct {
 	revision int64
 	// seen is when the sealed record was first seen.
 	seen time.Duration
-	// undone has when re-opens have undone seals, oldest first, within BarWindow.
-	undone []time.Duration
+	// reopened has when re-opens have undone seals, oldest first, within QuarantineWindow.
+	reopened []time.Duration
 
-	// inherits is an error that only tests switch on.
-	inherits bool
+	// inheritWait is an error that only tests switch on.
+	inheritWait bool
 }
 
-// See takes the record as the leader's view has it.
-func (s *Sealer) See(now time.Duration, rec Record, revision int64) {
+// Observe takes the record as the leader's view has it.
+func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	if revision <= s.revision {
 		return
 	}
 	if s.rec.State != Open && s.rec.State != "" && rec.State == Open {
-		s.undone = append(s.undone, now)
+		s.reopened = append(s.reopened, now)
 	}
 	if rec.State == Sealed {
-		if s.seen = now; s.inherits {
+		if s.seen = now; s.inheritWait {
 			s.seen = now - rec.Remaining
 		}
 	}
@@ -40,25 +40,25 @@ func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	if s.rec.State != Open {
 		return Record{}, 0, false
 	}
-	for len(s.undone) > 0 && now-s.undone[0] > BarWindow {
-		s.undone = s.undone[1:]
+	for len(s.reopened) > 0 && now-s.reopened[0] > QuarantineWindow {
+		s.reopened = s.reopened[1:]
 	}
 	next := s.rec
-	next.State, next.Barred = Sealing, len(s.undone) >= 2
+	next.State, next.Quarantined = Sealing, len(s.reopened) >= 2
 	return next, s.revision, true
 }
 
-// Over says at which revision of the lease its pods may be bound elsewhere: it is sealed, and its time is over. Moves are
+// Expired says at which revision of the lease its pods may be bound elsewhere: it is sealed, and its time is over. Moves are
 // conditioned on that revision.
-func (s *Sealer) Over(now time.Duration) (revision int64, ok bool) {
+func (s *Sealer) Expired(now time.Duration) (revision int64, ok bool) {
 	if s.rec.State != Sealed || now < s.seen+s.rec.Remaining {
 		return 0, false
 	}
 	return s.revision, true
 }
 
-// Left is how long Over still says no; false when that is not known, or it says yes.
-func (s *Sealer) Left(now time.Duration) (time.Duration, bool) {
+// Remaining is how long Over still says no; false when that is not known, or it says yes.
+func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 	if s.rec.State != Sealed || now >= s.seen+s.rec.Remaining {
 		return 0, false
 	}
@@ -67,5 +67,5 @@ func (s *Sealer) Left(now time.Duration) (time.Duration, bool) {
 
 // LastChoice tells whether the node was barred of late, so that it is the last choice for placement.
 func (s *Sealer) LastChoice(now time.Duration) bool {
-	return s.rec.Barred && now < s.seen+s.rec.Remaining+time.Minute
+	return s.rec.Quarantined && now < s.seen+s.rec.Remaining+time.Minute
 }

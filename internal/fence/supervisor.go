@@ -7,17 +7,17 @@ const (
 	StartLead = time.Second
 	// MaxTermLead is how long before the kill a pod is asked to end, at most: of its grace the fence gives no more.
 	MaxTermLead = 500 * time.Millisecond
-	// minLook is the least time between two looks at the page.
-	minLook = 10 * time.Millisecond
+	// minPollInterval is the least time between two looks at the page.
+	minPollInterval = 10 * time.Millisecond
 )
 
-// Do is what a supervisor does next.
-type Do uint8
+// Action is what a supervisor does next.
+type Action uint8
 
 // What a supervisor does.
 const (
 	// Wait does nothing until Again.
-	Wait Do = iota
+	Wait Action = iota
 	// Publish writes At as armed onto the page, and asks again.
 	Publish
 	// Arm sets the kernel's timer to kill the supervisor at At−KillLead, at once if that has passed, and asks again.
@@ -30,11 +30,11 @@ const (
 
 // Step is one thing to do.
 type Step struct {
-	Do Do
+	Action Action
 	// At belongs to Publish and Arm: a deadline.
 	At time.Duration
-	// Again belongs to Wait: when to ask again.
-	Again time.Duration
+	// Until belongs to Wait: when to ask again.
+	Until time.Duration
 }
 
 // Supervisor is the executor's side of one fenced pod. Its owner asks Next what to do, does it, and asks again, each
@@ -51,8 +51,8 @@ type Step struct {
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// rising is what has been published to be armed next, armed what the timer stands at, published what the page says.
-	rising, armed, published time.Duration
+	// pending is what has been published to be armed next, armed what the timer stands at, published what the page says.
+	pending, armed, published time.Duration
 
 	supervisorFaults
 }
@@ -65,8 +65,8 @@ type supervisorFaults struct {
 type stage uint8
 
 const (
-	looking stage = iota
-	raising
+	polling stage = iota
+	arming
 	ended
 )
 
@@ -80,33 +80,33 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
-		return Step{Do: Wait, Again: now + time.Hour}
+		return Step{Action: Wait, Until: now + time.Hour}
 	case s.armed == 0 && page-now < StartLead:
 		s.stage = ended
-		return Step{Do: Refuse}
+		return Step{Action: Refuse}
 	case page == 0: // the slot is another's: nothing may be written there, and nobody counts this timer any more
 		s.stage = ended
-		return Step{Do: Arm}
-	case s.stage == raising:
-		s.armed, s.stage = min(s.rising, page), looking
-		return Step{Do: Arm, At: s.armed}
+		return Step{Action: Arm}
+	case s.stage == arming:
+		s.armed, s.stage = min(s.pending, page), polling
+		return Step{Action: Arm, At: s.armed}
 	case page != s.armed:
-		s.rising, s.stage = page, raising
+		s.pending, s.stage = page, arming
 		if s.publishAfterArming {
 			return s.Next(now, page)
 		}
 		s.published = max(page, s.armed)
-		return Step{Do: Publish, At: s.published}
+		return Step{Action: Publish, At: s.published}
 	case s.published != s.armed:
 		s.published = s.armed
-		return Step{Do: Publish, At: s.armed}
+		return Step{Action: Publish, At: s.armed}
 	}
 	left := s.armed - s.lead - now
 	if left <= 0 {
 		s.stage = ended
-		return Step{Do: Term}
+		return Step{Action: Term}
 	}
-	return Step{Do: Wait, Again: now + max(left/2, minLook)}
+	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
 // MayStart tells whether a container may start at now, with page as in Next: the timer stands, and both it and the page

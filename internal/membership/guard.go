@@ -36,7 +36,7 @@ const (
 type GuardSign struct {
 	State GuardState
 	// Answer is set when State is GuardAnswered.
-	Answer fence.GuardAnswer
+	Answer fence.GuardStatus
 }
 
 // AskGuard asks a node's guard at HOST:PORT over TCP. It takes at most 400 ms, and 200 ms more where the port refuses.
@@ -68,11 +68,11 @@ func askGuard(ctx context.Context, address string) GuardSign {
 	if err := conn.SetDeadline(deadline); err != nil {
 		return GuardSign{State: GuardSilent}
 	}
-	line, err := bufio.NewReaderSize(io.LimitReader(conn, fence.MaxGuardAnswer), fence.MaxGuardAnswer).ReadString('\n')
+	line, err := bufio.NewReaderSize(io.LimitReader(conn, fence.MaxGuardStatusBytes), fence.MaxGuardStatusBytes).ReadString('\n')
 	if err != nil {
 		return GuardSign{State: GuardSilent}
 	}
-	answer, err := fence.ParseGuardAnswer(line)
+	answer, err := fence.ParseGuardStatus(line)
 	if err != nil {
 		return GuardSign{State: GuardSilent}
 	}

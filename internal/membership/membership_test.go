@@ -450,7 +450,7 @@ func TestASlowReaderDelaysNothingAndMissesNoMember(t *testing.T) {
 }
 
 func TestAWitnessTellsAgentAndMachineApart(t *testing.T) {
-	answered := GuardSign{State: GuardAnswered, Answer: fence.GuardAnswer{BootID: "b", Agent: fence.AgentDead, Supervisors: 2}}
+	answered := GuardSign{State: GuardAnswered, Answer: fence.GuardStatus{BootID: "b", Agent: fence.AgentDead, Supervisors: 2}}
 	for _, row := range []struct {
 		name  string
 		crash bool
@@ -716,7 +716,7 @@ func TestAGuardIsHeardSilentOrRefusing(t *testing.T) {
 		defer l.Close()
 		return l.Addr().String()
 	}
-	answer := fence.GuardAnswer{BootID: "abc", Agent: fence.AgentStopped, Supervisors: 3}
+	answer := fence.GuardStatus{BootID: "abc", Agent: fence.AgentStopped, Supervisors: 3}
 	for _, row := range []struct {
 		name, address string
 		want          GuardSign

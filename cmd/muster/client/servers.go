@@ -23,7 +23,7 @@ func supervisorCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "pod-supervisor", Hidden: true, DisableFlagParsing: true,
 		Run: func(_ *cobra.Command, args []string) {
-			os.Exit(guard.Tiny(self, args))
+			os.Exit(guard.RunSupervisorBinary(self, args))
 		},
 	}
 }
