@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -87,7 +89,7 @@ func TestACoordinatorWithoutItsNetworkDoesNotTakeTheAddressOfABridge(t *testing.
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
 		start := time.Now()
-		err = follow(ctx, netip.MustParseAddr(before))
+		err = watchAddress(ctx, netip.MustParseAddr(before))
 		if took := time.Since(start); !errors.Is(err, errMoved) || !strings.Contains(err.Error(), after) || took < time.Minute {
 			t.Errorf("after %v: %v, want %s after a minute", took, err, after)
 		}
@@ -109,7 +111,7 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 		}
 		h := &identity.Holder{}
 		h.Set(fresh.TLS())
-		go func() { _ = rotate(ctx, authority, "c", "", h) }()
+		go func() { _ = rotateCertificate(ctx, authority, "c", "", h) }()
 		time.Sleep(time.Hour)
 		if synctest.Wait(); !h.Get().Leaf.Equal(fresh.Certificate) {
 			t.Error("a fresh certificate was replaced")
@@ -124,4 +126,53 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestACopyOfADataDirectoryIsAnother(t *testing.T) {
+	dir, elsewhere, boots := t.TempDir(), t.TempDir(), t.TempDir()
+	name := func(dir, boot string) string {
+		t.Helper()
+		file := filepath.Join(boots, boot)
+		if err := os.WriteFile(file, []byte(boot+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		is, err := directoryIdentity(dir, file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return is
+	}
+	first := name(dir, "here")
+	if again := name(dir, "here"); again != first {
+		t.Errorf("after a restart it is %q, and was %q", again, first)
+	}
+	if err := os.CopyFS(elsewhere, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	if name(elsewhere, "here") == first {
+		t.Errorf("a copy on this machine is %q, too", first)
+	}
+	if name(dir, "there") == first { // as a disk's image may have it
+		t.Errorf("a copy on another machine is %q, too", first)
+	}
+}
+
+func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
+	local := localAddresses()
+	for address, want := range map[string]bool{
+		"127.0.0.1:7704": true, "127.77.3.1:7704": true, "[::1]:7704": true, "192.0.2.1:7704": false, "[2001:db8::1]:7704": false, "": false, "m2:7704": false,
+	} {
+		if local(address) != want {
+			t.Errorf("%q is local: %v, want %v", address, !want, want)
+		}
+	}
+	own, err := net.InterfaceAddrs()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, a := range own {
+		if at := net.JoinHostPort(a.(*net.IPNet).IP.String(), "7704"); !local(at) {
+			t.Errorf("%s is an address of this machine", at)
+		}
+	}
 }

@@ -4,6 +4,7 @@
 package dispatch
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -82,6 +83,8 @@ type Deps struct {
 	Endpoints *endpoints.Table
 	Events    Events
 	Authority Authority
+	// Registry receives the open sessions. If it is nil, New creates one.
+	Registry *Registry
 	// Restored may be nil: then no store comes from a snapshot.
 	Restored *restored.Window
 	// Guards may be nil: then no restart is guarded.
@@ -101,12 +104,12 @@ type Dispatch struct {
 	deps Deps
 	ask  *asks
 
-	mu       sync.Mutex
-	sessions map[string]*session                 // by node
-	byNode   map[string]map[spec.ObjectName]bool // bindings of each node
-	bound    map[spec.ObjectName]string          // node of each binding
-	names    map[string]spec.ObjectName          // by pod uid
-	uids     map[spec.ObjectName]string
+	// The mutex of the Registry also guards the indexes below.
+	*Registry
+	byNode map[string]map[spec.ObjectName]bool // bindings of each node
+	bound  map[spec.ObjectName]string          // node of each binding
+	names  map[string]spec.ObjectName          // by pod uid
+	uids   map[spec.ObjectName]string
 	// routes has each node's facts, as far as the pod network depends on them.
 	routes map[string]routeFacts
 	// indexed is the revision that the indexes are of; moved is closed and replaced when that rises.
@@ -121,7 +124,7 @@ type Dispatch struct {
 func New(cfg Config, deps Deps) *Dispatch {
 	return &Dispatch{
 		cfg: cfg, deps: deps, ask: newAsks(),
-		sessions: map[string]*session{},
+		Registry: cmp.Or(deps.Registry, NewRegistry()),
 		byNode:   map[string]map[spec.ObjectName]bool{},
 		bound:    map[spec.ObjectName]string{},
 		names:    map[string]spec.ObjectName{},
@@ -281,12 +284,6 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 	d.wakeLocked(node)
 }
 
-func (d *Dispatch) wakeLocked(node string) {
-	if s := d.sessions[node]; s != nil {
-		s.wake()
-	}
-}
-
 func (d *Dispatch) apply(changes store.Changes) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -389,13 +386,6 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 		}
 	}
 	return pods
-}
-
-// Connected tells whether a node's session is up.
-func (d *Dispatch) Connected(node string) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.sessions[node] != nil
 }
 
 // Join implements AgentService.

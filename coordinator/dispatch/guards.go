@@ -22,15 +22,6 @@ type Guards interface {
 	Heard(node string, words []spec.RestartReport)
 }
 
-// Wake has sessions look for something new to tell their agents.
-func (d *Dispatch) Wake(nodes []string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, node := range nodes {
-		d.wakeLocked(node)
-	}
-}
-
 // guards sends how the restart guards stand for the pods that the agent was told of, if that has changed.
 func (d *Dispatch) guards(stream agentv1.AgentService_ConnectServer, s *session) error {
 	if d.deps.Guards == nil {

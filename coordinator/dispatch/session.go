@@ -291,16 +291,6 @@ func (d *Dispatch) holdings(stream agentv1.AgentService_ConnectServer, s *sessio
 	}
 }
 
-// admit puts the session in the place of an older one of its node.
-func (d *Dispatch) admit(s *session) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if old := d.sessions[s.node]; old != nil {
-		old.cancel(errReplaced)
-	}
-	d.sessions[s.node] = s
-}
-
 func (d *Dispatch) dismiss(s *session) {
 	d.mu.Lock()
 	if d.sessions[s.node] == s {
@@ -310,15 +300,6 @@ func (d *Dispatch) dismiss(s *session) {
 	d.deps.Leases.Closed(s.node, s.number)
 	d.deps.Usage.Forget(s.node, s.number)
 	d.ask.drop(s)
-}
-
-func (d *Dispatch) session(node string, number int64) *session {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if s := d.sessions[node]; s != nil && s.number == number {
-		return s
-	}
-	return nil
 }
 
 // remote returns the address of the other end of a call's connection.

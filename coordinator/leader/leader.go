@@ -5,6 +5,7 @@
 package leader
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,8 @@ type Deps struct {
 	// Local reports whether HOST:PORT is on this machine.
 	Local  func(address string) bool
 	Events Events
+	// Wakeup lets other components trigger a pass. It may be nil.
+	Wakeup Wakeup
 	// Held says why restarts of a Deployment are held, by its uid, empty when they are not; or that this is not known yet. It
 	// may be nil.
 	Held func(uid string) (why string, known bool)
@@ -143,7 +146,7 @@ const (
 type Leader struct {
 	cfg     Config
 	deps    Deps
-	wake    chan struct{}
+	wake    Wakeup
 	outlook outlook
 	// wrote is the newest revision of what this leader has written.
 	wrote atomic.Int64
@@ -168,21 +171,25 @@ type avoided struct {
 // New builds a leader that does not lead yet.
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
-		cfg: cfg, deps: deps, wake: make(chan struct{}, 1), tracker: &failover.Tracker{},
+		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, accepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
 		tests: map[string]*test{}, outlook: outlook{fleet: deps.Fleet, now: cfg.Now},
 	}
 }
 
-func (l *Leader) poke() {
+// Wakeup triggers a pass of the leader loop after a change that is not visible in the store.
+type Wakeup chan struct{}
+
+// NewWakeup returns a Wakeup for Deps.
+func NewWakeup() Wakeup { return make(Wakeup, 1) }
+
+// Notify requests a pass. It never blocks.
+func (w Wakeup) Notify() {
 	select {
-	case l.wake <- struct{}{}:
+	case w <- struct{}{}:
 	default:
 	}
 }
-
-// Poke has the leader look again, for something outside the store has changed.
-func (l *Leader) Poke() { l.poke() }
 
 // Frozen says why failover is frozen; empty when it is not.
 func (l *Leader) Frozen() string {
@@ -199,7 +206,7 @@ func (l *Leader) Resume() bool {
 		return false
 	}
 	l.frozen = ""
-	l.poke()
+	l.wake.Notify()
 	return true
 }
 
@@ -292,7 +299,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 			l.mu.Lock()
 			l.accepted[p.Epoch] = true
 			l.mu.Unlock()
-			l.poke()
+			l.wake.Notify()
 		}
 		return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	}

@@ -296,7 +296,7 @@ func TestACalmLeaderLooksAtEverythingEveryTenSecondsAndAtOnceWhenPoked(t *testin
 			t.Errorf("it looks %d times a minute", n)
 		}
 		time.Sleep(3 * time.Second) // between two of those
-		w.leader.Poke()
+		w.leader.wake.Notify()
 		if n := looks(100 * time.Millisecond); n != 1 {
 			t.Errorf("it looks %d times when poked", n)
 		}

@@ -304,7 +304,7 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 			t.mu.Lock()
 			ts.guard = g
 			t.mu.Unlock()
-			t.poke()
+			t.wake.Notify()
 		})
 		asking.Go(func() {
 			asked := t.deps.Witnesses(ctx, q, func(w failover.Witness) {
@@ -312,7 +312,7 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 				w.At = t.cfg.Now()
 				ts.witnesses[w.Member] = w
 				t.mu.Unlock()
-				t.poke()
+				t.wake.Notify()
 			})
 			t.mu.Lock()
 			ts.asked = asked
@@ -326,7 +326,7 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 		t.mu.Lock()
 		ts.running = false
 		t.mu.Unlock()
-		t.poke()
+		t.wake.Notify()
 	})
 	return true
 }

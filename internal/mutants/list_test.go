@@ -96,7 +96,7 @@ var mutants = []mutant{
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
 	{"13.1", "agent/metrics.go", `if *at = gone.next; first == nil {`, `if first == nil {`},
 	// The coordinator's part in keeping one instance single; docs/failover.md has these rules, which are not numbered.
-	{"fence", "coordinator/glue.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
+	{"fence", "coordinator/witnesses.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
 	{"fence", "coordinator/dispatch/session.go", "\t\tack, err := d.deps.Leases.Renew(", "\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\tack, err := d.deps.Leases.Renew("},
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
 	{"fence", "coordinator/leader/nodes.go", "now := t.cfg.Now()\n\tlate +=", "now := woke\n\tlate +="},

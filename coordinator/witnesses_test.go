@@ -2,9 +2,6 @@ package coordinator
 
 import (
 	"fmt"
-	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -54,61 +51,12 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 	}
 }
 
-func TestACopyOfADataDirectoryIsAnother(t *testing.T) {
-	dir, elsewhere, boots := t.TempDir(), t.TempDir(), t.TempDir()
-	name := func(dir, boot string) string {
-		t.Helper()
-		file := filepath.Join(boots, boot)
-		if err := os.WriteFile(file, []byte(boot+"\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		is, err := home(dir, file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return is
-	}
-	first := name(dir, "here")
-	if again := name(dir, "here"); again != first {
-		t.Errorf("after a restart it is %q, and was %q", again, first)
-	}
-	if err := os.CopyFS(elsewhere, os.DirFS(dir)); err != nil {
-		t.Fatal(err)
-	}
-	if name(elsewhere, "here") == first {
-		t.Errorf("a copy on this machine is %q, too", first)
-	}
-	if name(dir, "there") == first { // as a disk's image may have it
-		t.Errorf("a copy on another machine is %q, too", first)
-	}
-}
-
 func TestAMemberBesideTheCoordinatorIsNoWitnessForOtherMachines(t *testing.T) {
 	local := func(address string) bool { return strings.HasPrefix(address, "10.9.0.1:") }
 	for guard, want := range map[string]int{"10.9.0.2:7704": 2, "10.9.0.1:7704": 3} {
 		members := []membership.Member{{Address: "10.9.0.1:7705"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
 		if got := independent(members, guard, local); len(got) != want {
 			t.Errorf("about %s %d members are asked, want %d", guard, len(got), want)
-		}
-	}
-}
-
-func TestOnlyAddressesOfThisMachineAreLocal(t *testing.T) {
-	local := localAddresses()
-	for address, want := range map[string]bool{
-		"127.0.0.1:7704": true, "127.77.3.1:7704": true, "[::1]:7704": true, "192.0.2.1:7704": false, "[2001:db8::1]:7704": false, "": false, "m2:7704": false,
-	} {
-		if local(address) != want {
-			t.Errorf("%q is local: %v, want %v", address, !want, want)
-		}
-	}
-	own, err := net.InterfaceAddrs()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, a := range own {
-		if at := net.JoinHostPort(a.(*net.IPNet).IP.String(), "7704"); !local(at) {
-			t.Errorf("%s is an address of this machine", at)
 		}
 	}
 }

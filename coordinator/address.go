@@ -1,0 +1,120 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/internal/localaddr"
+)
+
+// listen opens the API and HTTPS ports. Connections are not accepted before startServing.
+func (r *run) listen() (err error) {
+	if r.apiListener, err = net.Listen("tcp", r.cfg.Listen); err != nil {
+		return fmt.Errorf("listen for the API: %w", err)
+	}
+	r.onExit(func() { r.apiListener.Close() })
+	if r.httpListener, err = net.Listen("tcp", r.cfg.HTTPListen); err != nil {
+		return fmt.Errorf("listen for HTTPS: %w", err)
+	}
+	r.onExit(func() { r.httpListener.Close() })
+	return nil
+}
+
+// chooseAddresses determines the addresses at which other machines reach the open ports.
+func (r *run) chooseAddresses() (err error) {
+	rpc, https := r.apiListener.Addr().(*net.TCPAddr), r.httpListener.Addr().(*net.TCPAddr)
+	r.host = cmp.Or(r.cfg.Advertise, rpc.IP.String())
+	if r.cfg.Advertise == "" && rpc.IP.IsUnspecified() {
+		if r.detectedIP, err = localaddr.Own(); err != nil {
+			r.log.Warn("other machines can't reach this coordinator: pass --advertise", "advertised", loopback.String(), "err", err)
+			r.detectedIP = loopback
+		}
+		r.host = r.detectedIP.String()
+	}
+	r.addresses.Listen = net.JoinHostPort(r.host, strconv.Itoa(rpc.Port))
+	r.addresses.HTTP = net.JoinHostPort(r.host, strconv.Itoa(https.Port))
+	return nil
+}
+
+// pinPorts writes the ports in use into the configuration, so that the next run reuses them even if port 0 was configured.
+func (r *run) pinPorts() {
+	r.cfg.Listen = withPort(r.cfg.Listen, r.addresses.Listen)
+	r.cfg.HTTPListen = withPort(r.cfg.HTTPListen, r.addresses.HTTP)
+	r.cfg.GossipListen = withPort(r.cfg.GossipListen, r.addresses.Gossip)
+}
+
+// withPort is an address to listen on with the port of one that is in use.
+func withPort(listen, used string) string {
+	host, _, err := net.SplitHostPort(listen)
+	_, port, err2 := net.SplitHostPort(used)
+	if err != nil || err2 != nil {
+		return listen
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// loopback is advertised where the machine has no address of its own that could be.
+var loopback = netip.MustParseAddr("127.0.0.1")
+
+// errMoved ends a run whose address is no longer this machine's.
+var errMoved = errors.New("this machine has another address")
+
+// lookEvery is how often the coordinator checks that the machine still has its address.
+const lookEvery = 2 * time.Second
+
+// follow fails when others reach this machine at another address than was.
+func watchAddress(ctx context.Context, was netip.Addr) error {
+	find := localaddr.Own
+	if ip, err := localaddr.Routed(); err == nil && ip == was {
+		find = localaddr.Routed // while its network is away, the only address of a machine may be that of a bridge for containers
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(lookEvery):
+		}
+		if there, _ := localaddr.Find(was); there && was != loopback {
+			continue
+		}
+		if now, err := find(); err == nil && now != was {
+			return fmt.Errorf("%w: %s, not %s", errMoved, now, was)
+		}
+	}
+}
+
+// addressesFor is how long the addresses of this machine are believed.
+const addressesFor = 10 * time.Second
+
+// localAddresses returns a function that reports whether HOST:PORT is on this machine.
+func localAddresses() func(address string) bool {
+	var mu sync.Mutex
+	var read time.Time
+	own := map[netip.Addr]bool{}
+	return func(address string) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(read) > addressesFor {
+			addrs, err := net.InterfaceAddrs()
+			if err == nil {
+				clear(own)
+			}
+			for _, a := range addrs {
+				if prefix, err := netip.ParsePrefix(a.String()); err == nil {
+					own[prefix.Addr()] = true
+				}
+			}
+			read = time.Now()
+		}
+		at, err := netip.ParseAddrPort(address)
+		ip := at.Addr().Unmap()
+		return err == nil && (ip.IsLoopback() || own[ip])
+	}
+}

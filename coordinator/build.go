@@ -1,0 +1,164 @@
+package coordinator
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/reflection"
+
+	"github.com/musterhq/muster/coordinator/api"
+	"github.com/musterhq/muster/coordinator/dispatch"
+	"github.com/musterhq/muster/coordinator/endpoints"
+	"github.com/musterhq/muster/coordinator/events"
+	"github.com/musterhq/muster/coordinator/leader"
+	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/probes"
+	"github.com/musterhq/muster/coordinator/restarts"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/usage"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/version"
+)
+
+func (r *run) buildLeases() (err error) {
+	cfg := lease.Config{Owner: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
+	if r.claim != nil { // with the embedded etcd, the directory lock already excludes other coordinators
+		cfg.Certain = r.claim.Valid
+	}
+	r.leases, err = lease.New(cfg, r.store, r.cache, r.log)
+	return err
+}
+
+func (r *run) buildGossip() error {
+	sockets, err := membership.Bind(r.cfg.GossipListen)
+	if err != nil {
+		return fmt.Errorf("gossip: %w", err)
+	}
+	r.gossip, err = membership.New(membership.Config{
+		Name: r.cfg.Name, Cluster: r.authority.ClusterID(), Key: r.authority.GossipKey(), Sockets: sockets, Advertise: r.host,
+		Meta:  membership.Meta{Role: membership.Coordinator, API: r.addresses.Listen, HTTP: r.addresses.HTTP},
+		Seeds: func() []string { return gossipSeeds(r.cache.View()) },
+	}, membership.Deps{Log: r.log})
+	if err != nil {
+		return err
+	}
+	r.addresses.Gossip = r.gossip.Address()
+	r.pinPorts()
+	return nil
+}
+
+func (r *run) buildTelemetry() (err error) {
+	if r.meters, err = telemetry.NewMetrics("coordinator", r.cfg.Name, version.Version, r.log); err != nil {
+		return err
+	}
+	tracing, err := telemetry.NewTraces("coordinator", r.cfg.Name, version.Version, r.meters, r.log)
+	if err != nil {
+		return err
+	}
+	r.onExit(func() { telemetry.Shutdown(r.log, r.meters, tracing) })
+	r.traces = &traces{tracing.Tracer("coordinator")}
+	r.metrics, err = newMetrics(r.meters, r.cache, r.fleet)
+	return errors.Join(err, r.meters.Certificate(&r.certificate))
+}
+
+// buildHTTPS builds the server for metrics and health checks.
+func (r *run) buildHTTPS() (err error) {
+	r.health.Check("store", r.db.Writable)
+	cfg := telemetry.HTTPSConfig{
+		Listener: r.httpListener, TLS: r.serverTLS(), MetricsAuth: telemetry.AuthRequired, Bearer: r.authority.Bearer,
+	}
+	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
+	if r.cfg.OpenMetrics {
+		cfg.MetricsAuth = telemetry.AuthNone
+	}
+	r.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Log: r.log})
+	return err
+}
+
+// buildTables builds the in-memory state that the leader, the sessions and the API share.
+func (r *run) buildTables() error {
+	r.recorder, r.events = event.New("coordinator", ""), events.New(r.store, r.log)
+	r.probes, r.usage, r.endpoints = probes.New(), usage.New(), endpoints.New(r.cache)
+	r.registry = dispatch.NewRegistry()
+	return nil
+}
+
+// buildLeader builds the restart limiter and the leader loop.
+func (r *run) buildLeader() error {
+	wakeup, isLocal := leader.NewWakeup(), localAddresses()
+	r.restarts = restarts.New(restarts.Config{
+		Cache: r.cache, Events: r.recorder, Wake: r.registry.Wake, Changed: wakeup.Notify, Now: r.now, Log: r.log,
+	})
+	cfg := leader.Config{AgentGrace: r.cfg.AgentGrace, LeaseTTL: r.cfg.LeaseTTL, PodCIDR: r.cfg.PodCIDR, Now: r.now}
+	r.leader = leader.New(cfg, leader.Deps{
+		Store: r.store, Cache: r.cache, Fleet: r.fleet, Leases: r.leases, Restored: r.restore, Suffix: podNameSuffix,
+		Guards: askGuard, Witnesses: witnesses(r.gossip, isLocal), Members: members(r.gossip), Rejoin: r.gossip.Rejoin,
+		Local: isLocal, Wakeup: wakeup, Held: r.restarts.Why, StandbyChanged: r.registry.Wake,
+		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
+	})
+	return errors.Join(guardMetrics(r.meters, r.restarts), watchBrake(r.meters, r.leader.Frozen))
+}
+
+// buildSessions builds the service that agents connect to.
+func (r *run) buildSessions() error {
+	r.sessions = dispatch.New(dispatch.Config{
+		Owner: r.id, ClusterID: r.authority.ClusterID(), Generation: r.generation, Version: version.Version,
+		PodCIDR: r.cfg.PodCIDR, ServiceCIDR: r.serviceCIDR,
+		GossipKey: r.authority.GossipKey(), GossipSeeds: func() []string { return []string{r.gossip.Address()} },
+	}, dispatch.Deps{
+		Store: r.store, Cache: r.cache, Registry: r.registry, Leases: r.leases, Authority: r.authority, Restored: r.restore,
+		Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints, Events: r.events, Guards: r.restarts,
+		Delivered: r.leader.Delivered, StandbyImages: r.leader.StandbyImages, Log: r.log,
+	})
+	return nil
+}
+
+// buildAPI builds the services for users, and the gRPC server for both users and agents.
+func (r *run) buildAPI() error {
+	r.api = api.New(api.Config{
+		Version: version.Version, ClusterID: r.authority.ClusterID(), LeaseTTL: r.cfg.LeaseTTL, ServiceCIDR: r.serviceCIDR,
+		Addresses:  map[string]string{"listen": r.addresses.Listen, "http": r.addresses.HTTP, "gossip": r.addresses.Gossip},
+		Validation: spec.Options{AllowProbeHosts: r.cfg.AllowProbeHosts},
+	}, api.Deps{
+		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
+		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokens{r.authority},
+		Members: r.gossip.Members, Waits: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
+	})
+	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
+		r.api.Register(s)
+		agentv1.RegisterAgentServiceServer(s, r.sessions)
+		healthv1.RegisterHealthServer(s, health.NewServer())
+		reflection.Register(s)
+	})
+	return nil
+}
+
+// suffix is what tells pods of one template apart, without letters that make words.
+func podNameSuffix() string {
+	const letters = "bcdfghjklmnpqrstvwxz2456789"
+	b := make([]byte, 5)
+	for i := range b {
+		b[i] = letters[rand.IntN(len(letters))]
+	}
+	return string(b)
+}
+
+// seeds are the agents' gossip addresses: a coordinator that comes back finds its members by them.
+func gossipSeeds(v *store.View) []string {
+	var out []string
+	for rec := range v.All(store.NodeFacts) {
+		if a := rec.Value.(*spec.NodeInfo).GossipAddress; a != "" && len(out) < 16 {
+			out = append(out, a)
+		}
+	}
+	return out
+}

@@ -1,0 +1,102 @@
+package coordinator
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/musterhq/muster/coordinator/trust"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/identity"
+)
+
+// issueCertificate loads or creates the cluster's CA and issues the coordinator's server certificate.
+func (r *run) issueCertificate() (err error) {
+	if r.authority, err = trust.Open(r.starting, r.store, nil); err != nil {
+		return err
+	}
+	issued, err := r.authority.IssueCoordinator(r.cfg.Name, []string{r.host})
+	if err != nil {
+		return err
+	}
+	r.certificate.Set(issued.TLS())
+	return nil
+}
+
+func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA(), &r.certificate) }
+
+// rotate replaces the certificate at two thirds of its life, and where the clock was set back to before it.
+func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(time.Minute): // a longer wait would not notice that the clock was set, or the machine suspended
+		}
+		now, cert := time.Now(), h.Get()
+		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
+			continue
+		}
+		fresh, err := a.IssueCoordinator(name, []string{host})
+		if err != nil {
+			return fmt.Errorf("rotate the certificate: %w", err)
+		}
+		h.Set(fresh.TLS())
+	}
+}
+
+// writeClientFiles writes the admin's client.yaml and addresses.json to the data directory.
+func (r *run) writeClientFiles() error {
+	admin, err := r.authority.IssueUser("admin", identity.RoleAdmin)
+	if err != nil {
+		return err
+	}
+	ca, cert, key, err := admin.PEM()
+	if err != nil {
+		return err
+	}
+	cfg := &clientconfig.Config{}
+	cfg.Set(clientconfig.Context{Name: "muster", Server: r.addresses.Listen, CA: string(ca), Certificate: string(cert), Key: string(key)})
+	cfg.CurrentContext = "muster"
+	if err := cfg.Save(filepath.Join(r.dir.Path(), "client.yaml")); err != nil {
+		return err
+	}
+	return r.dir.WriteAddresses(r.addresses)
+}
+
+// tokens speaks of tokens as the API does.
+type tokens struct{ *trust.Authority }
+
+var roles = map[musterv1.Role]identity.Role{
+	musterv1.Role_ROLE_NODE: identity.RoleNode, musterv1.Role_ROLE_VIEWER: identity.RoleViewer,
+	musterv1.Role_ROLE_EDITOR: identity.RoleEditor, musterv1.Role_ROLE_ADMIN: identity.RoleAdmin,
+}
+
+func (t tokens) Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
+	return t.Authority.Create(ctx, roles[role], ttl, uses)
+}
+
+func (t tokens) List(ctx context.Context) ([]*musterv1.Token, error) {
+	all, err := t.Authority.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var out []*musterv1.Token
+	for _, k := range all {
+		pb := &musterv1.Token{
+			Id: k.ID, ExpireTime: timestamppb.New(k.ExpireTime), CreateTime: timestamppb.New(k.CreateTime), UsesLeft: int32(k.UsesLeft),
+		}
+		for r, role := range roles {
+			if role == k.Role {
+				pb.Role = r
+			}
+		}
+		out = append(out, pb)
+	}
+	return out, nil
+}

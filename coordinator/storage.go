@@ -1,0 +1,247 @@
+package coordinator
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/restored"
+	"github.com/musterhq/muster/coordinator/servicenet"
+	"github.com/musterhq/muster/coordinator/serving"
+	"github.com/musterhq/muster/coordinator/snapshot"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/etcd"
+	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+const (
+	// minFreeBytes is the disk space that the embedded etcd needs to start: one 64 MB WAL segment and some data.
+	// With less, etcd may mistake its WAL for a corrupt one.
+	minFreeBytes = 80 << 20
+	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
+	warnFreeBytes = 512 << 20
+)
+
+func (r *run) etcdDir() string { return filepath.Join(r.dir.Path(), "etcd") }
+
+// prepareStore loads the encryption key for Secrets. It then checks the disk space for the embedded etcd, or claims the external etcd.
+// Claiming can take long, so it happens before the ports are open: clients are refused instead of left waiting.
+func (r *run) prepareStore() (err error) {
+	if r.cfg.Heap != nil {
+		r.cfg.Heap.Read(etcd.Size(r.etcdDir()))
+	}
+	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
+		return err
+	}
+	r.codec = wire.Codec{Secrets: r.secretKey, Specs: &wire.SpecCache{}}
+	if r.cfg.Etcd == nil {
+		return r.dir.Room(minFreeBytes)
+	}
+	telemetry.TellSystemdWaits("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
+	if err = r.claimExternalStore(r.starting); err != nil && r.starting.Err() != nil {
+		return errInterrupted
+	}
+	return err
+}
+
+// claimExternalStore connects to the external etcd and waits until no other coordinator is active on it.
+func (r *run) claimExternalStore(ctx context.Context) error {
+	home, err := directoryIdentity(r.dir.Path(), "/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return err
+	}
+	cfg := *r.cfg.Etcd
+	cfg.Codec, cfg.Log = r.codec, r.log
+	if r.db, err = etcd.Connect(ctx, cfg); err != nil {
+		return err
+	}
+	r.onExit(r.closeStore)
+	if err := checkKey(ctx, r.db, r.secretKey); err != nil {
+		return err
+	}
+	if used, _, err := r.db.List(ctx, store.Config); err == nil && len(used) > 0 && r.secretKey.New() {
+		r.log.Warn("the key of Secrets is missing: copy it from the coordinator that has served so far", "path", r.secretKey.Path())
+	}
+	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
+	r.start = time.Now() // lease waits count from here, when no other coordinator can acknowledge renewals
+	return err
+}
+
+// openStore starts the embedded etcd, unless an external one was claimed. It runs after listen, so that a port conflict is
+// reported before etcd writes to the log.
+func (r *run) openStore() (err error) {
+	if r.claim != nil {
+		r.store = r.claim.Store()
+	} else {
+		if r.db, err = etcd.Open(r.starting, etcd.Config{Dir: r.etcdDir(), ListFirst: true, Codec: r.codec, Log: r.log}); err != nil {
+			return err
+		}
+		r.onExit(r.closeStore)
+		r.store = r.db
+	}
+	return saveKey(r.starting, r.store, r.secretKey)
+}
+
+func (r *run) closeStore() {
+	if err := r.db.Close(); err != nil {
+		r.log.Warn("cannot close the store cleanly", "err", err)
+	}
+}
+
+// startCache starts the cache and waits until it contains all records.
+func (r *run) startCache() error {
+	if r.claim != nil {
+		r.spawn(r.claim.Run)
+	}
+	r.cache = store.NewCache(r.store, r.log)
+	r.spawn(r.cache.Run)
+	select {
+	case <-r.cache.Ready():
+	case <-r.starting.Done():
+		return errInterrupted
+	}
+	// Old etcd versions may return a stale list. The cache must include all writes of earlier coordinators.
+	if r.claim != nil && r.cache.Wait(r.starting, r.claim.Revision()) != nil {
+		return errInterrupted
+	}
+	r.authority.Follow(r.cache.View)
+	r.fleet = fleet.NewSharedIndex(r.cache)
+	return nil
+}
+
+// checkStoredState chooses the Service CIDR and checks the configuration against the stored objects.
+func (r *run) checkStoredState() error {
+	v := r.cache.View()
+	onLoopback := r.apiListener.Addr().(*net.TCPAddr).IP.IsLoopback()
+	r.serviceCIDR = cmp.Or(r.cfg.ServiceCIDR, servicenet.Choose(r.authority.ClusterID(), onLoopback, v))
+	if err := servicenet.CheckStored(r.serviceCIDR, v); err != nil {
+		return err
+	}
+	logUnreadable(v, r.log)
+	if _, taken := fleet.LookupNode(v, r.cfg.Name); taken { // the node joined before a coordinator used this name
+		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
+	}
+	return nil
+}
+
+// loadRestoreState finds out whether the store was restored from a snapshot, in which case fenced pods may have to wait.
+func (r *run) loadRestoreState() (err error) {
+	if r.generation, err = restored.Generation(r.cache.View()); err != nil {
+		return err
+	}
+	if r.restore, err = restored.New(r.cache.View(), r.cfg.LeaseTTL, r.now); err != nil {
+		return err
+	}
+	if notice := r.restoreNotice(); notice != "" {
+		r.log.Warn("the store comes from a snapshot", "generation", r.generation, "waits", notice)
+	}
+	return nil
+}
+
+// restoreNotice describes the remaining wait after a restore. It returns "" if there is none.
+func (r *run) restoreNotice() string {
+	left, pending := r.restore.Pending(r.cache.View())
+	if !pending {
+		return ""
+	}
+	return fmt.Sprintf("restored from a snapshot: fenced pods that their nodes do not hold start in %v, "+
+		"when all leases from before the restore are over", left.Round(time.Second))
+}
+
+// writeSnapshot writes a consistent copy of the store to out.
+func (r *run) writeSnapshot(ctx context.Context, out io.Writer) error {
+	h := snapshot.Header{
+		Muster: version.Version, Cluster: r.authority.ClusterID(), Generation: r.generation, Time: time.Now().UTC(), LeaseTTL: r.cfg.LeaseTTL,
+	}
+	var w *snapshot.Writer
+	begin := func(revision int64) (err error) {
+		h.Revision = revision
+		w, err = snapshot.NewWriter(out, h)
+		return err
+	}
+	if err := r.db.Copy(ctx, begin, func(raw etcd.Raw) error { return w.Add(snapshot.Record(raw)) }); err != nil {
+		return err
+	}
+	return w.Close()
+}
+
+// watchDisk warns when the disk of the store is almost full, and again each time half of the rest is used.
+func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger) error {
+	limit := int64(warnFreeBytes)
+	for {
+		left, err := free()
+		switch {
+		case err != nil: // the store reports what is wrong with its disk
+		case left >= warnFreeBytes:
+			limit = warnFreeBytes
+		case left < limit:
+			limit = left / 2
+			log.Warn("the disk of the data directory is almost full: the coordinator ends when no space is left", "free_mib", left>>20)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(10 * time.Second):
+		}
+	}
+}
+
+// boottime reads the clock that goes on while the machine is suspended.
+func boottime() time.Duration {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
+		panic("no boot time: " + err.Error()) // every kernel that we run on has it
+	}
+	return time.Duration(now.Nano())
+}
+
+// homeFile has an id of the data directory.
+const homeFile = "directory.id"
+
+// home identifies a data directory where it is now: by the id in it, the machine's boot and its place, since its lock says nothing
+// about a copy.
+func directoryIdentity(dir, bootFile string) (string, error) {
+	boot, err := os.ReadFile(bootFile)
+	if err != nil {
+		return "", fmt.Errorf("id of the boot: %w", err)
+	}
+	at, err := datadir.PlaceOf(dir)
+	if err != nil {
+		return "", err
+	}
+	id, err := homeID(dir)
+	return fmt.Sprintf("%s %s %s", id, strings.TrimSpace(string(boot)), at.Directory), err
+}
+
+// homeID is the id of a data directory, made where there is none.
+func homeID(dir string) (string, error) {
+	path := filepath.Join(dir, homeFile)
+	text, err := os.ReadFile(path)
+	if err == nil && len(text) > 0 {
+		return strings.TrimSpace(string(text)), nil
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", fmt.Errorf("id of the data directory: %w", err)
+	}
+	id := fleet.NewUID()
+	if err := os.WriteFile(path, []byte(id+"\n"), 0o600); err != nil {
+		return "", fmt.Errorf("id of the data directory: %w", err)
+	}
+	return id, nil
+}
