@@ -22,41 +22,42 @@ import (
 )
 
 const (
-	// requestTimeout is how long a guard may take to answer before it counts as stuck and is replaced.
+	// requestTimeout is how long a guard may take to respond before it is considered stuck and replaced.
 	requestTimeout = 2 * time.Second
-	// launchTimeout is how long a guard may take to be ready.
+	// launchTimeout is how long a new guard may take to become ready.
 	launchTimeout = 10 * time.Second
-	// pingInterval is how often Run asks whether the guard still answers.
+	// pingInterval is how often Run checks that the guard responds.
 	pingInterval = 5 * time.Second
 )
 
-// Config is what the agent asks of its guard.
+// Config configures a Client and the guard that it starts.
 type Config struct {
-	// DataDir is the agent's data directory, absolute.
+	// DataDir is the absolute path of the agent's data directory.
 	DataDir string
-	// Argv starts the tiny binary, such as {"/path/muster-supervisor"}; the first element is an absolute path.
+	// Argv is the command that runs the supervisor binary, such as {"/path/muster-supervisor"}. The path must be absolute.
 	Argv []string
-	// Listen is the guard's TCP address. A running guard moves to it, except that port 0 takes what it has.
+	// Listen is the guard's TCP address. A running guard switches to this address. With port 0 and the same host, it keeps its
+	// current port.
 	Listen string
-	// Loopback is set where the node's address is loopback, so that its pods need a node number for addresses.
+	// Loopback must be set if the node has a loopback address. The guard then reserves a node number, from which pod addresses
+	// are derived.
 	Loopback bool
-	// Linger replaces the 30 s that a guard goes on without agent and supervisors; 0 keeps them.
+	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
-	// Changed is called by Run when another guard has taken over; with the error when that has failed and is tried
-	// again. May be nil.
+	// Changed, if not nil, is called by Run after each attempt to replace the guard, with the attempt's error.
 	Changed func(error)
 }
 
-// Info is what a guard says of itself.
+// Info describes a running guard.
 type Info struct {
 	PID int
 	// Addr is the TCP address in use.
 	Addr string
-	// Node is the node number, 1 to 254; 0 unless Loopback was set.
+	// Node is the node number, from 1 to 254. It is 0 unless Config.Loopback was set.
 	Node int
 }
 
-// Client is the agent's hold on its guard. It is safe for concurrent use.
+// Client is the agent's connection to its guard. It is safe for concurrent use.
 type Client struct {
 	cfg Config
 
@@ -67,8 +68,8 @@ type Client struct {
 	page *supervisor.MappedPage
 }
 
-// Ensure finds the data directory's guard or starts one, registers this process as the agent, and takes the page. A
-// guard that does not answer is killed and replaced. Close the client in the end; the guard goes on.
+// Ensure connects to the data directory's guard, registers this process as the agent, and maps the fence page. It starts a guard
+// if none is running, and replaces a guard that does not respond. The caller must close the client.
 func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 	if !filepath.IsAbs(cfg.DataDir) || len(cfg.Argv) == 0 || !filepath.IsAbs(cfg.Argv[0]) {
 		return nil, fmt.Errorf("guard: data directory %q and argv %q: want absolute paths", cfg.DataDir, cfg.Argv)
@@ -89,7 +90,7 @@ func (c *Client) ensure(ctx context.Context) error {
 		if err == nil || errors.As(err, &reply) {
 			return err
 		}
-		// Nobody answers: none runs, or it is stuck and keeps the lock.
+		// Either no guard is running, or a stuck guard still owns the lock and must be killed.
 		if rec, rerr := supervisor.ReadIdentity(filepath.Join(c.cfg.DataDir, guardFile)); rerr == nil && rec.Alive() {
 			if kerr := rec.Kill(); kerr != nil {
 				return kerr
@@ -106,12 +107,12 @@ func (c *Client) ensure(ctx context.Context) error {
 	}
 }
 
-// refusedError is a guard's own word.
+// refusedError is an error response from the guard, as opposed to a connection failure.
 type refusedError struct{ text string }
 
 func (e *refusedError) Error() string { return e.text }
 
-// connect registers this agent on a connection that is kept, and takes the page over another.
+// connect registers this agent on a long-lived connection, and fetches the fence page over a second connection.
 func (c *Client) connect(ctx context.Context) error {
 	reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -136,7 +137,7 @@ func (c *Client) connect(ctx context.Context) error {
 	f := strings.Fields(reply)
 	if len(f) < 4 {
 		conn.Close()
-		return errors.New("guard: unexpected answer " + strconv.Quote(reply))
+		return errors.New("guard: unexpected response " + strconv.Quote(reply))
 	}
 	pid, e1 := strconv.Atoi(f[0])
 	start, e2 := strconv.ParseUint(f[1], 10, 64)
@@ -144,7 +145,7 @@ func (c *Client) connect(ctx context.Context) error {
 	rec := supervisor.SupervisorRecord{PID: pid, StartTime: start, BootID: supervisor.BootID()}
 	if err := errors.Join(e1, e2, e3); err != nil || !rec.Alive() {
 		conn.Close()
-		return errors.New("guard: unexpected answer " + strconv.Quote(reply))
+		return errors.New("guard: unexpected response " + strconv.Quote(reply))
 	}
 	page, err := supervisor.FetchPage(reqCtx, c.cfg.DataDir)
 	if err != nil {
@@ -158,14 +159,14 @@ func (c *Client) connect(ctx context.Context) error {
 	}
 	c.conn, c.info, c.rec = conn, Info{PID: pid, Addr: f[2], Node: node}, rec
 	if c.page == nil || !c.page.Same(page) {
-		c.page = page // an older one stays mapped: someone may still write to it
+		c.page = page // the old page stays mapped because other goroutines may still write to it
 	} else {
 		page.Close()
 	}
 	return nil
 }
 
-// request sends a line and returns the answer's words behind "ok".
+// request sends one line and returns the response without its "ok" prefix.
 func request(ctx context.Context, conn net.Conn, line string) (string, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -181,12 +182,12 @@ func request(ctx context.Context, conn net.Conn, line string) (string, error) {
 	}
 	rest, ok := strings.CutPrefix(reply, "ok")
 	if !ok {
-		return "", errors.New("guard: unexpected answer " + strconv.Quote(reply))
+		return "", errors.New("guard: unexpected response " + strconv.Quote(reply))
 	}
 	return strings.TrimPrefix(rest, " "), nil
 }
 
-// launch starts a guard in a session of its own and returns once it is ready.
+// launch starts a guard in a new session and waits until it is ready.
 func (c *Client) launch(ctx context.Context) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -210,7 +211,7 @@ func (c *Client) launch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	go proc.Wait() // owned by the child's life: reaps it should it end before this process
+	go proc.Wait() // reap the guard if it exits before this process
 	stop := context.AfterFunc(ctx, func() { read.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	reply, err := io.ReadAll(io.LimitReader(read, maxLine))
@@ -223,34 +224,34 @@ func (c *Client) launch(ctx context.Context) error {
 	case string(reply) == errBusy.Error():
 		return errBusy
 	case len(reply) == 0:
-		return errors.New("guard ended at once")
+		return errors.New("guard exited during startup")
 	}
 	return errors.New(string(reply))
 }
 
-// Info is what the guard says of itself.
+// Info describes the current guard.
 func (c *Client) Info() Info {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.info
 }
 
-// Page is the node's page, mapped for writing. It is another one after a guard has been replaced while no supervisor
-// held the old one: ask again for every use.
+// Page returns the node's fence page, mapped for writing. Do not cache the result, because a replacement guard creates a new page
+// if no supervisor has the old page open.
 func (c *Client) Page() *supervisor.MappedPage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page
 }
 
-// Expired tells whether the time of a slot is over for that epoch. It serves the process runtime.
+// Expired reports whether the kill timer of the given slot and epoch has fired. It implements process.Fence.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page.Expired(slot, epoch)
 }
 
-// Run keeps a guard running until ctx ends: when it dies or no longer answers, another one takes over.
+// Run replaces the guard whenever it dies or stops responding, until ctx is done.
 func (c *Client) Run(ctx context.Context) error {
 	pause := 100 * time.Millisecond
 	for outdated := c.outdated(); ; outdated = false {
@@ -278,9 +279,10 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 }
 
-// monitor returns when the guard is gone or stuck, or ctx has ended. A guard's end is the end of the connection on which
-// this agent registered. An outdated guard is ended at the first tick: by then the agent has its session, so that the coordinator does
-// not ask for the guard while there is none.
+// monitor blocks until the guard exits or is stuck, or ctx is done. It detects an exit by EOF on the long-lived connection.
+//
+// An outdated guard is killed only at the first ping. By then the agent has a session, so the coordinator has no reason to query
+// the guard while it is being replaced.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec
@@ -312,7 +314,7 @@ func (c *Client) monitor(ctx context.Context, outdated bool) {
 	}
 }
 
-// outdated reports whether the guard runs another program than the one that this agent starts guards with.
+// outdated reports whether the running guard's executable differs from Config.Argv[0], as it does after an upgrade.
 func (c *Client) outdated() bool {
 	runs, err := os.Stat("/proc/" + strconv.Itoa(c.Info().PID) + "/exe")
 	if err != nil {
@@ -334,7 +336,7 @@ func (c *Client) ping(ctx context.Context) error {
 	return err
 }
 
-// Close lets go of the guard without ending it.
+// Close disconnects from the guard and unmaps the fence page. The guard keeps running.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -342,8 +344,7 @@ func (c *Client) Close() error {
 	return c.conn.Close()
 }
 
-// Stop ends the guard of a data directory, if one runs, and returns when it is gone: at once by SIGTERM, by SIGKILL when
-// ctx ends first.
+// Stop sends SIGTERM to the data directory's guard, if any, and waits for it to exit. If ctx is done first, Stop sends SIGKILL.
 func Stop(ctx context.Context, dataDir string) error {
 	rec, err := supervisor.ReadIdentity(filepath.Join(dataDir, guardFile))
 	if err != nil || !rec.Alive() {
@@ -362,7 +363,7 @@ func Stop(ctx context.Context, dataDir string) error {
 	return nil
 }
 
-// Query asks the guard at addr. It is bounded by ctx, and by a second in any case.
+// Query returns the status of the guard at addr. It times out after one second.
 func Query(ctx context.Context, addr string) (fence.GuardStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -1,16 +1,16 @@
-// Package guard is the one process a node that answers for the node while its agent is dead or stopped, and that keeps
-// the fence page. It has both halves: the guard itself, which is part of the tiny binary (standard library,
-// golang.org/x/sys, agent/supervisor and internal/fence only), and Client, with which the agent starts it, finds it
-// again, and gets the page.
+// Package guard implements the guard, a small process on each node that outlives the agent. Other machines query it to
+// distinguish a dead agent from a dead machine. It also owns the fence page, the shared memory through which the agent passes
+// lease deadlines to supervisors.
 //
-// # What the guard does
+// The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small. The agent starts
+// and monitors the guard through [Client] (client.go).
 //
-//   - It holds DATA/guard.lock, so there is one. DATA/guard says who it is.
-//   - It makes the page, or takes it over from a supervisor that lives, and hands it out on DATA/guard.sock.
-//   - On its TCP port it writes one line (fence.GuardAnswer) to whoever connects, whatever is sent, and closes.
-//   - Where the node's address is loopback it holds UDP 127.77.NODE.0:7704, and with it the number NODE.
-//   - It kills what best-effort fenced pods have left once their supervisor is dead or their time is over: every second.
-//   - It ends 30 s after the agent and the last supervisor are gone, and on SIGTERM.
+// The guard needs no privileges. With DATA as the agent's data directory, it:
 //
-// It needs no privilege and writes nothing but those three files and DATA/node-number.
+//   - locks DATA/guard.lock so that only one guard runs, and records its process in DATA/guard;
+//   - creates the fence page or recovers it from a live supervisor, and serves it on DATA/guard.sock;
+//   - writes one status line (fence.GuardStatus) to each connection on its TCP port;
+//   - reserves a node number N for a loopback node by binding UDP 127.77.N.0:7704, and saves N in DATA/node-number;
+//   - checks pods with a best-effort fence every second, and kills them if their supervisor died or their deadline passed;
+//   - exits on SIGTERM, or 30 seconds after the agent and the last supervisor have exited.
 package guard

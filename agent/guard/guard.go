@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// The files in a data directory.
+// The guard's files in the data directory.
 const (
 	lockFile   = "guard.lock"
 	guardFile  = "guard"
@@ -30,24 +30,24 @@ const (
 )
 
 const (
-	// defaultLinger is how long a guard goes on without agent and supervisors.
+	// defaultLinger is how long the guard keeps running without an agent or supervisors.
 	defaultLinger = 30 * time.Second
-	// checkInterval is how often it looks at the node.
+	// checkInterval is how often the guard checks the agent and the pods.
 	checkInterval = time.Second
-	// statusTimeout is how long a connection to the port may last. maxStatusConns is how many there are at a time: the oldest ones, which have
-	// their answers, make room for new ones.
+	// statusTimeout limits the lifetime of a TCP connection, and maxStatusConns limits their number. At the limit the oldest
+	// connection is closed, since it has already received the status.
 	statusTimeout  = 500 * time.Millisecond
 	maxStatusConns = 512
-	// maxClients bounds the connections on the socket; more are closed at once. A node has at most 1,000 supervisors,
-	// which hold theirs for a moment each.
+	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
+	// are closed immediately.
 	maxClients = 1100
-	// numberPort is the UDP port by which a node number is held.
+	// numberPort is the UDP port that the guard binds to reserve its node number.
 	numberPort = 7704
 	// MaxNode is the largest node number.
 	MaxNode = 254
 )
 
-// server is the guard.
+// server is the state of the guard process.
 type server struct {
 	data   string
 	linger time.Duration
@@ -59,19 +59,19 @@ type server struct {
 	mu     sync.Mutex
 	agent  supervisor.SupervisorRecord
 	listen net.Listener
-	// listenAddr is the address that listen was asked for, which the listener may call by another name.
+	// listenAddr is the configured address. The listener's Addr method may spell it differently.
 	listenAddr string
 	number     int
 	numberConn *net.UDPConn
 
 	statusMu sync.Mutex
-	// status is the newest answer on the port, statusAt when the guard began to work it out.
+	// status is the cached status line, and statusAt is when its computation started.
 	status   string
 	statusAt time.Time
 }
 
-// RunSupervisorBinary runs any command of the tiny binary and returns its exit status: the guard, or what supervisor.Main knows. self is
-// how this binary is called up to args.
+// RunSupervisorBinary runs a subcommand of the supervisor binary and returns its exit status. It handles "guard" and passes all
+// others to supervisor.Main. self is the part of the command line before args.
 func RunSupervisorBinary(self, args []string) int {
 	supervisor.CloseInheritedOnExec()
 	if len(args) > 0 && args[0] == "guard" {
@@ -80,8 +80,8 @@ func RunSupervisorBinary(self, args []string) int {
 	return supervisor.Main(self, args)
 }
 
-// Main runs "guard DATA LISTEN [LINGER]" and returns its exit status: args are what follows "guard". It says "ok", "busy"
-// when another guard has the directory, or what is wrong on descriptor 3, and closes it. LINGER replaces the 30 s.
+// Main runs the guard with the arguments DATA LISTEN [LINGER] and returns its exit status. It reports the result of startup on
+// file descriptor 3: "ok", "busy" if another guard has locked the directory, or an error message.
 func Main(args []string) int {
 	if len(args) != 2 && len(args) != 3 {
 		os.Stderr.WriteString("usage: muster-supervisor guard DATA LISTEN [LINGER]\n")
@@ -91,7 +91,7 @@ func Main(args []string) int {
 	stop := make(chan os.Signal, 1)
 	hup := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM)
-	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT) // a terminal's are not for us
+	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT) // discard signals from a terminal
 	s := &server{data: args[0], linger: defaultLinger}
 	if len(args) == 3 {
 		d, err := time.ParseDuration(args[2])
@@ -148,23 +148,24 @@ func (s *server) start(listen string) (*net.UnixListener, error) {
 	return l, s.self.Write(guardFile)
 }
 
-// pod is a pod of the data directory with its supervisor, which may be dead.
+// pod is a pod's record together with its supervisor, which may be dead.
 type pod struct {
 	supervisor.PodRecord
 	sup supervisor.SupervisorRecord
 }
 
-// podCache is what was last read of the data directory.
+// podCache caches the pod records of the data directory.
 type podCache struct {
 	pods []pod
-	// modTime is when the directory had last changed by then; zero if it has to be read again in any case.
+	// modTime is the directory's modification time when it was read. Zero forces another read.
 	modTime time.Time
 }
 
-// mtimeGranularity is how long a directory has to be unchanged for the time of its last change to tell whether there was another one.
+// mtimeGranularity is the minimum age of a modification time that the cache trusts. Two changes within this interval may have the
+// same timestamp.
 const mtimeGranularity = time.Second
 
-// list reads the directory unless nothing in it has changed: a pod that comes, goes, or is made anew changes it.
+// list returns all pods. It rereads the records only if a pod directory was added, removed or recreated.
 func (i *podCache) list() []pod {
 	now := time.Now()
 	fi, err := os.Stat(podsDir)
@@ -185,7 +186,7 @@ func (i *podCache) list() []pod {
 
 const podsDir = "pods"
 
-// readPods lists the pods; whole is false when one is only being made.
+// readPods reads all pod records. complete is false if a record is unreadable, usually because the pod is still being created.
 func readPods() (pods []pod, complete bool) {
 	entries, err := os.ReadDir(podsDir)
 	if err != nil {
@@ -209,7 +210,6 @@ func readPods() (pods []pod, complete bool) {
 	return pods, complete
 }
 
-// liveSupervisors lists the living ones.
 func liveSupervisors() (alive []supervisor.SupervisorRecord) {
 	pods, _ := readPods()
 	for i := range pods {
@@ -220,7 +220,7 @@ func liveSupervisors() (alive []supervisor.SupervisorRecord) {
 	return alive
 }
 
-// watch looks at the node until nobody needs a guard any more.
+// watch periodically enforces best-effort fences. It returns the exit status when the guard is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
@@ -245,8 +245,8 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce does for pods without namespaces what the kernel does for others. With a supervisor nearly all of its pod ends, so all of
-// them come first.
+// enforce kills pods with a best-effort fence whose deadline has passed or whose supervisor has died. It kills all their
+// supervisors first, because that stops most processes and the search for the rest is slow.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -261,7 +261,7 @@ func (s *server) enforce(pods []pod) {
 	}
 }
 
-// relisten moves the port to addr, unless it is there already.
+// relisten moves the TCP listener to addr, unless it already listens there.
 func (s *server) relisten(addr string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -279,7 +279,7 @@ func (s *server) relisten(addr string) error {
 		return err
 	case addr == s.listenAddr || (port == "0" || port == p) && (host == h || host == "" && net.ParseIP(h).IsUnspecified()):
 		return nil
-	case port == p: // one address may be part of the other, and then both can't be had at a time
+	case port == p: // a wildcard address conflicts with a specific one, so close the old listener first
 		old.Close()
 		s.listen = nil
 		if err := s.listenLocked(addr); err != nil {
@@ -304,7 +304,7 @@ func (s *server) listenLocked(addr string) error {
 	return nil
 }
 
-// serveStatus serves the port.
+// serveStatus writes the status line to each TCP connection.
 func (s *server) serveStatus(l net.Listener) {
 	l = (&connlimit.Limit{Total: maxStatusConns, Each: 1}).Listener(l)
 	for {
@@ -313,7 +313,7 @@ func (s *server) serveStatus(l net.Listener) {
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
-			time.Sleep(50 * time.Millisecond) // out of descriptors
+			time.Sleep(50 * time.Millisecond) // probably out of file descriptors
 			continue
 		}
 		requested := time.Now()
@@ -321,7 +321,7 @@ func (s *server) serveStatus(l net.Listener) {
 			defer c.Close()
 			c.SetDeadline(requested.Add(statusTimeout))
 			io.WriteString(c, s.cachedStatus(requested))
-			// What the peer has sent is read before closing, or the answer might be lost in a reset.
+			// Drain the input before closing. Unread data causes a TCP reset, which could discard the response.
 			c.(*connlimit.Conn).Conn.(*net.TCPConn).CloseWrite()
 			var b [512]byte
 			for range 16 {
@@ -333,8 +333,8 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns the answer to a question that came at that time. Questions that come together share one, because the guard reads the records
-// of all pods for it.
+// cachedStatus returns a status line that was computed after the time requested. Concurrent requests share one result, because
+// computing it reads the records of all pods.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()
 	defer s.statusMu.Unlock()
@@ -360,19 +360,19 @@ func (s *server) readStatus() string {
 	return a.String() + "\n"
 }
 
-// serve speaks with agents and supervisors on the socket. A request is a line:
+// serve handles requests from agents and supervisors on the Unix socket. Each request is one line:
 //
-//	page                          answered with the page's descriptor and "ok"
-//	agent PID START LOOPBACK LISTEN   registers the agent; LOOPBACK is 1 for an address that needs a node number
-//	ping
+//	page                             get the fence page's file descriptor
+//	agent PID START LOOPBACK LISTEN  register the agent; LOOPBACK is 1 if it needs a node number
+//	ping                             check that the guard responds
 //
-// The answer is a line: "ok …", or "error TEXT".
+// The response is one line, either "ok ..." or "error TEXT".
 func (s *server) serve(l *net.UnixListener) {
 	clients := make(chan struct{}, maxClients)
 	for {
 		c, err := l.AcceptUnix()
 		if err != nil {
-			time.Sleep(50 * time.Millisecond) // out of descriptors
+			time.Sleep(50 * time.Millisecond) // probably out of file descriptors
 			continue
 		}
 		select {
@@ -444,7 +444,7 @@ func pidText(r supervisor.SupervisorRecord) string {
 	return strconv.Itoa(r.PID) + " " + strconv.FormatUint(r.StartTime, 10)
 }
 
-// takeNumberLocked binds the address of the number that this directory had, or of the first that is free.
+// takeNumberLocked reserves the node number that this data directory used before, or else the lowest free number.
 func (s *server) takeNumberLocked() error {
 	try := make([]int, 0, MaxNode+1)
 	if b, err := os.ReadFile(numberFile); err == nil {
@@ -472,10 +472,10 @@ func (s *server) takeNumberLocked() error {
 	return errors.New("no node number from 1 to " + strconv.Itoa(MaxNode) + " is free: " + last.Error())
 }
 
-// maxLine bounds a request or an answer on the socket, in bytes.
+// maxLine is the maximum length in bytes of a request or response on the Unix socket.
 const maxLine = 512
 
-// readLine reads up to a newline, byte by byte: lines are short and rare, and a descriptor may follow.
+// readLine reads one line without buffering, so that it cannot consume a following message that carries a file descriptor.
 func readLine(c io.Reader) (string, error) {
 	var b [maxLine]byte
 	for n := range b {

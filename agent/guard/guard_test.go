@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// ensure has a guard for the directory, ended with the test.
+// ensure starts or connects to the guard of dir, and stops it when the test ends.
 func ensure(t *testing.T, dir string, change ...func(*guard.Config)) *guard.Client {
 	t.Helper()
 	cfg := guard.Config{DataDir: dir, Argv: []string{containertest.BuildSupervisor(t)}, Listen: "127.0.0.1:0"}
@@ -61,7 +61,7 @@ func until(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); !cond(); {
 		if time.Now().After(end) {
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 		<-time.After(2 * time.Millisecond)
 	}
@@ -76,7 +76,7 @@ func identity(t *testing.T, dir string) supervisor.SupervisorRecord {
 	return rec
 }
 
-func TestGuardIsFoundAgainAndOutlivesItsAgent(t *testing.T) {
+func TestEnsureReusesRunningGuard(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	a := ensure(t, dir)
@@ -101,7 +101,7 @@ func TestGuardIsFoundAgainAndOutlivesItsAgent(t *testing.T) {
 	}
 }
 
-func TestAnswerSaysWhatLives(t *testing.T) {
+func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := ensure(t, dir)
@@ -115,7 +115,7 @@ func TestAnswerSaysWhatLives(t *testing.T) {
 	if got := reqCtx(); got.Agent != fence.AgentRunning || got.Supervisors != 0 || got.BootID != strings.ReplaceAll(supervisor.BootID(), "-", "") {
 		t.Errorf("got %+v", got)
 	}
-	// A sleep stands in for a supervisor, and another for the agent.
+	// Two sleep processes act as a supervisor and the agent.
 	sup, agent := sleeper(t), sleeper(t)
 	record(t, dir, "a-1", sup)
 	register(t, dir, agent)
@@ -145,7 +145,7 @@ func sleeper(t *testing.T) *exec.Cmd {
 	return cmd
 }
 
-// record writes the pod directory of a supervisor.
+// record creates a pod directory that names proc as its supervisor.
 func record(t *testing.T, dir, name string, proc *exec.Cmd) {
 	t.Helper()
 	pod := filepath.Join(dir, "pods", name)
@@ -168,7 +168,7 @@ func record(t *testing.T, dir, name string, proc *exec.Cmd) {
 	}
 }
 
-// register tells the guard of another agent than this process.
+// register registers proc as the guard's agent.
 func register(t *testing.T, dir string, proc *exec.Cmd) {
 	t.Helper()
 	st, err := supervisor.ReadStat(proc.Process.Pid)
@@ -199,7 +199,7 @@ func roundTrip(t *testing.T, dir, line string) string {
 	return string(b[:n])
 }
 
-func TestNonsenseOnTheSocketIsAnError(t *testing.T) {
+func TestSocketRejectsMalformedRequests(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	ensure(t, dir)
@@ -217,7 +217,7 @@ func TestNonsenseOnTheSocketIsAnError(t *testing.T) {
 	}
 }
 
-func TestPortAnswersWhateverIsSentAndCloses(t *testing.T) {
+func TestPortReturnsStatusForAnyInput(t *testing.T) {
 	t.Parallel()
 	c := ensure(t, t.TempDir())
 	for _, sent := range []string{"", "GET / HTTP/1.1\r\n\r\n", strings.Repeat("x", 4000)} {
@@ -237,10 +237,10 @@ func TestPortAnswersWhateverIsSentAndCloses(t *testing.T) {
 	}
 }
 
-func TestIdleConnectionsDoNotDelayAnAnswer(t *testing.T) {
+func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 	t.Parallel()
 	c := ensure(t, t.TempDir())
-	for range 700 { // more than the guard keeps
+	for range 700 { // more than maxStatusConns
 		conn, err := net.Dial("tcp", c.Info().Addr)
 		if err != nil {
 			t.Fatal(err)
@@ -252,20 +252,19 @@ func TestIdleConnectionsDoNotDelayAnAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(5 * time.Second)) // ample for a busy machine; waiting for the others to end would take longer
+	conn.SetDeadline(time.Now().Add(5 * time.Second)) // enough for a busy machine, but too short to serve the idle connections in turn
 	got, err := io.ReadAll(conn)
 	if _, perr := fence.ParseGuardStatus(string(got)); err != nil || perr != nil {
 		t.Errorf("got %q, %v, %v", got, err, perr)
 	}
 }
 
-// Not parallel: this process stands in for a supervisor, which has one page open and not those of other tests.
+// This test cannot run in parallel. The test process acts as a supervisor, so it must not have other tests' fence pages open.
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
 	changed := make(chan error, 8)
 	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Changed = func(err error) { changed <- err } })
 	c.Page().Assign(9, 99)
-	// Someone with the page open stands in for a supervisor: this very test does.
 	pageHolder(t, dir)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -342,8 +341,8 @@ func pageHolder(t *testing.T, dir string) {
 	record(t, dir, "holder-1", &exec.Cmd{Process: self})
 }
 
-// suspend stops a process. The signal is one thread's to take, which on a busy machine may be a while: until then the others go on,
-// and answer.
+// suspend sends SIGSTOP and waits until all threads have stopped. On a busy machine, threads can keep serving requests for a
+// while after the signal was sent.
 func suspend(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -378,7 +377,7 @@ func TestStuckGuardIsReplaced(t *testing.T) {
 	}
 }
 
-func TestPortInUseIsNamed(t *testing.T) {
+func TestErrorNamesPortInUse(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -393,7 +392,7 @@ func TestPortInUseIsNamed(t *testing.T) {
 	}
 }
 
-// freePort is a port that nobody has, of those which nobody gets without asking for that very one.
+// freePort returns an unused port below the ephemeral range, so that the kernel does not assign it to another socket.
 func freePort(t *testing.T) string {
 	t.Helper()
 	for range 100 {
@@ -424,7 +423,7 @@ func TestRunningGuardMovesToAnotherPort(t *testing.T) {
 	}
 }
 
-func TestRunningGuardMovesToAnotherAddressOfItsPort(t *testing.T) {
+func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 	t.Parallel()
 	dir, port := t.TempDir(), freePort(t)
 	listen := func(host string) func(*guard.Config) {
@@ -451,7 +450,7 @@ func TestRunningGuardMovesToAnotherAddressOfItsPort(t *testing.T) {
 	cfg := guard.Config{DataDir: dir, Argv: []string{containertest.BuildSupervisor(t)}}
 	listen("0.0.0.0")(&cfg)
 	if _, err := guard.Ensure(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "address already in use") {
-		t.Errorf("beside another listener: %v", err)
+		t.Errorf("with a conflicting listener: %v", err)
 	}
 	if _, err := guard.Query(t.Context(), net.JoinHostPort("127.0.0.1", port)); err != nil {
 		t.Errorf("it has not kept what it had: %v", err)
@@ -469,14 +468,14 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	if none := ensure(t, t.TempDir()); none.Info().Node != 0 {
 		t.Errorf("number %d without loopback", none.Info().Node)
 	}
-	stop(t, before) // a lower number is free now, unless this machine's other agents have it
+	stop(t, before) // free a lower number, which the other guard must not switch to
 	for number := b.Info().Node; ; {
 		stop(t, dir)
 		again := ensure(t, dir, loopback).Info().Node
 		if again == number {
 			return
 		}
-		// Another agent of this machine may have taken it meanwhile.
+		// Another agent on this machine may have taken the number while it was free.
 		l, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 77, byte(number), 0), Port: 7704})
 		if err == nil {
 			l.Close()
@@ -486,7 +485,7 @@ func TestNodeNumbersAreDistinctAndKept(t *testing.T) {
 	}
 }
 
-func TestGuardEndsAfterAgentAndSupervisors(t *testing.T) {
+func TestGuardExitsAfterAgentAndSupervisors(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Linger = 100 * time.Millisecond })

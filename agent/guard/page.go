@@ -11,8 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// openPage returns the descriptor of the node's page: one that a living supervisor of this data directory holds, or else
-// a new one.
+// openPage returns a file descriptor of the fence page. It reuses the page of a live supervisor, or else creates a new page.
 func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	for _, s := range sups {
 		if fd := pageOf(s); fd >= 0 {
@@ -27,7 +26,7 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("ftruncate", err)
 	}
-	// Its size is for ever: a shorter file would end whoever has it mapped.
+	// Seal the size, because truncation would crash every process that has the page mapped.
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
 		unix.Close(fd)
 		return -1, os.NewSyscallError("seal page", err)
@@ -35,8 +34,8 @@ func openPage(sups []supervisor.SupervisorRecord) (fd int, err error) {
 	return fd, nil
 }
 
-// pageOf opens the page that a process holds, by its descriptors in /proc: a stopped process has them, too. It returns
-// -1 where there is none.
+// pageOf opens a supervisor's fence page through /proc/PID/fd, which also works for a suspended process. It returns -1 if the
+// supervisor has no page.
 func pageOf(s supervisor.SupervisorRecord) int {
 	dir := "/proc/" + strconv.Itoa(s.PID) + "/fd"
 	d, err := os.Open(dir)
@@ -54,7 +53,7 @@ func pageOf(s supervisor.SupervisorRecord) int {
 		if err != nil {
 			continue
 		}
-		if s.Alive() && supervisor.CheckPage(fd) == nil { // looked at last: the pid was its until now
+		if s.Alive() && supervisor.CheckPage(fd) == nil { // checking Alive after the open rules out PID reuse
 			return fd
 		}
 		unix.Close(fd)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestAHoldNeverShortensALongerLease(t *testing.T) {
+func TestExtendNeverShortensTTL(t *testing.T) {
 	o := NewGrantor("run2", MaxTTL, Record{}, 0, time.Second, time.Second)
 	rec, _ := o.Admit(2*time.Second, webHello)
 	o.Opened(2*time.Second, rec, 5)
@@ -15,7 +15,7 @@ func TestAHoldNeverShortensALongerLease(t *testing.T) {
 	}
 }
 
-func TestASealUnderAKeptHoldWaitsForTheHold(t *testing.T) {
+func TestSealWaitsForInheritedExtension(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}, 5, time.Second, time.Second)
 	rec, err := o.Admit(2*time.Second, newHello(2, "i", "b"))
 	if err != nil || rec.TTL != ShutdownTTL || !o.Opened(2*time.Second, rec, 6) {
@@ -29,8 +29,8 @@ func TestASealUnderAKeptHoldWaitsForTheHold(t *testing.T) {
 	}
 }
 
-// The open was written, but its answer never came: nothing was acknowledged by this run, and perhaps by the one before.
-func TestAnOwnRecordThatWasNeverOpenedIsNotOverEarly(t *testing.T) {
+// The record was written, but the store's response was lost. This coordinator has acknowledged nothing, but its predecessor may have.
+func TestUnconfirmedOpenDoesNotExpireEarly(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	o.Observe(101*time.Second, Record{State: Open, Grantor: "run2", Session: 2, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 6)
 	if o.Expired(112*time.Second - 1) {
@@ -41,7 +41,7 @@ func TestAnOwnRecordThatWasNeverOpenedIsNotOverEarly(t *testing.T) {
 	}
 }
 
-func TestNoAcknowledgementIsLongerThanTheRecordSays(t *testing.T) {
+func TestAckNeverExceedsStoredTTL(t *testing.T) {
 	o := opened(t)
 	rec, _ := o.Record()
 	rec.TTL = MinTTL
@@ -51,14 +51,14 @@ func TestNoAcknowledgementIsLongerThanTheRecordSays(t *testing.T) {
 	}
 }
 
-func TestAnEarlierRunsWaitIsThatOfItsOwnTTL(t *testing.T) {
+func TestInheritedLeaseExpiresByStoredTTL(t *testing.T) {
 	o := NewGrantor("run2", MinTTL, Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}, 5, 100*time.Second, 100*time.Second)
 	if o.Expired(112*time.Second-1) || !o.Expired(112*time.Second) {
 		t.Error("the wait is not that of the lease as it is stored")
 	}
 }
 
-func TestASealedLeaseIsOverNoEarlierForItsOwnAnswer(t *testing.T) {
+func TestSealedLeaseExpiryCountsFromWrite(t *testing.T) {
 	o := opened(t)
 	rec, _ := o.Record()
 	rec.State = Sealing
@@ -73,7 +73,7 @@ func TestASealedLeaseIsOverNoEarlierForItsOwnAnswer(t *testing.T) {
 	}
 }
 
-func TestALateSealHasNothingLeftToWait(t *testing.T) {
+func TestSealOfExpiredLeaseHasNoRemainingTime(t *testing.T) {
 	o := opened(t)
 	rec, _ := o.Record()
 	rec.State = Sealing
@@ -83,7 +83,7 @@ func TestALateSealHasNothingLeftToWait(t *testing.T) {
 	}
 }
 
-func TestWhatIsSeenEndsAcknowledgementsByItself(t *testing.T) {
+func TestObservedChangeStopsAcks(t *testing.T) {
 	is := func(change func(*Record)) Record {
 		rec, _ := opened(t).Record()
 		change(&rec)
@@ -105,7 +105,7 @@ func TestWhatIsSeenEndsAcknowledgementsByItself(t *testing.T) {
 	}
 	o := opened(t)
 	rec, _ := o.Record()
-	o.Observe(102*time.Second, is(func(r *Record) { r.State = Sealed }), 5) // of the same revision: not newer
+	o.Observe(102*time.Second, is(func(r *Record) { r.State = Sealed }), 5) // ignored, because the revision is not newer
 	if o.Observe(102*time.Second, rec, 4); o.revision != 5 {
 		t.Error("went back")
 	}
@@ -114,7 +114,7 @@ func TestWhatIsSeenEndsAcknowledgementsByItself(t *testing.T) {
 	}
 }
 
-func TestASessionAfterAHoldIsAcknowledgedWithoutIt(t *testing.T) {
+func TestNewSessionDoesNotUseExtension(t *testing.T) {
 	o := opened(t)
 	held, _ := o.Extend()
 	o.Written(102*time.Second, held, 6)
@@ -138,12 +138,12 @@ func TestOnlyAnOpenLeaseIsSealed(t *testing.T) {
 			}
 		}
 		if s.LastChoice(2 * time.Second) {
-			t.Errorf("%q, not barred, is the last choice", st)
+			t.Errorf("%q, not quarantined, is the last choice", st)
 		}
 	}
 }
 
-func TestABarredNodeIsKeptOutUntilItsPodsHadTimeToMove(t *testing.T) {
+func TestQuarantineLastsUntilPodsCanMove(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{State: Sealed, Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10, Remaining: 8 * time.Second, Quarantined: true}, 5, 0, 100*time.Second)
 	var s Sealer
 	rec, revision := o.Record()
@@ -159,17 +159,17 @@ func TestABarredNodeIsKeptOutUntilItsPodsHadTimeToMove(t *testing.T) {
 	}
 }
 
-func TestHolderStartsOnlyWhatThisSessionsFullSetAssigns(t *testing.T) {
+func TestHolderRequiresFullSyncOfCurrentSession(t *testing.T) {
 	h := NewHolder()
 	b, other := Binding{"u", 7}, Binding{"v", 8}
 	h.Begin(1)
 	h.Assign(1, false, []Binding{b})
 	if h.Assigned(b) {
-		t.Error("before the full set")
+		t.Error("before the full sync")
 	}
 	h.Assign(1, true, nil)
 	if !h.Assigned(b) || h.Assigned(other) {
-		t.Error("after the full set")
+		t.Error("after the full sync")
 	}
 	h.Adopt(other, time.Second)
 	if h.Assigned(other) {
@@ -190,7 +190,7 @@ func TestHolderStartsOnlyWhatThisSessionsFullSetAssigns(t *testing.T) {
 	}
 }
 
-func TestADeadlineFallsWithAShorterAcknowledgement(t *testing.T) {
+func TestShorterAckLowersDeadline(t *testing.T) {
 	h := NewHolder()
 	b := Binding{"u", 7}
 	h.Begin(1)
@@ -203,7 +203,7 @@ func TestADeadlineFallsWithAShorterAcknowledgement(t *testing.T) {
 	}
 }
 
-func TestAnAnswerToARenewalOfAnOlderSessionExtendsNothing(t *testing.T) {
+func TestAckOfOlderSessionIsIgnored(t *testing.T) {
 	h := NewHolder()
 	b := Binding{"u", 7}
 	h.Begin(1)

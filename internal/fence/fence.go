@@ -1,10 +1,18 @@
-// Package fence is the part of muster that a single-instance pod's safety rests on, as step machines without a clock, a
-// goroutine or any IO: facts and the time go in, what to do comes out. Owner is the coordinator's side of one node's
-// lease, Sealer the leader's, Holder the agent's, Supervisor the executor's. docs/failover.md has the protocol. The tests
-// play all of them against each other in a model of one coordinator and its nodes.
+// Package fence implements the lease protocol which guarantees that a fenced pod never runs on two nodes at the same time. A node
+// kills its fenced pods before its lease expires, and the leader moves them only after the lease has expired. docs/failover.md
+// describes the protocol.
 //
-// Times are readings of a clock that only goes forward, as durations since any moment: those of one machine's life are
-// all of one clock, and no reading is ever compared with another machine's.
+// Each participant is a state machine in a file of the same name:
+//
+//   - [Grantor] runs in the coordinator. It admits sessions and acknowledges renewals.
+//   - [Sealer] runs in the leader. It revokes ("seals") a lease and waits for it to expire.
+//   - [Holder] runs in the agent. It turns acknowledgements into deadlines for pods.
+//   - [Supervisor] runs in a pod's supervisor. It arms the kill timer for the pod's deadline.
+//
+// The state machines have no clock, goroutines or I/O, and are not safe for concurrent use. Callers pass in events and the
+// current time, and perform the returned actions. The tests run all four together in a simulated cluster.
+//
+// Times are readings of a monotonic clock with an arbitrary origin. Readings from different machines are never compared.
 package fence
 
 import (
@@ -13,30 +21,32 @@ import (
 	"time"
 )
 
-// Bounds and defaults of the lease.
+// The timing parameters of the protocol.
 const (
-	// DefaultTTL is T, how long an acknowledged renewal lasts, from when it was sent.
+	// DefaultTTL is the default lease duration. It counts from the moment that the agent sent the renewal.
 	DefaultTTL     = 10 * time.Second
 	MinTTL, MaxTTL = 3 * time.Second, 10 * time.Minute
-	// KillLead is K, how long before its deadline a pod is killed.
+	// KillLead is how long before its deadline a pod gets SIGKILL. It allows for the time that the kill takes.
 	KillLead = 500 * time.Millisecond
-	// ShutdownTTL is the T that an orderly stop of a lone coordinator leaves behind.
+	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods
+	// survive its restart.
 	ShutdownTTL = 2 * time.Minute
-	// QuarantineWindow is the time within which two seals that re-opens have undone make the third a bar; QuarantineGrace is how long
-	// after its wait a barred node is still kept out, for the moves.
+	// If a node cancels two seals within QuarantineWindow by opening new sessions, the third seal quarantines it. Its sessions
+	// are then refused until QuarantineGrace after the lease has expired, which gives the leader time to move its pods.
 	QuarantineWindow, QuarantineGrace = 2 * time.Minute, 5 * time.Second
-	// MinRebootTime is the least time between the last renewal of one boot and the first session of the next one. An agent that renewed more
-	// recently still lives, and the newcomer is a copy of its whole machine.
+	// MinRebootTime is the minimum time between a node's last renewal and its first session after a reboot. If the gap is
+	// shorter, the old agent may still be alive and the new session may come from a clone of the machine.
 	MinRebootTime = 3 * time.Second
 )
 
-// Margin is M: what different clock rates, up to 10 %, can make of a T, and a pause of a hypervisor up to a third of it.
+// Margin returns the extra time to wait before a lease counts as expired. It covers clock rates that differ by up to 10%, and
+// hypervisor pauses of up to a third of the margin.
 func Margin(ttl time.Duration) time.Duration { return max(time.Second, ttl/5) }
 
-// RenewInterval is how often an agent renews.
+// RenewInterval returns how often an agent renews a lease with the given TTL.
 func RenewInterval(ttl time.Duration) time.Duration { return min(time.Second, ttl/5) }
 
-// CheckTTL refuses a T out of bounds.
+// CheckTTL returns an error unless ttl is between MinTTL and MaxTTL.
 func CheckTTL(ttl time.Duration) error {
 	if ttl < MinTTL || ttl > MaxTTL {
 		return fmt.Errorf("lease TTL: %v, must be %v to %v", ttl, MinTTL, MaxTTL)
@@ -44,32 +54,32 @@ func CheckTTL(ttl time.Duration) error {
 	return nil
 }
 
-// State is where a lease stands.
+// State is the state of a lease.
 type State string
 
-// The states of a lease.
+// The leader changes Open to Sealing. The grantor then stops acknowledging renewals, and confirms this by writing Sealed.
 const (
 	Open    State = "open"
 	Sealing State = "sealing"
 	Sealed  State = "sealed"
 )
 
-// Incarnation is one agent's data directory during one boot of its machine.
+// Incarnation identifies an agent's data directory during one boot of its machine.
 type Incarnation struct {
-	// Instance is the id that was made with the data directory. A copy may have it, too.
+	// Instance is the ID generated when the data directory was created. A copy of the directory may have the same ID.
 	Instance string
 	Boot     string
-	// Directory identifies the data directory within the boot, Machine the directory and its machine across boots. A copy has other
-	// values. Both are empty where they are not known.
+	// Directory identifies the data directory within one boot. Machine identifies the directory and its machine across boots. A
+	// copy of the directory has different values. Both are empty if unknown.
 	Directory, Machine string
 }
 
-// Same reports whether m is the same life: what runs under one is known to the other.
+// Same reports whether l and m are the same incarnation. If so, an agent of m knows all pods that were started under l.
 func (l Incarnation) Same(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Boot == m.Boot && !l.DifferentDir(m)
 }
 
-// DifferentDir reports whether the data directory of m certainly is another one than that of l, so that one is a copy of the other.
+// DifferentDir reports whether l and m are known to use different data directories, such as an original and its copy.
 func (l Incarnation) DifferentDir(m Incarnation) bool {
 	a, b := l.Machine, m.Machine
 	if l.Boot == m.Boot {
@@ -78,36 +88,36 @@ func (l Incarnation) DifferentDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether m proves that nothing of l runs any more: its machine has booted since.
+// EndedBy reports whether m is another boot of l's machine, which proves that all processes of l are gone.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.Instance == m.Instance && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
 
-// Record is a node's lease as it is stored.
+// Record is the stored form of a node's lease.
 type Record struct {
 	State State
-	// Grantor is one run of a coordinator.
+	// Grantor identifies the coordinator process that acknowledges renewals. It changes with every restart.
 	Grantor string
-	// Session and Life are the agent's.
+	// Session and Incarnation identify the agent's session.
 	Session int64
 	Incarnation
-	// TTL is T: no acknowledgement for this session lasts longer.
+	// TTL is an upper bound for the duration of every acknowledgement in this session.
 	TTL time.Duration
-	// Remaining is what a sealed lease has to wait from the moment it is seen.
+	// Remaining is how long a reader must wait after first seeing the sealed record before the lease counts as expired.
 	Remaining time.Duration
-	// Quarantined keeps every session out until the wait and QuarantineGrace are over.
+	// Quarantined means that new sessions are refused until QuarantineGrace after the lease has expired.
 	Quarantined bool
 }
 
 // The reasons to refuse a session.
 var (
-	// ErrNameTaken means that a lease of another instance, boot or copy of that name may still live.
+	// ErrNameTaken means that another incarnation may still have a valid lease under this node name.
 	ErrNameTaken = errors.New("node name is taken: an agent of this name, or its pods, may still run on another machine or from " +
 		"another data directory; if this data directory is a copy, run only one of the two")
-	// ErrStale means that the session number is not above the last one: an older message, or a copy of the data directory.
+	// ErrStale means that the session number has not increased. The message is outdated, or comes from a copy of the data directory.
 	ErrStale = errors.New("session number is not above the last one")
-	// ErrQuarantined means that the node is kept out until its pods have moved.
-	ErrQuarantined = errors.New("node is kept out until its pods have moved")
+	// ErrQuarantined means that the node may not open a session until its pods have moved.
+	ErrQuarantined = errors.New("node is quarantined until its pods have moved")
 	// ErrNotOpen means that this session's lease is no longer open.
 	ErrNotOpen = errors.New("lease is not open for this session")
 )

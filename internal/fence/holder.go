@@ -2,52 +2,53 @@ package fence
 
 import "time"
 
-// Binding names what is held.
+// Binding identifies one placement of a pod on a node.
 type Binding struct {
 	UID   string
 	Epoch int64
 }
 
-// Holder is the agent's side: it turns acknowledgements into deadlines for the fenced bindings that are assigned in the
-// present session. That a pod which its lease has ended waits for a newer session is its runner's to see to: here it only
-// has a deadline that has passed, until there is another.
+// Holder is the agent's side of the lease. It turns acknowledgements into deadlines for the fenced bindings that the current
+// session has assigned.
+//
+// A pod that was killed at its deadline may restart only in a newer session. The caller must enforce this rule.
 type Holder struct {
 	session int64
-	// sent has when each renewal went out that is not answered yet.
+	// sent maps the number of each unacknowledged renewal to its send time.
 	sent map[uint64]time.Duration
-	// synced is set once this session's full set has come.
+	// synced is set once this session's full sync has arrived.
 	synced   bool
 	bindings map[Binding]*deadline
 
 	holderFaults
 }
 
-// holderFaults are errors that only tests switch on.
+// holderFaults are bugs that tests inject to check that the model detects them.
 type holderFaults struct {
 	ackTime, ackBeforeSync, anySession bool
 }
 
 type deadline struct {
 	at time.Duration
-	// session is the one that assigned it last.
+	// session is the last session that assigned the binding.
 	session int64
 }
 
-// maxUnacked bounds the renewals that wait for an answer: older ones are forgotten, and their answers ignored.
+// maxUnacked limits the number of tracked renewals. Acknowledgements of older renewals are ignored.
 const maxUnacked = 1024
 
-// NewHolder holds nothing.
+// NewHolder returns a Holder without bindings.
 func NewHolder() *Holder {
 	return &Holder{sent: map[uint64]time.Duration{}, bindings: map[Binding]*deadline{}}
 }
 
-// Begin starts a session: from now on only its messages count.
+// Begin starts a session. Messages of other sessions are ignored from now on.
 func (h *Holder) Begin(session int64) {
 	h.session, h.synced = session, false
 	clear(h.sent)
 }
 
-// Sent notes that renewal n goes out now. It must be called before the message can leave.
+// Sent records the send time of renewal n. It must be called before the renewal is sent.
 func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	if session != h.session {
 		return
@@ -62,15 +63,15 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	h.sent[n] = now
 }
 
-// Acked takes the answer to renewal n: every binding that is assigned in this session may go on for ttl from when n was
-// sent. It returns the bindings whose deadline has moved.
+// Acked handles the acknowledgement of renewal n. It sets the deadline of every binding assigned in this session to the renewal's
+// send time plus ttl, and returns the bindings whose deadline changed.
 func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Binding {
 	at, ok := h.sent[n]
 	if session != h.session || !ok {
 		return nil
 	}
 	for k := range h.sent {
-		if k <= n { // only answers to later ones count from now on
+		if k <= n { // ignore late acknowledgements of earlier renewals
 			delete(h.sent, k)
 		}
 	}
@@ -93,7 +94,7 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 	return moved
 }
 
-// Assign takes the fenced bindings of this session: all of them with full, otherwise more of them.
+// Assign marks fenced bindings as assigned in this session. full is true for the session's full sync.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session && !h.anySession {
 		return
@@ -109,14 +110,14 @@ func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	h.synced = h.synced || full
 }
 
-// Withdraw says that a binding is no longer assigned; what runs of it gets no more time.
+// Withdraw marks a binding as no longer assigned, so its deadline is not extended again.
 func (h *Holder) Withdraw(session int64, b Binding) {
 	if d := h.bindings[b]; d != nil && session == h.session {
 		d.session = 0
 	}
 }
 
-// Unassigned returns the bindings that this session, whose full set has come, has not assigned.
+// Unassigned returns the known bindings that this session has not assigned. It returns nil before the full sync.
 func (h *Holder) Unassigned() []Binding {
 	if !h.synced {
 		return nil
@@ -130,10 +131,10 @@ func (h *Holder) Unassigned() []Binding {
 	return all
 }
 
-// Forget drops a binding of which nothing runs any more.
+// Forget removes a binding whose processes have all exited.
 func (h *Holder) Forget(b Binding) { delete(h.bindings, b) }
 
-// Deadline is until when a binding may execute; false when it may not at all.
+// Deadline returns the time until which a binding may run. It returns false if the binding has no deadline yet and must not run.
 func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	d := h.bindings[b]
 	if d == nil || d.at == 0 {
@@ -142,13 +143,13 @@ func (h *Holder) Deadline(b Binding) (time.Duration, bool) {
 	return d.at, true
 }
 
-// Assigned tells whether a binding is assigned in this session and may be started under it.
+// Assigned reports whether the full sync has arrived and this session has assigned b. Only then may the pod start.
 func (h *Holder) Assigned(b Binding) bool {
 	d := h.bindings[b]
 	return d != nil && h.synced && d.session == h.session
 }
 
-// MaxRemaining is the longest time that any binding still has.
+// MaxRemaining returns the time left until the latest deadline of any binding.
 func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	var longest time.Duration
 	for _, d := range h.bindings {
@@ -157,8 +158,8 @@ func (h *Holder) MaxRemaining(now time.Duration) time.Duration {
 	return longest
 }
 
-// Adopt takes up a binding that runs already, with the deadline that it was given. It is extended once a session has
-// assigned it.
+// Adopt adds a binding that is already running, with its existing deadline. The deadline is extended only after a session has
+// assigned the binding.
 func (h *Holder) Adopt(b Binding, at time.Duration) {
 	d := h.bindings[b]
 	if d == nil {

@@ -12,12 +12,12 @@ const t10 = 10 * time.Second
 
 var webHello = newHello(1, "i", "b")
 
-// newHello is a Hello of an agent that does not say where its data directory is.
+// newHello returns a Hello with an empty Directory and Machine.
 func newHello(session int64, instance, boot string) Hello {
 	return Hello{Session: session, Incarnation: Incarnation{Instance: instance, Boot: boot}}
 }
 
-// opened is an owner, begun at 100 s, that has opened session 1 at 101 s, revision 5.
+// opened returns a grantor that started at 100 s and opened session 1 at 101 s, at revision 5.
 func opened(t *testing.T) *Grantor {
 	t.Helper()
 	o := NewGrantor("run2", t10, Record{}, 0, 100*time.Second, 100*time.Second)
@@ -51,7 +51,7 @@ func TestMarginAndRenewalFollowTheTTL(t *testing.T) {
 	}
 }
 
-func TestOwnerAdmits(t *testing.T) {
+func TestGrantorAdmit(t *testing.T) {
 	open := Record{State: Open, Grantor: "run1", Session: 7, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: t10}
 	with := func(change func(*Record)) Record {
 		r := open
@@ -61,26 +61,26 @@ func TestOwnerAdmits(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		rec   Record
-		now   time.Duration // the run began at 100 s
+		now   time.Duration // the coordinator started at 100 s
 		hello Hello
 		want  error
 	}{
 		{"a node that never had a lease", Record{}, 100 * time.Second, webHello, nil},
-		{"the same life's next session at once", open, 100 * time.Second, newHello(8, "i", "b"), nil},
+		{"next session of the same incarnation", open, 100 * time.Second, newHello(8, "i", "b"), nil},
 		{"no session number twice", open, 200 * time.Second, newHello(7, "i", "b"), ErrStale},
 		{"no lower session number of another boot", open, 200 * time.Second, newHello(6, "i", "c"), ErrStale},
-		{"no other boot while an earlier run's lease may live", open, 111 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
-		{"another boot when it is over", open, 112 * time.Second, newHello(8, "i", "c"), nil},
-		{"no other instance while the lease may live", open, 111 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
-		{"another instance, which numbers again, when it is over", open, 112 * time.Second, newHello(1, "j", "b"), nil},
-		{"the hold's longer lease is waited for", with(func(r *Record) { r.TTL = ShutdownTTL }), 243 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
-		{"what remains of a sealed lease is waited for", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
+		{"another boot before the inherited lease expires", open, 111 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
+		{"another boot after the lease expires", open, 112 * time.Second, newHello(8, "i", "c"), nil},
+		{"another instance before the lease expires", open, 111 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
+		{"another instance after the lease expires", open, 112 * time.Second, newHello(1, "j", "b"), nil},
+		{"another boot during a shutdown extension", with(func(r *Record) { r.TTL = ShutdownTTL }), 243 * time.Second, newHello(8, "i", "c"), ErrNameTaken},
+		{"waits for the remaining time of a sealed lease", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }),
 			103 * time.Second, newHello(1, "j", "b"), ErrNameTaken},
 		{"and not longer", with(func(r *Record) { r.State, r.Remaining = Sealed, 4*time.Second }), 104 * time.Second, newHello(1, "j", "b"), nil},
-		{"its own session undoes a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
-		{"but not a bar, for the wait and the moves", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+		{"a new session cancels a seal", with(func(r *Record) { r.State = Sealing }), 101 * time.Second, newHello(8, "i", "b"), nil},
+		{"refused during quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
 			108 * time.Second, newHello(8, "i", "b"), ErrQuarantined},
-		{"after which it is let in", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
+		{"admitted after quarantine", with(func(r *Record) { r.State, r.Quarantined, r.Remaining = Sealed, true, 4*time.Second }),
 			109 * time.Second, newHello(8, "i", "b"), nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -96,7 +96,7 @@ func TestOwnerAdmits(t *testing.T) {
 	}
 }
 
-func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing.T) {
+func TestValidLeaseAdmitsOnlySameDirectoryOrReboot(t *testing.T) {
 	here := Incarnation{Instance: "i", Boot: "b", Directory: "d", Machine: "m"}
 	with := func(change func(*Incarnation)) Incarnation {
 		l := here
@@ -107,10 +107,10 @@ func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing
 		name    string
 		stored  Incarnation
 		next    Incarnation
-		renewed time.Duration // before the Hello; 0: not in this run, which began 3 s before
+		renewed time.Duration // age of the last renewal, or 0 if none since the coordinator started 3 s ago
 		want    error
 	}{
-		{"the same life", here, here, time.Second, nil},
+		{"the same incarnation", here, here, time.Second, nil},
 		{"a copy on the same machine", here, with(func(l *Incarnation) { l.Directory = "copy" }), time.Second, ErrNameTaken},
 		{"a copy on another machine", here, Incarnation{"i", "other", "d", "other"}, 0, ErrNameTaken},
 		{"the next boot of the machine", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime, nil},
@@ -118,8 +118,8 @@ func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing
 		{"the next boot after a restart of the coordinator", here, with(func(l *Incarnation) { l.Boot = "c" }), 0, nil},
 		{"another boot while the one before renews", here, with(func(l *Incarnation) { l.Boot = "c" }), MinRebootTime - 1, ErrNameTaken},
 		{"another boot of a machine without an id", Incarnation{"i", "b", "d", ""}, Incarnation{"i", "c", "d", ""}, MinRebootTime, ErrNameTaken},
-		{"an upgrade from an agent that did not say where it is", Incarnation{Instance: "i", Boot: "b"}, here, time.Second, nil},
-		{"the way back", here, Incarnation{Instance: "i", Boot: "b"}, time.Second, nil},
+		{"an upgrade from an agent without a directory ID", Incarnation{Instance: "i", Boot: "b"}, here, time.Second, nil},
+		{"a downgrade", here, Incarnation{Instance: "i", Boot: "b"}, time.Second, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			const now = 200 * time.Second
@@ -143,18 +143,18 @@ func TestOnlyTheSameDirectoryAndItsNextBootAreLetInWhileALeaseMayLive(t *testing
 	}
 }
 
-func TestASessionIsNotAcknowledgedAnyMoreOnceAStrangerIsAdmitted(t *testing.T) {
+func TestAdmittingAnotherInstanceStopsAcks(t *testing.T) {
 	o := opened(t)
-	if _, err := o.Admit(113*time.Second, newHello(1, "j", "b")); err != nil { // 101 s + T + M
+	if _, err := o.Admit(113*time.Second, newHello(1, "j", "b")); err != nil { // 101 s + TTL + margin
 		t.Fatal(err)
 	}
-	// Its record is not written yet.
+	// The new session's record has not been written yet.
 	if _, err := o.Renew(113*time.Second, 1); !errors.Is(err, ErrNotOpen) {
 		t.Errorf("a late renewal: %v", err)
 	}
 }
 
-func TestAHoldIsTakenBackOnlyIfNothingWasAcknowledgedWithIt(t *testing.T) {
+func TestOnlyUnackedExtensionCanBeCancelled(t *testing.T) {
 	for _, renewed := range []bool{false, true} {
 		o := opened(t)
 		hold, _ := o.Extend()
@@ -174,7 +174,7 @@ func TestAHoldIsTakenBackOnlyIfNothingWasAcknowledgedWithIt(t *testing.T) {
 	}
 }
 
-func TestOwnerAnswersASealWithWhatItsLastAcknowledgementLeaves(t *testing.T) {
+func TestSealCountsRemainingTimeFromLastRenewal(t *testing.T) {
 	o := opened(t)
 	if _, err := o.Renew(110*time.Second, 1); err != nil {
 		t.Fatal(err)
@@ -191,7 +191,7 @@ func TestOwnerAnswersASealWithWhatItsLastAcknowledgementLeaves(t *testing.T) {
 	}
 }
 
-func TestOwnerAnswersForAnEarlierRunByItsOwnWait(t *testing.T) {
+func TestSealOfInheritedLeaseCountsFromCoordinatorStart(t *testing.T) {
 	rec := Record{State: Sealing, Grantor: "run1", Session: 7, TTL: t10}
 	o := NewGrantor("run2", t10, rec, 3, 100*time.Second, 104*time.Second)
 	if got, ok := o.Seal(104 * time.Second); !ok || got.Remaining != 8*time.Second {
@@ -199,7 +199,7 @@ func TestOwnerAnswersForAnEarlierRunByItsOwnWait(t *testing.T) {
 	}
 }
 
-func TestAnOpenThatWasOvertakenBySealingAcknowledgesNothing(t *testing.T) {
+func TestOpenedFailsAfterNewerSeal(t *testing.T) {
 	o := NewGrantor("run2", t10, Record{}, 0, 0, time.Second)
 	rec, err := o.Admit(time.Second, webHello)
 	if err != nil {
@@ -217,7 +217,7 @@ func TestAnOpenThatWasOvertakenBySealingAcknowledgesNothing(t *testing.T) {
 	}
 }
 
-func TestAHoldIsAcknowledgedOnceItIsWritten(t *testing.T) {
+func TestExtensionIsAckedOnlyAfterWrite(t *testing.T) {
 	for _, seenFirst := range []bool{false, true} {
 		o := opened(t)
 		rec, ok := o.Extend()
@@ -243,7 +243,7 @@ func TestAHoldIsAcknowledgedOnceItIsWritten(t *testing.T) {
 	}
 }
 
-func TestAKeptHoldIsLoweredOnlyWhenNothingStandsOnIt(t *testing.T) {
+func TestInheritedExtensionIsLoweredOnlyWhenUnused(t *testing.T) {
 	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
 	o := NewGrantor("run2", t10, old, 5, 100*time.Second, 100*time.Second)
 	rec, err := o.Admit(101*time.Second, newHello(2, "i", "b"))
@@ -262,7 +262,7 @@ func TestAKeptHoldIsLoweredOnlyWhenNothingStandsOnIt(t *testing.T) {
 		t.Fatalf("not lowered: %+v", low)
 	}
 	o.Written(103*time.Second, low, 7)
-	// A second orderly stop holds again.
+	// A second graceful shutdown extends the lease again.
 	hold, ok := o.Extend()
 	if !ok {
 		t.Fatal("no second hold")
@@ -273,7 +273,7 @@ func TestAKeptHoldIsLoweredOnlyWhenNothingStandsOnIt(t *testing.T) {
 	}
 }
 
-func TestAHoldOverAKeptHoldHolds(t *testing.T) {
+func TestExtendWorksOnInheritedExtension(t *testing.T) {
 	old := Record{State: Open, Grantor: "run1", Session: 1, Incarnation: Incarnation{Instance: "i", Boot: "b"}, TTL: ShutdownTTL}
 	o := NewGrantor("run2", t10, old, 5, 0, time.Second)
 	rec, _ := o.Admit(time.Second, newHello(2, "i", "b"))
@@ -285,7 +285,7 @@ func TestAHoldOverAKeptHoldHolds(t *testing.T) {
 	}
 }
 
-func TestSealerCountsTheWaitFromWhenItSaw(t *testing.T) {
+func TestSealerWaitsFromFirstObservation(t *testing.T) {
 	var s Sealer
 	s.Observe(50*time.Second, Record{State: Sealed, Remaining: 8 * time.Second}, 4)
 	for now, want := range map[time.Duration]bool{57 * time.Second: false, 58 * time.Second: true} {
@@ -301,12 +301,12 @@ func TestSealerCountsTheWaitFromWhenItSaw(t *testing.T) {
 	}
 	s.Observe(59*time.Second, Record{State: Open}, 5)
 	if _, ok := s.Expired(time.Hour); ok {
-		t.Error("over after it was opened anew")
+		t.Error("expired although the lease was reopened")
 	}
 }
 
-// A node that opens a session after every seal, and never does more, must not keep its pods for ever.
-func TestTheThirdSealOfANodeThatKeepsReopeningIsBarred(t *testing.T) {
+// A node that reopens its session after every seal but never renews must not keep its pods forever.
+func TestThirdSealQuarantinesNode(t *testing.T) {
 	o := opened(t)
 	var s Sealer
 	revision, session, now := int64(5), int64(1), 101*time.Second
@@ -348,13 +348,13 @@ func TestTheThirdSealOfANodeThatKeepsReopeningIsBarred(t *testing.T) {
 	if !s.LastChoice(now) {
 		t.Error("not the last choice")
 	}
-	// Seals that were undone long ago do not count.
+	// Seals that were cancelled more than QuarantineWindow ago do not count.
 	var later Sealer
 	for i, st := range []State{Open, Sealing, Open, Sealing, Open} {
 		later.Observe(time.Duration(i)*time.Second, Record{State: st}, int64(i+1))
 	}
 	if rec, _, _ := later.Seal(QuarantineWindow + 5*time.Second); rec.Quarantined {
-		t.Error("barred for old seals")
+		t.Error("quarantined for old seals")
 	}
 }
 
@@ -368,12 +368,12 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 	}
 	h.Assign(4, true, []Binding{b})
 	if _, ok := h.Deadline(b); ok {
-		t.Fatal("a deadline without an acknowledgement since the full set")
+		t.Fatal("a deadline without an acknowledgement since the full sync")
 	}
 	h.Sent(4, 2, 22*time.Second)
 	h.Sent(4, 3, 23*time.Second)
 	h.Acked(4, 3, t10, 24*time.Second)
-	h.Acked(4, 2, t10, 25*time.Second) // a number below the last
+	h.Acked(4, 2, t10, 25*time.Second) // out of order
 	h.Acked(4, 9, t10, 25*time.Second) // never sent
 	h.Acked(3, 3, t10, 25*time.Second) // an older session
 	if at, ok := h.Deadline(b); !ok || at != 33*time.Second {
@@ -404,7 +404,7 @@ func TestHolderForgetsAnOldSessionsAssignments(t *testing.T) {
 	}
 }
 
-func TestHolderBoundsWhatItRemembersOfRenewals(t *testing.T) {
+func TestHolderLimitsUnackedRenewals(t *testing.T) {
 	h := NewHolder()
 	h.Begin(1)
 	for n := range uint64(10 * maxUnacked) {
@@ -415,7 +415,7 @@ func TestHolderBoundsWhatItRemembersOfRenewals(t *testing.T) {
 	}
 }
 
-func TestSupervisorPublishesThenArmsThenLets(t *testing.T) {
+func TestSupervisorPublishesAndArmsBeforeStart(t *testing.T) {
 	s := NewSupervisor(30 * time.Second)
 	now := 100 * time.Second
 	if st := s.Next(now, 110*time.Second); st != (Step{Action: Publish, At: 110 * time.Second}) {
@@ -436,7 +436,7 @@ func TestSupervisorPublishesThenArmsThenLets(t *testing.T) {
 	if !s.MayStart(now, 108*time.Second) || s.MayStart(107*time.Second+1, 108*time.Second) {
 		t.Error("may start with a second left, and not with less")
 	}
-	// Half of what is left before SIGTERM, which comes a second before the deadline.
+	// SIGTERM is due one second before the deadline. The supervisor sleeps for half of the time until then.
 	if st := s.Next(now, 108*time.Second); st != (Step{Action: Wait, Until: 103500 * time.Millisecond}) {
 		t.Errorf("%+v", st)
 	}
@@ -448,7 +448,7 @@ func TestSupervisorPublishesThenArmsThenLets(t *testing.T) {
 	}
 }
 
-func TestSupervisorRefusesUnderASecond(t *testing.T) {
+func TestSupervisorRefusesWithLessThanStartLead(t *testing.T) {
 	for page, refused := range map[time.Duration]bool{0: true, 100500 * time.Millisecond: true, 101 * time.Second: false} {
 		if st := NewSupervisor(0).Next(100*time.Second, page); (st.Action == Refuse) != refused {
 			t.Errorf("%v: %+v", page, st)
@@ -456,7 +456,7 @@ func TestSupervisorRefusesUnderASecond(t *testing.T) {
 	}
 }
 
-func TestSupervisorEndsAtOnceWhenItsSlotIsAnothers(t *testing.T) {
+func TestSupervisorKillsPodWhenSlotIsReassigned(t *testing.T) {
 	s := NewSupervisor(0)
 	for range 2 {
 		s.Next(0, t10)
@@ -466,9 +466,8 @@ func TestSupervisorEndsAtOnceWhenItsSlotIsAnothers(t *testing.T) {
 	}
 }
 
-// Whatever the page says and whenever it is asked, the timer is never armed for later than what was published before and
-// than what the page said at that moment.
-func TestSupervisorNeverArmsWhatIsNotPublishedOrAllowed(t *testing.T) {
+// For any sequence of deadlines, the armed deadline never exceeds the published value or the page's current deadline.
+func TestArmedDeadlineNeverExceedsPublishedOrPage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewSupervisor(time.Duration(rapid.IntRange(0, 5).Draw(t, "grace")) * time.Second)
 		now, published, armed := time.Duration(0), time.Duration(0), time.Duration(0)
@@ -479,7 +478,7 @@ func TestSupervisorNeverArmsWhatIsNotPublishedOrAllowed(t *testing.T) {
 				page = 0
 			}
 			if armed > 0 && now >= armed-KillLead {
-				return // killed
+				return // the kill timer has fired
 			}
 			switch st := s.Next(now, page); st.Action {
 			case Publish:
@@ -489,7 +488,7 @@ func TestSupervisorNeverArmsWhatIsNotPublishedOrAllowed(t *testing.T) {
 				}
 			case Arm:
 				if armed = st.At; armed == 0 {
-					return // killed at once
+					return // the supervisor is killed immediately
 				}
 				if armed > published || armed > page {
 					t.Fatalf("armed %v, published %v, page %v", armed, published, page)

@@ -7,20 +7,20 @@ import (
 	"time"
 )
 
-// pageSlot is one slot of the page, as the supervisors see it.
+// pageSlot is one slot of the simulated fence page.
 type pageSlot struct {
 	epoch           int64
 	deadline, armed time.Duration
 }
 
-// modelNode is a machine with its agent, its supervisors and their kernel.
+// modelNode simulates a machine with its kernel, agent and supervisors.
 type modelNode struct {
 	*machine
-	id       int         // of its lease
-	life     Incarnation // without the boot
+	id       int         // index of the node's lease
+	life     Incarnation // Boot is not set
 	boot     int
-	session  int64          // on disk
-	stopped  map[int64]bool // on disk
+	session  int64          // survives reboots
+	stopped  map[int64]bool // stopped epochs; survives reboots
 	page     [modelSlots]pageSlot
 	agent    *agent
 	sups     []*sup
@@ -28,13 +28,13 @@ type modelNode struct {
 	paused   bool
 }
 
-// launch is a supervisor on its way: it comes to be whether its agent lives on or not.
+// launch is a supervisor that is being started. The start completes even if the agent dies.
 type launch struct {
 	epoch int64
 	slot  int
 }
 
-// sup is a supervisor with its pod.
+// sup simulates a supervisor and its pod.
 type sup struct {
 	process
 	n         *modelNode
@@ -45,22 +45,22 @@ type sup struct {
 	timer     int
 	killing   bool
 	starting  bool
-	refused   bool // it had too little time: it is tried again
+	refused   bool // the deadline was too close, so the agent retries the start
 	executing bool
 }
 
-// agent is one life of an agent.
+// agent simulates one agent process.
 type agent struct {
 	process
 	n       *modelNode
 	holder  *Holder
-	open    bool // Hello is out, and nothing has ended the session
+	open    bool // Hello was sent and the session has not been closed
 	full    bool
 	helloAt time.Duration
 	number  uint64
 	want    assigned
-	fenced  map[int64]int64 // by epoch: the session in which it was noticed
-	slots   map[int64]int   // by epoch
+	fenced  map[int64]int64 // maps an epoch to the session in which its lease expired
+	slots   map[int64]int   // maps an epoch to its page slot
 	broken  bool
 }
 
@@ -119,7 +119,7 @@ func (n *modelNode) deadline(slot int, epoch int64) time.Duration {
 	return n.page[slot].deadline
 }
 
-// send sends something to the coordinator.
+// send delivers a message to the coordinator, subject to loss and latency.
 func (a *agent) send(do func(r *run)) {
 	w := a.n.w
 	if w.chance(w.f.loss) || w.run == nil {
@@ -129,14 +129,13 @@ func (a *agent) send(do func(r *run)) {
 	w.step(&r.process, w.latency(), func() { do(r) })
 }
 
-// closeSession ends a session.
 func (a *agent) closeSession(session int64) {
 	if session == a.n.session {
 		a.open = false
 	}
 }
 
-// tick is once every renewal's time.
+// tick runs once per renewal interval.
 func (a *agent) tick() {
 	n, w := a.n, a.n.w
 	w.step(&a.process, time.Duration(float64(RenewInterval(w.ttl))/n.rate), a.tick)
@@ -157,7 +156,7 @@ func (a *agent) renew() {
 	a.number++
 	number, session, full, longest := a.number, n.session, a.full, a.longest()
 	a.holder.Sent(session, number, n.clock())
-	// It may take its time from here to the wire.
+	// The process may be delayed between recording the send time and sending.
 	w.step(&a.process, w.between(0, ms), func() {
 		a.send(func(r *run) { r.renew(n, session, number, full, longest) })
 	})
@@ -215,7 +214,7 @@ func (a *agent) assign(session int64, full bool, is assigned) {
 		}
 	}
 	a.syncPods()
-	a.renew() // at once, so that there is time to start
+	a.renew() // renew immediately, so that the pod gets a deadline and can start
 }
 
 func (a *agent) committed(_, epoch int64) {
@@ -224,7 +223,7 @@ func (a *agent) committed(_, epoch int64) {
 	}
 }
 
-// syncPods does what the assignments ask for.
+// syncPods starts and stops supervisors to match the assignment.
 func (a *agent) syncPods() {
 	n, w := a.n, a.n.w
 	lives := func(epoch int64) bool {
@@ -236,11 +235,11 @@ func (a *agent) syncPods() {
 	if a.full || w.bug == bugOldSessionSet {
 		for _, s := range n.sups {
 			if s.epoch != a.want.epoch || a.want.stop {
-				w.at(w.now+w.between(ms, 50*ms), s.die) // a kill needs no cooperation
+				w.at(w.now+w.between(ms, 50*ms), s.die) // SIGKILL also works on a suspended supervisor
 			}
 		}
 		if e := a.want.epoch; e != 0 && a.want.stop && !lives(e) && (!starts(e) || w.bug == bugStartInFlight) {
-			n.stopped[e] = true // on disk
+			n.stopped[e] = true
 		}
 	}
 	for e, slot := range a.slots {
@@ -295,7 +294,7 @@ func (n *modelNode) launch(epoch int64, slot int) {
 	})
 }
 
-// loop is one step of a supervisor.
+// loop performs one step of the supervisor and schedules the next.
 func (s *sup) loop() {
 	n, w := s.n, s.n.w
 	now, page := n.clock(), n.deadline(s.slot, s.epoch)
@@ -319,7 +318,7 @@ func (s *sup) loop() {
 		s.arm(st.At - KillLead)
 		w.step(&s.process, soon, s.loop)
 	case Term:
-		if w.rng.IntN(2) == 0 { // else it ignores that
+		if w.rng.IntN(2) == 0 { // otherwise the pod ignores SIGTERM
 			w.step(&s.process, w.between(0, 200*ms), s.die)
 		}
 	case Refuse:
@@ -330,7 +329,7 @@ func (s *sup) loop() {
 	}
 }
 
-// arm is the kernel's timer.
+// arm simulates the kernel's kill timer.
 func (s *sup) arm(at time.Duration) {
 	n, w := s.n, s.n.w
 	s.killAt = at
@@ -348,7 +347,7 @@ func (s *sup) arm(at time.Duration) {
 			s.killing = true
 			late := w.between(0, KillLead*9/10)
 			if n.clock()-s.killAt > 10*ms || w.calm {
-				late = 0 // it was due while the machine stood still
+				late = 0 // the timer expired while the machine was suspended
 			}
 			w.at(w.now+late, s.die)
 		}
@@ -356,7 +355,7 @@ func (s *sup) arm(at time.Duration) {
 	w.at(n.until(at), check)
 }
 
-// die is the end of a supervisor and everything in it, at the kernel's hand.
+// die simulates the kernel killing the supervisor and its pod.
 func (s *sup) die() {
 	n, w := s.n, s.n.w
 	if s.dead {
@@ -379,7 +378,7 @@ func (s *sup) die() {
 			n.launch(s.epoch, s.slot)
 			return
 		}
-		// The lease has ended it: only a newer session lets it go on.
+		// The lease expired, so the pod may restart only in a newer session.
 		a.fenced[s.epoch] = n.session
 		a.hello()
 	})

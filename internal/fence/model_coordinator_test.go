@@ -11,23 +11,23 @@ var (
 	errConflict = errors.New("conflict")
 )
 
-// assigned is what a coordinator tells a node of one binding.
+// assigned is the assignment that the coordinator sends to a node.
 type assigned struct {
 	epoch int64
 	stop  bool
 }
 
-// conn is one session as the coordinator has it.
+// conn is the coordinator's state for one session.
 type conn struct {
 	n       *modelNode
 	session int64
 	opened  int64
-	full    bool // the full set is out
+	full    bool // the full sync has been sent
 	sent    assigned
-	stream  []func() // messages on their way
+	stream  []func() // messages in flight
 }
 
-// run is one run of the coordinator: the owner of all leases, and the leader.
+// run simulates one coordinator process, which is both the leader and the grantor of all leases.
 type run struct {
 	process
 	w        *world
@@ -37,7 +37,7 @@ type run struct {
 	grantors [modelNodes]*Grantor
 	sealers  [modelNodes]*Sealer
 	conns    [modelNodes]*conn
-	wrong    [modelNodes]bool // the verdict Lost without a reason
+	wrong    [modelNodes]bool // the node is wrongly considered Lost
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
@@ -74,7 +74,7 @@ func (r *run) newTerm() {
 	}
 }
 
-// onWatch takes in what the watch has brought.
+// onWatch handles an update of the coordinator's view of the store.
 func (r *run) onWatch() {
 	for i := range r.grantors {
 		r.grantors[i].Observe(r.on.clock(), r.view.leases[i], r.view.leaseAt[i])
@@ -106,13 +106,13 @@ func (r *run) writeLease(i int, rec Record, revision int64, done func(int64, err
 		func(s *snap, rev int64) { s.leases[i], s.leaseAt[i] = rec, rev },
 		func(rev int64, err error) {
 			if errors.Is(err, errUnknown) && r.w.db.leases[i] == rec && r.w.db.leaseAt[i] > revision {
-				rev, err = r.w.db.leaseAt[i], nil // read again: it was written
+				rev, err = r.w.db.leaseAt[i], nil // a second read shows that the write succeeded
 			}
 			done(rev, err)
 		})
 }
 
-// hello is a node that wants to open a session.
+// hello handles a node's request to open a session.
 func (r *run) hello(n *modelNode, h Hello) {
 	if r.stopping {
 		return
@@ -152,7 +152,7 @@ func (r *run) open(n *modelNode, h Hello, heard time.Duration) {
 	})
 }
 
-// push sends the full set once the view has reached the open, and what changes after that.
+// push sends the full sync once the view has reached the revision that opened the session. After that it sends changes.
 func (r *run) push(i int) {
 	c := r.conns[i]
 	if c == nil || r.view.rev < c.opened {
@@ -174,13 +174,13 @@ func (r *run) sendAssignment(i int, c *conn, full bool, s *snap) {
 	n := c.n
 	c.full, c.sent = true, r.assigned(i, s)
 	a, session := c.sent, c.session
-	if r.w.chance(r.w.f.loss) { // a stream that loses something is broken
+	if r.w.chance(r.w.f.loss) { // a lost message breaks the stream
 		r.w.at(r.w.now+r.w.latency(), func() { n.agent.closeSession(session) })
 		return
 	}
 	agent := n.agent
 	c.stream = append(c.stream, func() { agent.assign(session, full, a) })
-	r.w.step(&agent.process, r.w.latency(), func() { // whichever comes first, they are read in order
+	r.w.step(&agent.process, r.w.latency(), func() { // deliver messages in order, regardless of their latency
 		next := c.stream[0]
 		c.stream = c.stream[1:]
 		next()
@@ -192,7 +192,7 @@ func (r *run) close(n *modelNode, session int64) {
 	r.w.step(&agent.process, r.w.latency(), func() { agent.closeSession(session) })
 }
 
-// renew is a renewal that has come in.
+// renew handles a renewal.
 func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longest time.Duration) {
 	c, o := r.conns[n.id], r.grantors[n.id]
 	if c == nil || c.n != n || c.session != session {
@@ -222,7 +222,7 @@ func (r *run) renew(n *modelNode, session int64, number uint64, held bool, longe
 	}
 }
 
-// status is the end of a binding that its holder reports.
+// status handles a node's report that an epoch has stopped.
 func (r *run) status(n *modelNode, session, epoch int64) {
 	revision, ok := r.grantors[n.id].Revision(session)
 	if !ok {
@@ -244,7 +244,7 @@ func (r *run) status(n *modelNode, session, epoch int64) {
 		})
 }
 
-// lead is one pass of the leader.
+// lead runs one iteration of the leader loop.
 func (r *run) lead() {
 	w := r.w
 	next := w.between(20*ms, 500*ms)
@@ -302,7 +302,7 @@ func (r *run) lead() {
 		asked := v.stop == v.epoch
 		w.commit(&r.process, same, func(s *snap, _ int64) {
 			s.stop = s.epoch
-			if asked { // the drain is called off
+			if asked { // cancel the drain
 				s.stop = 0
 			}
 			if w.bug == bugRebound {
@@ -337,7 +337,7 @@ func (r *run) lead() {
 	}
 }
 
-// shutDown is an orderly stop.
+// shutDown simulates a graceful shutdown, which extends all leases.
 func (r *run) shutDown() {
 	w := r.w
 	w.logf("%s stops in order", r.id)
@@ -356,7 +356,7 @@ func (r *run) shutDown() {
 			}
 		})
 	}
-	w.step(&r.process, w.between(10*ms, 3*second), func() { // some sessions end before that
+	w.step(&r.process, w.between(10*ms, 3*second), func() { // some sessions close before the coordinator exits
 		for i, o := range r.grantors {
 			if w.rng.IntN(2) == 0 {
 				continue

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// histories is how many seeds a test plays: n, or what MUSTER_MODEL_HISTORIES says.
+// histories returns the number of seeds to simulate. MUSTER_MODEL_HISTORIES overrides the default n.
 func histories(t *testing.T, n int) uint64 {
 	if s := os.Getenv("MUSTER_MODEL_HISTORIES"); s != "" {
 		v, err := strconv.Atoi(s)
@@ -23,7 +23,7 @@ func histories(t *testing.T, n int) uint64 {
 	return uint64(n)
 }
 
-func TestAFencedNameNeverExecutesTwiceAndComesToRun(t *testing.T) {
+func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	const parts = 4
 	n := histories(t, 20_000)
 	for part := range uint64(parts) {
@@ -42,7 +42,7 @@ func TestAFencedNameNeverExecutesTwiceAndComesToRun(t *testing.T) {
 	}
 }
 
-// knownSeeds spares the search for the rarest: a seed that no longer finds its bug costs time and nothing else.
+// knownSeeds lists seeds that expose the rarest bugs. If a seed stops working, the test falls back to searching.
 var knownSeeds = map[bug]uint64{bugSealByState: 15341, bugPublishLate: 209611, bugEarlyExtension: 2973}
 
 func TestEverySeededBugIsCaught(t *testing.T) {
@@ -54,7 +54,7 @@ func TestEverySeededBugIsCaught(t *testing.T) {
 	} {
 		t.Run(string(b), func(t *testing.T) {
 			t.Parallel()
-			// Only a second instance counts: every one of these is an error of safety.
+			// All of these bugs break safety, so only a second running instance counts as detection.
 			caught := func(seed uint64) bool {
 				verdict, _, _ := play(seed, b, false)
 				if !strings.HasSuffix(verdict, "execute") {

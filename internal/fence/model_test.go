@@ -8,13 +8,17 @@ import (
 	"time"
 )
 
-// A history is one run of a whole small world, single-threaded and repeatable by its seed: one coordinator on a store
-// that can fail in every way, three nodes, and one fenced name. Messages and watches are late, lost and out of order
-// between sessions; processes stop at any step; machines are suspended, paused, rebooted; clocks differ in offset and
-// rate. The judge sees true time and a kernel that kills as late as it may: the name must never execute twice at one
-// moment. Afterwards all faults end, and the name must come to run: that is progress.
+// This file simulates a cluster with one coordinator, an unreliable store, three nodes and one fenced pod. One simulation, called
+// a history, is single-threaded and determined by its seed.
+//
+// Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
+// are suspended, paused and rebooted, their clocks differ in offset and rate, and their kernels kill as late as the protocol
+// allows.
+//
+// The model checks two properties. The pod never runs twice at the same moment (safety), and it runs again after the faults stop
+// (progress).
 
-// bug is an error seeded on purpose; the judge must object to a world that has it.
+// bug is a deliberate protocol error that the safety check must detect.
 type bug string
 
 const (
@@ -24,8 +28,8 @@ const (
 	bugNoSeal         bug = "no seal"
 	bugAckAfterSeal   bug = "ack after seal"
 	bugMoveUnchecked  bug = "move without comparing nodelease"
-	bugOldSet         bug = "full set older than the open"
-	bugAckBeforeSet   bug = "ack extends before the full set"
+	bugOldSet         bug = "full sync older than the open"
+	bugAckBeforeSet   bug = "ack extends before the full sync"
 	bugInherited      bug = "wait inherited by a new leader"
 	bugNoRestartWait  bug = "restart without wait"
 	bugMonotonic      bug = "monotonic for boot time"
@@ -36,11 +40,11 @@ const (
 	bugStoppedForgot  bug = "Stopped forgotten at its acknowledgement"
 	bugStartInFlight  bug = "a start in flight at Stopped"
 	bugSealByState    bug = "seal by state instead of revision"
-	bugLeftUnarmed    bug = "left without the armed timer"
+	bugLeftUnarmed    bug = "remaining time ignores the armed timer"
 	bugPublishLate    bug = "publish after arming"
-	bugOldSessionSet  bug = "an older session's full set taken"
-	bugEarlyExtension bug = "a hold acknowledged before it is written"
-	bugLostExtension  bug = "a hold taken back though it was acknowledged"
+	bugOldSessionSet  bug = "full sync of an older session accepted"
+	bugEarlyExtension bug = "extension acknowledged before it is written"
+	bugLostExtension  bug = "extension cancelled after it was acknowledged"
 	bugCopy           bug = "a copied directory taken for the original"
 	bugCopiedBoot     bug = "a copied machine taken for the next boot"
 )
@@ -52,14 +56,14 @@ const (
 	ms         = time.Millisecond
 )
 
-// event is one thing that happens at a moment of true time.
+// event is an action scheduled at a simulated time.
 type event struct {
 	at  time.Duration
 	seq uint64
 	do  func()
 }
 
-// events are a heap, the earliest first.
+// events is a min-heap ordered by time.
 type events []event
 
 func (q events) before(i, j int) bool {
@@ -96,48 +100,48 @@ func (q *events) pop() event {
 	return first
 }
 
-// machine has a clock and may stand still. A suspend is counted by its clock, a hypervisor's pause is not.
+// machine simulates a host and its clock. The clock advances during a suspend, but not during a hypervisor pause.
 type machine struct {
 	w           *world
 	offset      time.Duration
 	rate        float64
 	uncounted   time.Duration
-	pausedUntil time.Duration // until when it stands still
-	hung        time.Duration // until when no process of muster's runs on it: what it runs for others goes on
+	pausedUntil time.Duration // the whole machine is frozen until this time
+	hung        time.Duration // muster's processes are frozen until this time, while pods keep running
 }
 
 func (m *machine) clock() time.Duration {
 	return m.offset + time.Duration(float64(m.w.now-m.uncounted)*m.rate)
 }
 
-// until is when the machine's clock will read at, if nothing comes between.
+// until converts a reading of the machine's clock to simulated time, assuming no further pauses.
 func (m *machine) until(at time.Duration) time.Duration {
 	return max(m.w.now, m.w.now+time.Duration(float64(at-m.clock())/m.rate)+1)
 }
 
-// process is something that may be stopped or killed.
+// process is a simulated process that can be suspended or killed.
 type process struct {
 	on          *machine
 	dead        bool
 	pausedUntil time.Duration
-	risk        float64 // how much likelier than others it is to be stopped at a step
+	risk        float64 // raises the probability of being suspended before a step
 }
 
-// faults is what may happen in one history; each history draws its own.
+// modelFaults lists the probability of each fault. The values are chosen randomly for each history.
 type modelFaults struct {
 	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
 	lag                                                                                                            time.Duration
 }
 
-// snap is all that is stored.
+// snap is a snapshot of the store.
 type snap struct {
 	rev     int64
 	leases  [modelNodes]Record
 	leaseAt [modelNodes]int64
-	node    int // of the binding
+	node    int // the node that the pod is bound to
 	epoch   int64
-	stop    int64 // epoch
-	stopped int64 // epoch whose end is stored
+	stop    int64 // the epoch that was requested to stop
+	stopped int64 // the epoch that was reported as stopped
 }
 
 type world struct {
@@ -148,13 +152,13 @@ type world struct {
 	bug    bug
 	f      modelFaults
 	ttl    time.Duration
-	end    time.Duration // of all faults
+	end    time.Duration // no faults are injected after this time
 	calm   bool
 	db     snap
 	coord  *machine
 	run    *run
 	runs   int
-	nodes  []*modelNode // one a lease, and perhaps a copy of one
+	nodes  []*modelNode // one node per lease, and possibly a clone
 	failed string
 	trace  []string
 	keep   bool
@@ -177,8 +181,8 @@ func (w *world) between(lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(w.rng.Int64N(int64(hi-lo)+1))
 }
 
-// step runs do on p after d of true time, unless p is dead by then; later if p or its machine stands still. Before any
-// step the process may be stopped.
+// step schedules do to run in process p after d. The call is delayed while p or its machine is suspended, and dropped if p is
+// dead. Each step may randomly suspend p first.
 func (w *world) step(p *process, d time.Duration, do func()) {
 	var try func()
 	try = func() {
@@ -186,7 +190,7 @@ func (w *world) step(p *process, d time.Duration, do func()) {
 			return
 		}
 		if until := max(p.pausedUntil, p.on.pausedUntil, p.on.hung); until > w.now {
-			w.at(until+w.between(time.Microsecond, ms), try) // after the kernel's timers
+			w.at(until+w.between(time.Microsecond, ms), try) // let kernel timers fire first
 			return
 		}
 		if w.chance(w.f.freeze * (1 + p.risk)) {
@@ -199,7 +203,7 @@ func (w *world) step(p *process, d time.Duration, do func()) {
 	w.at(w.now+d, try)
 }
 
-// hang is how long a process is stopped: mostly about as long as a lease, sometimes as long as a hold.
+// hang returns a random duration for suspending a process, up to three TTLs or sometimes up to ShutdownTTL.
 func (w *world) hang() time.Duration {
 	limit := 3 * w.ttl
 	if w.f.shutdown > 0 && w.rng.IntN(2) == 0 {
@@ -208,7 +212,7 @@ func (w *world) hang() time.Duration {
 	return min(w.between(ms, limit), max(0, w.end-w.now))
 }
 
-// latency is how long a message takes.
+// latency returns a random message delay.
 func (w *world) latency() time.Duration {
 	if w.chance(0.05) {
 		return w.between(0, w.f.lag)
@@ -216,7 +220,7 @@ func (w *world) latency() time.Duration {
 	return w.between(200*time.Microsecond, 5*ms)
 }
 
-// commit writes apply if cond holds at that moment, and tells p.
+// commit simulates a transaction. It runs apply if cond is true, and calls done in process p.
 func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, rev int64), done func(rev int64, err error)) {
 	write := func() (int64, error) {
 		if p.dead { // the store is in the coordinator's process
@@ -232,14 +236,14 @@ func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, re
 	}
 	d := w.between(ms/2, 4*ms)
 	switch {
-	case w.chance(w.f.storeFault / 2): // applied but unanswered, or not applied
+	case w.chance(w.f.storeFault / 2): // the response is lost, and the write may or may not be applied
 		w.at(w.now+d, func() {
 			if w.rng.IntN(2) == 0 {
 				write()
 			}
 			w.step(p, 100*ms, func() { done(0, errUnknown) })
 		})
-	case w.chance(w.f.storeFault / 2): // applied late
+	case w.chance(w.f.storeFault / 2): // the write is applied after the caller has given up
 		w.step(p, d+100*ms, func() { done(0, errUnknown) })
 		w.at(w.now+w.between(d, 2*w.ttl), func() { write() })
 	default:
@@ -250,7 +254,7 @@ func (w *world) commit(p *process, cond func(*snap) bool, apply func(s *snap, re
 	}
 }
 
-// feed gives the present state to the coordinator's watch.
+// feed sends the store's current state to the coordinator's watch.
 func (w *world) feed() {
 	r := w.run
 	if r == nil || r.dead {
@@ -261,7 +265,7 @@ func (w *world) feed() {
 	if w.chance(0.1) {
 		d = w.between(0, w.f.lag)
 	}
-	r.feedAt = max(r.feedAt, w.now+d) // in order
+	r.feedAt = max(r.feedAt, w.now+d) // keep watch events in order
 	w.step(&r.process, r.feedAt-w.now, func() {
 		if s.rev > r.view.rev {
 			r.view = s
@@ -270,12 +274,12 @@ func (w *world) feed() {
 	})
 }
 
-// checkSafety objects when the name executes twice.
+// checkSafety fails the history if two instances of the pod are running.
 func (w *world) checkSafety() {
 	first := ""
 	for _, n := range w.nodes {
 		if n.pausedUntil >= w.now {
-			continue // nothing executes on a machine that stands still, or whose kernel is just waking
+			continue // nothing runs on a machine that is suspended or just resuming
 		}
 		for _, s := range n.sups {
 			if !s.executing {
@@ -301,7 +305,7 @@ func (w *world) running() bool {
 	return false
 }
 
-// play runs one history of n events at most, and returns what the judge says: empty when there was nothing.
+// play simulates one history. verdict describes the violated property, or is empty on success.
 func play(seed uint64, b bug, keep bool) (verdict string, trace []string, steps int) {
 	w := newWorld(seed, b, keep)
 	for len(w.q) > 0 && w.failed == "" {
@@ -361,7 +365,7 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	return w
 }
 
-// copyNode starts an agent on a copy of a node's data directory, on another machine. The original goes on.
+// copyNode starts an agent on another machine with a copy of a node's data directory. The original keeps running.
 func (w *world) copyNode() {
 	of := w.nodes[w.rng.IntN(modelNodes)]
 	n := &modelNode{machine: w.newMachine(), id: of.id, session: of.session, stopped: maps.Clone(of.stopped)}
@@ -371,7 +375,7 @@ func (w *world) copyNode() {
 		n.life, n.boot = Incarnation{Instance: of.life.Instance}, of.boot
 	case w.bug == bugCopiedBoot:
 		n.life, n.boot = of.life, of.boot+1
-	case w.rng.IntN(2) == 0: // the agent has seen that it is a copy
+	case w.rng.IntN(2) == 0: // the agent has detected that its directory is a copy
 		n.life.Instance, n.session = "copy", 1000
 	}
 	w.logf("node %d is copied", n.id)
@@ -384,7 +388,7 @@ func (w *world) newMachine() *machine {
 	return &machine{w: w, offset: w.between(0, 1000*second) + 1, rate: rates[w.rng.IntN(len(rates))]}
 }
 
-// suspend makes a machine stand still.
+// suspend freezes the machine for d. If counted is false, its clock stops too.
 func (m *machine) suspend(d time.Duration, counted bool) {
 	if m.pausedUntil > m.w.now {
 		return
@@ -394,10 +398,10 @@ func (m *machine) suspend(d time.Duration, counted bool) {
 	if !counted {
 		m.uncounted += d
 	}
-	m.w.at(m.pausedUntil+1, m.w.checkSafety) // after the kernel's timers
+	m.w.at(m.pausedUntil+1, m.w.checkSafety) // let kernel timers fire first
 }
 
-// chaos does something bad now and then.
+// chaos injects random faults and reschedules itself.
 func (w *world) chaos() {
 	if w.calm {
 		return
@@ -409,7 +413,7 @@ func (w *world) chaos() {
 		n.suspend(w.between(ms, 3*w.ttl), w.bug != bugMonotonic)
 	}
 	if w.chance(w.f.pause) && !n.paused {
-		n.paused = true // once: what is paused stays under a third of the margin
+		n.paused = true // pause only once, so that the total stays below a third of the margin
 		n.suspend(w.between(0, Margin(w.ttl)/3), false)
 	}
 	if w.chance(w.f.reboot) {
@@ -449,11 +453,10 @@ func (w *world) chaos() {
 	}
 }
 
-// heal ends all faults.
+// heal stops fault injection.
 func (w *world) heal() {
 	w.logf("all faults end")
 	w.calm = true
 }
 
-// lastLines is the end of a trace.
 func lastLines(trace []string, n int) string { return strings.Join(trace[max(0, len(trace)-n):], "\n") }

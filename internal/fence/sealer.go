@@ -2,20 +2,21 @@ package fence
 
 import "time"
 
-// Sealer is the leader's side of one node's lease.
+// Sealer is the leader's side of one node's lease. It seals the lease of a lost node and decides when the node's fenced pods may
+// move. Each leadership term must start with a zero Sealer.
 type Sealer struct {
 	rec      Record
 	revision int64
 	// seen is when the sealed record was first seen.
 	seen time.Duration
-	// reopened has when re-opens have undone seals, oldest first, within QuarantineWindow.
+	// reopened lists the times at which a new session cancelled a seal, oldest first.
 	reopened []time.Duration
 
-	// inheritWait is an error that only tests switch on.
+	// inheritWait is a bug that tests inject.
 	inheritWait bool
 }
 
-// Observe takes the record as the leader's view has it.
+// Observe applies a record read from the store, unless its revision is outdated.
 func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	if revision <= s.revision {
 		return
@@ -31,11 +32,11 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	s.rec, s.revision = rec, revision
 }
 
-// Missing notes that the store has no record, for example because an operator deleted it. Seal then writes the last one again.
+// Missing records that the lease is gone from the store, for example because an operator deleted it. Seal then recreates it from
+// the last observed record.
 func (s *Sealer) Missing() { s.revision = 0 }
 
-// Seal says what record to write, on the condition that it is still at that revision, so that the lease ends. False when
-// it is no open lease.
+// Seal returns a Sealing record and the revision that its write must compare. ok is false if the lease is not open.
 func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	if s.rec.State != Open {
 		return Record{}, 0, false
@@ -48,8 +49,8 @@ func (s *Sealer) Seal(now time.Duration) (rec Record, revision int64, ok bool) {
 	return next, s.revision, true
 }
 
-// Expired says at which revision of the lease its pods may be bound elsewhere: it is sealed, and its time is over. Moves are
-// conditioned on that revision.
+// Expired reports whether the lease is sealed and its remaining time has passed. A transaction that moves one of the node's
+// fenced pods must check that the lease is still at the returned revision.
 func (s *Sealer) Expired(now time.Duration) (revision int64, ok bool) {
 	if s.rec.State != Sealed || now < s.seen+s.rec.Remaining {
 		return 0, false
@@ -57,7 +58,7 @@ func (s *Sealer) Expired(now time.Duration) (revision int64, ok bool) {
 	return s.revision, true
 }
 
-// Remaining is how long Over still says no; false when that is not known, or it says yes.
+// Remaining returns the time until the sealed lease expires. It returns false if the lease is not sealed or has already expired.
 func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 	if s.rec.State != Sealed || now >= s.seen+s.rec.Remaining {
 		return 0, false
@@ -65,7 +66,7 @@ func (s *Sealer) Remaining(now time.Duration) (time.Duration, bool) {
 	return s.seen + s.rec.Remaining - now, true
 }
 
-// LastChoice tells whether the node was barred of late, so that it is the last choice for placement.
+// LastChoice reports whether placement should avoid the node because it was recently quarantined.
 func (s *Sealer) LastChoice(now time.Duration) bool {
 	return s.rec.Quarantined && now < s.seen+s.rec.Remaining+time.Minute
 }

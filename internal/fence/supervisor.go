@@ -3,61 +3,60 @@ package fence
 import "time"
 
 const (
-	// StartLead is how much time must be left for anything fenced to start.
+	// StartLead is the minimum time that must remain before the deadline for a container to start.
 	StartLead = time.Second
-	// MaxTermLead is how long before the kill a pod is asked to end, at most: of its grace the fence gives no more.
+	// MaxTermLead caps the grace period between SIGTERM and SIGKILL when the lease expires.
 	MaxTermLead = 500 * time.Millisecond
-	// minPollInterval is the least time between two looks at the page.
+	// minPollInterval is the minimum time between two polls of the fence page.
 	minPollInterval = 10 * time.Millisecond
 )
 
-// Action is what a supervisor does next.
+// Action is the kind of a Step.
 type Action uint8
 
-// What a supervisor does.
+// The actions of a supervisor.
 const (
-	// Wait does nothing until Again.
+	// Wait means sleep until Step.Until.
 	Wait Action = iota
-	// Publish writes At as armed onto the page, and asks again.
+	// Publish means write Step.At to the fence page as the armed deadline.
 	Publish
-	// Arm sets the kernel's timer to kill the supervisor at At−KillLead, at once if that has passed, and asks again.
+	// Arm means set the kill timer to Step.At minus KillLead. If that time has passed, the supervisor is killed immediately.
 	Arm
-	// Term asks the containers to end. The timer stands: it kills what has not. Nothing more follows.
+	// Term means send the stop signal to the containers. The kill timer stays armed. This action is final.
 	Term
-	// Refuse starts nothing: the page has no time, or under StartLead. Nothing more follows.
+	// Refuse means do not start the pod, because less than StartLead remains. This action is final.
 	Refuse
 )
 
-// Step is one thing to do.
+// Step is the next action of a supervisor, with its argument.
 type Step struct {
 	Action Action
-	// At belongs to Publish and Arm: a deadline.
+	// At is the deadline for Publish and Arm.
 	At time.Duration
-	// Until belongs to Wait: when to ask again.
+	// Until is when to call Next again after Wait.
 	Until time.Duration
 }
 
-// Supervisor is the executor's side of one fenced pod. Its owner asks Next what to do, does it, and asks again, each
-// time with what the page says at that moment.
+// Supervisor decides how to arm the kill timer of one fenced pod. The agent writes the pod's deadline to the fence page, which is
+// shared memory. In a loop, the caller reads that deadline, calls Next, and performs the returned step.
 //
-//	         page has time               page read again: arm the lower one
-//	begin ──────────────▶ published ──────────────────────▶ armed ──▶ waits, half of what is left
-//	  │ under StartLead       ▲                                │          │ page changed     │ nothing came
-//	  ▼                       └────────────────────────────────┼──────────┘                  ▼
-//	refused                                                    └ publishes what stands    asked to end
+//	start ──▶ Publish ──▶ Arm ──▶ Wait ── deadline is near ──▶ Term
+//	  │          ▲                 │
+//	  ▼          └─ new deadline ──┘
+//	Refuse
 //
-// What will be armed stands on the page before it is armed, so that whoever sums up the longest time left never misses
-// a timer; and the page is read again after that, so that a timer is never armed for a time that was taken back before.
+// A deadline is published before it is armed, so the agent never misses a timer when it computes the latest deadline. The page is
+// read again between the two steps, so a deadline that the agent has already lowered is never armed.
 type Supervisor struct {
 	lead  time.Duration
 	stage stage
-	// pending is what has been published to be armed next, armed what the timer stands at, published what the page says.
+	// pending is the deadline to arm next, armed is the timer's current deadline, and published is the last value written to the page.
 	pending, armed, published time.Duration
 
 	supervisorFaults
 }
 
-// supervisorFaults are errors that only tests switch on.
+// supervisorFaults are bugs that tests inject to check that the model detects them.
 type supervisorFaults struct {
 	startBeforeArming, publishAfterArming bool
 }
@@ -70,13 +69,12 @@ const (
 	ended
 )
 
-// NewSupervisor supervises a pod with this termination grace. Nothing may execute yet.
+// NewSupervisor returns the state machine for a pod with the given termination grace period.
 func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next says what to do at now. page is the deadline that the page has just now for this supervisor's epoch, 0 when the
-// slot is another's.
+// Next returns the next step. page is the current deadline in the fence page, or 0 if the slot belongs to another epoch.
 func (s *Supervisor) Next(now, page time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -84,7 +82,7 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	case s.armed == 0 && page-now < StartLead:
 		s.stage = ended
 		return Step{Action: Refuse}
-	case page == 0: // the slot is another's: nothing may be written there, and nobody counts this timer any more
+	case page == 0: // the slot was reassigned, so kill the pod now and do not write to the slot
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:
@@ -109,8 +107,7 @@ func (s *Supervisor) Next(now, page time.Duration) Step {
 	return Step{Action: Wait, Until: now + max(left/2, minPollInterval)}
 }
 
-// MayStart tells whether a container may start at now, with page as in Next: the timer stands, and both it and the page
-// leave at least StartLead.
+// MayStart reports whether a container may start. Both the armed deadline and the page's deadline must be at least StartLead away.
 func (s *Supervisor) MayStart(now, page time.Duration) bool {
 	if s.stage == ended || page-now < StartLead {
 		return false

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestGuardAnswerFitsItsLineAndComesBack(t *testing.T) {
+func TestGuardStatusRoundTripsWithinSizeLimit(t *testing.T) {
 	boot := "3b1c8f60-aaaa-4bbb-8ccc-00000000c0de"
 	for _, a := range []GuardStatus{{boot, AgentRunning, 0}, {boot, AgentStopped, 1000}, {boot, AgentDead, 7}} {
 		line := a.String() + "\n"
@@ -20,7 +20,7 @@ func TestGuardAnswerFitsItsLineAndComesBack(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoGuardAnswerIsRefused(t *testing.T) {
+func TestParseGuardStatusRejectsMalformedLines(t *testing.T) {
 	for _, line := range []string{
 		"", "\n", "HTTP/1.1 400 Bad Request", "muster-guard/1 b running", "muster-guard/1 b walking 1", "muster-guard/1 b running -1",
 		"muster-guard/1 b running x", "muster-guard/2 b running 1", "muster-guard/1 b running 1 " + strings.Repeat("x", 64),

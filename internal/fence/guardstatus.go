@@ -6,39 +6,39 @@ import (
 	"strings"
 )
 
-// MaxGuardStatusBytes bounds the line that a node's guard answers with, in bytes, its newline included.
+// MaxGuardStatusBytes is the maximum length of a guard's status line, including the newline.
 const MaxGuardStatusBytes = 64
 
-// AgentState is what a guard sees of its node's agent.
+// AgentState is the state of the agent process as observed by the node's guard.
 type AgentState string
 
-// The agent states.
+// The states of an agent. AgentStopped means suspended by a signal such as SIGSTOP.
 const (
 	AgentRunning AgentState = "running"
 	AgentStopped AgentState = "stopped"
 	AgentDead    AgentState = "dead"
 )
 
-// GuardStatus is the line that a node's guard writes to whoever connects to its port. It is not authenticated.
+// GuardStatus is the line that a node's guard writes to every connection on its TCP port. It is not authenticated.
 type GuardStatus struct {
-	// BootID is the kernel's id of the node's boot.
+	// BootID is the node's kernel boot ID.
 	BootID string
 	Agent  AgentState
-	// Supervisors is how many supervisors live on the node, stopped ones included.
+	// Supervisors is the number of live supervisors on the node, including suspended ones.
 	Supervisors int
 }
 
-var errGuardStatus = errors.New("not a guard's answer")
+var errGuardStatus = errors.New("malformed guard status")
 
-// guardStatusVersion leads the line; a later version only adds words behind.
+// guardStatusVersion is the first word of the line. Later versions may only append words.
 const guardStatusVersion = "muster-guard/1"
 
-// String is the line without its newline: "muster-guard/1 BOOT AGENT SUPERVISORS". The boot id is without its dashes.
+// String returns "muster-guard/1 BOOT AGENT SUPERVISORS" without a newline. Dashes are removed from the boot ID.
 func (a GuardStatus) String() string {
 	return guardStatusVersion + " " + strings.ReplaceAll(a.BootID, "-", "") + " " + string(a.Agent) + " " + strconv.Itoa(a.Supervisors)
 }
 
-// ParseGuardStatus reads the line, with its newline or without. BootID comes back without its dashes.
+// ParseGuardStatus parses a status line with an optional trailing newline. The returned BootID has no dashes.
 func ParseGuardStatus(line string) (GuardStatus, error) {
 	if len(line) > MaxGuardStatusBytes {
 		return GuardStatus{}, errGuardStatus

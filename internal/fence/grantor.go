@@ -1,0 +1,227 @@
+package fence
+
+import "time"
+
+// Hello is an agent's request to open a session.
+type Hello struct {
+	Session int64
+	Incarnation
+}
+
+// Grantor is the coordinator's side of one node's lease.
+//
+// Methods that return a Record only propose it. The caller writes it with a compare-and-swap on the revision from
+// [Grantor.Record], and reports success with Opened or Written.
+type Grantor struct {
+	self  string
+	ttl   time.Duration
+	start time.Duration
+
+	rec      Record
+	revision int64
+	// missing is set if the record was deleted from the store after revision.
+	missing bool
+	// open is set while renewals of rec's session are acknowledged.
+	open bool
+	// received is when the last Hello or renewal of rec's session arrived.
+	received time.Duration
+	// seen is when this process first observed rec.
+	seen time.Duration
+	// extended is set once the shutdown extension is stored. Renewals are then acknowledged with the record's TTL, and the first
+	// such acknowledgement sets extensionAcked.
+	extended, extensionAcked bool
+	ttlBeforeExtension       time.Duration
+	grantorFaults
+}
+
+// grantorFaults are bugs that tests inject to check that the model detects them.
+type grantorFaults struct {
+	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
+}
+
+// NewGrantor returns the grantor for the lease rec, which is stored at revision. rec is zero if the node has no lease. self
+// identifies this coordinator process and start is its start time. No earlier coordinator may have acknowledged a renewal after
+// start.
+func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
+	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now}
+}
+
+// Record returns the last observed record and the revision that the next write must compare. The revision is 0 if the record is missing.
+func (g *Grantor) Record() (Record, int64) {
+	if g.missing {
+		return g.rec, 0
+	}
+	return g.rec, g.revision
+}
+
+// Missing records that the lease is gone from the store, for example because an operator deleted it. The last observed record
+// still determines when the lease expires.
+func (g *Grantor) Missing() { g.missing = true }
+
+// Received returns when the last Hello or renewal arrived. ok is false if this process has received neither.
+func (g *Grantor) Received() (at time.Duration, ok bool) { return g.received, g.received != 0 }
+
+func (g *Grantor) margin() time.Duration {
+	if g.noMargin {
+		return 0
+	}
+	return Margin(g.rec.TTL)
+}
+
+// expiry returns the time by which every deadline of the record's session has passed.
+func (g *Grantor) expiry() time.Duration {
+	switch {
+	case g.rec.State == "":
+		return g.start
+	case g.rec.State == Sealed:
+		return g.seen + g.rec.Remaining
+	case g.rec.Grantor == g.self && g.received != 0:
+		return g.received + g.rec.TTL + g.margin()
+	case g.noRestartWait:
+		return g.start
+	}
+	// The last acknowledgement came from an earlier coordinator process, so it was sent before this process started.
+	return g.start + g.rec.TTL + g.margin()
+}
+
+// Expired reports whether every deadline of the record's session has passed, whether or not the lease is sealed.
+func (g *Grantor) Expired(now time.Duration) bool { return now >= g.expiry() }
+
+// Admit returns the record that opens the session. It fails with ErrQuarantined, ErrNameTaken or ErrStale.
+func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
+	same := g.rec.Same(h.Incarnation)
+	switch {
+	case g.rec.State == "":
+	case g.rec.Quarantined && now < g.expiry()+QuarantineGrace:
+		return Record{}, ErrQuarantined
+	case !same && now < g.expiry() && !g.rebooted(now, h.Incarnation):
+		return Record{}, ErrNameTaken
+	case g.rec.Instance == h.Instance && h.Session <= g.rec.Session:
+		return Record{}, ErrStale
+	}
+	next := Record{State: Open, Grantor: g.self, Session: h.Session, Incarnation: h.Incarnation, TTL: g.ttl}
+	if same {
+		// Pods may still have deadlines based on the previous session's longer TTL.
+		next.TTL = max(next.TTL, g.rec.TTL)
+	} else {
+		g.open = false // refuse renewals of the previous session that arrive during the write
+	}
+	return next, nil
+}
+
+// rebooted reports whether next proves that the node has rebooted since the record's session.
+func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
+	return g.rec.EndedBy(next) && now-max(g.start, g.received) >= MinRebootTime
+}
+
+// Opened records that the result of Admit was written at revision. received is when the Hello arrived. If a newer record has
+// already been observed, Opened returns false and the session stays closed.
+func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
+	if revision < g.revision {
+		return false
+	}
+	g.missing = false
+	g.rec, g.revision, g.received, g.open, g.extended, g.extensionAcked = rec, revision, max(g.received, received), true, false, false
+	return true
+}
+
+// Revision returns the record's revision, and whether the lease is open for session. The revision changes when the TTL is
+// extended or lowered.
+func (g *Grantor) Revision(session int64) (int64, bool) {
+	return g.revision, g.open && session == g.rec.Session
+}
+
+// Observe applies a record read from the store, unless its revision is outdated. Acknowledgements stop if the record is not open,
+// or names another grantor or session.
+func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
+	if revision >= g.revision {
+		g.missing = false
+	}
+	if revision <= g.revision {
+		return
+	}
+	if rec.State != Open || rec.Grantor != g.self || rec.Session != g.rec.Session {
+		if !g.ackAfterSeal {
+			g.open = false
+		}
+	}
+	g.rec, g.revision, g.seen = rec, revision, now
+}
+
+// Renew handles a renewal and returns the TTL to acknowledge. On ErrNotOpen the caller must close the session.
+func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, err error) {
+	if !g.open || session != g.rec.Session {
+		return 0, ErrNotOpen
+	}
+	g.received = now
+	if g.extended {
+		g.extensionAcked = true
+		return g.rec.TTL, nil
+	}
+	return min(g.ttl, g.rec.TTL), nil
+}
+
+// LowerTTL returns a record that restores the configured TTL. longest is the time that the agent reports until its latest
+// deadline. LowerTTL returns false if the TTL is not raised, or if the longer TTL is still needed.
+func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
+	if !g.open || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
+		return Record{}, false
+	}
+	next := g.rec
+	next.TTL = g.ttl
+	return next, true
+}
+
+// Seal confirms an observed Sealing record. It stops acknowledging renewals, and returns a Sealed record with the time left until
+// all deadlines have passed. It returns false if the state is not Sealing.
+func (g *Grantor) Seal(now time.Duration) (Record, bool) {
+	if g.rec.State != Sealing {
+		return Record{}, false
+	}
+	if !g.ackAfterSeal {
+		g.open = false
+	}
+	next := g.rec
+	next.State, next.Remaining = Sealed, max(0, g.expiry()-now)
+	return next, true
+}
+
+// Extend returns a record whose TTL is at least ShutdownTTL, to be written before a graceful shutdown. It returns false if no
+// session is open.
+func (g *Grantor) Extend() (Record, bool) {
+	if !g.open {
+		return Record{}, false
+	}
+	next := g.rec
+	next.TTL, g.ttlBeforeExtension = max(next.TTL, ShutdownTTL), next.TTL
+	return next, true
+}
+
+// ExtensionAcked reports whether a renewal has been acknowledged with the shutdown extension.
+func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
+
+// CancelExtension closes the session and returns a record with the TTL from before Extend. It returns false and does nothing if
+// there is no extension, or if a renewal was already acknowledged with it.
+func (g *Grantor) CancelExtension() (Record, bool) {
+	if !g.extended || g.extensionAcked && !g.cancelAckedExtension {
+		return Record{}, false
+	}
+	g.open = false
+	next := g.rec
+	next.TTL = g.ttlBeforeExtension
+	return next, true
+}
+
+// Written records that the result of LowerTTL, Extend or Seal was written at revision.
+func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
+	if revision < g.revision {
+		return
+	}
+	g.missing = false
+	if revision > g.revision {
+		g.seen = now
+	}
+	// g.rec may already equal rec, if Observe saw the write first.
+	g.extended = g.extended || g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL)
+	g.rec, g.revision = rec, revision
+}
