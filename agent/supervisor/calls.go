@@ -9,16 +9,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// childCalls are system calls that are prepared before a fork and made after it. Only then does a Go program have a single thread,
+// syscallList are system calls that are prepared before a fork and made after it. Only then does a Go program have a single thread,
 // which is needed to join a user namespace and to confine a whole process. syscall.ForkExec has no place for such calls.
-type childCalls struct {
-	calls []childCall
+type syscallList struct {
+	calls []plannedSyscall
 	// memory keeps the arguments on the heap, where they don't move.
 	memory []unsafe.Pointer
 }
 
-type childCall struct {
-	what string
+type plannedSyscall struct {
+	op   string
 	trap uintptr
 	args [5]uintptr
 	// tolerate is an error that counts as success. If a condition fails, the next call is skipped.
@@ -26,8 +26,8 @@ type childCall struct {
 	condition bool
 }
 
-// giveUp is a trap that always fails.
-const giveUp = ^uintptr(0)
+// failTrap is a trap that always fails.
+const failTrap = ^uintptr(0)
 
 // The kernel's signal set has one bit for each of 64 signals.
 const (
@@ -36,8 +36,8 @@ const (
 )
 
 // add appends a call; what names it in the error if it fails. An argument is an int, a string or an unsafe.Pointer.
-func (c *childCalls) add(what string, trap uintptr, args ...any) *childCall {
-	call := childCall{what: what, trap: trap}
+func (c *syscallList) add(op string, trap uintptr, args ...any) *plannedSyscall {
+	call := plannedSyscall{op: op, trap: trap}
 	for i, arg := range args {
 		var p unsafe.Pointer
 		switch v := arg.(type) {
@@ -66,23 +66,23 @@ func cStrings(all []string) unsafe.Pointer {
 	return unsafe.Pointer(&list[0])
 }
 
-func (c *childCalls) blockSignals(set uint64) {
+func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
 }
 
 // resetSignals restores the default action of all signals: Go's handlers can't run after a fork, and a container must not inherit
 // an ignored signal.
-func (c *childCalls) resetSignals() {
-	byDefault := unsafe.Pointer(new([4]uint64)) // a struct sigaction
+func (c *syscallList) resetSignals() {
+	defaultAction := unsafe.Pointer(new([4]uint64)) // a struct sigaction
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {
 		if s != unix.SIGKILL && s != unix.SIGSTOP {
-			c.add("reset signals", unix.SYS_RT_SIGACTION, int(s), byDefault, 0, signalSetSize)
+			c.add("reset signals", unix.SYS_RT_SIGACTION, int(s), defaultAction, 0, signalSetSize)
 		}
 	}
 }
 
 // closeOthers closes all descriptors except the standard streams and keep.
-func (c *childCalls) closeOthers(keep ...int) {
+func (c *syscallList) closeOthers(keep ...int) {
 	slices.Sort(keep)
 	next := unix.Stderr + 1
 	for _, fd := range append(keep, math.MaxInt32) {
@@ -96,12 +96,12 @@ func (c *childCalls) closeOthers(keep ...int) {
 // childFailure is what a child reports when a call fails.
 type childFailure struct {
 	errno syscall.Errno
-	what  [512]byte
+	op    [512]byte
 }
 
 func (f *childFailure) String() string {
 	if f.errno == 0 {
-		return unix.ByteSliceToString(f.what[:])
+		return unix.ByteSliceToString(f.op[:])
 	}
-	return unix.ByteSliceToString(f.what[:]) + ": " + f.errno.Error()
+	return unix.ByteSliceToString(f.op[:]) + ": " + f.errno.Error()
 }

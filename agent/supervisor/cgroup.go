@@ -11,8 +11,8 @@ import (
 // CgroupDir is where a container with an image sees its own control groups.
 const CgroupDir = "/sys/fs/cgroup"
 
-// enterGroups moves the child into the container's control groups.
-func (c *initConfig) enterGroups(child *childCalls) error {
+// joinCgroups moves the child into the container's control groups.
+func (c *initConfig) joinCgroups(child *syscallList) error {
 	for _, f := range c.Cgroups {
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 		if err != nil {

@@ -46,11 +46,11 @@ func (c *Client) call(ctx context.Context, kind byte, req []byte) (frame, error)
 		return frame{}, err
 	}
 	defer conn.Close()
-	return exchange(ctx, conn, conn, kind, req)
+	return roundTrip(ctx, conn, conn, kind, req)
 }
 
-// exchange is one request and its answer; the end of ctx ends it and spoils the connection.
-func exchange(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req []byte) (frame, error) {
+// roundTrip is one request and its answer; the end of ctx ends it and spoils the connection.
+func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req []byte) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := writeFrame(conn, kind, req); err != nil {
@@ -59,11 +59,11 @@ func exchange(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req [
 		}
 		return frame{}, err
 	}
-	return await(ctx, conn, in)
+	return readResponse(ctx, conn, in)
 }
 
-// await reads an answer; the end of ctx ends that and spoils the connection.
-func await(ctx context.Context, conn net.Conn, in io.Reader) (frame, error) {
+// readResponse reads an answer; the end of ctx ends that and spoils the connection.
+func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	f, err := readFrame(in)
@@ -100,7 +100,7 @@ func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, e
 	var w body
 	cfg.encode(&w)
 	if len(w.b) > MaxFrame {
-		return ContainerRecord{}, refusal(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
+		return ContainerRecord{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
 	}
 	f, err := c.call(ctx, reqStart, w.b)
 	if err != nil {
@@ -110,7 +110,7 @@ func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, e
 	return rec, rec.decode(f.body)
 }
 
-func target(name, instance string, grace time.Duration) []byte {
+func encodeTarget(name, instance string, grace time.Duration) []byte {
 	var w body
 	w.str(1, name)
 	w.str(2, instance)
@@ -121,7 +121,7 @@ func target(name, instance string, grace time.Duration) []byte {
 // Stop sends the stop signal, waits for grace, kills, and returns when no process of the instance lives. When ctx ends before,
 // the stop goes on without the caller.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
-	_, err := c.call(ctx, reqStop, target(name, instance, grace))
+	_, err := c.call(ctx, reqStop, encodeTarget(name, instance, grace))
 	return err
 }
 
@@ -172,7 +172,7 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 	if err != nil {
 		return nil, err
 	}
-	if _, err := exchange(ctx, conn, conn, reqAttach, target(name, instance, 0)); err != nil {
+	if _, err := roundTrip(ctx, conn, conn, reqAttach, encodeTarget(name, instance, 0)); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -185,9 +185,9 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 	var w body
 	req.encode(&w)
 	if len(w.b) > MaxFrame {
-		return ExecReply{}, refusal(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
+		return ExecReply{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
 	}
-	f, err := exchange(ctx, e.conn, e.in, reqExec, w.b)
+	f, err := roundTrip(ctx, e.conn, e.in, reqExec, w.b)
 	if err != nil {
 		return ExecReply{}, err
 	}

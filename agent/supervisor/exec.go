@@ -43,7 +43,7 @@ func runExecServer() int {
 	if err != nil || p.conf.read() != nil {
 		return 1
 	}
-	ignoreChildren()
+	resetSIGCHLD()
 	for {
 		packet, err := readControl(ctl, make([]byte, 1))
 		if err != nil {
@@ -63,12 +63,12 @@ func runExecServer() int {
 	return 1
 }
 
-// ignoreChildren leaves SIGCHLD to the kernel, which does nothing with it: who waits for a child needs no signal, and the main
+// resetSIGCHLD leaves SIGCHLD to the kernel, which does nothing with it: who waits for a child needs no signal, and the main
 // thread would be woken by it for each exec.
-func ignoreChildren() {
-	var byDefault [4]uintptr // a struct sigaction: handler, flags, restorer, mask
+func resetSIGCHLD() {
+	var defaultAction [4]uintptr // a struct sigaction: handler, flags, restorer, mask
 	// A handler that stays costs time, nothing else.
-	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&byDefault)), 0, 8, 0, 0)
+	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&defaultAction)), 0, 8, 0, 0)
 }
 
 // fork starts a command in the container's working directory.
@@ -140,7 +140,7 @@ func (p *execServer) serve(fd int) {
 	}
 	p.mu.Unlock()
 	if busy {
-		writeFrame(conn, msgError, errorBody(refusal(CodeOther, "more than "+strconv.Itoa(maxExecs)+" execs at a time")))
+		writeFrame(conn, msgError, errorBody(newError(CodeOther, "more than "+strconv.Itoa(maxExecs)+" execs at a time")))
 		return
 	}
 	defer func() {
@@ -166,7 +166,7 @@ func (p *execServer) serve(fd int) {
 			case reqInteract:
 				reply, err = p.interact(&req, conn, fd)
 			default:
-				err = refusal(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
+				err = newError(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
 			}
 			if err == nil {
 				var w body
@@ -183,8 +183,8 @@ func (p *execServer) serve(fd int) {
 	}
 }
 
-// quick is how long a command's output is left in its pipes: most have ended by then, and are waited for once only.
-const quick = 20 * time.Millisecond
+// outputPollDelay is how long a command's output is left in its pipes: most have ended by then, and are waited for once only.
+const outputPollDelay = 20 * time.Millisecond
 
 // exec runs one command and returns as soon as it has ended, whoever still holds its pipes. It waits in one system call
 // for the command's end, its output, and the end of the connection.
@@ -199,31 +199,31 @@ func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
 		return ExecReply{}, err
 	}
 	defer errs.close()
-	run := running{marker: p.mark(), pidfd: -1, conn: conn, timeout: req.Timeout, outputs: []*capture{&out, &errs}, start: start}
+	run := execProcess{marker: p.newMarker(), pidfd: -1, conn: conn, timeout: req.Timeout, outputs: []*capture{&out, &errs}, start: start}
 	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
 	sys := &syscall.SysProcAttr{Setsid: true, PidFD: &run.pidfd}
 	var err error
 	run.pid, err = p.fork(req.Argv, env, [3]uintptr{0, uintptr(out.w), uintptr(errs.w)}, sys)
 	if err != nil {
-		return ExecReply{}, refusal(CodeCannotStart, err.Error())
+		return ExecReply{}, newError(CodeCannotStart, err.Error())
 	}
 	out.closeWriter()
 	errs.closeWriter()
-	reply, err := p.await(&run)
-	reply.Stdout, reply.Stderr = out.kept, errs.kept
+	reply, err := p.wait(&run)
+	reply.Stdout, reply.Stderr = out.data, errs.data
 	return reply, err
 }
 
-// mark is a new mark for the processes of an exec.
-func (p *execServer) mark() string {
+// newMarker is a new mark for the processes of an exec.
+func (p *execServer) newMarker() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.execSeq++
 	return envExec + "=" + strconv.Itoa(os.Getpid()) + "-" + strconv.Itoa(p.execSeq)
 }
 
-// running is a command that has been started for an exec.
-type running struct {
+// execProcess is a command that has been started for an exec.
+type execProcess struct {
 	pid, pidfd int
 	marker     string
 	conn       int // its end kills the command
@@ -232,8 +232,8 @@ type running struct {
 	start      time.Time
 }
 
-// await waits for the end of a command, and kills it when its time is over or nobody waits any more.
-func (p *execServer) await(run *running) (ExecReply, error) {
+// wait waits for the end of a command, and kills it when its time is over or nobody waits any more.
+func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 	defer unix.Close(run.pidfd)
 	if run.start.IsZero() {
 		run.start = time.Now()
@@ -247,8 +247,8 @@ func (p *execServer) await(run *running) (ExecReply, error) {
 		var limit *unix.Timespec
 		left := run.timeout - time.Since(run.start)
 		first := polled < len(wait)
-		if first && (run.timeout == 0 || left > quick) {
-			left = quick
+		if first && (run.timeout == 0 || left > outputPollDelay) {
+			left = outputPollDelay
 		}
 		if run.timeout > 0 || first {
 			ts := unix.NsecToTimespec(int64(max(left, 0)))
@@ -266,7 +266,7 @@ func (p *execServer) await(run *running) (ExecReply, error) {
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
 			go syscall.Wait4(run.pid, nil, 0, nil) // at once, but for uninterruptible I/O
-			return ExecReply{}, refusal(CodeTimeout, "command did not end within "+run.timeout.String())
+			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
 		for i, c := range run.outputs {
 			if f := &wait[2+i]; n > 0 && f.Revents != 0 && c.drain() == 0 {
@@ -297,7 +297,7 @@ func (p *execServer) killExec(pid int, marker string) {
 	unix.Kill(-pid, unix.SIGKILL)
 	killUntilNone(killTimeout, func() iter.Seq[int] {
 		in := map[int]bool{pid: true}
-		for m := range WithEnv(killTimeout/10, marker) {
+		for m := range FindByEnv(killTimeout/10, marker) {
 			in[m] = true
 		}
 		all := Stats()
@@ -341,7 +341,7 @@ func mergeEnv(base, extra []string) []string {
 type capture struct {
 	r, w  int
 	limit int
-	kept  []byte
+	data  []byte
 }
 
 func (c *capture) open(limit int) error {
@@ -379,8 +379,8 @@ func (c *capture) drain() int {
 			break
 		}
 		total += n
-		if room := c.limit - len(c.kept); room > 0 {
-			c.kept = append(c.kept, buf[:min(n, room)]...)
+		if room := c.limit - len(c.data); room > 0 {
+			c.data = append(c.data, buf[:min(n, room)]...)
 		}
 		if n < len(buf) {
 			break

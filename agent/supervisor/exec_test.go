@@ -19,7 +19,7 @@ func TestACommandThatEndedInTimeCountsAsEndedHoweverLateThatIsSeen(t *testing.T)
 		t.Fatal(err)
 	}
 	defer out.close()
-	run := running{marker: "MUSTER_TEST_MARK=late", pidfd: -1, timeout: timeout, outputs: []*capture{&out}}
+	run := execProcess{marker: "MUSTER_TEST_MARK=late", pidfd: -1, timeout: timeout, outputs: []*capture{&out}}
 	cmd := exec.Command("sleep", "0.05")
 	cmd.SysProcAttr = &syscall.SysProcAttr{PidFD: &run.pidfd}
 	if err := cmd.Start(); err != nil {
@@ -43,14 +43,14 @@ func TestACommandThatEndedInTimeCountsAsEndedHoweverLateThatIsSeen(t *testing.T)
 	defer unix.Close(over)
 	away := make(chan struct{})
 	defer func() { <-away }()
-	time.AfterFunc(quick/4, func() { // by then it waits
+	time.AfterFunc(outputPollDelay/4, func() { // by then it waits
 		defer close(away)
 		// The scheduler does not know of raw calls: while they block, no other goroutine has the only processor.
 		unix.RawSyscall6(unix.SYS_WAITID, unix.P_PIDFD, uintptr(run.pidfd), 0, unix.WEXITED|unix.WNOWAIT, 0, 0)
 		var times uint64
 		unix.RawSyscall(unix.SYS_READ, uintptr(over), uintptr(unsafe.Pointer(&times)), unsafe.Sizeof(times))
 	})
-	if reply, err := new(execServer).await(&run); err != nil || reply.ExitCode != 0 {
+	if reply, err := new(execServer).wait(&run); err != nil || reply.ExitCode != 0 {
 		t.Errorf("got %+v, %v", reply, err)
 	}
 }

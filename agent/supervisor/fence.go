@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// guardLimit is how long the guard may take to hand out the page.
-const guardLimit = 5 * time.Second
+// guardTimeout is how long the guard may take to hand out the page.
+const guardTimeout = 5 * time.Second
 
 // podFence keeps a pod from executing past its deadline: it does what fence.Supervisor says. The kernel's timer is armed
 // at every moment at which anything of the pod executes, and never for later than the page has said.
@@ -29,7 +29,7 @@ type podFence struct {
 
 // startFence gets the page and arms the timer. It refuses with CodeFenced when there is under a second.
 func startFence(p *pod) (*podFence, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), guardLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
 	page, err := FetchPage(ctx, p.data)
 	if err != nil {
@@ -69,7 +69,7 @@ func (f *podFence) advance() (fence.Step, error) {
 				return step, err
 			}
 		case fence.Refuse:
-			return step, refusal(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
+			return step, newError(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
 		default:
 			return step, nil
 		}
@@ -81,7 +81,7 @@ func (f *podFence) mayStart() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.steps.MayStart(Boottime(), f.deadline()) {
-		return refusal(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
+		return newError(CodeFenced, "lease expired, or ends within "+fence.StartLead.String())
 	}
 	return nil
 }

@@ -11,20 +11,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mounted is a line of /proc/self/mountinfo: the directory root of a file system is seen at point.
-type mounted struct {
+// mountInfo is a line of /proc/self/mountinfo: the directory root of a file system is seen at point.
+type mountInfo struct {
 	id          uint64
 	device      string
 	root, point string
 }
 
-func mountTable() ([]mounted, error) {
+func mountTable() ([]mountInfo, error) {
 	text, err := readText("/proc/self/mountinfo")
 	if err != nil {
 		return nil, err
 	}
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	var all []mounted
+	var all []mountInfo
 	for line := range strings.Lines(text) {
 		f := strings.Split(line, " ") // other white space can be part of a path
 		if len(f) < 5 {
@@ -34,7 +34,7 @@ func mountTable() ([]mounted, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, mounted{id: id, device: f[2], root: unescape.Replace(f[3]), point: unescape.Replace(f[4])})
+		all = append(all, mountInfo{id: id, device: f[2], root: unescape.Replace(f[3]), point: unescape.Replace(f[4])})
 	}
 	return all, nil
 }
@@ -47,7 +47,7 @@ type location struct {
 	mount        uint64
 }
 
-func locate(path string, table []mounted) (location, error) {
+func locate(path string, table []mountInfo) (location, error) {
 	var st unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_INO|unix.STATX_MNT_ID, &st); err != nil {
 		return location{}, err
@@ -107,8 +107,8 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	return h, nil
 }
 
-// around is the outermost hidden directory that has the pods' directories, or pods itself.
-func (h *hider) around(pods string) string {
+// outermost is the outermost hidden directory that has the pods' directories, or pods itself.
+func (h *hider) outermost(pods string) string {
 	for _, d := range h.dirs {
 		if within(pods, d.path) {
 			pods = d.path
@@ -129,11 +129,11 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	if len(staged) == 0 {
 		return nil
 	}
-	if err := unix.Mount("tmpfs", scratch, "tmpfs", inert, ""); err != nil {
+	if err := unix.Mount("tmpfs", scratch, "tmpfs", noExecFlags, ""); err != nil {
 		return os.NewSyscallError("mount memory", err)
 	}
 	for at, m := range staged {
-		if err := errors.Join(makePath(at, m.isDir, 0), put(m.tree, at)); err != nil {
+		if err := errors.Join(makePath(at, m.isDir, 0), attachTree(m.tree, at)); err != nil {
 			return err
 		}
 	}
@@ -142,7 +142,7 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	}
 	for at, m := range staged {
 		unix.Close(m.tree)
-		if m.tree, err = tree(&Mount{Source: at}); err != nil {
+		if m.tree, err = cloneTree(&Mount{Source: at}); err != nil {
 			return err
 		}
 	}
@@ -179,7 +179,7 @@ func (h *hider) hide(top string) error {
 			if err != nil || seen.mount != m.id || !inside && seen.inode != d.inode {
 				continue
 			}
-			if err := cover(at); err != nil {
+			if err := maskPath(at); err != nil {
 				return errors.New("hide " + at + ": " + err.Error())
 			}
 		}
@@ -187,8 +187,8 @@ func (h *hider) hide(top string) error {
 	return nil
 }
 
-// cover puts an empty read-only directory over a directory, and /dev/null over anything else.
-func cover(path string) error {
+// maskPath puts an empty read-only directory over a directory, and /dev/null over anything else.
+func maskPath(path string) error {
 	fi, err := os.Stat(path)
 	if err != nil {
 		return err
@@ -199,9 +199,9 @@ func cover(path string) error {
 	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0755")
 }
 
-// hideOthers covers a directory that has those of all pods by an empty one with room for this pod's. Their modes keep nobody out, for
+// hideOtherPods covers a directory that has those of all pods by an empty one with room for this pod's. Their modes keep nobody out, for
 // most pods run as the same user.
-func hideOthers(around, workDir string) error {
+func hideOtherPods(around, workDir string) error {
 	if err := unix.Mount("tmpfs", around, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
 		return os.NewSyscallError("mount memory", err)
 	}

@@ -16,10 +16,10 @@ import (
 // with the supervisor, and with it every process of the pod. It is outside the pod's control groups, so no CPU limit delays that.
 // It starts with the first container, and again if it was killed.
 type holder struct {
-	pid   int // 0 for none; under pod.mu
-	life  int // our end of the pipe that tells it that the supervisor is gone
-	space int // its namespace
-	own   int // the supervisor's
+	pid          int // 0 for none; under pod.mu
+	lifeline     int // our end of the pipe that tells it that the supervisor is gone
+	podNS        int // its namespace
+	supervisorNS int // the supervisor's
 }
 
 // fork has a process started in the namespace. It runs on the main thread, whose children are in the namespace only for that
@@ -30,32 +30,32 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 			return 0, err
 		}
 	}
-	if err := unix.Setns(h.space, unix.CLONE_NEWPID); err != nil {
+	if err := unix.Setns(h.podNS, unix.CLONE_NEWPID); err != nil {
 		return 0, os.NewSyscallError("enter the pod's PID namespace", err)
 	}
 	pid, err := start()
-	if back := unix.Setns(h.own, unix.CLONE_NEWPID); back != nil {
+	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
 		unix.Kill(os.Getpid(), unix.SIGKILL) // the next thread could not be started
 	}
 	return pid, err
 }
 
 func (h *holder) open(self []string, shared bool) (err error) {
-	*h = holder{life: -1, space: -1, own: -1}
+	*h = holder{lifeline: -1, podNS: -1, supervisorNS: -1}
 	defer func() {
 		if err != nil {
 			h.close()
 		}
 	}()
-	if h.own, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
+	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
 	// Only a shared namespace has orphans for its holder to reap.
-	h.pid, h.life, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
+	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
 	}
-	h.space, err = unix.Open("/proc/"+strconv.Itoa(h.pid)+"/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	h.podNS, err = unix.Open("/proc/"+strconv.Itoa(h.pid)+"/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
@@ -83,16 +83,16 @@ func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err er
 
 // close lets go of a holder that has been reaped, or was never made.
 func (h *holder) close() {
-	for _, fd := range []int{h.life, h.space, h.own} {
+	for _, fd := range []int{h.lifeline, h.podNS, h.supervisorNS} {
 		if fd >= 0 {
 			unix.Close(fd)
 		}
 	}
-	*h = holder{life: -1, space: -1, own: -1}
+	*h = holder{lifeline: -1, podNS: -1, supervisorNS: -1}
 }
 
-// endHolder kills the holder and waits until it is reaped, which another goroutine does.
-func (p *pod) endHolder() {
+// killHolder kills the holder and waits until it is reaped, which another goroutine does.
+func (p *pod) killHolder() {
 	for end := time.Now().Add(killTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		p.mu.Lock()
 		pid := p.holder.pid

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inert are the flags of a mount that has no programs and no devices.
-const inert = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+// noExecFlags are the flags of a mount that has no programs and no devices.
+const noExecFlags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 
 // The devices of a container are those of the OCI runtime specification. The protected paths are Kubernetes' defaults.
 var (
@@ -41,7 +41,7 @@ func imageMounts(c *initConfig) error {
 	if err != nil {
 		return err
 	}
-	proc, err := tree(&Mount{Source: "/proc"})
+	proc, err := cloneTree(&Mount{Source: "/proc"})
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func imageMounts(c *initConfig) error {
 		return err
 	}
 	// The container's own /proc covers this one. In a user namespace the kernel mounts a /proc only where another one is visible.
-	return put(proc, "/proc")
+	return attachTree(proc, "/proc")
 }
 
 // reopenStdin replaces the node's /dev/null, whose owner and mode root could change through /dev/stdin, with the container's. No volume
@@ -100,14 +100,14 @@ func (i *Image) asRoot(f func() error) error {
 // the user namespace for Image.Users.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
-		layers, err := tree(&Mount{Source: i.LayerDir})
+		layers, err := cloneTree(&Mount{Source: i.LayerDir})
 		if err != nil {
 			return err
 		}
 		if err := mapIDs(layers, users); err != nil {
 			return os.NewSyscallError("map the ids of the layers", err)
 		}
-		if err := put(layers, i.LayerDir); err != nil {
+		if err := attachTree(layers, i.LayerDir); err != nil {
 			return err
 		}
 	}
@@ -172,19 +172,19 @@ func (c *initConfig) mountDev() error {
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(unix.Mknod("dev/"+name, unix.S_IFREG, 0), put(device, "dev/"+name)); err != nil {
+		if err := errors.Join(unix.Mknod("dev/"+name, unix.S_IFREG, 0), attachTree(device, "dev/"+name)); err != nil {
 			return err
 		}
 	}
 	err := errors.Join(
 		os.Symlink("/proc/self/fd", "dev/fd"), os.Symlink("pts/ptmx", "dev/ptmx"),
 		os.Symlink(fdPath(0), "dev/stdin"), os.Symlink(fdPath(1), "dev/stdout"), os.Symlink(fdPath(2), "dev/stderr"),
-		os.Mkdir("dev/pts", 0o755), os.Mkdir("dev/mqueue", 0o755), makeShared("dev/shm"),
+		os.Mkdir("dev/pts", 0o755), os.Mkdir("dev/mqueue", 0o755), mkdirSticky("dev/shm"),
 	)
 	if err != nil {
 		return err
 	}
-	if err := unix.Mount("mqueue", "dev/mqueue", "mqueue", inert, ""); err != nil && err != unix.ENODEV {
+	if err := unix.Mount("mqueue", "dev/mqueue", "mqueue", noExecFlags, ""); err != nil && err != unix.ENODEV {
 		return err
 	}
 	options := "newinstance,ptmxmode=0666,mode=0620"
@@ -201,25 +201,25 @@ func (c *initConfig) mountSys() error {
 		if err != nil {
 			return err
 		}
-		if err := put(sys, "sys"); err != nil {
+		if err := attachTree(sys, "sys"); err != nil {
 			return err
 		}
-	} else if err := unix.Mount("sysfs", "sys", "sysfs", inert|unix.MS_RDONLY, ""); err != nil {
+	} else if err := unix.Mount("sysfs", "sys", "sysfs", noExecFlags|unix.MS_RDONLY, ""); err != nil {
 		return err
 	}
 	for _, path := range maskedSys {
-		if err := cover("." + path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := maskPath("." + path); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
 	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return below(m.Target, CgroupDir) }) {
-		return unix.Mount("tmpfs", "."+CgroupDir, "tmpfs", inert, "mode=755,size=4k")
+		return unix.Mount("tmpfs", "."+CgroupDir, "tmpfs", noExecFlags, "mode=755,size=4k")
 	}
 	return nil
 }
 
 // protectProc masks the entries of /proc that reveal the node, and makes those read-only that change it.
-func (c *childCalls) protectProc() {
+func (c *syscallList) protectProc() {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
 		path := "/proc/" + name
@@ -229,7 +229,7 @@ func (c *childCalls) protectProc() {
 			c.add("protect "+path, unix.SYS_MOUNT, path, path, 0, unix.MS_BIND|unix.MS_REC, 0)
 			c.add("protect "+path, unix.SYS_MOUNT_SETATTR, unix.AT_FDCWD, path, 0, unsafe.Pointer(readOnly), unix.MOUNT_ATTR_SIZE_VER0)
 		case fi.IsDir():
-			c.add("mask "+path, unix.SYS_MOUNT, "tmpfs", path, "tmpfs", inert|unix.MS_RDONLY, 0)
+			c.add("mask "+path, unix.SYS_MOUNT, "tmpfs", path, "tmpfs", noExecFlags|unix.MS_RDONLY, 0)
 		default:
 			c.add("mask "+path, unix.SYS_MOUNT, os.DevNull, path, 0, unix.MS_BIND, 0)
 		}
@@ -238,7 +238,7 @@ func (c *childCalls) protectProc() {
 
 // volumeMounts mounts the volumes into the image, which is the root by now, and creates the directories that the container expects.
 func (c *initConfig) volumeMounts(mounts []openMount) error {
-	if err := makeShared(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := mkdirSticky(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	for _, dir := range c.Image.Volumes {
@@ -256,7 +256,7 @@ func (c *initConfig) volumeMounts(mounts []openMount) error {
 	for _, m := range mounts {
 		err := makePath(m.Target, m.isDir, maxLinks)
 		if err == nil {
-			err = m.put()
+			err = m.attach()
 		}
 		if err != nil {
 			return errors.New("mount " + m.Target + ": " + err.Error())
@@ -271,8 +271,8 @@ func (c *initConfig) volumeMounts(mounts []openMount) error {
 	return nil
 }
 
-// makeShared creates a directory in which any user may write, like /tmp.
-func makeShared(dir string) error {
+// mkdirSticky creates a directory in which any user may write, like /tmp.
+func mkdirSticky(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
@@ -315,7 +315,7 @@ func makePath(path string, isDir bool, links int) error {
 // tryImage mounts an empty image in dir, and prints the reason if this machine can't. It runs in the namespaces of a setup process.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
-	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), makeShared(filepath.Join(dir, tmpDir)))
+	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))
 	users := -1
 	if err == nil && ids.Size > 0 {
 		users, err = newUserNamespace(self, ids.podMap())

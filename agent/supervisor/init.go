@@ -24,7 +24,7 @@ type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
 	// confine runs in the init, then command in its child.
-	confine, command childCalls
+	confine, command syscallList
 	// commandIsInit swaps the two: process 1 executes the command, and its child only starts the exec server.
 	commandIsInit bool
 	// report is a pipe for failure. It closes when the command runs.
@@ -142,28 +142,28 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 //
 //go:nosplit
 //go:norace
-func (p *initPlan) run(c *childCalls) {
+func (p *initPlan) run(c *syscallList) {
 	for i := 0; i < len(c.calls); i++ {
 		call := &c.calls[i]
-		if call.trap == giveUp {
-			p.fail(call.what, 0)
+		if call.trap == failTrap {
+			p.fail(call.op, 0)
 		}
 		switch _, errno := raw(call.trap, call.args[0], call.args[1], call.args[2], call.args[3], call.args[4]); {
 		case errno == 0, errno == call.tolerate:
 		case call.condition:
 			i++
 		default:
-			p.fail(call.what, errno)
+			p.fail(call.op, errno)
 		}
 	}
 }
 
 //go:nosplit
 //go:norace
-func (p *initPlan) fail(what string, errno syscall.Errno) {
+func (p *initPlan) fail(op string, errno syscall.Errno) {
 	p.failure.errno = errno
-	for i := range min(len(what), len(p.failure.what)) {
-		p.failure.what[i] = what[i]
+	for i := range min(len(op), len(p.failure.op)) {
+		p.failure.op[i] = op[i]
 	}
 	raw(unix.SYS_WRITE, uintptr(p.report[1]), uintptr(unsafe.Pointer(&p.failure)), unsafe.Sizeof(p.failure), 0, 0)
 	raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)

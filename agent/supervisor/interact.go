@@ -14,7 +14,7 @@ import (
 
 // An interactive command has the descriptors of whoever asks for it as its own: pipes, or a terminal. They come after the
 // request, with one byte, once the exec server has said that it knows the request; their order is that of the command's.
-const streams = 3
+const numStreams = 3
 
 // interact runs one command on the descriptors that come over the connection, and returns once it has ended, whoever still
 // holds them. The end of the connection kills it with all that came from it.
@@ -32,7 +32,7 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 			unix.Close(fd)
 		}
 	}()
-	run := running{marker: p.mark(), pidfd: -1, conn: connFD, timeout: req.Timeout}
+	run := execProcess{marker: p.newMarker(), pidfd: -1, conn: connFD, timeout: req.Timeout}
 	sys := &syscall.SysProcAttr{Setsid: true, Setctty: req.TTY, PidFD: &run.pidfd}
 	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
 	run.pid, err = p.fork(req.Argv, env, [3]uintptr{uintptr(files[0]), uintptr(files[1]), uintptr(files[2])}, sys)
@@ -41,19 +41,19 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 	}
 	held = nil
 	if err != nil {
-		return ExecReply{}, refusal(CodeCannotStart, err.Error())
+		return ExecReply{}, newError(CodeCannotStart, err.Error())
 	}
-	return p.await(&run)
+	return p.wait(&run)
 }
 
 // receiveStreams takes the descriptors.
-func receiveStreams(conn *os.File) (files [streams]int, err error) {
+func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return files, err
 	}
 	var b [1]byte
-	oob := make([]byte, unix.CmsgSpace(4*streams))
+	oob := make([]byte, unix.CmsgSpace(4*numStreams))
 	var n, oobn int
 	rerr := raw.Read(func(fd uintptr) bool {
 		n, oobn, _, _, err = unix.Recvmsg(int(fd), b[:], oob, unix.MSG_CMSG_CLOEXEC)
@@ -69,8 +69,8 @@ func receiveStreams(conn *os.File) (files [streams]int, err error) {
 		err = errors.Join(err, perr)
 		got = append(got, fds...)
 	}
-	if err == nil && (n != 1 || len(got) != streams) {
-		err = refusal(CodeOther, strconv.Itoa(len(got))+" descriptors, want "+strconv.Itoa(streams))
+	if err == nil && (n != 1 || len(got) != numStreams) {
+		err = newError(CodeOther, strconv.Itoa(len(got))+" descriptors, want "+strconv.Itoa(numStreams))
 	}
 	if err != nil {
 		for _, fd := range got {
@@ -78,25 +78,25 @@ func receiveStreams(conn *os.File) (files [streams]int, err error) {
 		}
 		return files, err
 	}
-	return [streams]int(got), nil
+	return [numStreams]int(got), nil
 }
 
 // Interact runs a command on the given descriptors, which stay the caller's, and waits for it; started is called once it has
 // them. The connection is of no use afterwards: Close it, which kills the command should it still run.
-func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [streams]*os.File, started func()) (ExecReply, error) {
+func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	var w body
 	req.encode(&w)
 	if len(w.b) > MaxFrame {
-		return ExecReply{}, refusal(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
+		return ExecReply{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
 	}
-	if _, err := exchange(ctx, e.conn, e.in, reqInteract, w.b); err != nil {
+	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, w.b); err != nil {
 		var refused *Error
 		if errors.As(err, &refused) && refused.Code == CodeUnsupported {
-			return ExecReply{}, refusal(CodeUnsupported, "the pod's supervisor is of an older muster: it can be done once the pod has been made anew")
+			return ExecReply{}, newError(CodeUnsupported, "the pod's supervisor is of an older muster: it can be done once the pod has been made anew")
 		}
 		return ExecReply{}, err
 	}
-	fds := make([]int, 0, streams)
+	fds := make([]int, 0, numStreams)
 	for _, f := range files {
 		fds = append(fds, int(f.Fd()))
 	}
@@ -104,7 +104,7 @@ func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [streams
 		return ExecReply{}, err
 	}
 	started()
-	f, err := await(ctx, e.conn, e.in)
+	f, err := readResponse(ctx, e.conn, e.in)
 	if err != nil {
 		return ExecReply{}, err
 	}

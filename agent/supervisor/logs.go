@@ -28,9 +28,9 @@ type logFile struct {
 	f       *os.File
 	size    int64
 	dropped int64
-	// owed is how many of the dropped lines no entry has told of yet.
-	owed int64
-	buf  []byte
+	// unreported is how many of the dropped lines no entry has told of yet.
+	unreported int64
+	buf        []byte
 }
 
 // logStream is stdout or stderr on its way to the file.
@@ -41,8 +41,8 @@ type logStream struct {
 	part []byte
 }
 
-// lastReads take what a pipe holds: 64 KiB, unless its writer has made it larger.
-const lastReads = 3
+// maxFinalReads take what a pipe holds: 64 KiB, unless its writer has made it larger.
+const maxFinalReads = 3
 
 // consume copies a pipe into the log until it ends. At a deadline, when somebody may hold it open for ever, it still takes what is in
 // it: the last words of a container are those that matter.
@@ -73,7 +73,7 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	}
 	if err != nil {
 		rc.Control(func(fd uintptr) {
-			for i := 0; i < lastReads && !end && read(fd); i++ {
+			for i := 0; i < maxFinalReads && !end && read(fd); i++ {
 			}
 		})
 	}
@@ -147,15 +147,15 @@ func (l *logFile) flush() {
 	}
 	entries := int64(bytes.Count(l.buf, []byte{'\n'}))
 	b := l.buf
-	if l.owed > 0 {
-		text := strconv.FormatInt(l.owed, 10) + " lines of output were dropped: they could not be written"
+	if l.unreported > 0 {
+		text := strconv.FormatInt(l.unreported, 10) + " lines of output were dropped: they could not be written"
 		b = append(appendEntry(nil, time.Now(), "stderr", 'F', []byte(text)), b...)
 	}
-	if err := l.put(b); err != nil {
+	if err := l.write(b); err != nil {
 		l.dropped += entries
-		l.owed += entries
+		l.unreported += entries
 	} else {
-		l.owed = 0
+		l.unreported = 0
 	}
 	if cap(l.buf) > 16<<10 {
 		l.buf = nil
@@ -164,7 +164,7 @@ func (l *logFile) flush() {
 	}
 }
 
-func (l *logFile) put(b []byte) error {
+func (l *logFile) write(b []byte) error {
 	if l.f != nil && l.size > 0 && l.size+int64(len(b)) > l.max {
 		l.f.Close()
 		l.f = nil
@@ -212,9 +212,9 @@ type LogEntry struct {
 	Time time.Time
 	// Stream is stdout or stderr.
 	Stream string
-	// Whole is false for a part of a line that goes on in the stream's next entry.
-	Whole bool
-	Text  []byte
+	// Full is false for a part of a line that goes on in the stream's next entry.
+	Full bool
+	Text []byte
 }
 
 // ParseLogEntry reads an entry, its newline included or not, and tells whether it is one. Text is of b.
@@ -227,5 +227,5 @@ func ParseLogEntry(b []byte) (LogEntry, bool) {
 	if !ok1 || !ok2 || !ok3 || err != nil || len(tag) != 1 || tag[0] != 'F' && tag[0] != 'P' {
 		return LogEntry{}, false
 	}
-	return LogEntry{Time: t, Stream: string(stream), Whole: tag[0] == 'F', Text: text}, true
+	return LogEntry{Time: t, Stream: string(stream), Full: tag[0] == 'F', Text: text}, true
 }

@@ -60,7 +60,7 @@ func TestLongLineIsCutIntoPartsAndComesBackWhole(t *testing.T) {
 				t.Fatalf("entry %.80q of %d bytes", entry, len(e.Text))
 			}
 			whole.Write(e.Text)
-			if e.Whole {
+			if e.Full {
 				lines = append(lines, whole.String())
 				whole.Reset()
 			}

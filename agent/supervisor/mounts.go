@@ -14,8 +14,8 @@ import (
 // privateTmp is where every container instance has a directory of its own.
 const privateTmp = "/tmp"
 
-// maxEntries bounds the entries of a directory that is made anew for a mount point that it lacks.
-const maxEntries = 4096
+// maxShadowEntries bounds the entries of a directory that is made anew for a mount point that it lacks.
+const maxShadowEntries = 4096
 
 // hostMounts makes the view of a container without an image: the host's files, a private /tmp, the pod's own directory and the
 // volumes. A volume that lacks a mount point gets it. Nothing else is created on the host: any other directory that lacks one is
@@ -33,14 +33,14 @@ func hostMounts(c *initConfig) error {
 	if err := c.arrange(mounts); err != nil {
 		return err
 	}
-	tmp, err := tree(&Mount{Source: c.temp})
+	tmp, err := cloneTree(&Mount{Source: c.temp})
 	if err != nil {
 		return errors.New("mount private /tmp: " + err.Error())
 	}
 	defer unix.Close(tmp)
 	pods := filepath.Dir(podDir)
 	if !below(pods, privateTmp) {
-		if err := hideOthers(hidden.around(pods), c.workDir); err != nil {
+		if err := hideOtherPods(hidden.outermost(pods), c.workDir); err != nil {
 			return errors.New("hide other pods' directories: " + err.Error())
 		}
 	}
@@ -52,23 +52,23 @@ func hostMounts(c *initConfig) error {
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
 		scratch = privateTmp // for a moment: it may cover what the other one is below
-		if err := put(tmp, privateTmp); err != nil {
+		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	if err := hidden.hide("/"); err != nil { // before mountPoint can copy a hidden directory
+	if err := hidden.hide("/"); err != nil { // before ensureMountPoint can copy a hidden directory
 		return err
 	}
 	for _, m := range mounts {
-		err := mountPoint(m.Target, m.isDir, scratch)
+		err := ensureMountPoint(m.Target, m.isDir, scratch)
 		if err == nil {
-			err = m.put()
+			err = m.attach()
 		}
 		if err != nil {
 			return errors.New("mount " + m.Target + ": " + err.Error())
 		}
 	}
-	for _, r := range renewed {
+	for _, r := range shadows {
 		if r.readOnly {
 			if err := makeReadOnly(r.dir, 0); err != nil {
 				return err
@@ -83,8 +83,8 @@ type openMount struct {
 	Mount
 	tree  int
 	isDir bool
-	// at is the target with all links resolved, named the same except for its last element.
-	at, named string
+	// resolved is the target with all links resolved, named the same except for its last element.
+	resolved, parentResolved string
 }
 
 // openMounts opens the sources of all mounts, before anything covers them. The first is the pod's own directory, for podTarget.
@@ -100,7 +100,7 @@ func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMoun
 }
 
 func (c *initConfig) openMount(m Mount) (openMount, error) {
-	fd, err := tree(&m)
+	fd, err := cloneTree(&m)
 	if err != nil {
 		return openMount{}, err
 	}
@@ -115,7 +115,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 			err = nil
 		}
 	case !m.HostPath && c.Image != nil:
-		err = restrict(fd, unix.MOUNT_ATTR_NODEV)
+		err = setMountAttrs(fd, unix.MOUNT_ATTR_NODEV)
 	}
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
 }
@@ -124,24 +124,24 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 func (c *initConfig) arrange(mounts []openMount) error {
 	for i := range mounts {
 		m := &mounts[i]
-		m.at, m.named = place(m.Target, c.Mounts), filepath.Join(place(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
+		m.resolved, m.parentResolved = resolveTarget(m.Target, c.Mounts), filepath.Join(resolveTarget(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
 	}
-	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.at) - depth(b.at) })
+	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.resolved) - depth(b.resolved) })
 	for i := range mounts {
-		if err := makeInside(&mounts[i], mounts[:i]); err != nil {
+		if err := makeNestedMountPoint(&mounts[i], mounts[:i]); err != nil {
 			return errors.New("mount " + mounts[i].Target + ": make it in the volume around it: " + err.Error())
 		}
 	}
 	return nil
 }
 
-func (m *openMount) put() error {
+func (m *openMount) attach() error {
 	if m.ReadOnly {
-		if err := restrict(m.tree, unix.MOUNT_ATTR_RDONLY); err != nil {
+		if err := setMountAttrs(m.tree, unix.MOUNT_ATTR_RDONLY); err != nil {
 			return err
 		}
 	}
-	err := put(m.tree, m.Target)
+	err := attachTree(m.tree, m.Target)
 	if errors.Is(err, unix.EINVAL) {
 		return errors.New("a file can't be mounted on a directory, nor a directory on a file")
 	}
@@ -153,8 +153,8 @@ func stopPropagation() error {
 	return os.NewSyscallError("mount / as slave", unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""))
 }
 
-// restrict sets attributes on all mounts of a tree.
-func restrict(tree int, attributes uint64) error {
+// setMountAttrs sets attributes on all mounts of a tree.
+func setMountAttrs(tree int, attributes uint64) error {
 	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes})
 	return os.NewSyscallError("mount_setattr", err)
 }
@@ -165,11 +165,11 @@ func makeReadOnly(path string, flags uint) error {
 }
 
 func readOnlyTree(path string) (int, error) {
-	fd, err := tree(&Mount{Source: path})
+	fd, err := cloneTree(&Mount{Source: path})
 	if err != nil {
 		return -1, err
 	}
-	return fd, restrict(fd, unix.MOUNT_ATTR_RDONLY)
+	return fd, setMountAttrs(fd, unix.MOUNT_ATTR_RDONLY)
 }
 
 // pivotRoot makes the working directory the root, and detaches the old root.
@@ -187,25 +187,25 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
-// place is where links lead a mount's target. Those below another mount's target do not count, for it covers them.
-func place(path string, all []Mount) string {
+// resolveTarget is where links lead a mount's target. Those below another mount's target do not count, for it covers them.
+func resolveTarget(path string, all []Mount) string {
 	if !slices.ContainsFunc(all, func(m Mount) bool { return below(path, m.Target) }) {
 		if at, err := filepath.EvalSymlinks(path); err == nil {
 			return at
 		}
 	}
-	return filepath.Join(place(filepath.Dir(path), all), filepath.Base(path))
+	return filepath.Join(resolveTarget(filepath.Dir(path), all), filepath.Base(path))
 }
 
-// tree is a copy, mounted nowhere yet, of what is mounted at and below the mount's source.
-func tree(m *Mount) (int, error) {
+// cloneTree is a copy, mounted nowhere yet, of what is mounted at and below the mount's source.
+func cloneTree(m *Mount) (int, error) {
 	fd, err := openSource(m)
 	if err != nil {
 		return -1, errors.New("open " + m.Source + ": " + err.Error())
 	}
 	defer unix.Close(fd)
 	if m.SubPath != "" {
-		sub, err := openSub(fd, m.SubPath)
+		sub, err := openSubPath(fd, m.SubPath)
 		if err != nil {
 			return -1, errors.New("subPath " + m.SubPath + ": " + err.Error())
 		}
@@ -236,26 +236,26 @@ func openSource(m *Mount) (int, error) {
 	return unix.Openat2(dir, path, &beneath)
 }
 
-// put mounts a tree.
-func put(tree int, at string) error {
+// attachTree mounts a tree.
+func attachTree(tree int, at string) error {
 	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS))
 }
 
-// makeInside creates the mount point of m in the earlier mount that contains it, if any. The pod's own volumes get it even if the
+// makeNestedMountPoint creates the mount point of m in the earlier mount that contains it, if any. The pod's own volumes get it even if the
 // container may only read them; a read-only hostPath and a control group do not.
-func makeInside(m *openMount, earlier []openMount) error {
+func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	i := len(earlier) - 1
-	for i >= 0 && !below(m.named, earlier[i].at) {
+	for i >= 0 && !below(m.parentResolved, earlier[i].resolved) {
 		i--
 	}
 	if i < 0 || earlier[i].ReadOnly && (earlier[i].HostPath || within(earlier[i].Target, CgroupDir)) {
 		return nil
 	}
-	dir, file := strings.TrimPrefix(m.named, earlier[i].at+"/"), ""
+	dir, file := strings.TrimPrefix(m.parentResolved, earlier[i].resolved+"/"), ""
 	if !m.isDir {
 		dir, file = filepath.Split(dir)
 	}
-	fd, err := openSub(earlier[i].tree, filepath.Clean(dir))
+	fd, err := openSubPath(earlier[i].tree, filepath.Clean(dir))
 	if err == nil {
 		defer unix.Close(fd)
 		if file != "" {
@@ -273,9 +273,9 @@ func makeInside(m *openMount, earlier []openMount) error {
 // beneath opens a path that no link may lead out of its directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
-// openSub opens a path below a directory, which no link may leave, and makes directories that are missing, with the
+// openSubPath opens a path below a directory, which no link may leave, and makes directories that are missing, with the
 // directory's own mode.
-func openSub(dir int, path string) (int, error) {
+func openSubPath(dir int, path string) (int, error) {
 	fd, err := unix.Openat2(dir, path, &beneath)
 	if !errors.Is(err, unix.ENOENT) {
 		return fd, err
@@ -324,8 +324,8 @@ func makeDir(at int, name string, mode uint32) (int, error) {
 	return fd, nil
 }
 
-// mountPoint sees to it that there is something to mount over at path, without making anything on the host.
-func mountPoint(path string, isDir bool, scratch string) error {
+// ensureMountPoint sees to it that there is something to mount over at path, without making anything on the host.
+func ensureMountPoint(path string, isDir bool, scratch string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err == nil {
 		return nil
@@ -339,7 +339,7 @@ func mountPoint(path string, isDir bool, scratch string) error {
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
 			return errors.New(parent + " is no directory")
 		}
-		if err := renew(parent, scratch, &st); err != nil {
+		if err := shadowDir(parent, scratch, &st); err != nil {
 			return errors.New("make room in " + parent + ": " + err.Error())
 		}
 	}
@@ -354,7 +354,7 @@ func mountPoint(path string, isDir bool, scratch string) error {
 		return err
 	}
 	if !inTmp {
-		if _, isCopy := renewed[st.Dev]; !isCopy {
+		if _, isCopy := shadows[st.Dev]; !isCopy {
 			return errors.New("a link in " + parent + " leads to a directory of the host")
 		}
 		// A link may lead to what a volume has covered, as /etc/resolv.conf to /run: in the copy it gives way.
@@ -392,10 +392,10 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 // a hundred devices is much cheaper than a mount.
 const hostDevices = ".host"
 
-// renew covers a directory by one in memory with the same entries. It is put together over scratch, another
+// shadowDir covers a directory by one in memory with the same entries. It is put together over scratch, another
 // directory.
-func renew(dir, scratch string, st *unix.Stat_t) error {
-	if _, done := renewed[st.Dev]; done {
+func shadowDir(dir, scratch string, st *unix.Stat_t) error {
+	if _, done := shadows[st.Dev]; done {
 		return nil // it is such a copy, or was made in one
 	}
 	var fs unix.Statfs_t
@@ -406,8 +406,8 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 	if err != nil {
 		return err
 	}
-	if len(entries) > maxEntries {
-		return errors.New("it has more than " + strconv.Itoa(maxEntries) + " entries")
+	if len(entries) > maxShadowEntries {
+		return errors.New("it has more than " + strconv.Itoa(maxShadowEntries) + " entries")
 	}
 	trees := make(map[string]int, len(entries))
 	defer func() {
@@ -432,7 +432,7 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 		}
 	}
 	if dir == "/dev" {
-		if trees[hostDevices], err = tree(&Mount{Source: dir}); err != nil {
+		if trees[hostDevices], err = cloneTree(&Mount{Source: dir}); err != nil {
 			return err
 		}
 	}
@@ -458,11 +458,11 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 		if err := makePath(at, entry.Mode&unix.S_IFMT == unix.S_IFDIR, 0); err != nil {
 			return err
 		}
-		if err := put(fd, at); err != nil {
+		if err := attachTree(fd, at); err != nil {
 			return err
 		}
 	}
-	renewed[memory.Dev] = renewal{dir, fs.Flags&unix.ST_RDONLY != 0}
+	shadows[memory.Dev] = shadow{dir, fs.Flags&unix.ST_RDONLY != 0}
 	if dir != "/" {
 		return os.NewSyscallError("move", unix.Mount(scratch, dir, "", unix.MS_MOVE, ""))
 	}
@@ -472,11 +472,11 @@ func renew(dir, scratch string, st *unix.Stat_t) error {
 	return pivotRoot()
 }
 
-// renewal is a directory that renew has covered, and whether it is read-only, as its copy is to be.
-type renewal struct {
+// shadow is a directory that renew has covered, and whether it is read-only, as its copy is to be.
+type shadow struct {
 	dir      string
 	readOnly bool
 }
 
-// renewed are the renewals by the device of their copy; each container has a setup process of its own.
-var renewed = map[uint64]renewal{}
+// shadows are the renewals by the device of their copy; each container has a setup process of its own.
+var shadows = map[uint64]shadow{}

@@ -38,7 +38,7 @@ func enterNamespaces(rec *PodRecord) error {
 			return err
 		}
 	}
-	return memoryDirs(rec.Memory)
+	return mountMemoryDirs(rec.Memory)
 }
 
 // allowLowPortsAndPing lets any user of the pod's network bind ports below 1024 and use ICMP echo sockets, as containerd 2 does. The
@@ -67,8 +67,8 @@ func loopbackUp() error {
 	return os.NewSyscallError("set up lo", unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, lo))
 }
 
-// memoryDirs mounts the pod's directories in memory where only its containers see them, with their owners and modes on disk.
-func memoryDirs(dirs []MemoryDir) error {
+// mountMemoryDirs mounts the pod's directories in memory where only its containers see them, with their owners and modes on disk.
+func mountMemoryDirs(dirs []MemoryDir) error {
 	if len(dirs) == 0 {
 		return nil
 	}

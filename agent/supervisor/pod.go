@@ -25,10 +25,10 @@ const (
 	MaxContainers = 64
 	// maxConns bounds the connections that a supervisor serves at a moment; more are closed at once.
 	maxConns = 256
-	// startLimit is how long an init may take before its container has started or been refused.
-	startLimit = 10 * time.Second
-	// drainLimit is how long after a container's end its output is waited for.
-	drainLimit = 200 * time.Millisecond
+	// startTimeout is how long an init may take before its container has started or been refused.
+	startTimeout = 10 * time.Second
+	// drainTimeout is how long after a container's end its output is waited for.
+	drainTimeout = 200 * time.Millisecond
 )
 
 // pod is a supervisor's state.
@@ -65,8 +65,8 @@ type instance struct {
 	oomFile   string
 	oomBefore int64
 	// started is closed once the container runs, or will not; refused is why.
-	started chan struct{}
-	refused error
+	started  chan struct{}
+	startErr error
 	// done is closed once the record says the end.
 	done chan struct{}
 	// unreaped counts the setup and the init, streams the readers of the pipes.
@@ -76,16 +76,16 @@ type instance struct {
 
 	// Under pod.mu.
 	// starting is set until the command runs. Until then the state shows before, the previous instance or nil.
-	starting bool
-	before   *instance
-	setup    int // pid of the setup, and so the session and process group of the init
-	pid      int // of the init; 0 before it has reported and after the reap
-	main     int // pid of the command; it may have been reused
-	killed   bool
-	status   exitStatus
-	told     bool // by the init: status is the main process's
-	termed   bool
-	stored   bool
+	starting       bool
+	previous       *instance
+	setup          int // pid of the setup, and so the session and process group of the init
+	pid            int // of the init; 0 before it has reported and after the reap
+	main           int // pid of the command; it may have been reused
+	killed         bool
+	status         exitStatus
+	statusReported bool // by the init: status is the main process's
+	stopRequested  bool
+	stored         bool
 }
 
 func runPod(self []string, data, dir string) int {
@@ -139,7 +139,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 		newest: map[string]*instance{}, children: map[int]*instance{}, watchers: map[chan struct{}]bool{},
 		changes: 1,
 	}
-	if p.slack, err = strconv.Atoi(os.Getenv(EnvSlack)); err != nil {
+	if p.slack, err = strconv.Atoi(os.Getenv(EnvTimerSlack)); err != nil {
 		if p.slack, err = unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil {
 			return nil, nil, os.NewSyscallError("get timer slack", err)
 		}
@@ -206,7 +206,7 @@ func (p *pod) reap() {
 			delete(p.children, pid)
 			if pid == in.pid {
 				in.pid, orphans = 0, true
-				if !in.told {
+				if !in.statusReported {
 					in.status = statusOf(ws, &ru)
 				}
 			}
@@ -331,7 +331,7 @@ func (p *pod) serve(c *net.UnixConn) {
 			p.watch(c)
 			return
 		default:
-			err = refusal(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
+			err = newError(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
 		}
 		if err != nil {
 			err = writeFrame(c, msgError, errorBody(err))
@@ -353,7 +353,7 @@ func (p *pod) state() State {
 	}
 	for _, in := range p.newest {
 		if in.starting {
-			if in = in.before; in == nil {
+			if in = in.previous; in == nil {
 				continue
 			}
 		}
@@ -417,10 +417,10 @@ func validName(s string) bool {
 // start makes a new instance of a container and returns once its command runs, or cannot.
 func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if !validName(cfg.Name) || !validName(cfg.Instance) {
-		return ContainerRecord{}, refusal(CodeOther, "name or instance: want lower-case letters, digits and dashes")
+		return ContainerRecord{}, newError(CodeOther, "name or instance: want lower-case letters, digits and dashes")
 	}
 	if cfg.Image == nil && cfg.UID >= 0 && cfg.UID != os.Geteuid() && (os.Geteuid() != 0 || p.rec.Isolation == IsolationUser) {
-		return ContainerRecord{}, refusal(CodeUnsupported, "cannot run as uid "+strconv.Itoa(cfg.UID)+": muster runs as uid "+
+		return ContainerRecord{}, newError(CodeUnsupported, "cannot run as uid "+strconv.Itoa(cfg.UID)+": muster runs as uid "+
 			strconv.Itoa(os.Geteuid())+", which may not change users")
 	}
 	in := &instance{
@@ -440,36 +440,36 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	switch {
 	case p.removing:
 		p.mu.Unlock()
-		return ContainerRecord{}, refusal(CodeNotFound, "pod is being removed")
+		return ContainerRecord{}, newError(CodeNotFound, "pod is being removed")
 	case p.fenced:
 		p.mu.Unlock()
-		return ContainerRecord{}, refusal(CodeFenced, "lease expired")
+		return ContainerRecord{}, newError(CodeFenced, "lease expired")
 	case before != nil && before.starting && before.rec.Attempt == cfg.Attempt: // a restarted agent repeats its request
 		p.mu.Unlock()
 		<-before.started
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return before.rec, before.refused
+		return before.rec, before.startErr
 	case before != nil && (before.starting || before.rec.Running):
 		p.mu.Unlock()
-		return ContainerRecord{}, refusal(CodeOther, "container "+cfg.Name+" runs already, as instance "+before.rec.Instance)
+		return ContainerRecord{}, newError(CodeOther, "container "+cfg.Name+" runs already, as instance "+before.rec.Instance)
 	case before == nil && len(p.newest) >= MaxContainers:
 		p.mu.Unlock()
-		return ContainerRecord{}, refusal(CodeOther, "pod has "+strconv.Itoa(MaxContainers)+" containers already")
+		return ContainerRecord{}, newError(CodeOther, "pod has "+strconv.Itoa(MaxContainers)+" containers already")
 	}
-	in.before, p.newest[cfg.Name] = before, in
+	in.previous, p.newest[cfg.Name] = before, in
 	p.mu.Unlock()
 
 	if err := in.launch(cfg); err != nil {
-		in.begun(err)
+		in.finishStart(err)
 		close(in.done)
 	}
 	select {
 	case <-in.started:
-	case <-time.After(startLimit):
-		in.begun(refusal(CodeOther, "container "+cfg.Name+" did not start within "+startLimit.String()))
+	case <-time.After(startTimeout):
+		in.finishStart(newError(CodeOther, "container "+cfg.Name+" did not start within "+startTimeout.String()))
 	}
-	if in.refused != nil {
+	if in.startErr != nil {
 		in.kill()
 		<-in.done
 		RemoveAll(dir)
@@ -477,7 +477,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
-	case in.refused == nil:
+	case in.startErr == nil:
 		rec := in.rec
 		rec.Change = p.changes
 		return rec, nil
@@ -486,7 +486,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	default:
 		delete(p.newest, cfg.Name)
 	}
-	return ContainerRecord{}, in.refused
+	return ContainerRecord{}, in.startErr
 }
 
 // prepare creates the instance's directory and completes its configuration.
@@ -503,7 +503,7 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := makeShared(filepath.Join(dir, tmpDir)); err != nil {
+	if err := mkdirSticky(filepath.Join(dir, tmpDir)); err != nil {
 		return nil, err
 	}
 	if cfg.TerminationLog != "" {
@@ -513,7 +513,7 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 		}
 		cfg.Mounts = append(cfg.Mounts, Mount{Source: file, Target: cfg.TerminationLog})
 	}
-	cfg.Env = mergeEnv(cfg.Env, p.marks(cfg.Image))
+	cfg.Env = mergeEnv(cfg.Env, p.markerEnv(cfg.Image))
 	return &initConfig{
 		slack: p.slack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
 		workDir: filepath.Join(podDir, WorkDir), temp: filepath.Join(dir, tmpDir),
@@ -602,17 +602,17 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 	defer unix.Close(null)
 	attr := &syscall.ProcAttr{
 		Files: append([]uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd)}, users...),
-		Env:   append(slices.Clip(RuntimeEnv), p.marks(nil)...),
+		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
 	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; an exec server with coarse timers spends half as
 	// much on an exec. The container gets the slack that this process was given.
-	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(Slack), 0, 0, 0)
+	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.fenced || p.removing {
-		return refusal(CodeFenced, "lease expired")
+		return newError(CodeFenced, "lease expired")
 	}
 	start := func() (int, error) { return syscall.ForkExec(selfExe, argv, attr) }
 	if p.rec.Isolation == IsolationFull && p.rec.Contained() {
@@ -650,20 +650,20 @@ func (in *instance) admit(pid int) error {
 	return err
 }
 
-// marks are the variables by which the pod's processes are found again.
-func (p *pod) marks(image *Image) []string {
+// markerEnv are the variables by which the pod's processes are found again.
+func (p *pod) markerEnv(image *Image) []string {
 	if image != nil {
 		return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + image.PodDir, EnvSandbox + "=" + p.rec.WorkDir}
 	}
 	return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + p.rec.WorkDir}
 }
 
-// Slack is the timer slack that supervisors and inits are started with: no timer of theirs has to be kept better, but those of the
-// kernel that fence, which know no slack. Threads that start a command take on the container's. EnvSlack tells a supervisor which
+// TimerSlack is the timer slack that supervisors and inits are started with: no timer of theirs has to be kept better, but those of the
+// kernel that fence, which know no slack. Threads that start a command take on the container's. EnvTimerSlack tells a supervisor which
 // that is, in ns; without it, it is the one that it was started with.
 const (
-	Slack    = 10 * time.Millisecond
-	EnvSlack = "MUSTER_TIMER_SLACK"
+	TimerSlack    = 10 * time.Millisecond
+	EnvTimerSlack = "MUSTER_TIMER_SLACK"
 )
 
 // RuntimeEnv is the environment of the tiny binary: one thread of Go code, whatever control groups say, a small heap, and nothing
@@ -692,20 +692,20 @@ func (in *instance) listen() {
 				return
 			}
 			if err := in.admit(packet.sender); err != nil {
-				in.begun(err)
+				in.finishStart(err)
 			}
 		case ctlMain:
 			p.mu.Lock()
 			in.main = packet.sender
 			p.mu.Unlock()
 		case ctlStarted:
-			in.begun(nil)
+			in.finishStart(nil)
 		case ctlRefused:
-			in.begun(refusal(CodeCannotStart, strings.ToValidUTF8(string(packet.body), "?")))
+			in.finishStart(newError(CodeCannotStart, strings.ToValidUTF8(string(packet.body), "?")))
 		case ctlExited:
 			status := binary.NativeEndian.Uint32(buf[unsafe.Offsetof(exitPacket{}.status):])
 			p.mu.Lock()
-			in.status, in.told = statusOf(syscall.WaitStatus(status), &syscall.Rusage{}), true
+			in.status, in.statusReported = statusOf(syscall.WaitStatus(status), &syscall.Rusage{}), true
 			p.mu.Unlock()
 		}
 	}
@@ -717,7 +717,7 @@ func (in *instance) watch() {
 	in.listen()
 	in.unreaped.Wait()
 	in.ctl.Close()
-	in.begun(refusal(CodeOther, "its init ended before it could start"))
+	in.finishStart(newError(CodeOther, "its init ended before it could start"))
 	drained := make(chan struct{})
 	go func() {
 		in.streams.Wait()
@@ -725,7 +725,7 @@ func (in *instance) watch() {
 	}()
 	select {
 	case <-drained:
-	case <-time.After(drainLimit): // a process that escaped holds them
+	case <-time.After(drainTimeout): // a process that escaped holds them
 		for _, f := range in.pipes {
 			f.SetReadDeadline(time.Now())
 		}
@@ -759,19 +759,19 @@ func (in *instance) watch() {
 	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), upperDir))
 }
 
-func (in *instance) begun(err error) {
+func (in *instance) finishStart(err error) {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
 	select {
 	case <-in.started:
 	default:
-		in.refused = err
+		in.startErr = err
 		close(in.started)
 		if err == nil {
-			in.starting, in.before = false, nil
+			in.starting, in.previous = false, nil
 			in.pod.changedLocked()
 		}
-		if in.termed {
+		if in.stopRequested {
 			in.termLocked()
 		}
 	}
@@ -789,10 +789,10 @@ func (in *instance) closePipes() {
 func (in *instance) term() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
-	if in.termed {
+	if in.stopRequested {
 		return
 	}
-	in.termed = true
+	in.stopRequested = true
 	select {
 	case <-in.started:
 		in.termLocked()
@@ -837,7 +837,7 @@ func (p *pod) find(name, inst string) (*instance, error) {
 	defer p.mu.Unlock()
 	in := p.newest[name]
 	if in == nil || in.rec.Instance != inst {
-		return nil, refusal(CodeNotFound, "no instance "+inst+" of container "+name)
+		return nil, newError(CodeNotFound, "no instance "+inst+" of container "+name)
 	}
 	return in, nil
 }
@@ -908,7 +908,7 @@ func (p *pod) remove() {
 		})
 	}
 	wg.Wait()
-	p.endHolder()
+	p.killHolder()
 }
 
 // attach hands the connection to the instance's exec server. It waits for an instance that is starting.
@@ -923,15 +923,15 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}
 	select {
 	case <-in.done:
-	case <-in.started: // within startLimit
+	case <-in.started: // within startTimeout
 	}
 	select {
 	case <-in.done:
-		return refusal(CodeNotRunning, "container "+name+" has ended")
+		return newError(CodeNotRunning, "container "+name+" has ended")
 	default:
 	}
-	if in.refused != nil { // it may have no control socket
-		return refusal(CodeNotRunning, "container "+name+" did not start")
+	if in.startErr != nil { // it may have no control socket
+		return newError(CodeNotRunning, "container "+name+" did not start")
 	}
 	rc, err := c.SyscallConn()
 	if err != nil {
@@ -951,22 +951,22 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 		return err
 	}
 	if errors.Is(serr, unix.EAGAIN) {
-		return refusal(CodeTimeout, "the container's exec server does not answer")
+		return newError(CodeTimeout, "the container's exec server does not answer")
 	}
 	if serr != nil {
-		return refusal(CodeNotRunning, "container "+name+" has ended")
+		return newError(CodeNotRunning, "container "+name+" has ended")
 	}
 	return nil
 }
 
 // prune removes the directories of the container's older instances, except for the previous one.
 func (in *instance) prune() error {
-	if in.before == nil {
+	if in.previous == nil {
 		return nil
 	}
 	old, err := filepath.Glob(InstanceDir(in.rec.Name, "*"))
 	for _, dir := range old {
-		if dir != InstanceDir(in.rec.Name, in.before.rec.Instance) {
+		if dir != InstanceDir(in.rec.Name, in.previous.rec.Instance) {
 			err = errors.Join(err, RemoveAll(dir))
 		}
 	}

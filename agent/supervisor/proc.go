@@ -26,8 +26,8 @@ type Stat struct {
 	// CPU is the user and system time of the process, WaitedCPU that of the children it has waited for, with theirs.
 	CPU, WaitedCPU time.Duration
 
-	// environ is whether it has an environment, or will have one once it has executed the program that it is about to.
-	environ bool
+	// hasEnviron is whether it has an environment, or will have one once it has executed the program that it is about to.
+	hasEnviron bool
 }
 
 // clockTick is the unit of times in /proc: USER_HZ is 100 on every architecture that Go runs on.
@@ -85,7 +85,7 @@ func parseStat(b []byte) (Stat, error) {
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
 		// An exec sets the start of the code last: before that, the environment may seem to be empty.
-		s.environ = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
+		s.hasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
 }
@@ -132,15 +132,15 @@ func CloseInheritedOnExec() {
 	if unix.CloseRange(3, math.MaxInt32, unix.CLOSE_RANGE_CLOEXEC) == nil { // since Linux 5.11
 		return
 	}
-	for _, fd := range numbers("/proc/self/fd") {
+	for _, fd := range numericEntries("/proc/self/fd") {
 		if fd > 2 {
 			unix.CloseOnExec(fd)
 		}
 	}
 }
 
-// numbers lists the entries of a directory that are numbers: the processes in /proc, the descriptors in /proc/self/fd.
-func numbers(dir string) []int {
+// numericEntries lists the entries of a directory that are numbers: the processes in /proc, the descriptors in /proc/self/fd.
+func numericEntries(dir string) []int {
 	d, err := os.Open(dir)
 	if err != nil {
 		return nil
@@ -159,7 +159,7 @@ func numbers(dir string) []int {
 // Stats reads the stat of every process that /proc shows.
 func Stats() []Stat {
 	var all []Stat
-	for _, pid := range numbers("/proc") {
+	for _, pid := range numericEntries("/proc") {
 		if s, err := ReadStat(pid); err == nil {
 			all = append(all, s)
 		}
@@ -215,19 +215,19 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 // maxEnviron bounds how much of an environment is searched, in bytes.
 const maxEnviron = 256 << 10
 
-// WithEnv finds the living processes in whose first environment (what they were executed with) one of the NAME=VALUE entries stands.
+// FindByEnv finds the living processes in whose first environment (what they were executed with) one of the NAME=VALUE entries stands.
 // A process that has replaced its environment, or that may not be read, is not found.
 //
 // A process that is executing another program has no environment for some microseconds, or for as long as it lacks a processor or the
 // disk that has the program. It is looked at again until it has one, for at most patience, and all others are told of before.
-func WithEnv(patience time.Duration, want ...string) iter.Seq[int] {
+func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		buf := make([]byte, maxEnviron)
 		self := os.Getpid()
-		look := numbers("/proc")
-		for end, wait := time.Now().Add(patience), 100*time.Microsecond; ; wait *= 2 {
-			again := look[:0]
-			for _, pid := range look {
+		pending := numericEntries("/proc")
+		for end, wait := time.Now().Add(timeout), 100*time.Microsecond; ; wait *= 2 {
+			again := pending[:0]
+			for _, pid := range pending {
 				if pid == self {
 					continue
 				}
@@ -240,7 +240,7 @@ func WithEnv(patience time.Duration, want ...string) iter.Seq[int] {
 					}
 				}
 			}
-			if look = again; len(look) == 0 || time.Now().After(end) {
+			if pending = again; len(pending) == 0 || time.Now().After(end) {
 				return
 			}
 			time.Sleep(wait)
@@ -265,7 +265,7 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	}
 	if n == 0 { // it was executing another program, unless there is nothing to read
 		s, err := ReadStat(pid)
-		return false, err != nil || !s.environ
+		return false, err != nil || !s.hasEnviron
 	}
 	for rest := buf[:n]; len(rest) > 0; {
 		var entry []byte
@@ -292,6 +292,6 @@ func KillPod(ctx context.Context, pod PodRecord, limit time.Duration) bool {
 		if ctx.Err() != nil {
 			return func(func(int) bool) {} // looks for no more
 		}
-		return WithEnv(limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
+		return FindByEnv(limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
 	}) && ctx.Err() == nil
 }

@@ -35,7 +35,7 @@ func TestAProcessThatExecutesOneProgramAfterAnotherIsFoundAtEveryLook(t *testing
 	const looks = 500
 	missed := 0
 	for range looks {
-		if !slices.Equal(slices.Collect(WithEnv(time.Minute, mark)), []int{cmd.Process.Pid}) {
+		if !slices.Equal(slices.Collect(FindByEnv(time.Minute, mark)), []int{cmd.Process.Pid}) {
 			missed++
 		}
 	}

@@ -218,38 +218,38 @@ func (r record) time(key string) time.Time {
 	return time.Time{}
 }
 
-// lines builds a record file. Newlines cannot be in a value: nothing recorded may have one.
-type lines struct{ b []byte }
+// recordWriter builds a record file. Newlines cannot be in a value: nothing recorded may have one.
+type recordWriter struct{ b []byte }
 
-func (l *lines) str(key, v string) {
+func (l *recordWriter) str(key, v string) {
 	l.b = append(l.b, key...)
 	l.b = append(l.b, '=')
 	l.b = append(l.b, strings.ReplaceAll(v, "\n", " ")...)
 	l.b = append(l.b, '\n')
 }
 
-func (l *lines) int(key string, v int64) { l.str(key, strconv.FormatInt(v, 10)) }
+func (l *recordWriter) int(key string, v int64) { l.str(key, strconv.FormatInt(v, 10)) }
 
-func (l *lines) bool(key string, v bool) {
+func (l *recordWriter) bool(key string, v bool) {
 	if v {
 		l.int(key, 1)
 	}
 }
 
-func (l *lines) time(key string, t time.Time) {
+func (l *recordWriter) time(key string, t time.Time) {
 	if !t.IsZero() {
 		l.int(key, t.UnixNano())
 	}
 }
 
-func (l *lines) write(path string) error {
+func (l *recordWriter) write(path string) error {
 	l.str("end", ".")
 	return atomicfile.Write(path, l.b, 0o600)
 }
 
 // Write replaces the record in a pod's directory.
 func (p *PodRecord) Write(dir string) error {
-	var l lines
+	var l recordWriter
 	l.str("uid", p.UID)
 	l.int("epoch", p.Epoch)
 	l.str("namespace", p.Namespace)
@@ -300,7 +300,7 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 
 // Write replaces the record at path.
 func (s *SupervisorRecord) Write(path string) error {
-	var l lines
+	var l recordWriter
 	l.int("pid", int64(s.PID))
 	l.int("start", int64(s.StartTime))
 	l.str("boot", s.BootID)
@@ -337,7 +337,7 @@ func (s *SupervisorRecord) Alive() bool {
 // Write stores the record of the instance in the pod's directory. It appends, which is much cheaper than replacing the file: the last
 // value of a name counts. The start and the end fit in one block, so readers see each write whole.
 func (c *ContainerRecord) Write(podDir string) error {
-	var l lines
+	var l recordWriter
 	l.str("name", c.Name)
 	l.str("instance", c.Instance)
 	l.int("attempt", int64(c.Attempt))
@@ -388,7 +388,7 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 		switch n := len(all); {
 		case n == 0 || all[n-1].Name != c.Name:
 			all = append(all, c)
-		case r.follows(last):
+		case r.newerThan(last):
 			all[n-1] = c
 		default:
 			continue
@@ -398,9 +398,9 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	return all, nil
 }
 
-// follows tells whether an instance came after another one of its container. The clock may have been set back between them, so it
+// newerThan tells whether an instance came after another one of its container. The clock may have been set back between them, so it
 // only tells apart what has the same attempt.
-func (r record) follows(o record) bool {
+func (r record) newerThan(o record) bool {
 	if a, b := r.int("attempt"), o.int("attempt"); a != b {
 		return a > b
 	}

@@ -54,11 +54,11 @@ func setUp(serverArgv []string) error {
 		return os.NewSyscallError("pipe", err)
 	}
 	init := &plan.confine
-	init.calls = make([]childCall, 0, 160)
+	init.calls = make([]plannedSyscall, 0, 160)
 	init.blockSignals(allSignals)
 	init.resetSignals()
-	c.giveOutput(init)
-	for _, step := range []func(*childCalls) error{c.enterGroups, c.isolate, c.confine} {
+	c.chownOutput(init)
+	for _, step := range []func(*syscallList) error{c.joinCgroups, c.isolate, c.confine} {
 		if err := step(init); err != nil {
 			return err
 		}
@@ -89,14 +89,14 @@ func (c *initConfig) planStart(plan *initPlan) {
 }
 
 // planCommand adds the calls that execute the container's command.
-func (c *initConfig) planCommand(main *childCalls, report int) error {
+func (c *initConfig) planCommand(main *syscallList, report int) error {
 	if len(c.Argv) == 0 {
 		return errors.New("no command")
 	}
 	name, dir := c.Argv[0], cmp.Or(c.WorkingDir, "/")
-	what := "exec " + strconv.Quote(name)
+	op := "exec " + strconv.Quote(name)
 	if slices.ContainsFunc(slices.Concat(c.Argv, c.Env), func(s string) bool { return strings.ContainsRune(s, 0) }) {
-		return errors.New(what + ": an argument or a variable has a zero byte")
+		return errors.New(op + ": an argument or a variable has a zero byte")
 	}
 	main.add("report to the supervisor", unix.SYS_WRITE, initCtlFD, string(rune(ctlMain)), 1)
 	main.closeOthers(report)
@@ -109,19 +109,19 @@ func (c *initConfig) planCommand(main *childCalls, report int) error {
 	main.blockSignals(0)
 	argv, env := cStrings(c.Argv), cStrings(c.Env)
 	if strings.Contains(name, "/") {
-		main.add(what, unix.SYS_EXECVE, name, argv, env)
+		main.add(op, unix.SYS_EXECVE, name, argv, env)
 		return nil
 	}
 	for _, file := range searchPath(name, dir, c.Env) {
 		main.add("", unix.SYS_FACCESSAT, unix.AT_FDCWD, file, unix.X_OK).condition = true
-		main.add(what, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // a directory
+		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // a directory
 	}
-	main.add(what+notInPath, giveUp)
+	main.add(op+notInPath, failTrap)
 	return nil
 }
 
-// giveOutput lets the container open /dev/stdout and /dev/stderr by name, also after its entry point has switched to another user.
-func (c *initConfig) giveOutput(child *childCalls) {
+// chownOutput lets the container open /dev/stdout and /dev/stderr by name, also after its entry point has switched to another user.
+func (c *initConfig) chownOutput(child *syscallList) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
 		child.add("set the mode of the output", unix.SYS_FCHMOD, fd, 0o666)
 		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), c.nodeID(c.GID))
@@ -129,7 +129,7 @@ func (c *initConfig) giveOutput(child *childCalls) {
 }
 
 // isolate sets the host name and makes the mounts. It leaves /proc to the child, which is in the container's PID namespace.
-func (c *initConfig) isolate(child *childCalls) error {
+func (c *initConfig) isolate(child *syscallList) error {
 	if err := os.Chdir("/"); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (c *initConfig) isolate(child *childCalls) error {
 		return err
 	}
 	if c.pids != pidsOfNode || c.isolation == IsolationFull { // only the owner of a PID namespace may mount its /proc
-		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", inert, 0)
+		child.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
 	if c.Image == nil {
 		return hostMounts(c)
@@ -166,7 +166,7 @@ func (c *initConfig) isolate(child *childCalls) error {
 }
 
 // confine reduces the child to the container's rights. Each step needs a capability that a later one drops.
-func (c *initConfig) confine(child *childCalls) error {
+func (c *initConfig) confine(child *syscallList) error {
 	files := new(unix.Rlimit)
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, files); err != nil {
 		return os.NewSyscallError("getrlimit", err)
@@ -186,7 +186,7 @@ func (c *initConfig) confine(child *childCalls) error {
 	if c.NoNewPrivileges {
 		child.add("set no_new_privs", unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1)
 	}
-	if err := c.filterCalls(child); err != nil {
+	if err := c.installSeccomp(child); err != nil {
 		return err
 	}
 	if c.isolation != IsolationUser { // there the id mapping makes the user
@@ -195,7 +195,7 @@ func (c *initConfig) confine(child *childCalls) error {
 	return c.setCapabilities(child)
 }
 
-func (c *initConfig) filterCalls(child *childCalls) error {
+func (c *initConfig) installSeccomp(child *syscallList) error {
 	const size = int(unsafe.Sizeof(unix.SockFilter{}))
 	switch n := len(c.Seccomp); {
 	case n == 0:
@@ -210,7 +210,7 @@ func (c *initConfig) filterCalls(child *childCalls) error {
 	return nil
 }
 
-func (c *initConfig) switchUser(child *childCalls) {
+func (c *initConfig) switchUser(child *syscallList) {
 	own := c.UID < 0 || c.UID == os.Geteuid() && c.GID == os.Getegid()
 	if own && len(c.Groups) == 0 && c.Image == nil {
 		return
@@ -226,7 +226,7 @@ func (c *initConfig) switchUser(child *childCalls) {
 }
 
 // setCapabilities leaves the child what an exec would give it: user 0 the bounding set, other users the ambient set.
-func (c *initConfig) setCapabilities(child *childCalls) error {
+func (c *initConfig) setCapabilities(child *syscallList) error {
 	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
 		return os.NewSyscallError("capget", err)

@@ -84,7 +84,7 @@ func waitForExit(pid int) bool {
 
 // noop succeeds where a container could run: as PID 1 with a /proc of its own.
 func noop() int {
-	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", inert, "") != nil {
+	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1
 	}
 	return 0

@@ -63,7 +63,7 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-func refusal(code int, text string) *Error { return &Error{Code: code, Text: text} }
+func newError(code int, text string) *Error { return &Error{Code: code, Text: text} }
 
 // errFrame means that the peer does not speak this protocol.
 var errFrame = errors.New("malformed message")
@@ -201,7 +201,7 @@ func readFrame(r io.Reader) (frame, error) {
 func errorBody(err error) []byte {
 	e := &Error{}
 	if !errors.As(err, &e) {
-		e = refusal(CodeOther, err.Error())
+		e = newError(CodeOther, err.Error())
 	}
 	var w body
 	w.int(1, int64(e.Code))

@@ -70,7 +70,7 @@ func TestReadingAFrameTakesNotAByteMore(t *testing.T) {
 
 func TestErrorsKeepTheirCode(t *testing.T) {
 	var e *Error
-	if err := decodeError(errorBody(refusal(CodeFenced, "too late"))); !errors.As(err, &e) || e.Code != CodeFenced || e.Text != "too late" {
+	if err := decodeError(errorBody(newError(CodeFenced, "too late"))); !errors.As(err, &e) || e.Code != CodeFenced || e.Text != "too late" {
 		t.Errorf("got %v", err)
 	}
 	if err := decodeError(errorBody(io.EOF)); !errors.As(err, &e) || e.Code != CodeOther || e.Text != "EOF" {

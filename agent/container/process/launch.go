@@ -96,8 +96,8 @@ func (r *Runtime) coarsely(cmd *exec.Cmd) error {
 		return os.NewSyscallError("get timer slack", err)
 	}
 	given := cmp.Or(int(r.cfg.TimerSlack), own)
-	cmd.Env = append(slices.Clip(cmd.Env), supervisor.EnvSlack+"="+strconv.Itoa(given))
-	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(supervisor.Slack), 0, 0, 0); err != nil {
+	cmd.Env = append(slices.Clip(cmd.Env), supervisor.EnvTimerSlack+"="+strconv.Itoa(given))
+	if err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(supervisor.TimerSlack), 0, 0, 0); err != nil {
 		return os.NewSyscallError("set timer slack", err)
 	}
 	defer unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own), 0, 0, 0)

@@ -102,7 +102,7 @@ func (l *logReader) begin() error {
 		if err != nil {
 			return err
 		}
-		if e.Whole && l.wanted(e) {
+		if e.Full && l.wanted(e) {
 			skip--
 		}
 	}
@@ -127,7 +127,7 @@ func (l *logReader) countLines(name string) (int, error) {
 	for {
 		line, err := in.ReadSlice('\n')
 		if err == nil {
-			if e, ok := supervisor.ParseLogEntry(line); ok && e.Whole && l.wanted(e) {
+			if e, ok := supervisor.ParseLogEntry(line); ok && e.Full && l.wanted(e) {
 				n++
 			}
 			continue
@@ -140,7 +140,7 @@ func (l *logReader) countLines(name string) (int, error) {
 		for errors.Is(err, bufio.ErrBufferFull) {
 			_, err = in.ReadSlice('\n')
 		}
-		if err == nil && ok && e.Whole && l.wanted(e) {
+		if err == nil && ok && e.Full && l.wanted(e) {
 			n++
 		}
 	}
@@ -262,8 +262,8 @@ func (l *logReader) copy(ctx context.Context) error {
 			l.out.WriteByte(' ')
 		}
 		l.out.Write(e.Text)
-		l.middle[e.Stream] = !e.Whole
-		if e.Whole {
+		l.middle[e.Stream] = !e.Full
+		if e.Full {
 			if err := l.out.WriteByte('\n'); err != nil {
 				return err
 			}

@@ -15,7 +15,7 @@ const (
 	// of what an agent uses.
 	agentSlack = time.Millisecond
 	// envSlack tells the agent which slack it was started with, in ns: its pods have that.
-	envSlack = supervisor.EnvSlack
+	envSlack = supervisor.EnvTimerSlack
 )
 
 // calm gives every thread of this process a coarse timer slack, and returns the one that the process was started with.
