@@ -77,10 +77,10 @@ type Runtime interface {
 	Logs(ctx context.Context, id ContainerID, opts LogOptions, w io.Writer) error
 	// VolumeUsage is how many bytes of disk one of the pod's own volumes takes; counting ends once it is more than most.
 	// ErrNotFound without the pod or the volume, ErrUnsupported for one in memory.
-	VolumeUsage(ctx context.Context, pod PodRef, volume string, most int64) (int64, error)
+	VolumeUsage(ctx context.Context, pod PodRef, volume string, limit int64) (int64, error)
 	// StorageUsage is the disk space of an instance in bytes: its logs, and its writable layer or private /tmp. Counting ends above
 	// most. It fails with ErrNotFound.
-	StorageUsage(ctx context.Context, id ContainerID, most int64) (int64, error)
+	StorageUsage(ctx context.Context, id ContainerID, limit int64) (int64, error)
 	// WriteFiles makes files what one of the pod's own volumes has, all in one step: whoever looks into it finds the old ones or
 	// the new ones. Nothing is written where they are there already. ErrNotFound without the pod or such a volume.
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error

@@ -33,8 +33,8 @@ type Behaviour struct {
 	TermClean bool
 	// Does is what it does at once, before it ends with the code that is returned; nil: RunFor says when it ends.
 	Does func(*Inside) int32
-	// Takes is how much memory it takes, in bytes: one that is over its limit ends at once, where limits are held.
-	Takes int64
+	// Allocates is how much memory it takes, in bytes: one that is over its limit ends at once, where limits are held.
+	Allocates int64
 	// Output is what it has written to stdout, line by line, as soon as it runs.
 	Output []string
 	// MilliCPU is how much processor time it takes while it runs, in thousandths of a core, and MemoryBytes what it holds.
@@ -59,15 +59,15 @@ type Fake struct {
 	// Facts is what Info returns; NewFake fills it.
 	Facts container.Info
 
-	mu      sync.Mutex
-	changes chan struct{}
-	pods    map[string]*fakePod
-	ids     map[container.ContainerID]*fakeContainer
-	fail    map[string][]error
-	calls   []string
-	host    map[string]string
-	silent  bool
-	seq     int
+	mu         sync.Mutex
+	changes    chan struct{}
+	pods       map[string]*fakePod
+	ids        map[container.ContainerID]*fakeContainer
+	fail       map[string][]error
+	calls      []string
+	host       map[string]string
+	incomplete bool
+	seq        int
 }
 
 type fakePod struct {
@@ -79,14 +79,14 @@ type fakePod struct {
 
 type fakeContainer struct {
 	container.Container
-	pod    container.PodRef
-	cfg    container.ContainerConfig
-	does   Behaviour
-	log    []fakeLine
-	ended  chan struct{}
-	timers []*time.Timer
-	termed bool
-	execs  time.Duration // the processor time of commands run in it
+	pod       container.PodRef
+	cfg       container.ContainerConfig
+	behaviour Behaviour
+	log       []fakeLine
+	ended     chan struct{}
+	timers    []*time.Timer
+	termed    bool
+	execs     time.Duration // the processor time of commands run in it
 }
 
 type fakeLine struct {
@@ -133,8 +133,8 @@ func (f *Fake) FailNext(method string, err error) {
 func (f *Fake) Silence(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.silent = on
-	f.hintLocked()
+	f.incomplete = on
+	f.notifyLocked()
 }
 
 // Calls are the calls so far, such as "StartContainer UID/web 0" and "StopContainer process://… 30s", List left out.
@@ -165,10 +165,10 @@ func (f *Fake) Die(uid, reason string) {
 		f.endLocked(c, 137, 9, reason)
 	}
 	p.Dead, p.DeadReason = true, reason
-	f.hintLocked()
+	f.notifyLocked()
 }
 
-func (f *Fake) hintLocked() {
+func (f *Fake) notifyLocked() {
 	select {
 	case f.changes <- struct{}{}:
 	default:
@@ -200,7 +200,7 @@ func (f *Fake) endLocked(c *fakeContainer, code, signal int32, reason string) {
 		}
 	}
 	close(c.ended)
-	f.hintLocked()
+	f.notifyLocked()
 }
 
 // Info implements container.Runtime.
@@ -238,7 +238,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 			p.Fence = f.Facts.Fence
 		}
 		f.pods[cfg.UID] = p
-		f.hintLocked()
+		f.notifyLocked()
 	}
 	return p.view(), nil
 }
@@ -295,27 +295,27 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	id := container.ContainerID(fmt.Sprintf("process://%s/%s/%d-%08x", ref.UID, cfg.Name, cfg.Attempt, f.seq))
 	c := &fakeContainer{
 		Container: container.Container{ID: id, Name: cfg.Name, Attempt: cfg.Attempt, Running: true, StartedAt: time.Now()},
-		pod:       ref, cfg: cfg, does: does, ended: make(chan struct{}),
+		pod:       ref, cfg: cfg, behaviour: does, ended: make(chan struct{}),
 	}
 	for _, text := range does.Output {
 		c.log = append(c.log, fakeLine{time.Now(), text})
 	}
 	p.newest[cfg.Name], f.ids[id] = c, c
-	f.hintLocked()
+	f.notifyLocked()
 	running := c.Container
 	limit := cfg.Limits.MemoryBytes
 	switch {
-	case f.Facts.Limits && limit > 0 && does.Takes > limit:
+	case f.Facts.Limits && limit > 0 && does.Allocates > limit:
 		f.endLocked(c, 137, 9, "OOMKilled")
 	case does.Does != nil:
 		in := p.inside(f, &cfg)
 		code := does.Does(in)
-		for _, line := range in.said {
+		for _, line := range in.output {
 			c.log = append(c.log, fakeLine{time.Now(), line})
 		}
 		f.endLocked(c, code, 0, "")
 	case does.RunFor > 0:
-		f.laterLocked(c, does.RunFor, does.ExitCode, 0)
+		f.exitAfterLocked(c, does.RunFor, does.ExitCode, 0)
 	case does.RunFor < 0:
 		f.endLocked(c, does.ExitCode, 0, "")
 	}
@@ -335,7 +335,7 @@ func (p *fakePod) inside(f *Fake, cfg *container.ContainerConfig) *Inside {
 	return in
 }
 
-func (f *Fake) laterLocked(c *fakeContainer, after time.Duration, code, signal int32) {
+func (f *Fake) exitAfterLocked(c *fakeContainer, after time.Duration, code, signal int32) {
 	c.timers = append(c.timers, time.AfterFunc(after, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -356,15 +356,15 @@ func (f *Fake) StopContainer(ctx context.Context, id container.ContainerID, grac
 		return fmt.Errorf("container %s: %w", id, container.ErrNotFound)
 	}
 	if c.Running {
-		if !c.termed && grace > 0 && c.does.TermTakes >= 0 {
-			code, signal := c.does.TermCode, int32(0)
-			if code == 0 && !c.does.TermClean {
+		if !c.termed && grace > 0 && c.behaviour.TermTakes >= 0 {
+			code, signal := c.behaviour.TermCode, int32(0)
+			if code == 0 && !c.behaviour.TermClean {
 				code, signal = 143, 15
 			}
-			if c.does.TermTakes == 0 {
+			if c.behaviour.TermTakes == 0 {
 				f.endLocked(c, code, signal, "")
 			} else {
-				f.laterLocked(c, c.does.TermTakes, code, signal)
+				f.exitAfterLocked(c, c.behaviour.TermTakes, code, signal)
 			}
 		}
 		c.termed = true
@@ -372,7 +372,7 @@ func (f *Fake) StopContainer(ctx context.Context, id container.ContainerID, grac
 			if grace <= 0 {
 				f.endLocked(c, 137, 9, "")
 			} else {
-				f.laterLocked(c, grace, 137, 9)
+				f.exitAfterLocked(c, grace, 137, 9)
 			}
 		}
 	}
@@ -403,12 +403,12 @@ func (f *Fake) RemovePod(_ context.Context, ref container.PodRef) error {
 		}
 	}
 	delete(f.pods, ref.UID)
-	f.hintLocked()
+	f.notifyLocked()
 	return nil
 }
 
-// into is the running container that a command is to be run in.
-func (f *Fake) into(method string, id container.ContainerID, argv []string) (*fakeContainer, error) {
+// execTarget is the running container that a command is to be run in.
+func (f *Fake) execTarget(method string, id container.ContainerID, argv []string) (*fakeContainer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := f.enterLocked(method, string(id)+" "+strings.Join(argv, " ")); err != nil {
@@ -430,7 +430,7 @@ func (f *Fake) runningLocked(id container.ContainerID) (*fakeContainer, error) {
 
 // Exec implements container.Runtime.
 func (f *Fake) Exec(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error) {
-	c, err := f.into("Exec", id, cmd.Argv)
+	c, err := f.execTarget("Exec", id, cmd.Argv)
 	if err != nil || f.OnExec == nil {
 		return container.ExecResult{}, err
 	}
@@ -443,7 +443,7 @@ func (f *Fake) Exec(ctx context.Context, id container.ContainerID, cmd container
 
 // Interact implements container.Runtime.
 func (f *Fake) Interact(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error) {
-	if _, err := f.into("Interact", id, cmd.Argv); err != nil || f.OnInteract == nil {
+	if _, err := f.execTarget("Interact", id, cmd.Argv); err != nil || f.OnInteract == nil {
 		return 0, err
 	}
 	return f.OnInteract(ctx, id, cmd)
@@ -458,8 +458,8 @@ func (f *Fake) Usage(_ context.Context, id container.ContainerID) (container.Usa
 		return container.Usage{}, err
 	}
 	now := time.Now()
-	own := now.Sub(c.StartedAt) * time.Duration(c.does.MilliCPU) / 1000
-	return container.Usage{At: now, CPU: own + c.execs, MemoryBytes: c.does.MemoryBytes}, nil
+	own := now.Sub(c.StartedAt) * time.Duration(c.behaviour.MilliCPU) / 1000
+	return container.Usage{At: now, CPU: own + c.execs, MemoryBytes: c.behaviour.MemoryBytes}, nil
 }
 
 // Overhead implements container.Runtime: a fake costs nothing.
@@ -484,7 +484,7 @@ func (f *Fake) List(context.Context) (container.List, error) {
 		f.fail["List"] = q[1:]
 		return container.List{}, q[0]
 	}
-	l := container.List{Complete: !f.silent}
+	l := container.List{Complete: !f.incomplete}
 	for _, p := range f.pods {
 		l.Pods = append(l.Pods, p.view())
 	}
@@ -493,7 +493,7 @@ func (f *Fake) List(context.Context) (container.List, error) {
 }
 
 // VolumeUsage implements container.Runtime.
-func (f *Fake) VolumeUsage(_ context.Context, ref container.PodRef, volume string, most int64) (int64, error) {
+func (f *Fake) VolumeUsage(_ context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p := f.pods[ref.UID]
@@ -507,13 +507,13 @@ func (f *Fake) VolumeUsage(_ context.Context, ref container.PodRef, volume strin
 	case p.cfg.Volumes[at].Memory:
 		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
 	case f.Volumes != nil:
-		return min(f.Volumes(ref, volume), most+1), nil
+		return min(f.Volumes(ref, volume), limit+1), nil
 	}
 	var used int64
 	for _, text := range p.files[volume] {
 		used += int64(len(text))
 	}
-	return min(used, most+1), nil
+	return min(used, limit+1), nil
 }
 
 // Config is what the newest instance of a container was started with; false without one.

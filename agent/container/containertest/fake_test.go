@@ -50,7 +50,7 @@ func newFake(*testing.T) (container.Runtime, containertest.Programs) {
 		case "processes":
 			return acts(func(in *containertest.Inside) bool { in.Print(strconv.Itoa(in.Processes)); return true })
 		case "hog":
-			return containertest.Behaviour{Takes: 110 << 20, RunFor: -1}
+			return containertest.Behaviour{Allocates: 110 << 20, RunFor: -1}
 		case "exit3":
 			return containertest.Behaviour{RunFor: -1, ExitCode: 3}
 		case "missing":
@@ -104,11 +104,11 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 		io.WriteString(cmd.Stderr, "end")
 		return 0, nil
 	case "tty":
-		said := "no"
+		output := "no"
 		if cmd.TTY && (<-cmd.Sizes).Columns == 100 {
-			said = "yes"
+			output = "yes"
 		}
-		io.WriteString(cmd.Stdout, said)
+		io.WriteString(cmd.Stdout, output)
 		return 0, nil
 	case "missing":
 		return 0, container.ErrCannotStart

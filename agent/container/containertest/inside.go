@@ -19,11 +19,11 @@ type Inside struct {
 	mounts []container.Mount
 	pod    *fakePod
 	host   map[string]string
-	said   []string
+	output []string
 }
 
 // Print writes a line to stdout.
-func (in *Inside) Print(line string) { in.said = append(in.said, line) }
+func (in *Inside) Print(line string) { in.output = append(in.output, line) }
 
 // Read returns what is in a file that is mounted.
 func (in *Inside) Read(file string) (text string, ok bool) {

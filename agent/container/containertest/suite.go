@@ -86,7 +86,7 @@ func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Program
 		{"ExecTimeoutIsTold", execTimeout},
 		{"ExecThatCannotStartIsNoExitCode", execCannotStart},
 		{"ExecNeedsARunningContainer", execNotRunning},
-		{"ExecOfAContainerListedAsRunningIsNotTooEarly", execAtOnce},
+		{"ExecOfAContainerListedAsRunningIsNotTooEarly", execDuringStart},
 		{"LogsAreInOrderAndTailed", logs},
 		{"FollowedLogsEndWithTheInstance", logsFollowed},
 		{"ChangesHintAtAnEnd", changes},
@@ -98,7 +98,7 @@ func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Program
 		{"FilesOfAVolumeAreReplacedForWhoeverHasItMounted", files},
 		{"MountsOfTheHostOutliveThePod", hostMounts},
 		{"VolumeThatThePodHasNotIsRefused", unknownVolume},
-		{"WhatOnlyRootHasIsRefusedByName", rootsOwn},
+		{"WhatOnlyRootHasIsRefusedByName", rootOnlyFeatures},
 		{"SharedPIDNamespaceShowsThePodsProcesses", sharedPIDs},
 		{"ContainersRunAsTheirUser", users},
 		{"MoreMemoryThanTheLimitKills", memoryLimit},
@@ -205,8 +205,8 @@ func (s *suite) stubborn(t *testing.T) container.Container {
 	}
 }
 
-// end waits until the container has ended and returns how.
-func (s *suite) end(t *testing.T, id container.ContainerID) container.Container {
+// waitForExit waits until the container has ended and returns how.
+func (s *suite) waitForExit(t *testing.T, id container.ContainerID) container.Container {
 	t.Helper()
 	for {
 		for _, c := range s.list(t).Containers {
@@ -271,7 +271,7 @@ func instances(t *testing.T, s *suite) {
 			t.Errorf("id %s is not new, or not of its form", c.ID)
 		}
 		seen[c.ID] = true
-		s.end(t, c.ID)
+		s.waitForExit(t, c.ID)
 	}
 	side := s.run(t, "side", 0, s.Forever)
 	p := s.list(t)
@@ -294,14 +294,14 @@ func startTwice(t *testing.T, s *suite) {
 func exitCode(t *testing.T, s *suite) {
 	s.pod(t)
 	before := time.Now()
-	c := s.end(t, s.run(t, "main", 2, s.Exit3).ID)
+	c := s.waitForExit(t, s.run(t, "main", 2, s.Exit3).ID)
 	if c.ExitCode != 3 || c.Signal != 0 || c.Reason != "Error" || c.Attempt != 2 {
 		t.Errorf("got %+v, want exit code 3, Error, attempt 2", c)
 	}
 	if c.StartedAt.Before(before.Add(-time.Second)) || c.FinishedAt.Before(c.StartedAt) {
 		t.Errorf("started %v, finished %v", c.StartedAt, c.FinishedAt)
 	}
-	if c := s.end(t, s.run(t, "main", 3, s.Lines).ID); c.ExitCode != 0 || c.Reason != "Completed" {
+	if c := s.waitForExit(t, s.run(t, "main", 3, s.Lines).ID); c.ExitCode != 0 || c.Reason != "Completed" {
 		t.Errorf("got %+v, want exit code 0, Completed", c)
 	}
 }
@@ -315,7 +315,7 @@ func cannotStart(t *testing.T, s *suite) {
 		t.Errorf("got %+v, want no instance", p.Containers)
 	}
 	first := s.run(t, "main", 0, s.Exit3)
-	s.end(t, first.ID)
+	s.waitForExit(t, first.ID)
 	if _, err := s.StartContainer(s.ctx, ref, config("main", 1, s.Missing)); !errors.Is(err, container.ErrCannotStart) {
 		t.Errorf("got %v, want ErrCannotStart", err)
 	}
@@ -375,7 +375,7 @@ func stopShortened(t *testing.T, s *suite) {
 func stopEnded(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Exit3)
-	s.end(t, c.ID)
+	s.waitForExit(t, c.ID)
 	if err := s.StopContainer(s.ctx, c.ID, time.Hour); err != nil {
 		t.Error(err)
 	}
@@ -473,7 +473,7 @@ func execCannotStart(t *testing.T, s *suite) {
 func execNotRunning(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Exit3)
-	s.end(t, c.ID)
+	s.waitForExit(t, c.ID)
 	if _, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %v, want ErrNotRunning", err)
 	}
@@ -482,7 +482,7 @@ func execNotRunning(t *testing.T, s *suite) {
 	}
 }
 
-func execAtOnce(t *testing.T, s *suite) {
+func execDuringStart(t *testing.T, s *suite) {
 	s.pod(t)
 	for i, name := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
 		started := make(chan error, 1)
@@ -509,7 +509,7 @@ func execAtOnce(t *testing.T, s *suite) {
 func logs(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Lines)
-	s.end(t, c.ID)
+	s.waitForExit(t, c.ID)
 	for _, tc := range []struct {
 		opts container.LogOptions
 		want string
@@ -590,8 +590,8 @@ func volumes(t *testing.T, s *suite) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const most = int64(1) << 30
-	before, err := s.VolumeUsage(s.ctx, ref, "v", most)
+	const limit = int64(1) << 30
+	before, err := s.VolumeUsage(s.ctx, ref, "v", limit)
 	if err != nil || before > 16<<10 {
 		t.Fatalf("an empty volume takes %d, %v", before, err)
 	}
@@ -601,10 +601,10 @@ func volumes(t *testing.T, s *suite) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if end := s.end(t, started.ID); end.ExitCode != 0 {
+	if end := s.waitForExit(t, started.ID); end.ExitCode != 0 {
 		t.Fatalf("it ended with %d", end.ExitCode)
 	}
-	if after, err := s.VolumeUsage(s.ctx, ref, "v", most); err != nil || after-before < 64<<10 || after-before > 200<<10 {
+	if after, err := s.VolumeUsage(s.ctx, ref, "v", limit); err != nil || after-before < 64<<10 || after-before > 200<<10 {
 		t.Errorf("the full volume takes %d, %v; one file of 100,000 bytes under two names is in it", after, err)
 	}
 	if some, err := s.VolumeUsage(s.ctx, ref, "v", 1); err != nil || some < 2 {
@@ -614,7 +614,7 @@ func volumes(t *testing.T, s *suite) {
 		ref    container.PodRef
 		volume string
 	}{{ref, "other"}, {container.PodRef{UID: "other", Epoch: 1}, "v"}, {container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}, "v"}, {ref, "../volumes/v"}} {
-		if _, err := s.VolumeUsage(s.ctx, x.ref, x.volume, most); !errors.Is(err, container.ErrNotFound) {
+		if _, err := s.VolumeUsage(s.ctx, x.ref, x.volume, limit); !errors.Is(err, container.ErrNotFound) {
 			t.Errorf("volume %s of %v: %v", x.volume, x.ref, err)
 		}
 	}
@@ -630,8 +630,8 @@ func (s *suite) measure(id container.ContainerID) (container.Usage, error) {
 	}
 }
 
-// uses is what a running container uses.
-func (s *suite) uses(t *testing.T, id container.ContainerID) container.Usage {
+// mustMeasure is what a running container uses.
+func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Usage {
 	t.Helper()
 	u, err := s.measure(id)
 	if err != nil {
@@ -647,7 +647,7 @@ func (s *suite) uses(t *testing.T, id container.ContainerID) container.Usage {
 func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(container.Usage) bool) container.Usage {
 	t.Helper()
 	for {
-		u := s.uses(t, id)
+		u := s.mustMeasure(t, id)
 		if wanted(u) {
 			return u
 		}
@@ -663,13 +663,13 @@ func usage(t *testing.T, s *suite) {
 	s.pod(t)
 	idle, busy := s.run(t, "idle", 0, s.Forever), s.run(t, "busy", 0, s.Burn)
 	first := s.until(t, busy.ID, func(u container.Usage) bool { return u.MemoryBytes >= 32<<20 })
-	calm := s.uses(t, idle.ID)
+	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
 	// A process that burns is on one core at a time, but for its init; ticks are 10 ms.
 	if took := last.At.Sub(first.At); last.CPU-first.CPU > took+100*time.Millisecond {
 		t.Errorf("%v of processor time within %v", last.CPU-first.CPU, took)
 	}
-	if u := s.uses(t, idle.ID); u.CPU < calm.CPU || u.CPU-calm.CPU > 100*time.Millisecond || u.MemoryBytes >= 32<<20 {
+	if u := s.mustMeasure(t, idle.ID); u.CPU < calm.CPU || u.CPU-calm.CPU > 100*time.Millisecond || u.MemoryBytes >= 32<<20 {
 		t.Errorf("beside it a container that waits went from %+v to %+v", calm, u)
 	}
 }
@@ -677,7 +677,7 @@ func usage(t *testing.T, s *suite) {
 func usageOfExec(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
-	before := s.uses(t, c.ID)
+	before := s.mustMeasure(t, c.ID)
 	r, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecBurn})
 	if err != nil || r.ExitCode != 0 || r.CPU < 100*time.Millisecond {
 		t.Fatalf("exec %+v, %v; want 100ms of processor time at least", r, err)
@@ -689,7 +689,7 @@ func usageOfExec(t *testing.T, s *suite) {
 func usageNotRunning(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Exit3)
-	s.end(t, c.ID)
+	s.waitForExit(t, c.ID)
 	if u, err := s.measure(c.ID); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %+v, %v, want ErrNotRunning", u, err)
 	}
@@ -704,7 +704,7 @@ func usageNotRunning(t *testing.T, s *suite) {
 
 func overhead(t *testing.T, s *suite) {
 	last := time.Duration(0)
-	look := func(when string) {
+	check := func(when string) {
 		t.Helper()
 		now, err := s.Overhead(s.ctx)
 		if err != nil || now < last {
@@ -712,12 +712,12 @@ func overhead(t *testing.T, s *suite) {
 		}
 		last = now
 	}
-	look("without pods")
+	check("without pods")
 	s.pod(t)
 	s.run(t, "main", 0, s.Forever)
-	look("with a pod")
+	check("with a pod")
 	if err := s.RemovePod(s.ctx, ref); err != nil {
 		t.Fatal(err)
 	}
-	look("without it again")
+	check("without it again")
 }

@@ -82,7 +82,7 @@ func interactCannotStart(t *testing.T, s *suite) {
 func interactNotRunning(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Exit3)
-	s.end(t, c.ID)
+	s.waitForExit(t, c.ID)
 	if _, _, _, err := s.interact(s.ctx, c.ID, container.Interaction{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %v, want ErrNotRunning", err)
 	}

@@ -32,15 +32,15 @@ func (s *suite) ensure(f func(*container.PodConfig)) error {
 	return err
 }
 
-func (s *suite) must(t *testing.T, f func(*container.PodConfig)) {
+func (s *suite) mustEnsure(t *testing.T, f func(*container.PodConfig)) {
 	t.Helper()
 	if err := s.ensure(f); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// says runs a container of a pod to its end, and returns its exit code and what it has written.
-func (s *suite) says(t *testing.T, pod container.PodRef, name string, argv []string, change func(*container.ContainerConfig)) (int32, string) {
+// runToExit runs a container of a pod to its end, and returns its exit code and what it has written.
+func (s *suite) runToExit(t *testing.T, pod container.PodRef, name string, argv []string, change func(*container.ContainerConfig)) (int32, string) {
 	t.Helper()
 	cfg := config(name, 0, argv)
 	if change != nil {
@@ -54,7 +54,7 @@ func (s *suite) says(t *testing.T, pod container.PodRef, name string, argv []str
 	if err := s.Logs(s.ctx, c.ID, container.LogOptions{Tail: -1, Follow: true}, &b); err != nil {
 		t.Fatal(err)
 	}
-	return s.end(t, c.ID).ExitCode, b.String()
+	return s.waitForExit(t, c.ID).ExitCode, b.String()
 }
 
 func mounted(m container.Mount) func(*container.ContainerConfig) {
@@ -70,8 +70,8 @@ func hostName(t *testing.T, s *suite) {
 	}
 	s.pod(t)
 	for _, name := range []string{"first", "second"} {
-		if _, said := s.says(t, ref, name, s.Hostname, nil); said != podCfg.Hostname+"\n" {
-			t.Errorf("container %s is on %q, want %q", name, said, podCfg.Hostname)
+		if _, output := s.runToExit(t, ref, name, s.Hostname, nil); output != podCfg.Hostname+"\n" {
+			t.Errorf("container %s is on %q, want %q", name, output, podCfg.Hostname)
 		}
 	}
 }
@@ -80,16 +80,16 @@ func volumesAreShared(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
 		return // VolumesAreMeasured holds the refusal
 	}
-	s.must(t, withVolume)
+	s.mustEnsure(t, withVolume)
 	in := mounted(container.Mount{Volume: "v"})
-	if code, _ := s.says(t, ref, "writer", s.Write, in); code != 0 {
+	if code, _ := s.runToExit(t, ref, "writer", s.Write, in); code != 0 {
 		t.Fatalf("the writer ended with %d", code)
 	}
-	if code, said := s.says(t, ref, "reader", s.Read, in); code != 0 || said != "kept\n" {
-		t.Errorf("another container of the pod reads %q and ends with %d", said, code)
+	if code, output := s.runToExit(t, ref, "reader", s.Read, in); code != 0 || output != "kept\n" {
+		t.Errorf("another container of the pod reads %q and ends with %d", output, code)
 	}
 	other := container.PodRef{UID: "3b1c8f60-0000-4000-8000-0000000000e2", Epoch: 43}
-	s.must(t, func(c *container.PodConfig) { withVolume(c); c.PodRef = other; c.Name = "other" })
+	s.mustEnsure(t, func(c *container.PodConfig) { withVolume(c); c.PodRef = other; c.Name = "other" })
 	c, err := s.StartContainer(s.ctx, other, func() container.ContainerConfig { c := config("reader", 0, s.Read); in(&c); return c }())
 	if err != nil {
 		t.Fatal(err)
@@ -101,9 +101,9 @@ func volumesAreShared(t *testing.T, s *suite) {
 	if err := errors.Join(s.RemovePod(s.ctx, other), s.RemovePod(s.ctx, ref)); err != nil {
 		t.Fatal(err)
 	}
-	s.must(t, withVolume)
-	if code, said := s.says(t, ref, "reader", s.Read, in); code == 0 {
-		t.Errorf("a pod that was made anew reads %q", said)
+	s.mustEnsure(t, withVolume)
+	if code, output := s.runToExit(t, ref, "reader", s.Read, in); code == 0 {
+		t.Errorf("a pod that was made anew reads %q", output)
 	}
 }
 
@@ -111,16 +111,16 @@ func readOnlyMounts(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
 		return
 	}
-	s.must(t, withVolume)
-	if code, _ := s.says(t, ref, "writer", s.Write, mounted(container.Mount{Volume: "v"})); code != 0 {
+	s.mustEnsure(t, withVolume)
+	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Volume: "v"})); code != 0 {
 		t.Fatalf("the writer ended with %d", code)
 	}
 	only := mounted(container.Mount{Volume: "v", ReadOnly: true})
-	if code, _ := s.says(t, ref, "vandal", s.Write, only); code == 0 {
+	if code, _ := s.runToExit(t, ref, "vandal", s.Write, only); code == 0 {
 		t.Error("a read-only mount was written")
 	}
-	if code, said := s.says(t, ref, "reader", s.Read, only); code != 0 || said != "kept\n" {
-		t.Errorf("reads %q and ends with %d", said, code)
+	if code, output := s.runToExit(t, ref, "reader", s.Read, only); code != 0 || output != "kept\n" {
+		t.Errorf("reads %q and ends with %d", output, code)
 	}
 }
 
@@ -128,16 +128,16 @@ func subPaths(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
 		return
 	}
-	s.must(t, withVolume)
+	s.mustEnsure(t, withVolume)
 	part := mounted(container.Mount{Volume: "v", SubPath: "a/b"})
-	if code, _ := s.says(t, ref, "writer", s.Write, part); code != 0 {
+	if code, _ := s.runToExit(t, ref, "writer", s.Write, part); code != 0 {
 		t.Fatalf("the writer ended with %d", code)
 	}
-	if code, said := s.says(t, ref, "reader", s.Read, part); code != 0 || said != "kept\n" {
-		t.Errorf("reads %q and ends with %d", said, code)
+	if code, output := s.runToExit(t, ref, "reader", s.Read, part); code != 0 || output != "kept\n" {
+		t.Errorf("reads %q and ends with %d", output, code)
 	}
-	if code, said := s.says(t, ref, "whole", s.Read, mounted(container.Mount{Volume: "v"})); code == 0 {
-		t.Errorf("at the top of the volume is %q", said)
+	if code, output := s.runToExit(t, ref, "whole", s.Read, mounted(container.Mount{Volume: "v"})); code == 0 {
+		t.Errorf("at the top of the volume is %q", output)
 	}
 }
 
@@ -150,15 +150,15 @@ func hostMounts(t *testing.T, s *suite) {
 	if err := os.Chmod(dir, 0o777); err != nil { // the root of a user namespace does not own it
 		t.Fatal(err)
 	}
-	if code, _ := s.says(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {
+	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {
 		t.Fatalf("the writer ended with %d", code)
 	}
 	if err := s.RemovePod(s.ctx, ref); err != nil {
 		t.Fatal(err)
 	}
 	s.pod(t)
-	if code, said := s.says(t, ref, "reader", s.Read, mounted(container.Mount{Source: dir})); code != 0 || said != "kept\n" {
-		t.Errorf("after the pod was made anew it reads %q and ends with %d", said, code)
+	if code, output := s.runToExit(t, ref, "reader", s.Read, mounted(container.Mount{Source: dir})); code != 0 || output != "kept\n" {
+		t.Errorf("after the pod was made anew it reads %q and ends with %d", output, code)
 	}
 }
 
@@ -174,7 +174,7 @@ func unknownVolume(t *testing.T, s *suite) {
 	}
 }
 
-func rootsOwn(t *testing.T, s *suite) {
+func rootOnlyFeatures(t *testing.T, s *suite) {
 	full := s.info(t).Isolation == "full"
 	for what, change := range map[string]func(*container.PodConfig){
 		"a shared PID namespace": func(c *container.PodConfig) { c.SharePID = true },
@@ -200,13 +200,13 @@ func sharedPIDs(t *testing.T, s *suite) {
 		return // WhatOnlyRootHasIsRefusedByName holds the refusal
 	}
 	sees := func(shared bool) int {
-		s.must(t, func(c *container.PodConfig) { c.SharePID = shared })
+		s.mustEnsure(t, func(c *container.PodConfig) { c.SharePID = shared })
 		s.run(t, "one", 0, s.Forever)
 		s.run(t, "two", 0, s.Forever)
-		_, said := s.says(t, ref, "count", s.Processes, nil)
-		n, err := strconv.Atoi(strings.TrimSpace(said))
+		_, output := s.runToExit(t, ref, "count", s.Processes, nil)
+		n, err := strconv.Atoi(strings.TrimSpace(output))
 		if err != nil {
-			t.Fatalf("it sees %q", said)
+			t.Fatalf("it sees %q", output)
 		}
 		if err := s.RemovePod(s.ctx, ref); err != nil {
 			t.Fatal(err)
@@ -223,9 +223,9 @@ func users(t *testing.T, s *suite) {
 		return // only root can be another user
 	}
 	s.pod(t)
-	_, said := s.says(t, ref, "main", s.WhoAmI, func(c *container.ContainerConfig) { c.UID, c.GID = 1234, 1234 })
-	if said != "1234\n" {
-		t.Errorf("it is user %q, want 1234", said)
+	_, output := s.runToExit(t, ref, "main", s.WhoAmI, func(c *container.ContainerConfig) { c.UID, c.GID = 1234, 1234 })
+	if output != "1234\n" {
+		t.Errorf("it is user %q, want 1234", output)
 	}
 }
 
@@ -240,7 +240,7 @@ func memoryLimit(t *testing.T, s *suite) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if end := s.end(t, c.ID); end.Reason != "OOMKilled" || end.ExitCode != 137 {
+	if end := s.waitForExit(t, c.ID); end.Reason != "OOMKilled" || end.ExitCode != 137 {
 		t.Errorf("it ended with %d, %s", end.ExitCode, end.Reason)
 	}
 }
@@ -255,30 +255,30 @@ func files(t *testing.T, s *suite) {
 		if memory && info.Isolation != "full" {
 			continue
 		}
-		s.must(t, func(c *container.PodConfig) {
+		s.mustEnsure(t, func(c *container.PodConfig) {
 			c.Volumes = []container.PodVolume{{Name: "v", Files: true, Memory: memory, GID: -1}}
 		})
 		in := mounted(container.Mount{Volume: "v", ReadOnly: true})
 		file := func(text string) container.File { return container.File{Path: "file", Data: []byte(text), Mode: 0o644} }
-		if code, said := s.says(t, ref, "early", s.Read, in); code == 0 {
-			t.Errorf("before anything is written it reads %q", said)
+		if code, output := s.runToExit(t, ref, "early", s.Read, in); code == 0 {
+			t.Errorf("before anything is written it reads %q", output)
 		}
 		for i, text := range []string{"one", "two", "two"} {
 			if err := s.WriteFiles(s.ctx, ref, "v", []container.File{file(text), {Path: "more/of/them", Mode: 0o400}}); err != nil {
 				t.Fatal(err)
 			}
-			if code, said := s.says(t, ref, fmt.Sprint("reader-", i), s.Read, in); code != 0 || strings.TrimSpace(said) != text {
-				t.Errorf("memory %v: reads %q and ends with %d, want %q", memory, said, code, text)
+			if code, output := s.runToExit(t, ref, fmt.Sprint("reader-", i), s.Read, in); code != 0 || strings.TrimSpace(output) != text {
+				t.Errorf("memory %v: reads %q and ends with %d, want %q", memory, output, code, text)
 			}
 		}
-		if code, _ := s.says(t, ref, "vandal", s.Write, in); code == 0 {
+		if code, _ := s.runToExit(t, ref, "vandal", s.Write, in); code == 0 {
 			t.Error("a container writes them")
 		}
 		if err := s.WriteFiles(s.ctx, ref, "v", []container.File{{Path: "other", Mode: 0o644}}); err != nil {
 			t.Fatal(err)
 		}
-		if code, said := s.says(t, ref, "late", s.Read, in); code == 0 {
-			t.Errorf("a file that is not wanted any more is read: %q", said)
+		if code, output := s.runToExit(t, ref, "late", s.Read, in); code == 0 {
+			t.Errorf("a file that is not wanted any more is read: %q", output)
 		}
 		if err := s.RemovePod(s.ctx, ref); err != nil {
 			t.Fatal(err)
@@ -287,7 +287,7 @@ func files(t *testing.T, s *suite) {
 			t.Errorf("written after its pod has gone: %v", err)
 		}
 	}
-	s.must(t, withVolume)
+	s.mustEnsure(t, withVolume)
 	if err := s.WriteFiles(s.ctx, ref, "other", nil); !errors.Is(err, container.ErrNotFound) {
 		t.Errorf("a volume that there is not: %v", err)
 	}

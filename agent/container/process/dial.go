@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// dialLimit bounds one connection to a pod.
-const dialLimit = 10 * time.Second
+// dialTimeout bounds one connection to a pod.
+const dialTimeout = 10 * time.Second
 
 // Dial implements container.Runtime.
 func (r *Runtime) Dial(ctx context.Context, ref container.PodRef, port int) (container.Conn, error) {
@@ -36,7 +36,7 @@ func (r *Runtime) Dial(ctx context.Context, ref container.PodRef, port int) (con
 	if p.err != nil {
 		return nil, fmt.Errorf("pod %s: %w: %w", ref.UID, container.ErrNotFound, p.err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialLimit)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := p.dial(ctx, port)
 	if err != nil {
@@ -53,34 +53,34 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		var d net.Dialer
 		conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(p.rec.IP, strconv.Itoa(port)))
 		if err != nil {
-			return nil, refused(err)
+			return nil, connectError(err)
 		}
 		return conn.(*net.TCPConn), nil
 	}
-	space, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", p.sup.PID))
+	netns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", p.sup.PID))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 	}
-	defer space.Close()
+	defer netns.Close()
 	if !p.sup.Alive() { // else the namespace may be that of another process of the same number
 		return nil, fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
 	}
-	var tried error
+	var lastErr error
 	for _, host := range []string{"127.0.0.1", p.rec.IP} {
-		conn, err := dialInside(ctx, space, host, port)
+		conn, err := dialInside(ctx, netns, host, port)
 		if err == nil {
 			return conn, nil
 		}
-		tried = err
+		lastErr = err
 		if !errors.Is(err, unix.ECONNREFUSED) {
 			break
 		}
 	}
-	return nil, refused(tried)
+	return nil, connectError(lastErr)
 }
 
-// refused is why a connection does not stand.
-func refused(err error) error {
+// connectError is why a connection does not stand.
+func connectError(err error) error {
 	if errors.Is(err, unix.ECONNREFUSED) {
 		return fmt.Errorf("%w: nothing listens there", container.ErrCannotConnect)
 	}
@@ -88,12 +88,12 @@ func refused(err error) error {
 }
 
 // dialInside connects in another network namespace. The socket is made there, and works from anywhere.
-func dialInside(ctx context.Context, space *os.File, host string, port int) (*net.TCPConn, error) {
+func dialInside(ctx context.Context, netns *os.File, host string, port int) (*net.TCPConn, error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() {
 		return nil, fmt.Errorf("address %q: want an IPv4 address", host)
 	}
-	fd, err := socketInside(int(space.Fd()))
+	fd, err := socketInside(int(netns.Fd()))
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +111,7 @@ func dialInside(ctx context.Context, space *os.File, host string, port int) (*ne
 
 // socketInside makes a socket in a network namespace, on a thread that is there for that time. A thread that does not come
 // back ends with its goroutine.
-func socketInside(space int) (fd int, err error) {
+func socketInside(netns int) (fd int, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -122,7 +122,7 @@ func socketInside(space int) (fd int, err error) {
 			return
 		}
 		defer unix.Close(own)
-		if err = os.NewSyscallError("enter the pod's network namespace", unix.Setns(space, unix.CLONE_NEWNET)); err == nil {
+		if err = os.NewSyscallError("enter the pod's network namespace", unix.Setns(netns, unix.CLONE_NEWNET)); err == nil {
 			fd, err = unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 			err = os.NewSyscallError("socket", err)
 			if unix.Setns(own, unix.CLONE_NEWNET) != nil {

@@ -4,5 +4,5 @@ package process
 func (r *Runtime) Forget() {
 	r.procs.mu.Lock()
 	defer r.procs.mu.Unlock()
-	r.procs.now = nil
+	r.procs.latest = nil
 }

@@ -224,10 +224,10 @@ func TestFencedPodIsAskedToEndFirst(t *testing.T) {
 	// The kill comes half a second after the request, and before the container has seen that where the machine stands still for
 	// as long. One pod in a few that says it was asked is proof.
 	for range 5 {
-		if said := fencedPodSays(t); said == "ready\nasked\n" {
+		if reply := fencedPodSays(t); reply == "ready\nasked\n" {
 			return
-		} else if said != "ready\n" {
-			t.Fatalf("log %q", said)
+		} else if reply != "ready\n" {
+			t.Fatalf("log %q", reply)
 		}
 	}
 	t.Error("no pod was asked to end")

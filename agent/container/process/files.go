@@ -63,8 +63,8 @@ func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	return nil
 }
 
-// own gives a file to the pod's root user, and to the group gid unless that is -1.
-func (p *pod) own(path string, gid int) error {
+// chown gives a file to the pod's root user, and to the group gid unless that is -1.
+func (p *pod) chown(path string, gid int) error {
 	if p.rec.UserNamespace {
 		return os.Chown(path, container.FirstMappedID, container.FirstMappedID+max(gid, 0))
 	}
@@ -90,7 +90,7 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 	}
 	for name, text := range files {
 		path := filepath.Join(dir, name)
-		if err := cmp.Or(os.WriteFile(path, []byte(text), 0o644), p.own(path, -1)); err != nil {
+		if err := cmp.Or(os.WriteFile(path, []byte(text), 0o644), p.chown(path, -1)); err != nil {
 			return err
 		}
 	}
@@ -109,7 +109,7 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 		dir := r.volumeDir(p, v.Name)
 		err := os.Mkdir(dir, 0o700)
 		if err == nil {
-			err = p.own(dir, v.GID)
+			err = p.chown(dir, v.GID)
 		}
 		mode := fs.FileMode(0o777) // as Kubernetes makes an emptyDir
 		switch {
@@ -128,9 +128,9 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	return nil
 }
 
-// furnish makes the pod's directory. Its record is written last: a directory without one is taken away when the agent starts, so
+// createPodDir makes the pod's directory. Its record is written last: a directory without one is taken away when the agent starts, so
 // that the rest needs no care to be whole.
-func (r *Runtime) furnish(p *pod, cfg *container.PodConfig) error {
+func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (r *Runtime) furnish(p *pod, cfg *container.PodConfig) error {
 			return err
 		}
 		// Containers of one pod may run as different users, so these are as /tmp is.
-		if err := cmp.Or(p.own(dir, -1), os.Chmod(dir, 0o777|fs.ModeSticky)); err != nil {
+		if err := cmp.Or(p.chown(dir, -1), os.Chmod(dir, 0o777|fs.ModeSticky)); err != nil {
 			return err
 		}
 	}

@@ -13,11 +13,11 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// groupLimit is how long the groups of a pod whose processes have ended may take to be gone.
-const groupLimit = 2 * time.Second
+// cgroupRemoveTimeout is how long the groups of a pod whose processes have ended may take to be gone.
+const cgroupRemoveTimeout = 2 * time.Second
 
-// held is what of the limits this machine can hold its processes to.
-func (r *Runtime) held(l container.Limits) cgroup.Limits {
+// enforceable is what of the limits this machine can hold its processes to.
+func (r *Runtime) enforceable(l container.Limits) cgroup.Limits {
 	out := cgroup.Limits(l)
 	for controller, value := range map[string]*int64{cgroup.CPU: &out.MilliCPU, cgroup.Memory: &out.MemoryBytes, cgroup.PIDs: &out.PIDs} {
 		if r.cfg.Cgroups.Available(controller) != nil {
@@ -27,28 +27,28 @@ func (r *Runtime) held(l container.Limits) cgroup.Limits {
 	return out
 }
 
-// podGroup makes the pod's control group.
-func (r *Runtime) podGroup(p *pod, l container.Limits) error {
-	if !r.grouped() {
+// createPodCgroup makes the pod's control group.
+func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
+	if !r.usesCgroups() {
 		return nil
 	}
-	_, err := r.cfg.Cgroups.MakePod(groupName(p), r.held(l))
+	_, err := r.cfg.Cgroups.MakePod(cgroupName(p), r.enforceable(l))
 	return err
 }
 
-// grouped tells whether containers run in control groups.
-func (r *Runtime) grouped() bool {
+// usesCgroups tells whether containers run in control groups.
+func (r *Runtime) usesCgroups() bool {
 	return r.cfg.Cgroups != nil && r.isolation == supervisor.IsolationFull
 }
 
-func groupName(p *pod) string { return cgroup.PodName(p.ref.UID, p.ref.Epoch) }
+func cgroupName(p *pod) string { return cgroup.PodName(p.ref.UID, p.ref.Epoch) }
 
-// containerGroup makes the container's group, and fills in how the supervisor uses it.
-func (r *Runtime) containerGroup(p *pod, c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
-	if !r.grouped() {
+// createContainerCgroup makes the container's group, and fills in how the supervisor uses it.
+func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
+	if !r.usesCgroups() {
 		return nil
 	}
-	g, err := r.cfg.Cgroups.Pod(groupName(p)).MakeChild(c.Name, r.held(c.Limits))
+	g, err := r.cfg.Cgroups.Pod(cgroupName(p)).MakeChild(c.Name, r.enforceable(c.Limits))
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (r *Runtime) containerGroup(p *pod, c *container.ContainerConfig, cfg *supe
 	}
 	add(g.Unified)
 	if c.Image != "" {
-		cfg.Mounts = append(groupMounts(g), cfg.Mounts...)
+		cfg.Mounts = append(cgroupMounts(g), cfg.Mounts...)
 	}
 	if memory := g.Dirs[cgroup.Memory]; memory != "" {
 		cfg.OOMCount = filepath.Join(memory, "memory.oom_control")
@@ -75,8 +75,8 @@ func (r *Runtime) containerGroup(p *pod, c *container.ContainerConfig, cfg *supe
 	return nil
 }
 
-// groupMounts show a container its own control groups. Java, Go and .NET read their limits there.
-func groupMounts(g cgroup.Group) (all []supervisor.Mount) {
+// cgroupMounts show a container its own control groups. Java, Go and .NET read their limits there.
+func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	add := func(dir, name string) {
 		all = append(all, supervisor.Mount{Source: dir, Target: filepath.Join(supervisor.CgroupDir, name), ReadOnly: true})
 	}
@@ -93,15 +93,15 @@ func groupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	}
 	// With version 1, Java ignores all limits unless it finds these controllers too.
 	for _, controller := range []string{"cpuset", cgroup.CPUAcct} {
-		if own, dir := g.Dirs[controller], agentGroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
+		if own, dir := g.Dirs[controller], agentCgroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
 			add(dir, controller)
 		}
 	}
 	return all
 }
 
-// agentGroups has this process's groups of version 1 by controller. A container stays in them where it has none of its own.
-var agentGroups = sync.OnceValue(func() map[string]string {
+// agentCgroups has this process's groups of version 1 by controller. A container stays in them where it has none of its own.
+var agentCgroups = sync.OnceValue(func() map[string]string {
 	text, _ := os.ReadFile("/proc/self/cgroup")
 	dirs := map[string]string{}
 	for line := range strings.Lines(string(text)) {
@@ -114,43 +114,43 @@ var agentGroups = sync.OnceValue(func() map[string]string {
 	return dirs
 })
 
-// hurry lets the killed containers of a pod end without their CPU limits, all of them if none is named. A container's next start limits
+// liftCPULimits lets the killed containers of a pod end without their CPU limits, all of them if none is named. A container's next start limits
 // it again; then it holds the pod to the sum of its containers' limits.
-func (r *Runtime) hurry(p *pod, containers ...string) {
-	if !r.grouped() {
+func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
+	if !r.usesCgroups() {
 		return
 	}
-	if err := r.cfg.Cgroups.Pod(groupName(p)).Unlimit(containers...); err != nil {
+	if err := r.cfg.Cgroups.Pod(cgroupName(p)).Unlimit(containers...); err != nil {
 		r.cfg.Log.Warn("CPU limit of a killed container not lifted", "pod", p.rec.Name, "err", err)
 	}
 }
 
-// dropGroup takes the pod's groups away. No process of the pod is left that the runtime knows of; what is in its groups
+// removeCgroup takes the pod's groups away. No process of the pod is left that the runtime knows of; what is in its groups
 // all the same is killed.
-func (r *Runtime) dropGroup(p *pod) error {
+func (r *Runtime) removeCgroup(p *pod) error {
 	if r.cfg.Cgroups == nil {
 		return nil
 	}
-	g := r.cfg.Cgroups.Pod(groupName(p))
+	g := r.cfg.Cgroups.Pod(cgroupName(p))
 	if g.Remove(0) == nil { // the usual case: the groups are empty
 		return nil
 	}
-	if err := g.Kill(killLimit); err != nil {
+	if err := g.Kill(killTimeout); err != nil {
 		return fmt.Errorf("kill what is left in its control group: %w", err)
 	}
-	return g.Remove(groupLimit)
+	return g.Remove(cgroupRemoveTimeout)
 }
 
-// sweepGroups takes away the groups of pods that are not there.
-func (r *Runtime) sweepGroups() {
+// sweepCgroups takes away the groups of pods that are not there.
+func (r *Runtime) sweepCgroups() {
 	if r.cfg.Cgroups == nil {
 		return
 	}
 	known := map[string]bool{}
 	for _, p := range r.pods {
-		known[groupName(p)] = true
+		known[cgroupName(p)] = true
 	}
-	gone, err := r.cfg.Cgroups.Sweep(func(name string) bool { return known[name] }, groupLimit)
+	gone, err := r.cfg.Cgroups.Sweep(func(name string) bool { return known[name] }, cgroupRemoveTimeout)
 	if len(gone) > 0 || err != nil {
 		r.cfg.Log.Warn("control groups without a pod", "taken_away", gone, "err", err)
 	}

@@ -56,7 +56,7 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	}
 	defer supervisor.RemoveAll(dir)
 	args, attr := r.isolation.TryImageCommand(dir, ids)
-	reason, err := ask(ctx, r.cfg.SupervisorArgv, args, attr)
+	reason, err := supervisorOutput(ctx, r.cfg.SupervisorArgv, args, attr)
 	if reason != "" {
 		reason = "an image can't be mounted (" + reason + "): " + remedy
 	}

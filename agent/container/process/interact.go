@@ -25,14 +25,14 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	// A connection of its own: the exec server runs one command at a time on each.
 	conn, err := p.client.Attach(ctx, name, instance)
 	if err != nil {
-		return 0, fmt.Errorf("exec in container %s: %w", name, p.ended(ctx, err))
+		return 0, fmt.Errorf("exec in container %s: %w", name, p.execError(ctx, err))
 	}
 	defer conn.Close()
-	rec, err := p.runs(ctx, name, instance)
+	rec, err := p.runningInstance(ctx, name, instance)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, err)
 	}
-	s, err := open(&cmd, &rec)
+	s, err := openStreams(&cmd, &rec)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, err)
 	}
@@ -41,16 +41,16 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
 	failed, fail := context.WithCancelCause(ctx) // whoever does not take the output ends the command
 	defer fail(nil)
-	reply, err := conn.Interact(failed, req, s.theirs, func() { s.copy(&copies, &cmd, fail) })
+	reply, err := conn.Interact(failed, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
 		conn.Close() // first: the end of its terminal would only hang the command up
 	}
-	s.ended()
+	s.commandExited()
 	copies.Wait()
 	if cause := context.Cause(failed); cause != nil && ctx.Err() == nil {
 		err = cause
 	} else if err != nil {
-		err = p.ended(ctx, err)
+		err = p.execError(ctx, err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, err)
@@ -60,15 +60,15 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 
 // streams are both ends of a command's descriptors.
 type streams struct {
-	theirs [3]*os.File
-	in     *os.File // ours, to write to; nil for none
-	outs   []*os.File
-	tty    *os.File // ours, if it is one
-	done   chan struct{}
+	child [3]*os.File
+	in    *os.File // ours, to write to; nil for none
+	outs  []*os.File
+	tty   *os.File // ours, if it is one
+	done  chan struct{}
 }
 
-// open creates the streams of a command. They belong to the container's user, who can then open them by name.
-func open(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, error) {
+// openStreams creates the streams of a command. They belong to the container's user, who can then open them by name.
+func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, error) {
 	init := "/proc/" + strconv.Itoa(c.PID)
 	var owner unix.Stat_t
 	if err := unix.Stat(init, &owner); err != nil {
@@ -84,7 +84,7 @@ func open(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, 
 	default:
 		err = s.terminal("/", "dev/ptmx", 0, cmd.Sizes)
 	}
-	for i, f := range s.theirs {
+	for i, f := range s.child {
 		if err == nil && (i > 0 || s.in != nil) { // not /dev/null
 			err = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
@@ -98,13 +98,13 @@ func open(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, 
 
 func (s *streams) pipes(withInput bool) (err error) {
 	if withInput {
-		s.theirs[0], s.in, err = os.Pipe()
+		s.child[0], s.in, err = os.Pipe()
 	} else {
-		s.theirs[0], err = os.Open(os.DevNull)
+		s.child[0], err = os.Open(os.DevNull)
 	}
-	for i := 1; i < len(s.theirs) && err == nil; i++ {
+	for i := 1; i < len(s.child) && err == nil; i++ {
 		var ours *os.File
-		ours, s.theirs[i], err = os.Pipe()
+		ours, s.child[i], err = os.Pipe()
 		s.outs = append(s.outs, ours)
 	}
 	return err
@@ -137,8 +137,8 @@ func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan conta
 	if errno != 0 {
 		return os.NewSyscallError("open terminal", errno)
 	}
-	s.theirs[0] = os.NewFile(peer, "terminal")
-	s.theirs[1], s.theirs[2] = s.theirs[0], s.theirs[0]
+	s.child[0] = os.NewFile(peer, "terminal")
+	s.child[1], s.child[2] = s.child[0], s.child[0]
 	return nil
 }
 
@@ -155,8 +155,8 @@ func (s *streams) resize(size container.TerminalSize) {
 
 // copy moves what comes and goes, once the command has its descriptors: ours of the same would keep their ends from being seen.
 func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail context.CancelCauseFunc) {
-	for i, f := range s.theirs {
-		if i == 0 || f != s.theirs[0] {
+	for i, f := range s.child {
+		if i == 0 || f != s.child[0] {
 			f.Close()
 		}
 	}
@@ -204,7 +204,7 @@ func (s *streams) drain(from *os.File, to io.Writer) error {
 	for {
 		n, err := from.Read(buf)
 		if errors.Is(err, os.ErrDeadlineExceeded) { // somebody who goes on holds the other end
-			n, err = s.left(from, buf)
+			n, err = s.readNonblocking(from, buf)
 		}
 		if n > 0 {
 			if _, werr := to.Write(buf[:n]); werr != nil {
@@ -217,8 +217,8 @@ func (s *streams) drain(from *os.File, to io.Writer) error {
 	}
 }
 
-// left reads without waiting.
-func (s *streams) left(from *os.File, buf []byte) (n int, err error) {
+// readNonblocking reads without waiting.
+func (s *streams) readNonblocking(from *os.File, buf []byte) (n int, err error) {
 	raw, err := from.SyscallConn()
 	if err != nil {
 		return 0, err
@@ -229,8 +229,8 @@ func (s *streams) left(from *os.File, buf []byte) (n int, err error) {
 	return max(n, 0), err
 }
 
-// ended tells that the command has.
-func (s *streams) ended() {
+// commandExited tells that the command has.
+func (s *streams) commandExited() {
 	close(s.done)
 	for _, f := range s.outs {
 		_ = f.SetReadDeadline(time.Unix(1, 0))
@@ -238,7 +238,7 @@ func (s *streams) ended() {
 }
 
 func (s *streams) close() {
-	for _, f := range append([]*os.File{s.in, s.tty}, append(s.outs, s.theirs[:]...)...) {
+	for _, f := range append([]*os.File{s.in, s.tty}, append(s.outs, s.child[:]...)...) {
 		if f != nil {
 			f.Close() // some have been already
 		}

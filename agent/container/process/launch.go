@@ -46,22 +46,22 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	cmd.Stderr = errs
 	cmd.ExtraFiles = []*os.File{write}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	err = r.coarsely(cmd)
+	err = r.startWithTimerSlack(cmd)
 	write.Close()
 	if err != nil {
 		return fmt.Errorf("start supervisor: %w", err)
 	}
 	go cmd.Wait() // owned by the child's life: reaps it should it end before this process
 
-	deadline := time.Now().Add(launchLimit)
+	deadline := time.Now().Add(launchTimeout)
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
 	}
 	stop := context.AfterFunc(ctx, func() { read.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	read.SetReadDeadline(deadline)
-	said, err := io.ReadAll(io.LimitReader(read, 4096))
-	if err == nil && string(said) == "ok" {
+	reply, err := io.ReadAll(io.LimitReader(read, 4096))
+	if err == nil && string(reply) == "ok" {
 		p.sup, err = supervisor.ReadSupervisorRecord(p.dir)
 		if err == nil {
 			return nil
@@ -75,7 +75,7 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 		}
 		return fmt.Errorf("wait for supervisor: %w", err)
 	}
-	code, text, ok := strings.Cut(string(said), " ")
+	code, text, ok := strings.Cut(string(reply), " ")
 	n, cerr := strconv.Atoi(code)
 	if !ok || cerr != nil {
 		tail, _ := os.ReadFile(filepath.Join(p.dir, "err"))
@@ -87,8 +87,8 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// coarsely starts a supervisor from a thread with its timer slack, which it inherits, and tells it that of its containers.
-func (r *Runtime) coarsely(cmd *exec.Cmd) error {
+// startWithTimerSlack starts a supervisor from a thread with its timer slack, which it inherits, and tells it that of its containers.
+func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	own, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
@@ -104,9 +104,9 @@ func (r *Runtime) coarsely(cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// ask runs a command of the tiny binary and returns its output.
-func ask(ctx context.Context, argv, args []string, attr *syscall.SysProcAttr) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, launchLimit)
+// supervisorOutput runs a command of the tiny binary and returns its output.
+func supervisorOutput(ctx context.Context, argv, args []string, attr *syscall.SysProcAttr) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, argv[0], slices.Concat(argv[1:], args)...)
 	var errs bytes.Buffer
@@ -118,9 +118,9 @@ func ask(ctx context.Context, argv, args []string, attr *syscall.SysProcAttr) (s
 	return strings.TrimSpace(string(out)), nil
 }
 
-// isolation asks the tiny binary what the kernel allows.
-func isolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
-	out, err := ask(ctx, argv, []string{"isolation"}, nil)
+// detectIsolation asks the tiny binary what the kernel allows.
+func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
+	out, err := supervisorOutput(ctx, argv, []string{"isolation"}, nil)
 	if err != nil {
 		return "", err
 	}
@@ -182,11 +182,11 @@ func install(bin string, binary []byte) (string, error) {
 			return "", err
 		}
 	}
-	return path, sweep(bin, path)
+	return path, removeUnusedBinaries(bin, path)
 }
 
-// sweep removes the binaries that nothing runs from.
-func sweep(bin, current string) error {
+// removeUnusedBinaries removes the binaries that nothing runs from.
+func removeUnusedBinaries(bin, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {
 		return err

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// followPause is how often a followed log is looked at.
-const followPause = 100 * time.Millisecond
+// followInterval is how often a followed log is looked at.
+const followInterval = 100 * time.Millisecond
 
 // Logs implements container.Runtime.
 func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts container.LogOptions, w io.Writer) error {
@@ -45,7 +45,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(followPause):
+		case <-time.After(followInterval):
 		}
 	}
 }
@@ -72,13 +72,13 @@ type logReader struct {
 	f    *os.File
 	in   *bufio.Reader
 	part []byte // an entry whose end has not been written yet
-	// middle is set while a line's parts are being written.
-	middle map[string]bool
+	// midLine is set while a line's parts are being written.
+	midLine map[string]bool
 }
 
 // begin opens the older file, or the only one, behind what Tail leaves out.
 func (l *logReader) begin() error {
-	l.middle = map[string]bool{}
+	l.midLine = map[string]bool{}
 	skip := 0
 	if l.opts.Tail >= 0 {
 		total := 0
@@ -212,7 +212,7 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 		if !errors.Is(err, io.EOF) {
 			return supervisor.LogEntry{}, err
 		}
-		moved, err := l.moved()
+		moved, err := l.rotated()
 		if err != nil || !moved {
 			return supervisor.LogEntry{}, errors.Join(err, io.EOF)
 		}
@@ -223,8 +223,8 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 	}
 }
 
-// moved tells whether the open file is the log no more. Only then can nothing be added to it.
-func (l *logReader) moved() (bool, error) {
+// rotated tells whether the open file is the log no more. Only then can nothing be added to it.
+func (l *logReader) rotated() (bool, error) {
 	now, err := os.Stat(filepath.Join(l.dir, supervisor.LogFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
@@ -257,12 +257,12 @@ func (l *logReader) copy(ctx context.Context) error {
 		if !l.wanted(e) {
 			continue
 		}
-		if l.opts.Timestamps && !l.middle[e.Stream] {
+		if l.opts.Timestamps && !l.midLine[e.Stream] {
 			l.out.WriteString(e.Time.Format(time.RFC3339Nano))
 			l.out.WriteByte(' ')
 		}
 		l.out.Write(e.Text)
-		l.middle[e.Stream] = !e.Full
+		l.midLine[e.Stream] = !e.Full
 		if e.Full {
 			if err := l.out.WriteByte('\n'); err != nil {
 				return err

@@ -205,11 +205,11 @@ func TestLocalhostIsThePodsAndSoIsAPort(t *testing.T) {
 	}
 	ref, other := b.podOf(own), b.podOf(own)
 	first := listener(ref, "a")
-	ask := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
-	if got := b.in(ref, "b", ask); got != "hello\n" {
+	reqCtx := `perl -e 'use Socket; for(1..200){socket(S,PF_INET,SOCK_STREAM,0); if(connect(S,sockaddr_in(8080,inet_aton("127.0.0.1")))){print scalar <S>; exit} select(undef,undef,undef,0.02)} print "no answer\n"'`
+	if got := b.in(ref, "b", reqCtx); got != "hello\n" {
 		t.Errorf("localhost of the same pod says %q", got)
 	}
-	if got := b.in(other, "b", strings.Replace(ask, "1..200", "1..2", 1)); got != "no answer\n" {
+	if got := b.in(other, "b", strings.Replace(reqCtx, "1..200", "1..2", 1)); got != "no answer\n" {
 		t.Errorf("localhost of another pod says %q", got)
 	}
 	conflict := listener(ref, "c")
@@ -218,7 +218,7 @@ func TestLocalhostIsThePodsAndSoIsAPort(t *testing.T) {
 		t.Errorf("the same port twice in a pod: %q", got)
 	}
 	second := listener(other, "a")
-	if got := b.in(other, "b", ask); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
+	if got := b.in(other, "b", reqCtx); got != "hello\n" || !b.find(first.ID).Running || !b.find(second.ID).Running {
 		t.Errorf("the same port in two pods: %q", got)
 	}
 }

@@ -31,16 +31,16 @@ import (
 )
 
 const (
-	// askLimit is how long a supervisor may take to answer what takes it no time.
-	askLimit = 500 * time.Millisecond
-	// launchLimit is how long a supervisor may take to be ready.
-	launchLimit = 10 * time.Second
-	// killLimit is how long killing a pod's leftovers may take before it is tried anew.
-	killLimit = 5 * time.Second
-	// lookEvery is how often a list looks whether a supervisor is stopped: pods are listed whenever one of them changes.
-	lookEvery = time.Second
-	// execSlack is how much longer than its own timeout an exec's answer is waited for.
-	execSlack = 3 * time.Second
+	// stateTimeout is how long a supervisor may take to answer what takes it no time.
+	stateTimeout = 500 * time.Millisecond
+	// launchTimeout is how long a supervisor may take to be ready.
+	launchTimeout = 10 * time.Second
+	// killTimeout is how long killing a pod's leftovers may take before it is tried anew.
+	killTimeout = 5 * time.Second
+	// suspendCheckInterval is how often a list looks whether a supervisor is stopped: pods are listed whenever one of them changes.
+	suspendCheckInterval = time.Second
+	// execGrace is how much longer than its own timeout an exec's answer is waited for.
+	execGrace = 3 * time.Second
 	// maxIdleExecs is how many connections for execs are kept open per container.
 	maxIdleExecs = 4
 )
@@ -100,7 +100,7 @@ type Runtime struct {
 	cancel    context.CancelFunc
 	wg        sync.WaitGroup
 
-	procs       processes
+	procs       procCache
 	supervisors overhead
 
 	mu   sync.Mutex
@@ -121,14 +121,14 @@ type pod struct {
 	sup   supervisor.SupervisorRecord
 
 	mu sync.Mutex
-	// last is what the supervisor said with lastOf changes, the newest that is known. It holds while the supervisor is watched, has
+	// cached is what the supervisor said with cachedChange changes, the newest that is known. It holds while the supervisor is watched, has
 	// told of no more than that, and was asked after what was last doubted, so that a list of pods that do nothing asks nobody.
-	last          []supervisor.ContainerRecord
-	lastOf, told  int64
-	doubts, asked uint64
-	watched       bool
-	// went is when the supervisor was last seen not to be stopped.
-	went time.Time
+	cached                     []supervisor.ContainerRecord
+	cachedChange, latestChange int64
+	invalidations, refreshed   uint64
+	watched                    bool
+	// seenRunning is when the supervisor was last seen not to be stopped.
+	seenRunning time.Time
 
 	dead       bool
 	deadReason string
@@ -152,13 +152,13 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err := os.MkdirAll(root, 0o711); err != nil {
 		return nil, err
 	}
-	if err := traversable(cfg.DataDir, root); err != nil {
+	if err := makeTraversable(cfg.DataDir, root); err != nil {
 		return nil, err
 	}
 	iso := cfg.Isolation
 	if iso == "" {
 		var err error
-		if iso, err = isolation(ctx, cfg.SupervisorArgv); err != nil {
+		if iso, err = detectIsolation(ctx, cfg.SupervisorArgv); err != nil {
 			return nil, err
 		}
 	}
@@ -180,12 +180,12 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 			return nil, fmt.Errorf("take up pod directory %s: %w", e.Name(), err)
 		}
 	}
-	r.sweepGroups()
+	r.sweepCgroups()
 	return r, nil
 }
 
-// traversable lets containers that run as another user reach their pod's directory. What is secret has modes of its own.
-func traversable(dirs ...string) error {
+// makeTraversable lets containers that run as another user reach their pod's directory. What is secret has modes of its own.
+func makeTraversable(dirs ...string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
@@ -221,7 +221,7 @@ func (r *Runtime) Info(context.Context) (container.Info, error) {
 		Name: "process", Version: r.cfg.Version, Isolation: string(r.isolation), Fence: supervisor.FenceKernel, Note: r.cfg.Note,
 		NoImages: r.noImages,
 	}
-	info.Limits = r.grouped() && r.cfg.Cgroups.Available(cgroup.CPU) == nil && r.cfg.Cgroups.Available(cgroup.Memory) == nil
+	info.Limits = r.usesCgroups() && r.cfg.Cgroups.Available(cgroup.CPU) == nil && r.cfg.Cgroups.Available(cgroup.Memory) == nil
 	if r.isolation == supervisor.IsolationNone {
 		info.Fence = supervisor.FenceBestEffort
 		if info.Note == "" {
@@ -234,7 +234,7 @@ func (r *Runtime) Info(context.Context) (container.Info, error) {
 // Changes implements container.Runtime.
 func (r *Runtime) Changes() <-chan struct{} { return r.changes }
 
-func (r *Runtime) hint() {
+func (r *Runtime) notify() {
 	select {
 	case r.changes <- struct{}{}:
 	default:
@@ -312,8 +312,8 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		r.mu.Unlock()
 	} else {
 		p.watched = true // from here on, and it has no containers yet
-		r.follow(p)
-		r.hint()
+		r.watch(p)
+		r.notify()
 	}
 	close(p.ready)
 	return p, p.err
@@ -333,7 +333,7 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 		FenceSlot: cfg.FenceSlot, Grace: cfg.Grace, Created: time.Now(), Isolation: r.isolation, WorkDir: r.Dirs(cfg.PodRef).Pod,
 		OwnNetwork: cfg.OwnNetwork, HostIPC: cfg.HostIPC, HostPID: cfg.HostPID, SharePID: cfg.SharePID, UserNamespace: cfg.UserNamespace,
 	}
-	if err := r.supported(&cfg); err != nil {
+	if err := r.checkSupported(&cfg); err != nil {
 		return err
 	}
 	for _, v := range cfg.Volumes {
@@ -341,12 +341,12 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 			p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(volumesDir, v.Name), Size: v.SizeLimit})
 		}
 	}
-	if err := r.discard(p.dir); err != nil {
+	if err := r.removePodDir(p.dir); err != nil {
 		return err
 	}
-	err := r.furnish(p, &cfg)
+	err := r.createPodDir(p, &cfg)
 	if err == nil {
-		err = r.podGroup(p, cfg.Limits)
+		err = r.createPodCgroup(p, cfg.Limits)
 	}
 	if err == nil {
 		err = r.launch(ctx, p)
@@ -357,24 +357,24 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 			if kerr := p.sup.Kill(); kerr != nil {
 				return errors.Join(err, kerr)
 			}
-			for end := time.Now().Add(killLimit); locked(p.dir) && time.Now().Before(end); {
+			for end := time.Now().Add(killTimeout); locked(p.dir) && time.Now().Before(end); {
 				time.Sleep(time.Millisecond)
 			}
 		}
 	}
 	if err != nil {
-		if gerr := r.dropGroup(p); gerr != nil {
+		if gerr := r.removeCgroup(p); gerr != nil {
 			r.cfg.Log.Warn("control group stays behind", "pod", cfg.Name, "err", gerr)
 		}
-		if derr := r.discard(p.dir); derr != nil {
+		if derr := r.removePodDir(p.dir); derr != nil {
 			r.cfg.Log.Warn("pod directory stays behind", "pod", cfg.Name, "path", p.dir, "err", derr)
 		}
 	}
 	return err
 }
 
-// supported refuses, by its name, what this runtime does not do on this machine.
-func (r *Runtime) supported(cfg *container.PodConfig) error {
+// checkSupported refuses, by its name, what this runtime does not do on this machine.
+func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	full := r.isolation == supervisor.IsolationFull
 	for _, x := range []struct {
 		bad  bool
@@ -402,11 +402,11 @@ func (r *Runtime) supported(cfg *container.PodConfig) error {
 	return nil
 }
 
-var errHeld = errors.New("a supervisor holds")
+var errLocked = errors.New("a supervisor holds")
 
-// discard takes a pod's directory away unless a supervisor holds it. The record goes first and under the lock: a
+// removePodDir takes a pod's directory away unless a supervisor holds it. The record goes first and under the lock: a
 // supervisor that is only just starting then finds nothing to supervise.
-func (r *Runtime) discard(dir string) error {
+func (r *Runtime) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -416,7 +416,7 @@ func (r *Runtime) discard(dir string) error {
 	}
 	defer unix.Close(lock)
 	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("%w %s", errHeld, dir)
+		return fmt.Errorf("%w %s", errLocked, dir)
 	}
 	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -429,7 +429,7 @@ func (r *Runtime) adopt(dir string) error {
 	rec, err := supervisor.ReadPodRecord(dir)
 	if err != nil {
 		r.cfg.Log.Warn("pod directory without a whole record taken away", "path", dir, "err", err)
-		return r.discard(dir)
+		return r.removePodDir(dir)
 	}
 	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
 	if r.podDir(p.ref) != dir || r.pods[rec.UID] != nil {
@@ -445,7 +445,7 @@ func (r *Runtime) adopt(dir string) error {
 		time.Sleep(5 * time.Millisecond)
 	}
 	if err != nil {
-		return r.discard(dir) // nothing was ever started in it
+		return r.removePodDir(dir) // nothing was ever started in it
 	}
 	close(p.ready)
 	r.pods[rec.UID] = p
@@ -457,7 +457,7 @@ func (r *Runtime) adopt(dir string) error {
 		}
 	}
 	r.cfg.Log.Info("pod taken up", "pod", rec.Namespace+"/"+rec.Name, "epoch", rec.Epoch, "alive", p.sup.Alive())
-	r.follow(p)
+	r.watch(p)
 	return nil
 }
 
@@ -470,14 +470,14 @@ func locked(dir string) bool {
 	return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) != nil
 }
 
-// follow hears of a pod's changes until its supervisor is dead, and then clears up after it.
-func (r *Runtime) follow(p *pod) {
+// watch hears of a pod's changes until its supervisor is dead, and then clears up after it.
+func (r *Runtime) watch(p *pod) {
 	r.wg.Go(func() {
 		pause := 10 * time.Millisecond
 		for r.ctx.Err() == nil && p.sup.Alive() {
 			err := p.client.Watch(r.ctx, func(st supervisor.State) {
 				p.changed(st)
-				r.hint()
+				r.notify()
 			})
 			p.unwatched()
 			if r.ctx.Err() != nil {
@@ -493,7 +493,7 @@ func (r *Runtime) follow(p *pod) {
 			}
 		}
 		if r.ctx.Err() == nil {
-			_ = r.bury(r.ctx, p) // it ends with the runtime
+			_ = r.cleanUpDeadPod(r.ctx, p) // it ends with the runtime
 		}
 	})
 }
@@ -504,10 +504,10 @@ func (p *pod) changed(st supervisor.State) {
 	defer p.mu.Unlock()
 	p.watched = true
 	if st.Changes == 0 {
-		p.doubts++
+		p.invalidations++
 		return
 	}
-	p.takeLocked(&st)
+	p.cacheLocked(&st)
 }
 
 func (p *pod) unwatched() {
@@ -516,25 +516,27 @@ func (p *pod) unwatched() {
 	p.watched = false
 }
 
-// takeLocked keeps a state unless a newer one is known.
-func (p *pod) takeLocked(st *supervisor.State) {
-	if st.Changes >= p.lastOf {
-		p.last, p.lastOf, p.told = st.Containers, st.Changes, max(p.told, st.Changes)
+// cacheLocked keeps a state unless a newer one is known.
+func (p *pod) cacheLocked(st *supervisor.State) {
+	if st.Changes >= p.cachedChange {
+		p.cached, p.cachedChange, p.latestChange = st.Containers, st.Changes, max(p.latestChange, st.Changes)
 	}
 }
 
-// holdsLocked tells whether last is all that there is to know.
-func (p *pod) holdsLocked() bool { return p.watched && p.lastOf >= p.told && p.asked == p.doubts }
+// cacheValidLocked tells whether last is all that there is to know.
+func (p *pod) cacheValidLocked() bool {
+	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
+}
 
 // records asks the supervisor for its containers, unless what it has told holds.
 func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error) {
 	p.mu.Lock()
-	last, doubts, holds := p.last, p.doubts, p.holdsLocked()
+	last, invalidations, valid := p.cached, p.invalidations, p.cacheValidLocked()
 	p.mu.Unlock()
-	if holds {
+	if valid {
 		return last, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 	defer cancel()
 	st, err := p.client.State(ctx)
 	if err != nil {
@@ -542,26 +544,26 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.takeLocked(&st)
-	p.asked = max(p.asked, doubts)
-	return p.last, nil
+	p.cacheLocked(&st)
+	p.refreshed = max(p.refreshed, invalidations)
+	return p.cached, nil
 }
 
-// doubt notes that something was done to the pod: what it said before holds no longer, though word of it may be on its way.
-func (p *pod) doubt() {
+// invalidate notes that something was done to the pod: what it said before holds no longer, though word of it may be on its way.
+func (p *pod) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.doubts++
+	p.invalidations++
 }
 
-// began notes that a container has started with that change, of which word may be on its way.
-func (p *pod) began(change int64) {
+// expectChange notes that a container has started with that change, of which word may be on its way.
+func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if change == 0 {
-		p.doubts++
+		p.invalidations++
 	}
-	p.told = max(p.told, change)
+	p.latestChange = max(p.latestChange, change)
 }
 
 // beginRemoval waits until nobody else kills what is left of the pod; endRemoval lets the next one do so.
@@ -576,8 +578,8 @@ func (p *pod) beginRemoval(ctx context.Context) error {
 
 func (p *pod) endRemoval() { <-p.removing }
 
-// bury kills what a dead supervisor has left and marks the pod dead. It returns once nothing of the pod lives, or ctx ends.
-func (r *Runtime) bury(ctx context.Context, p *pod) error {
+// cleanUpDeadPod kills what a dead supervisor has left and marks the pod dead. It returns once nothing of the pod lives, or ctx ends.
+func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 	if err := p.beginRemoval(ctx); err != nil {
 		return err
 	}
@@ -588,8 +590,8 @@ func (r *Runtime) bury(ctx context.Context, p *pod) error {
 	if done {
 		return nil
 	}
-	r.hurry(p)
-	for !supervisor.KillPod(ctx, p.rec, killLimit) {
+	r.liftCPULimits(p)
+	for !supervisor.KillPod(ctx, p.rec, killTimeout) {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -616,7 +618,7 @@ func (r *Runtime) bury(ctx context.Context, p *pod) error {
 	p.mu.Lock()
 	p.dead, p.deadReason = true, reason
 	p.mu.Unlock()
-	r.hint()
+	r.notify()
 	return nil
 }
 
@@ -654,13 +656,13 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		return err
 	}
 	defer p.endRemoval()
-	r.hurry(p)
+	r.liftCPULimits(p)
 	clean := false
 	if p.sup.Alive() {
 		err := errStopped
 		if !p.sup.Stopped() {
-			ask, cancel := context.WithTimeout(ctx, 2*time.Second)
-			err = p.client.Remove(ask)
+			reqCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
+			err = p.client.Remove(reqCtx)
 			cancel()
 		}
 		clean = err == nil && p.rec.Contained()
@@ -680,14 +682,14 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 			}
 		}
 	}
-	if !clean && !supervisor.KillPod(ctx, p.rec, killLimit) {
+	if !clean && !supervisor.KillPod(ctx, p.rec, killTimeout) {
 		return errors.New("its processes do not end")
 	}
 	p.closeIdle()
 	p.mu.Lock()
 	p.dead = true
 	p.mu.Unlock()
-	if err := r.dropGroup(p); err != nil {
+	if err := r.removeCgroup(p); err != nil {
 		return err
 	}
 	if p.rec.OwnNetwork && r.cfg.Network != nil {
@@ -696,11 +698,11 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		}
 	}
 	for { // the lock goes with the supervisor's last descriptor, an instant after it
-		err := r.discard(p.dir)
+		err := r.removePodDir(p.dir)
 		if err == nil {
 			break
 		}
-		if !errors.Is(err, errHeld) {
+		if !errors.Is(err, errLocked) {
 			return err
 		}
 		select {
@@ -715,7 +717,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		delete(r.pods, p.ref.UID)
 	}
 	r.mu.Unlock()
-	r.hint()
+	r.notify()
 	return nil
 }
 
@@ -750,9 +752,9 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 			silent[i] = !answered
 		}
 		p.mu.Lock()
-		holds := p.holdsLocked() && !p.dead
+		valid := p.cacheValidLocked() && !p.dead
 		p.mu.Unlock()
-		if holds { // nothing to wait for
+		if valid { // nothing to wait for
 			describe()
 			continue
 		}
@@ -789,7 +791,7 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	p.mu.Unlock()
 	answered := out.Dead
 	var recs []supervisor.ContainerRecord
-	if !out.Dead && !p.stopped() {
+	if !out.Dead && !p.suspended() {
 		var err error
 		recs, err = p.records(ctx)
 		answered = err == nil
@@ -809,20 +811,20 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	return out, answered
 }
 
-// stopped tells whether the supervisor is stopped; it looks again a second after it last was not.
-func (p *pod) stopped() bool {
+// suspended tells whether the supervisor is stopped; it looks again a second after it last was not.
+func (p *pod) suspended() bool {
 	p.mu.Lock()
-	went := p.went
+	went := p.seenRunning
 	p.mu.Unlock()
 	now := time.Now()
-	if now.Sub(went) < lookEvery {
+	if now.Sub(went) < suspendCheckInterval {
 		return false
 	}
 	if p.sup.Stopped() {
 		return true
 	}
 	p.mu.Lock()
-	p.went = now
+	p.seenRunning = now
 	p.mu.Unlock()
 	return false
 }
@@ -892,10 +894,10 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	}
 	rec, err := p.client.Start(ctx, cfg)
 	if err != nil {
-		p.doubt()
+		p.invalidate()
 		return container.Container{}, p.translate(err)
 	}
-	p.began(rec.Change)
+	p.expectChange(rec.Change)
 	return p.container(rec), nil
 }
 
@@ -931,32 +933,32 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}
-	if err := r.capabilities(c, &cfg); err != nil {
+	if err := r.setCapabilities(c, &cfg); err != nil {
 		return cfg, err
 	}
 	if c.SeccompDefault {
-		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.may(c)); err != nil {
+		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.boundingSet(c)); err != nil {
 			return cfg, err
 		}
 	}
-	if err := r.containerGroup(p, c, &cfg); err != nil {
+	if err := r.createContainerCgroup(p, c, &cfg); err != nil {
 		return cfg, err
 	}
 	return cfg, nil
 }
 
-// capabilities says which ones the container lacks, and which it has though it is not user 0.
-func (r *Runtime) capabilities(c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
+// setCapabilities says which ones the container lacks, and which it has though it is not user 0.
+func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
 	if !r.givesCapabilities(c) {
 		if len(c.AddCapabilities) > 0 {
 			return fmt.Errorf("capabilities.add: this agent is not root: %w", container.ErrUnsupported)
 		}
 		return nil // there are none to drop
 	}
-	may := r.may(c)
-	cfg.DropCapabilities = ^uint64(may)
+	bounding := r.boundingSet(c)
+	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
-		cfg.AmbientCapabilities = uint64(may & spec.EffectiveCapabilities(c.AddCapabilities, []string{"ALL"}))
+		cfg.AmbientCapabilities = uint64(bounding & spec.EffectiveCapabilities(c.AddCapabilities, []string{"ALL"}))
 	}
 	return nil
 }
@@ -967,8 +969,8 @@ func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
 
-// may is what the container's processes can have at most.
-func (r *Runtime) may(c *container.ContainerConfig) spec.CapabilitySet {
+// boundingSet is what the container's processes can have at most.
+func (r *Runtime) boundingSet(c *container.ContainerConfig) spec.CapabilitySet {
 	if !r.givesCapabilities(c) {
 		return 0
 	}
@@ -1013,20 +1015,20 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	if err != nil {
 		return fmt.Errorf("stop container: %w", err)
 	}
-	defer p.doubt()
-	hurried := make(chan struct{})
+	defer p.invalidate()
+	lifted := make(chan struct{})
 	killed := time.AfterFunc(grace, func() { // the supervisor kills it now
-		r.hurry(p, name)
-		close(hurried)
+		r.liftCPULimits(p, name)
+		close(lifted)
 	})
 	err = p.client.Stop(ctx, name, instance, max(grace, 0))
 	if !killed.Stop() {
-		<-hurried
+		<-lifted
 	}
 	if err != nil {
 		err = p.translate(err)
 		if errors.Is(err, container.ErrNotRunning) {
-			return r.bury(ctx, p)
+			return r.cleanUpDeadPod(ctx, p)
 		}
 		return fmt.Errorf("stop container %s: %w", name, err)
 	}
@@ -1052,7 +1054,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 	bounded := ctx
 	if cmd.Timeout > 0 {
 		var cancel context.CancelFunc
-		bounded, cancel = context.WithTimeout(ctx, cmd.Timeout+execSlack)
+		bounded, cancel = context.WithTimeout(ctx, cmd.Timeout+execGrace)
 		defer cancel()
 	}
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, Timeout: cmd.Timeout, OutputLimit: cmd.OutputLimit}
@@ -1061,30 +1063,30 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 	}
 	conn, err := p.execConn(bounded, name, instance)
 	if err != nil {
-		return supervisor.ExecReply{}, p.ended(ctx, err)
+		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
 	if errors.Is(err, unix.EPIPE) { // the exec server ended while the connection was idle; the init starts another one
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
-			return supervisor.ExecReply{}, p.ended(ctx, err)
+			return supervisor.ExecReply{}, p.execError(ctx, err)
 		}
 		reply, err = conn.Exec(bounded, req)
 	}
 	var e *supervisor.Error
 	if err == nil || errors.As(err, &e) {
-		p.giveBack(name, instance, conn)
+		p.releaseConn(name, instance, conn)
 		if err != nil {
 			err = p.translate(err)
 		}
 		return reply, err
 	}
 	conn.Close()
-	return supervisor.ExecReply{}, p.ended(ctx, err)
+	return supervisor.ExecReply{}, p.execError(ctx, err)
 }
 
-// ended says what an exec without an answer means. A broken connection usually means that the container has ended.
-func (p *pod) ended(ctx context.Context, err error) error {
+// execError says what an exec without an answer means. A broken connection usually means that the container has ended.
+func (p *pod) execError(ctx context.Context, err error) error {
 	var e *supervisor.Error
 	switch {
 	case ctx.Err() != nil:
@@ -1110,8 +1112,8 @@ func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.
 	return p.client.Attach(ctx, name, instance)
 }
 
-// giveBack keeps a connection for the next exec. A newer instance's first connection closes those of the older.
-func (p *pod) giveBack(name, instance string, c *supervisor.ExecConn) {
+// releaseConn keeps a connection for the next exec. A newer instance's first connection closes those of the older.
+func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
 	key := name + "_" + instance
 	p.mu.Lock()
 	defer p.mu.Unlock()

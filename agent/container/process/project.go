@@ -76,11 +76,11 @@ func project(root *os.Root, files []container.File) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if old != "" && same(root, old, files) {
+	if old != "" && hasExactly(root, old, files) {
 		return nil
 	}
 	next := ".." + time.Now().UTC().Format("2006_01_02_15_04_05.") + rand.Text()[:8]
-	if err := fill(root, next, files); err != nil {
+	if err := writeDataDir(root, next, files); err != nil {
 		return errors.Join(err, root.RemoveAll(next))
 	}
 	if err := root.RemoveAll(newDataLink); err != nil {
@@ -92,11 +92,11 @@ func project(root *os.Root, files []container.File) error {
 	if err := root.Rename(newDataLink, dataLink); err != nil {
 		return err
 	}
-	return tidy(root, next, files)
+	return updateLinks(root, next, files)
 }
 
-// fill makes a directory with the files, which get the owner and the group of root.
-func fill(root *os.Root, dir string, files []container.File) error {
+// writeDataDir makes a directory with the files, which get the owner and the group of root.
+func writeDataDir(root *os.Root, dir string, files []container.File) error {
 	info, err := root.Stat(".")
 	if err != nil {
 		return err
@@ -129,8 +129,8 @@ func fill(root *os.Root, dir string, files []container.File) error {
 	return nil
 }
 
-// same tells whether a directory has these files and no others.
-func same(root *os.Root, dir string, files []container.File) bool {
+// hasExactly tells whether a directory has these files and no others.
+func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	left := len(files)
 	for i := range files {
 		at := filepath.Join(dir, files[i].Path)
@@ -156,9 +156,9 @@ func same(root *os.Root, dir string, files []container.File) bool {
 	return err == nil && left == 0
 }
 
-// tidy makes a link for each name at the top, and takes away what is of no use any more. What is neither a link nor has a name as
+// updateLinks makes a link for each name at the top, and takes away what is of no use any more. What is neither a link nor has a name as
 // dataLink's is a mount point, which a container may have something over.
-func tidy(root *os.Root, data string, files []container.File) error {
+func updateLinks(root *os.Root, data string, files []container.File) error {
 	wanted := map[string]bool{data: true, dataLink: true}
 	for i := range files {
 		top, _, _ := strings.Cut(files[i].Path, "/")

@@ -30,20 +30,20 @@ func TestWhatASupervisorHasToldHoldsUntilThereIsMoreToKnow(t *testing.T) {
 	want(0, "new")
 	p.changed(state(1, 0))
 	want(0, "watched")
-	p.began(3)
+	p.expectChange(3)
 	want(asked, "a container has started")
 	p.changed(state(2, 0))
 	want(asked, "it has told of what was before that")
 	p.changed(state(3, 1))
 	want(1, "it has told of the start")
 	older := state(2, 0)
-	p.takeLocked(&older)
+	p.cacheLocked(&older)
 	want(1, "an older answer has come late")
-	p.doubt()
+	p.invalidate()
 	want(asked, "something else was done")
 	p.changed(state(3, 1))
 	want(asked, "what it has told may be older")
-	p.asked = p.doubts
+	p.refreshed = p.invalidations
 	want(1, "it was asked")
 	p.unwatched()
 	want(asked, "nobody watches it")
@@ -63,7 +63,7 @@ func TestARemovalWaitsForAnotherNoLongerThanItsContext(t *testing.T) {
 	if err := r.RemovePod(ctx, p.ref); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
-	if err := r.bury(ctx, p); !errors.Is(err, context.Canceled) {
+	if err := r.cleanUpDeadPod(ctx, p); !errors.Is(err, context.Canceled) {
 		t.Errorf("to bury it brings %v", err)
 	}
 }

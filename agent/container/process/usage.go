@@ -20,47 +20,47 @@ import (
 )
 
 const (
-	// lookLife is how long one look at all processes serves: who asks for many containers pays for one.
-	lookLife = 500 * time.Millisecond
-	// sharesBelow is up to which size of a process it is counted how much of its memory others share. The kernel walks
+	// procSnapshotTTL is how long one look at all processes serves: who asks for many containers pays for one.
+	procSnapshotTTL = 500 * time.Millisecond
+	// maxPSSBytes is up to which size of a process it is counted how much of its memory others share. The kernel walks
 	// through all of it for that.
-	sharesBelow = 1 << 30
+	maxPSSBytes = 1 << 30
 )
 
-// look is what /proc showed at one moment.
-type look struct {
-	at    time.Time
-	stats map[int]supervisor.Stat
-	below map[int][]int // the children of each process
+// procSnapshot is what /proc showed at one moment.
+type procSnapshot struct {
+	at       time.Time
+	stats    map[int]supervisor.Stat
+	children map[int][]int // the children of each process
 }
 
-// processes is the newest look at all processes of the machine.
-type processes struct {
-	mu  sync.Mutex
-	now *look
+// procCache is the newest look at all processes of the machine.
+type procCache struct {
+	mu     sync.Mutex
+	latest *procSnapshot
 }
 
-func (p *processes) look() *look {
+func (p *procCache) snapshot() *procSnapshot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.now != nil && time.Since(p.now.at) < lookLife {
-		return p.now
+	if p.latest != nil && time.Since(p.latest.at) < procSnapshotTTL {
+		return p.latest
 	}
-	l := &look{at: time.Now(), stats: map[int]supervisor.Stat{}, below: map[int][]int{}}
+	l := &procSnapshot{at: time.Now(), stats: map[int]supervisor.Stat{}, children: map[int][]int{}}
 	for _, s := range supervisor.Stats() {
 		l.stats[s.PID] = s
-		l.below[s.PPID] = append(l.below[s.PPID], s.PID)
+		l.children[s.PPID] = append(l.children[s.PPID], s.PID)
 	}
-	p.now = l
+	p.latest = l
 	return l
 }
 
 // tree is a process and all that descend from it.
-func (l *look) tree(root int) []supervisor.Stat {
+func (l *procSnapshot) tree(root int) []supervisor.Stat {
 	var all []supervisor.Stat
 	for todo := []int{root}; len(todo) > 0; {
 		pid := todo[len(todo)-1]
-		todo = append(todo[:len(todo)-1], l.below[pid]...)
+		todo = append(todo[:len(todo)-1], l.children[pid]...)
 		if s, ok := l.stats[pid]; ok {
 			all = append(all, s)
 		}
@@ -71,7 +71,7 @@ func (l *look) tree(root int) []supervisor.Stat {
 // usage adds up what a container's processes say of themselves. Who has waited for a child has its time too, and in the end
 // that is the init, so that nothing is lost of what has ended, but for children that their parent has told the kernel to
 // forget (SIGCHLD ignored).
-func (l *look) usage(init int) container.Usage {
+func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {
 		return u
@@ -103,7 +103,7 @@ func memoryOf(pid int) int64 {
 		return 0
 	}
 	resident := pages * int64(os.Getpagesize())
-	if resident == 0 || resident > sharesBelow {
+	if resident == 0 || resident > maxPSSBytes {
 		return resident
 	}
 	rollup, err := os.ReadFile(filepath.Join(dir, "smaps_rollup"))
@@ -127,13 +127,13 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	if err != nil {
 		return container.Usage{}, fmt.Errorf("usage: %w", err)
 	}
-	rec, err := p.runs(ctx, name, instance)
+	rec, err := p.runningInstance(ctx, name, instance)
 	if err != nil {
 		return container.Usage{}, fmt.Errorf("usage of container %s: %w", name, err)
 	}
 	u := container.Usage{At: time.Now(), CPU: -1, MemoryBytes: -1}
-	if r.grouped() {
-		cpu, memory, err := r.cfg.Cgroups.Pod(groupName(p)).Child(name).Used()
+	if r.usesCgroups() {
+		cpu, memory, err := r.cfg.Cgroups.Pod(cgroupName(p)).Child(name).Used()
 		// A group may go with its pod while it is read.
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			return container.Usage{}, fmt.Errorf("usage of container %s: %w", name, err)
@@ -143,7 +143,7 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	if u.CPU >= 0 && u.MemoryBytes >= 0 {
 		return u, nil
 	}
-	seen := r.procs.look().usage(rec.PID)
+	seen := r.procs.snapshot().usage(rec.PID)
 	if u.CPU < 0 {
 		u.CPU, u.At = seen.CPU, seen.At
 	}
@@ -153,17 +153,17 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	return u, nil
 }
 
-// runs finds an instance that runs. What is known of a supervisor that does not answer is what it said last.
-func (p *pod) runs(ctx context.Context, name, instance string) (supervisor.ContainerRecord, error) {
+// runningInstance finds an instance that runs. What is known of a supervisor that does not answer is what it said last.
+func (p *pod) runningInstance(ctx context.Context, name, instance string) (supervisor.ContainerRecord, error) {
 	p.mu.Lock()
-	dead, recs := p.dead, p.last
+	dead, recs := p.dead, p.cached
 	p.mu.Unlock()
-	if !dead && !p.stopped() {
-		said, err := p.records(ctx)
+	if !dead && !p.suspended() {
+		reply, err := p.records(ctx)
 		if err != nil {
 			return supervisor.ContainerRecord{}, p.translate(err)
 		}
-		recs = said
+		recs = reply
 	}
 	i := slices.IndexFunc(recs, func(c supervisor.ContainerRecord) bool { return c.Name == name && c.Instance == instance })
 	switch {

@@ -19,7 +19,7 @@ import (
 const maxDepth = 256
 
 // VolumeUsage implements container.Runtime. What lies more than 256 directories deep is not counted.
-func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, most int64) (int64, error) {
+func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
 	r.mu.Lock()
 	p := r.pods[ref.UID]
 	r.mu.Unlock()
@@ -29,7 +29,7 @@ func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume 
 	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
 		return 0, fmt.Errorf("volume %s in memory: %w", volume, container.ErrUnsupported)
 	}
-	n, err := diskUsage(ctx, r.volumeDir(p, volume), most)
+	n, err := diskUsage(ctx, r.volumeDir(p, volume), limit)
 	if err != nil {
 		return 0, fmt.Errorf("measure volume %s of pod %s: %w", volume, ref.UID, err)
 	}
@@ -37,19 +37,19 @@ func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume 
 }
 
 // StorageUsage implements container.Runtime. Files more than 256 directories deep are not counted.
-func (r *Runtime) StorageUsage(ctx context.Context, id container.ContainerID, most int64) (int64, error) {
+func (r *Runtime) StorageUsage(ctx context.Context, id container.ContainerID, limit int64) (int64, error) {
 	p, name, instance, err := r.resolve(id)
 	if err != nil {
 		return 0, err
 	}
-	n, err := diskUsage(ctx, filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), most)
+	n, err := diskUsage(ctx, filepath.Join(p.dir, supervisor.InstanceDir(name, instance)), limit)
 	if err != nil {
 		return 0, fmt.Errorf("measure storage of container %s: %w", name, err)
 	}
 	return n, nil
 }
 
-func diskUsage(ctx context.Context, dir string, most int64) (int64, error) {
+func diskUsage(ctx context.Context, dir string, limit int64) (int64, error) {
 	root, err := os.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, container.ErrNotFound
@@ -58,29 +58,29 @@ func diskUsage(ctx context.Context, dir string, most int64) (int64, error) {
 		return 0, err
 	}
 	defer root.Close()
-	u := usage{ctx: ctx, most: most, linked: map[inode]bool{}}
-	if err := u.directory(root, 0); err != nil && !errors.Is(err, errEnough) {
+	u := diskCounter{ctx: ctx, limit: limit, linked: map[inode]bool{}}
+	if err := u.directory(root, 0); err != nil && !errors.Is(err, errOverLimit) {
 		return 0, err
 	}
 	return u.bytes, nil
 }
 
-// usage adds up what files take on disk. What changes meanwhile is counted as it is met; no link leads out of the volume.
-type usage struct {
+// diskCounter adds up what files take on disk. What changes meanwhile is counted as it is met; no link leads out of the volume.
+type diskCounter struct {
 	ctx    context.Context
 	bytes  int64
-	most   int64
+	limit  int64
 	linked map[inode]bool // files with several names that have been counted
 }
 
 type inode struct{ device, number uint64 }
 
-var errEnough = errors.New("more than was asked for")
+var errOverLimit = errors.New("more than was asked for")
 
-// batch is how many entries of a directory are read at a time.
-const batch = 256
+// readDirBatch is how many entries of a directory are read at a time.
+const readDirBatch = 256
 
-func (u *usage) directory(root *os.Root, depth int) error {
+func (u *diskCounter) directory(root *os.Root, depth int) error {
 	dir, err := root.Open(".")
 	if err != nil {
 		return nil //nolint:nilerr // it is gone, or its owner has shut it
@@ -92,7 +92,7 @@ func (u *usage) directory(root *os.Root, depth int) error {
 		}
 	}
 	for {
-		entries, err := dir.ReadDir(batch)
+		entries, err := dir.ReadDir(readDirBatch)
 		for _, e := range entries {
 			info, err := root.Lstat(e.Name())
 			if err != nil {
@@ -101,7 +101,7 @@ func (u *usage) directory(root *os.Root, depth int) error {
 			if !info.IsDir() {
 				err = u.add(info)
 			} else if depth < maxDepth {
-				err = u.below(root, e.Name(), depth)
+				err = u.subdirectory(root, e.Name(), depth)
 			}
 			if err != nil {
 				return err
@@ -116,7 +116,7 @@ func (u *usage) directory(root *os.Root, depth int) error {
 	}
 }
 
-func (u *usage) below(root *os.Root, name string, depth int) error {
+func (u *diskCounter) subdirectory(root *os.Root, name string, depth int) error {
 	sub, err := root.OpenRoot(name)
 	if err != nil {
 		return nil //nolint:nilerr // as above
@@ -125,7 +125,7 @@ func (u *usage) below(root *os.Root, name string, depth int) error {
 	return u.directory(sub, depth+1)
 }
 
-func (u *usage) add(info fs.FileInfo) error {
+func (u *diskCounter) add(info fs.FileInfo) error {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
 		return nil
@@ -137,8 +137,8 @@ func (u *usage) add(info fs.FileInfo) error {
 		}
 		u.linked[id] = true
 	}
-	if u.bytes += st.Blocks * 512; u.bytes > u.most {
-		return errEnough
+	if u.bytes += st.Blocks * 512; u.bytes > u.limit {
+		return errOverLimit
 	}
 	return u.ctx.Err()
 }
