@@ -104,10 +104,6 @@ linters:
           deny:
             - pkg: github.com/musterhq/muster/coordinator
               desc: agent and coordinator never import each other
-            - pkg: github.com/musterhq/muster/internal/cli$
-              desc: the command line imports the servers
-            - pkg: github.com/musterhq/muster/internal/cli/
-              desc: the command line imports the servers
         runtime:
           files:
             - "${base-path}/agent/**"
@@ -125,27 +121,26 @@ linters:
           deny:
             - pkg: github.com/musterhq/muster/agent
               desc: agent and coordinator never import each other
-            - pkg: github.com/musterhq/muster/internal/cli$
-              desc: the command line imports the servers
-            - pkg: github.com/musterhq/muster/internal/cli/
-              desc: the command line imports the servers
         internal:
-          files: ["${base-path}/internal/**", "!${base-path}/internal/cli/**", "!${base-path}/internal/clustertest/**"]
+          files: ["${base-path}/internal/**", "!${base-path}/internal/clustertest/**"]
           deny:
             - pkg: github.com/musterhq/muster/coordinator
-              desc: what both servers share knows neither
+              desc: internal is the lowest layer
             - pkg: github.com/musterhq/muster/agent
-              desc: what both servers share knows neither
-            - pkg: github.com/musterhq/muster/internal/cli$
-              desc: the command line imports the servers
-            - pkg: github.com/musterhq/muster/internal/cli/
-              desc: the command line imports the servers
+              desc: internal is the lowest layer
+            - pkg: github.com/musterhq/muster/loadtest
+              desc: internal is the lowest layer
+        cmd:
+          files: ["!${base-path}/cmd/**"]
+          deny:
+            - pkg: github.com/musterhq/muster/cmd
+              desc: the command line is the top layer
         gen:
           files:
             - "!$test"
             - "!${base-path}/gen/**"
             - "!${base-path}/internal/wire/*.go"
-            - "!${base-path}/internal/cli/**"
+            - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
             - "!${base-path}/docs/examples/**"
             - "!${base-path}/agent/session/*.go"

@@ -1,20 +1,43 @@
-// Command muster is all of muster: the servers, a cluster for one machine, and the client.
+// Command muster is the single binary of muster. Its subcommands are in the packages below this directory:
+//
+//   - client: apply, get, logs and the other commands that use a cluster
+//   - server: coordinator and agent
+//   - dev: a whole cluster on one machine
+//   - load: loadtest
+//
+// Package cli is their common base. Package tuning adjusts the heap and the timers of server processes.
 package main
 
 import (
 	"context"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 
+	"github.com/spf13/cobra"
+
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client"
+	"github.com/musterhq/muster/cmd/muster/dev"
+	"github.com/musterhq/muster/cmd/muster/load"
+	"github.com/musterhq/muster/cmd/muster/server"
 )
 
 func main() {
 	supervisor.CloseInheritedOnExec()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	status := client.Main(ctx, os.Args[1:], client.Process())
+	env := cli.ProcessEnv()
+	status := cli.Run(ctx, newRoot(env), os.Args[1:], env)
 	stop()
 	os.Exit(status)
+}
+
+func newRoot(env cli.Env) *cobra.Command {
+	return cli.NewRoot(slices.Concat(
+		cli.InGroup(cli.GroupServers, dev.Command(env), server.CoordinatorCommand(env), server.AgentCommand(env), server.SupervisorCommand()),
+		client.Commands(env),
+		cli.InGroup(cli.GroupCluster, load.Command(env)),
+	)...)
 }

@@ -9,12 +9,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 )
+
+// Main runs a client command and returns its exit status.
+func Main(ctx context.Context, args []string, env cli.Env) int {
+	return cli.Run(ctx, cli.NewRoot(Commands(env)...), args, env)
+}
 
 // shell runs commands in a world of its own.
 type shell struct {
@@ -77,10 +82,8 @@ func (s *shell) ok(args ...string) string {
 func TestWhatIsNotBuiltIsRefusedByItsName(t *testing.T) {
 	s := newShell(t, nil)
 	for line, name := range map[string]string{
-		"ui": "ui", "simulate --lose n1": "simulate",
-		"drill node n1":  "drill",
-		"get daemonsets": "get daemonsets", "get sts web": "get statefulsets", "get namespaces": "get namespaces",
-		"delete ds x": "delete daemonsets",
+		"get daemonsets": "type daemonsets", "get sts web": "type statefulsets", "get namespaces": "type namespaces",
+		"delete ds x": "type daemonsets",
 	} {
 		a := s.run(strings.Fields(line)...)
 		if want := name + ": not built yet\n"; a.status != 1 || a.stderr != want || a.stdout != "" {
@@ -92,8 +95,6 @@ func TestWhatIsNotBuiltIsRefusedByItsName(t *testing.T) {
 func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 	s := newShell(t, newFake())
 	for line, want := range map[string]string{
-		"":                                    "a command is missing",
-		"gett":                                `did you mean "agent" or "get"?`,
 		"probe":                               "a command is missing",
 		"get":                                 "a type is missing",
 		"get frobs":                           `unknown type "frobs"`,
@@ -135,154 +136,21 @@ func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 		"scale deployment/a":                  "--replicas is required",
 		"scale pod/a --replicas 1":            "want deployment/NAME",
 		"scale deployment/a --replicas 1 --current-replicas -2": "at least 0, or -1",
-		"rollout":                                                        "a command is missing",
-		"rollout status":                                                 "a type is missing",
-		"rollout restart pod/a":                                          "want deployment/NAME",
-		"rollout undo deployments":                                       "want deployment/NAME",
-		"drain":                                                          "requires at least 1 arg(s)",
-		"drain n1 --grace-period -2":                                     "at least 0, or -1",
-		"drain n1 --dry-run=client":                                      "want server",
-		"token create --role king":                                       "want node, viewer, editor or admin",
-		"probe history a --limit 10001":                                  "--limit",
-		"status --timeout -1s":                                           "must not be negative",
-		"coordinator":                                                    "--data-dir is required",
-		"coordinator --data-dir d --lease-ttl 1s":                        "3s",
-		"coordinator --data-dir d --metrics-auth no":                     "want required or none",
-		"coordinator --data-dir d --allow-probe-host x":                  "want a network",
-		"coordinator --data-dir d --pod-cidr 10.77.0.0":                  "want a network",
-		"coordinator --data-dir d --pod-cidr 10.77.0.0/25":               "must be a /8 to /24",
-		"coordinator --data-dir d --log-level loud":                      "want debug",
-		"coordinator --data-dir d --log-format xml":                      "want text or json",
-		"agent --data-dir d --node n":                                    "--join is required",
-		"agent --data-dir d --join h:1":                                  "--node is required",
-		"agent --data-dir d --node n --join h:1 --images maybe":          "want run, ignore or refuse",
-		"agent --data-dir d --node n --join h:1 --labels a":              "want k=v",
-		"agent --data-dir d --node n --join h:1 --probe-cpu-warning 101": "must be 0 to 100",
-		"agent --data-dir d --node n --join h:1 --probe-history-mib 3":   "must be 0 or 4 to 4096",
-		"agent --data-dir d --node n --join h:1 --runtime docker":        "want process",
-		"dev --nodes 0":                                                  "--nodes 0: want 1 to",
-		"loadtest":                                                       "a command is missing",
-		"loadtest probe":                                                 `did you mean "probes"?`,
-		"loadtest probes --kind udp":                                     `kind "udp": want http, https, tcp, grpc, exec`,
-		"loadtest probes --targets -1":                                   "targets -1: must be 1 to 200000",
-		"loadtest probes --period 99ms":                                  "period 99ms: must be 100ms to 1h0m0s, or 0 for a closed loop",
-		"loadtest probes --duration 1s --warmup 25h":                     "warm-up 25h0m0s: must be 0s to 24h0m0s",
-		"loadtest probes --cores 4096":                                   "cores 4096: must be 0 to",
-		"loadtest probes --runs 101":                                     "runs 101: must be 1 to 100",
-		"loadtest probes --address host:80":                              "want an IP address with a port",
-		"loadtest probes --kind tcp --failing 5":                         "are HTTP ones",
-		"loadtest probes -o yaml":                                        "-o yaml: unknown format",
-		"loadtest ingest --agents 0":                                     "agents 0: must be 1 to 1000",
-		"loadtest ingest --agents 1000 --pods 1000":                      "must be 100000 probes at most",
-		"loadtest fleet --agents 10001":                                  "agents 10001: must be 1 to 10000",
-		"loadtest fleet --agents 10000 --pods 100":                       "must be 1000000 probes at most",
-		"loadtest ingest --duration 1ms":                                 "duration 1ms: must be 1s to 24h0m0s",
-		"loadtest failover --agents 2":                                   "agents 2: must be 3 to 100",
-		"loadtest failover --pods 101":                                   "pods 101: must be 1 to 100",
-		"loadtest failover --rounds 0":                                   "rounds 0: must be 1 to 100",
-		"loadtest failover --kinds kill,kill":                            "want each of kill, hang, cut once at most",
-		"loadtest target --kind exec":                                    "--kind exec: want",
-		"loadtest target --kind tcp,tcp":                                 "once at most",
-		"loadtest target --port 80":                                      "--port is for one kind",
-		"loadtest target --kind tcp --port 65536":                        "--port 65536: must be 0 to 65535",
-		"loadtest target --kind slow --delay 2m":                         "--delay 2m0s: must be 0 to 1m",
-		"dev --images never":                                             "want run, ignore or refuse",
-		"dev --ports 7":                                                  "want default or free",
-		"dev cleanup":                                                    "--data-dir is required",
-		"dev kill":                                                       "accepts 1 arg(s)",
+		"rollout":                       "a command is missing",
+		"rollout status":                "a type is missing",
+		"rollout restart pod/a":         "want deployment/NAME",
+		"rollout undo deployments":      "want deployment/NAME",
+		"drain":                         "requires at least 1 arg(s)",
+		"drain n1 --grace-period -2":    "at least 0, or -1",
+		"drain n1 --dry-run=client":     "want server",
+		"token create --role king":      "want node, viewer, editor or admin",
+		"probe history a --limit 10001": "--limit",
+		"status --timeout -1s":          "must not be negative",
 	} {
 		a := s.run(strings.Fields(line)...)
 		if a.status != 2 || !strings.Contains(a.stderr, want) || !strings.Contains(a.stderr, "--help") || a.stdout != "" {
 			t.Errorf("%q: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)
 		}
-	}
-}
-
-func TestEveryCommandHasHelpAndEveryFlagAWord(t *testing.T) {
-	s := newShell(t, nil)
-	for _, line := range []string{"--help", "get -h", "exec --help", "probe history --help", "dev kill --help", "completion bash", "coordinator --help", "agent --help", "loadtest probes --help"} {
-		if out := s.ok(strings.Fields(line)...); len(out) < 40 {
-			t.Errorf("%s says only %q", line, out)
-		}
-	}
-}
-
-func TestEveryCommandThatRunsShowsAnExampleOfItself(t *testing.T) {
-	var walk func(c *cobra.Command)
-	walk = func(c *cobra.Command) {
-		for _, below := range c.Commands() {
-			walk(below)
-		}
-		if c.HasSubCommands() && c.Name() != "dev" || !c.Runnable() || c.Hidden || c.Annotations[annotationUnbuilt] != "" {
-			return
-		}
-		if c.Example == "" {
-			t.Errorf("%s --help has no Example", c.CommandPath())
-		}
-		for line := range strings.Lines(c.Example) {
-			if !strings.HasPrefix(line, "  ") {
-				t.Errorf("%s: the example %q is not indented by two blanks", c.CommandPath(), line)
-			}
-		}
-		if !strings.Contains(c.Example, c.CommandPath()+" ") && !strings.HasSuffix(c.Example, c.CommandPath()) && !strings.Contains(c.Example, c.CommandPath()+"\n") {
-			t.Errorf("%s: its example is of something else:\n%s", c.CommandPath(), c.Example)
-		}
-	}
-	walk(newRoot(World{Getenv: func(string) string { return "" }}))
-}
-
-// Every flag that an example shows must be there: each line is parsed, not run.
-func TestExamplesAreOfFlagsThatThereAre(t *testing.T) {
-	var walk func(c *cobra.Command)
-	walk = func(c *cobra.Command) {
-		for _, below := range c.Commands() {
-			walk(below)
-		}
-		for line := range strings.Lines(c.Example) {
-			line, _, _ = strings.Cut(strings.TrimSpace(line), " #")
-			for part := range strings.SplitSeq(line, "|") {
-				words := strings.Fields(part)
-				for len(words) > 0 && strings.Contains(words[0], "=") {
-					words = words[1:]
-				}
-				if len(words) == 0 || words[0] != "muster" {
-					continue
-				}
-				root := newRoot(World{Getenv: func(string) string { return "" }})
-				found, rest, err := root.Find(words[1:])
-				if err != nil {
-					t.Errorf("%s: %v", line, err)
-					continue
-				}
-				if err := found.ParseFlags(rest); err != nil {
-					t.Errorf("%s: %v", line, err)
-				}
-			}
-		}
-	}
-	walk(newRoot(World{Getenv: func(string) string { return "" }}))
-}
-
-func TestAServersSettingsAreFlagsElseEnvironmentElseFile(t *testing.T) {
-	s := newShell(t, nil)
-	file := filepath.Join(t.TempDir(), "c.yaml")
-	if err := os.WriteFile(file, []byte("lease-ttl: 7s\nagent-grace: 8s\nname: from-file\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	s.env["MUSTER_COORDINATOR_AGENT_GRACE"] = "9s"
-	out := s.ok("coordinator", "--name", "from-flag", "--config-file", file, "--print-config")
-	for _, want := range []string{"lease-ttl 7s file " + file, "agent-grace 9s environment MUSTER_COORDINATOR_AGENT_GRACE", "name from-flag flag", "listen :7700 default"} {
-		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
-			t.Errorf("--print-config lacks %q:\n%s", want, out)
-		}
-	}
-	s.env = map[string]string{"MUSTER_AGENT_TOKEN": "muster:v1:secret"}
-	if out := s.ok("agent", "--print-config"); strings.Contains(out, "muster:v1") {
-		t.Errorf("--print-config shows the token:\n%s", out)
-	}
-	s.env = map[string]string{"MUSTER_AGENT_TOKN": "x"}
-	if a := s.run("agent"); a.status != 2 || !strings.Contains(a.stderr, "MUSTER_AGENT_TOKN") {
-		t.Errorf("a misspelt variable: %+v", a)
 	}
 }
 

@@ -98,8 +98,8 @@ func configCommand(o *options) *cobra.Command {
 	}
 	export.Flags().StringVar(&role, "role", "", "viewer, editor or admin: write a new certificate of this role, valid for a year (default: the context's own)")
 	for _, c := range []*cobra.Command{view, contexts, use, export} {
-		c.Flags().StringVar(&o.config, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
-		c.Flags().StringVar(&o.context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
+		c.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
+		c.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
 	}
 	return parent("config", "Show and change which cluster is meant", view, contexts, use, export)
 }

@@ -2,9 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 )
@@ -25,8 +23,8 @@ const callLimit = 30 * time.Second
 type options struct {
 	world World
 
-	config, context string
-	namespace       string
+	config    cli.ConfigFlags
+	namespace string
 	// namespaceGiven is whether -n was, once connected.
 	namespaceGiven bool
 	allNamespaces  bool
@@ -37,24 +35,9 @@ type options struct {
 
 // connectFlags adds the flags that say which cluster is meant.
 func (o *options) connectFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
-	cmd.Flags().StringVar(&o.context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
+	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
+	cmd.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
 	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "give up after this time; 0: no limit beyond that of a single call")
-}
-
-// givenFlags adds those flags where a cluster is only meant when one of them is there.
-func (o *options) givenFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config, "config", "", "measure the coordinator of this client config file; without this and --context one is started")
-	cmd.Flags().StringVar(&o.context, "context", "", "measure the coordinator of this context of --config (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
-}
-
-// given is the context that those flags mean; nil without them, whatever the environment says.
-func (o *options) given() (*clientconfig.Context, error) {
-	if o.config == "" && o.context == "" {
-		return nil, nil
-	}
-	target, err := o.target()
-	return &target, err
 }
 
 func (o *options) namespaceFlag(cmd *cobra.Command) {
@@ -112,49 +95,6 @@ type client struct {
 
 func (c *client) Close() { _ = c.conn.Close() } // nothing to do about a connection that does not close
 
-// configPath is the file that is meant, and whether somebody named it.
-func (o *options) configPath() (path string, named bool) {
-	if o.config != "" {
-		return o.config, true
-	}
-	if p := o.world.Getenv("MUSTER_CONFIG"); p != "" {
-		return p, true
-	}
-	return defaultConfig(o.world.Getenv), false
-}
-
-// contextName is the context that is meant; empty: the file's own choice.
-func (o *options) contextName() string {
-	if o.context != "" {
-		return o.context
-	}
-	return o.world.Getenv("MUSTER_CONTEXT")
-}
-
-// errNoCluster is the advice for someone who has no cluster yet.
-var errNoCluster = errors.New(`no cluster: start one with "muster dev", or pass --context`)
-
-// target is the context that is meant.
-func (o *options) target() (clientconfig.Context, error) {
-	path, named := o.configPath()
-	conf, err := clientconfig.Load(path)
-	switch {
-	case errors.Is(err, fs.ErrNotExist) && !named:
-		return clientconfig.Context{}, errNoCluster
-	case errors.Is(err, fs.ErrNotExist):
-		return clientconfig.Context{}, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
-	case err != nil:
-		return clientconfig.Context{}, err
-	case len(conf.Contexts) == 0 && o.contextName() == "":
-		return clientconfig.Context{}, errNoCluster
-	}
-	target, err := conf.Context(o.contextName())
-	if err != nil {
-		return target, fmt.Errorf("%s: %w", path, err)
-	}
-	return target, nil
-}
-
 // connect prepares a client; nothing is sent yet.
 func (o *options) connect() (*client, error) {
 	target, err := o.target()
@@ -208,16 +148,6 @@ func (o *options) with(ctx context.Context, f func(context.Context, *client) err
 	return f(ctx, c)
 }
 
-// serverError is a failed call, with the server it went to.
-type serverError struct {
-	target clientconfig.Context
-	err    error
-}
-
-func (e *serverError) Error() string              { return status.Convert(e.err).Message() }
-func (e *serverError) Unwrap() error              { return e.err }
-func (e *serverError) GRPCStatus() *status.Status { return status.Convert(e.err) }
-
 func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may take long; the agent ends one that stalls
@@ -226,7 +156,7 @@ func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
 			defer cancel()
 		}
 		if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
-			return &serverError{target, err}
+			return &cli.ServerError{Target: target, Err: err}
 		}
 		return nil
 	}
@@ -236,7 +166,7 @@ func streams(target clientconfig.Context) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {
-			return nil, &serverError{target, err}
+			return nil, &cli.ServerError{Target: target, Err: err}
 		}
 		return &namedStream{s, target}, nil
 	}
@@ -253,7 +183,7 @@ func (s *namedStream) RecvMsg(m any) error {
 	if _, ok := status.FromError(err); err == nil || !ok {
 		return err
 	}
-	return &serverError{s.target, err}
+	return &cli.ServerError{Target: s.target, Err: err}
 }
 
 // isCode tells whether err is a status of that code.

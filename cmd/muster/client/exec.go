@@ -20,11 +20,6 @@ import (
 // exitCannotStart is the exit status of a command that was found, or not, but can not be run.
 const exitCannotStart = 126
 
-// exitCode ends muster with a status of somebody else's.
-type exitCode int
-
-func (e exitCode) Error() string { return fmt.Sprintf("command ended with exit code %d", int(e)) }
-
 func execCommand(o *options) *cobra.Command {
 	start := &musterv1.ExecStart{}
 	cmd := &cobra.Command{

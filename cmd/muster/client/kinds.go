@@ -150,7 +150,7 @@ func kindOf(word string) (*kind, error) {
 		}
 	}
 	if plural, ok := unbuiltKinds[name]; ok {
-		return nil, &unbuiltError{plural, true}
+		return nil, notBuilt("type " + plural)
 	}
 	var names []string
 	for _, k := range kinds {

@@ -9,13 +9,14 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
 func TestMain(m *testing.M) {
 	time.Local = time.UTC // what is compared with files does not depend on where it runs
 	testscript.Main(m, map[string]func(){
-		"muster": func() { os.Exit(Main(context.Background(), os.Args[1:], Process())) },
+		"muster": func() { os.Exit(Main(context.Background(), os.Args[1:], cli.ProcessEnv())) },
 	})
 }
 

@@ -193,7 +193,6 @@ var wrong = []string{
 	"status --context elsewhere",
 	"status --config nowhere.yaml",
 	"status --config gone.yaml",
-	"drill n1",
 	// Manifests.
 	"apply",
 	"apply -f missing.yaml",

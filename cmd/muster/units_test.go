@@ -1,10 +1,10 @@
-package client
+package main
 
 import (
 	"bytes"
 	"errors"
 	"os"
-	osexec "os/exec"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,13 +13,14 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/datadir"
 )
 
 const installed = "/usr/local/bin/muster"
 
 func unitPath(command string) string {
-	return filepath.Join("..", "..", "..", "deploy", "systemd", "muster-"+command+".service")
+	return filepath.Join("..", "..", "deploy", "systemd", "muster-"+command+".service")
 }
 
 // unit reads a unit's settings, by "Section.Name".
@@ -45,7 +46,7 @@ func unit(t *testing.T, command string) map[string][]string {
 // analyze runs systemd-analyze on copies of the units that start this test's program, which is there, unlike muster's.
 func analyze(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	program, err := osexec.LookPath("systemd-analyze")
+	program, err := exec.LookPath("systemd-analyze")
 	if err != nil {
 		if os.Getenv("CI") != "" {
 			t.Fatal(`systemd-analyze is missing: run "make tools-ci"`)
@@ -73,7 +74,7 @@ func analyze(t *testing.T, args ...string) (string, error) {
 			}
 		}
 	}
-	out, err := osexec.Command(program, args...).CombinedOutput()
+	out, err := exec.Command(program, args...).CombinedOutput()
 	return string(out), err
 }
 
@@ -126,11 +127,11 @@ func TestTheUnitsStartTheServersWithTheInstalledConfigFilesAndDirectories(t *tes
 func TestSystemdLeavesAWrongSettingAloneAndRestartsAServerThatPanicked(t *testing.T) {
 	const panicked = 2 // what Go's runtime ends with
 	for _, f := range configFiles {
-		s := newShell(t, nil)
+		s := newShell(t)
 		byHand := s.run(f.command)
 		s.env["NOTIFY_SOCKET"] = "/run/systemd/notify"
 		bySystemd := s.run(f.command)
-		if byHand.status != exitUsage || bySystemd.status == panicked || bySystemd.stderr != byHand.stderr {
+		if byHand.status != cli.ExitUsage || bySystemd.status == panicked || bySystemd.stderr != byHand.stderr {
 			t.Errorf("%s without settings: %+v, under systemd %+v", f.command, byHand, bySystemd)
 		}
 		u := unit(t, f.command)
@@ -141,7 +142,7 @@ func TestSystemdLeavesAWrongSettingAloneAndRestartsAServerThatPanicked(t *testin
 }
 
 func TestADamagedStoreIsReportedOnceAndNotStartedAgain(t *testing.T) {
-	s, dir := newShell(t, nil), t.TempDir()
+	s, dir := newShell(t), t.TempDir()
 	mark, err := datadir.Lock(dir, datadir.Coordinator, "")
 	if err == nil {
 		err = mark.Close()
@@ -152,7 +153,7 @@ func TestADamagedStoreIsReportedOnceAndNotStartedAgain(t *testing.T) {
 	}
 	s.env["NOTIFY_SOCKET"] = filepath.Join(dir, "none")
 	a := s.run("coordinator", "--data-dir", dir, "--listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0")
-	if a.status != exitConfig || strings.Count(a.stderr, "\n") != 1 || !strings.Contains(a.stderr, dir) || !strings.Contains(a.stderr, "muster snapshot restore") {
+	if a.status != cli.ExitConfig || strings.Count(a.stderr, "\n") != 1 || !strings.Contains(a.stderr, dir) || !strings.Contains(a.stderr, "muster snapshot restore") {
 		t.Errorf("exit %d: %s", a.status, a.stderr)
 	}
 }

@@ -1,4 +1,4 @@
-package client
+package tuning
 
 import (
 	"bytes"
@@ -11,15 +11,17 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 // serverGC is how much the heap of an agent or coordinator may grow between collections, in percent: a calm one leaves little
 // garbage, so that it collects seldom, and what it keeps of its probes and pods costs half as much besides itself, not as much again.
 const serverGC = 50
 
-// sparing has this process hold less memory for a little more processor time, unless GOGC says otherwise.
-func sparing(w World) {
-	if w.Getenv("GOGC") == "" {
+// ReduceGCPercent has this process hold less memory for a little more processor time, unless GOGC says otherwise.
+func ReduceGCPercent(env cli.Env) {
+	if env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(serverGC)
 	}
 }
@@ -34,9 +36,9 @@ const (
 	hugeFrom = 16 << 20
 )
 
-// heap is a coordinator's: coordinator.Config has it.
-type heap struct {
-	world World
+// Heap is a coordinator's: coordinator.Config has it.
+type Heap struct {
+	Env cli.Env
 
 	mu sync.Mutex
 	// huge is where huge pages were asked for: no object, for what is there belongs to the heap.
@@ -45,8 +47,8 @@ type heap struct {
 
 // Read implements coordinator.Heap. It has the heap that will be needed made of huge pages. Go leaves that to the system, and most give
 // them only to who asks; with pages of 4 KiB, a third of the time that a large store takes is spent on getting them.
-func (h *heap) Read(store int64) {
-	if h.world.Getenv("GOGC") == "" {
+func (h *Heap) Read(store int64) {
+	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(beginningGC)
 	}
 	if store < hugeFrom || debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugeWhenAsked() {
@@ -80,12 +82,12 @@ func hugeWhenAsked() bool {
 }
 
 // Calm implements coordinator.Heap. What the heap gives back from here on is not to be made into huge pages again.
-func (h *heap) Calm() {
+func (h *Heap) Calm() {
 	h.mu.Lock()
 	if h.size > 0 {
 		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.huge, h.size, unix.MADV_NOHUGEPAGE) // it goes on as well with them
 		h.size = 0
 	}
 	h.mu.Unlock()
-	sparing(h.world)
+	ReduceGCPercent(h.Env)
 }

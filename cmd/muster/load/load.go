@@ -1,4 +1,4 @@
-package client
+package load
 
 import (
 	"context"
@@ -10,27 +10,34 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/server"
+	"github.com/musterhq/muster/cmd/muster/tuning"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/loadtest"
 )
 
-func loadtestCommand(o *options) *cobra.Command {
-	c := parent("loadtest", "Measure how much muster does on this machine, and what it costs",
+// Command returns "muster loadtest".
+func Command(env cli.Env) *cobra.Command {
+	o := &options{env: env}
+	c := cli.Parent("loadtest", "Measure how much muster does on this machine, and what it costs",
 		loadtestProbesCommand(o), loadtestIngestCommand(o), loadtestFleetCommand(o), loadtestTargetCommand(o),
-		loadtestPart(o.world, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			sparing(o.world) // as an agent is
-			calm(o.world)    // as an agent's threads are
+		loadtestPart(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			tuning.ReduceGCPercent(o.env) // as an agent is
+			tuning.RaiseTimerSlack(o.env) // as an agent's threads are
 			return loadtest.Engine(ctx, in, out)
 		}),
-		loadtestPart(o.world, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			return loadtest.CoordinatorPart(ctx, in, out, &heap{world: o.world}) // as a coordinator is
-		}), loadtestPart(o.world, "agents", loadtest.Fleet))
-	c.AddCommand(loadtestFailoverCommand(o), loadtestMachines(o), loadtestHost(), loadtestWriter(o.world))
+		loadtestPart(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			return loadtest.CoordinatorPart(ctx, in, out, &tuning.Heap{Env: o.env}) // as a coordinator is
+		}), loadtestPart(o.env, "agents", loadtest.Fleet))
+	c.AddCommand(loadtestFailoverCommand(o), loadtestMachines(o), loadtestHost(), loadtestWriter(o.env))
 	return c
 }
 
@@ -71,7 +78,7 @@ func loadtestProbesCommand(o *options) *cobra.Command {
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number lays the probes at other moments of their period")
 	page.flag(cmd, "plots")
 	f.StringVar(&cfg.Profile, "profile", "", "write a CPU profile of the last run's engine to this file, for go tool pprof")
-	o.outputFlag(cmd, "table", "json")
+	o.outputFlag(cmd)
 	return cmd
 }
 
@@ -82,7 +89,7 @@ func targetAddress(text string) (netip.AddrPort, error) {
 	}
 	at, err := netip.ParseAddrPort(strings.Replace(text, "localhost:", "127.0.0.1:", 1))
 	if err != nil {
-		return at, usagef("--address %q: want an IP address with a port, such as 127.0.0.1:8080", text)
+		return at, cli.Usagef("--address %q: want an IP address with a port, such as 127.0.0.1:8080", text)
 	}
 	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), nil
 }
@@ -96,13 +103,13 @@ func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, add
 		return err
 	}
 	cfg.EngineArgv, cfg.TargetArgv = []string{program, "loadtest", "engine"}, []string{program, "loadtest", "target"}
-	cfg.Supervisor = []string{program, supervisorCommand().Use}
+	cfg.Supervisor = []string{program, server.SupervisorCommand().Use}
 	test, err := loadtest.New(cfg)
 	switch {
 	case errors.Is(err, loadtest.ErrUnsupported):
 		return fmt.Errorf("loadtest probes --kind %s: %w: run it as root", cfg.Kind, err)
 	case err != nil:
-		return &usageError{err}
+		return cli.Usage(err)
 	}
 	if err := page.check(); err != nil {
 		return err
@@ -112,7 +119,7 @@ func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, add
 			return fmt.Errorf("write the profile: %w", err)
 		}
 	}
-	line := newLiveLine(o.world.Stderr)
+	line := newLiveLine(o.env.Stderr)
 	result, err := test.Run(ctx, func(p loadtest.Progress) {
 		line.show(bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + liveText(p))
 	})
@@ -122,18 +129,6 @@ func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, add
 		return err
 	}
 	return errors.Join(err, page.show(o, result, func(w io.Writer) error { return loadtest.Report(w, result) }), ctx.Err())
-}
-
-// tested says which test an error is of. After Ctrl-C it tells it at once, as it would not be told any more: something may be left.
-func (o *options) tested(ctx context.Context, name string, err error) error {
-	if err == nil {
-		return nil
-	}
-	if err = fmt.Errorf("loadtest %s: %w", name, err); ctx.Err() != nil && !errors.Is(err, context.Canceled) {
-		fmt.Fprintln(o.world.Stderr, explain(err))
-		return errReported
-	}
-	return err
 }
 
 // bar shows how much of so many steps is done.
@@ -187,14 +182,11 @@ func (l *liveLine) clear() {
 // showResult prints a test's result.
 func showResult(o *options, r interface{ Table() [][]string }) error {
 	if o.output == "json" {
-		enc := json.NewEncoder(o.world.Stdout)
+		enc := json.NewEncoder(o.env.Stdout)
 		enc.SetIndent("", "  ")
 		return enc.Encode(r)
 	}
-	rows := r.Table()
-	widths := widthsOf(rows)
-	_, err := io.WriteString(o.world.Stdout, align(rows, widths))
-	return err
+	return printTable(o.env.Stdout, r.Table())
 }
 
 func loadtestTargetCommand(o *options) *cobra.Command {
@@ -208,24 +200,24 @@ func loadtestTargetCommand(o *options) *cobra.Command {
 			var targets []loadtest.Target
 			for i, k := range kinds {
 				if !slices.Contains(loadtest.TargetKinds, k) || slices.Contains(kinds[:i], k) {
-					return usagef("--kind %s: want each of %s once at most", k, strings.Join(loadtest.TargetKinds, ", "))
+					return cli.Usagef("--kind %s: want each of %s once at most", k, strings.Join(loadtest.TargetKinds, ", "))
 				}
 				targets = append(targets, loadtest.Target{Kind: k, Port: port, Delay: delay, Body: body})
 			}
 			switch {
 			case len(targets) == 0:
-				return usagef("--kind: want one of %s at least", strings.Join(loadtest.TargetKinds, ", "))
+				return cli.Usagef("--kind: want one of %s at least", strings.Join(loadtest.TargetKinds, ", "))
 			case port < 0 || port > 65535:
-				return usagef("--port %d: must be 0 to 65535", port)
+				return cli.Usagef("--port %d: must be 0 to 65535", port)
 			case port != 0 && len(targets) > 1:
-				return usagef("--port is for one kind: pass --kind too")
+				return cli.Usagef("--port is for one kind: pass --kind too")
 			case delay < 0 || delay > loadtest.MaxDelay:
-				return usagef("--delay %v: must be 0 to %v", delay, loadtest.MaxDelay)
+				return cli.Usagef("--delay %v: must be 0 to %v", delay, loadtest.MaxDelay)
 			case body < 0 || body > loadtest.MaxBody:
-				return usagef("--body %d: must be 0 to %d", body, loadtest.MaxBody)
+				return cli.Usagef("--body %d: must be 0 to %d", body, loadtest.MaxBody)
 			}
 			if driven {
-				return loadtest.Driven(cmd.Context(), targets, o.world.Stdin, o.world.Stdout)
+				return loadtest.Driven(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
 			}
 			return loadtest.Serve(cmd.Context(), targets, func(all []*loadtest.Listening) error { return showPorts(o, all) })
 		},
@@ -236,7 +228,7 @@ func loadtestTargetCommand(o *options) *cobra.Command {
 	f.IntVar(&body, "body", body, fmt.Sprintf("how many bytes http, https, slow and failing answer, 0 to %d", loadtest.MaxBody))
 	f.DurationVar(&delay, "delay", delay, "after how long slow targets answer, 0 to 1m")
 	f.BoolVar(&driven, "driven", false, "end with stdin, and answer each line of it with the connections so far")
-	o.outputFlag(cmd, "table", "json")
+	o.outputFlag(cmd)
 	return cmd
 }
 
@@ -248,18 +240,17 @@ func showPorts(o *options, all []*loadtest.Listening) error {
 		rows = append(rows, []string{l.Kind, fmt.Sprintf("127.0.0.1:%d", l.Port)})
 	}
 	if o.output == "json" {
-		return json.NewEncoder(o.world.Stdout).Encode(ports)
+		return json.NewEncoder(o.env.Stdout).Encode(ports)
 	}
-	_, err := io.WriteString(o.world.Stdout, align(rows, widthsOf(rows)))
-	return err
+	return printTable(o.env.Stdout, rows)
 }
 
 // loadtestPart is a process of a load test. People never call it: its error is told as it is, for the test's own process to hand on.
-func loadtestPart(w World, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
+func loadtestPart(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := run(cmd.Context(), w.Stdin, w.Stdout); err != nil {
+			if err := run(cmd.Context(), env.Stdin, env.Stdout); err != nil {
 				return errors.New(err.Error())
 			}
 			return nil
@@ -292,12 +283,12 @@ func loadtestIngestCommand(o *options) *cobra.Command {
 			}
 			test, err := loadtest.NewIngest(cfg)
 			if err != nil {
-				return &usageError{err}
+				return cli.Usage(err)
 			}
 			if err := page.check(); err != nil {
 				return err
 			}
-			line := newLiveLine(o.world.Stderr)
+			line := newLiveLine(o.env.Stderr)
 			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestText(&cfg, p)) })
 			line.clear()
 			err = o.tested(cmd.Context(), "ingest", err)
@@ -319,7 +310,7 @@ func loadtestIngestCommand(o *options) *cobra.Command {
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number lays the probes at other moments of their period")
 	page.flag(cmd, "plots")
 	o.givenFlags(cmd)
-	o.outputFlag(cmd, "table", "json")
+	o.outputFlag(cmd)
 	return cmd
 }
 
@@ -357,16 +348,16 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 				return err
 			}
 			if cfg.Given != nil && cmd.Flags().Changed("lease-ttl") {
-				return usagef("--lease-ttl: a given coordinator has its own")
+				return cli.Usagef("--lease-ttl: a given coordinator has its own")
 			}
 			test, err := loadtest.NewFleet(cfg)
 			if err != nil {
-				return &usageError{err}
+				return cli.Usage(err)
 			}
 			if err := page.check(); err != nil {
 				return err
 			}
-			line := newLiveLine(o.world.Stderr)
+			line := newLiveLine(o.env.Stderr)
 			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestText(&cfg, p)) })
 			line.clear()
 			err = o.tested(cmd.Context(), "fleet", err)
@@ -393,7 +384,7 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 	f.DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
 	page.flag(cmd, "plots")
 	o.givenFlags(cmd)
-	o.outputFlag(cmd, "table", "json")
+	o.outputFlag(cmd)
 	return cmd
 }
 
@@ -412,4 +403,49 @@ func ingestText(cfg *loadtest.IngestConfig, p loadtest.IngestProgress) string {
 		text += fmt.Sprintf("  coordinator cpu %.0f%%  %d MiB", 100*s.CPU/s.Seconds, s.RSS>>20)
 	}
 	return text
+}
+
+// options are the flags that the load tests share.
+type options struct {
+	env    cli.Env
+	config cli.ConfigFlags
+	output string
+}
+
+func (o *options) outputFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: table|json")
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		if o.output != "" && o.output != "table" && o.output != "json" {
+			return cli.Usagef("-o %s: unknown format; want table or json", o.output)
+		}
+		return nil
+	}
+}
+
+func (o *options) givenFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.config.File, "config", "", "measure the running coordinator of this client config instead of starting one")
+	cmd.Flags().StringVar(&o.config.Context, "context", "", "measure the running coordinator of this context instead of starting one")
+}
+
+func (o *options) given() (*clientconfig.Context, error) {
+	if o.config == (cli.ConfigFlags{}) {
+		return nil, nil
+	}
+	target, err := o.config.Target(o.env)
+	return &target, err
+}
+
+func (o *options) tested(ctx context.Context, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return cli.ReportIfInterrupted(ctx, o.env.Stderr, fmt.Errorf("loadtest %s: %w", name, err))
+}
+
+func printTable(out io.Writer, rows [][]string) error {
+	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
+	for _, row := range rows {
+		fmt.Fprintln(w, strings.Join(row, "\t"))
+	}
+	return w.Flush()
 }

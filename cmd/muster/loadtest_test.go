@@ -1,10 +1,14 @@
-package client
+package main
 
 import (
 	"bytes"
 	"context"
 	"errors"
 	"testing"
+
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 func TestWhatALoadTestLeavesBehindIsToldAlsoAfterCtrlC(t *testing.T) {
@@ -18,13 +22,14 @@ func TestWhatALoadTestLeavesBehindIsToldAlsoAfterCtrlC(t *testing.T) {
 	}{
 		"all went well":          {t.Context(), nil, nil, ""},
 		"it failed by itself":    {t.Context(), left, left, ""}, // whoever called it tells
-		"ended, and things left": {ended, left, errReported, "loadtest fleet: 12 nodes are left\n"},
+		"ended, and things left": {ended, left, cli.ErrReported, "12 nodes are left\n"},
 		"ended":                  {ended, context.Canceled, context.Canceled, ""},
 	} {
 		var stderr bytes.Buffer
-		o := &options{world: World{Stderr: &stderr}}
-		if err := o.tested(c.ctx, "fleet", c.err); !errors.Is(err, c.after) || stderr.String() != c.told {
+		if err := cli.ReportIfInterrupted(c.ctx, &stderr, c.err); !errors.Is(err, c.after) || stderr.String() != c.told {
 			t.Errorf("%s: %v, and %q is told", name, err, stderr.String())
 		}
 	}
 }
+
+func TestLoadtestScript(t *testing.T) { testscript.Run(t, testscript.Params{Dir: "testdata"}) }

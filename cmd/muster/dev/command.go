@@ -1,4 +1,4 @@
-package client
+package dev
 
 import (
 	"context"
@@ -7,41 +7,28 @@ import (
 	"path/filepath"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 
-	"github.com/musterhq/muster/agent/guard"
-	"github.com/musterhq/muster/cmd/muster/dev"
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client"
+	"github.com/musterhq/muster/cmd/muster/server"
 )
 
-func serverCommands(w World) []*cobra.Command {
-	return []*cobra.Command{devCommand(w), coordinatorCommand(w), agentCommand(w)}
-}
-
-// supervisorCommand is the tiny binary's code in this one, for builds that do not carry the tiny binary. People never
-// call it.
-func supervisorCommand() *cobra.Command {
-	self := []string{"muster", "pod-supervisor"}
-	return &cobra.Command{
-		Use: "pod-supervisor", Hidden: true, DisableFlagParsing: true,
-		Run: func(_ *cobra.Command, args []string) {
-			os.Exit(guard.RunSupervisorBinary(self, args))
-		},
-	}
-}
-
-// devDir is where "muster dev" keeps its data.
-func devDir(w World) string {
-	if state := w.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
+// defaultDir is where "muster dev" keeps its data.
+func defaultDir(env cli.Env) string {
+	if state := env.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
 		return filepath.Join(state, "muster", "dev")
 	}
-	if home := w.Getenv("HOME"); home != "" {
+	if home := env.Getenv("HOME"); home != "" {
 		return filepath.Join(home, ".local", "state", "muster", "dev")
 	}
 	return ""
 }
 
-func devCommand(w World) *cobra.Command {
-	cfg := dev.Config{Dir: devDir(w), Nodes: 3}
-	var images imageFlags
+// Command returns "muster dev".
+func Command(env cli.Env) *cobra.Command {
+	cfg := Config{Dir: defaultDir(env), Nodes: 3}
+	var images server.ImageFlags
 	noContext, ports, serviceCIDR := false, "default", ""
 	cmd := &cobra.Command{
 		Use:     "dev",
@@ -50,50 +37,50 @@ func devCommand(w World) *cobra.Command {
 		Long: "Run one coordinator and some agents (node-1, node-2, …) on loopback, each as its own process. Says \"muster is ready\"\n" +
 			"on stdout once all nodes are Ready. Ctrl-C or SIGTERM stops everything, pods included. Nothing is restarted:\n" +
 			"killing a part (muster dev kill NODE) is how to see a failover.",
-		Args: unknownCommand,
+		Args: cli.UnknownCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cfg.Dir == "" {
-				return usagef("--data-dir is required where there is no HOME")
+				return cli.Usagef("--data-dir is required where there is no HOME")
 			}
 			switch ports {
 			case "default", "free":
 				cfg.FreePorts = ports == "free"
 			default:
-				return usagef("--ports %s: want default or free", ports)
+				return cli.Usagef("--ports %s: want default or free", ports)
 			}
-			if err := images.check(); err != nil {
+			if err := images.Check(); err != nil {
 				return err
 			}
-			cfg.AgentFlags = images.args()
-			if cidr, err := parseServiceCIDR(serviceCIDR); err != nil {
+			cfg.AgentFlags = images.Args()
+			if cidr, err := server.ParseServiceCIDR(serviceCIDR); err != nil {
 				return err
 			} else if cidr.IsValid() {
 				cfg.CoordinatorFlags = []string{"--service-cidr", serviceCIDR}
 			}
 			if !noContext {
-				cfg.ContextFile = defaultConfig(w.Getenv)
+				cfg.ContextFile = env.DefaultConfigPath()
 			}
 			var err error
 			if cfg.Program, err = os.Executable(); err != nil {
 				return err
 			}
-			cfg.Colour = w.Getenv("NO_COLOR") == "" && isTerminal(w.Stderr)
+			stderr, ok := env.Stderr.(*os.File)
+			cfg.Colour = env.Getenv("NO_COLOR") == "" && ok && term.IsTerminal(int(stderr.Fd()))
 			apply := func(ctx context.Context, config string, files []string) error {
-				o := &options{world: w, config: config}
-				return runApply(ctx, o, applyFlags{files: files, dryRun: "none"})
+				return client.Apply(ctx, env, config, files)
 			}
-			d, err := dev.New(cfg, apply, w.Stdout, w.Stderr)
+			d, err := New(cfg, apply, env.Stdout, env.Stderr)
 			if err != nil {
-				return &usageError{err}
+				return cli.Usage(err)
 			}
 			return d.Run(cmd.Context())
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("how many agents, 1 to %d", dev.MaxNodes))
+	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("how many agents, 1 to %d", MaxNodes))
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
-	images.add(f)
-	serviceCIDRFlag(f, &serviceCIDR)
+	images.Add(f)
+	server.ServiceCIDRFlag(f, &serviceCIDR)
 	f.BoolVar(&noContext, "no-context", false, "leave the user's client config alone")
 	f.StringVar(&ports, "ports", ports, "default: 7700 to 7702 where they are free; free: any free ones")
 	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "the cluster's directory")
@@ -102,15 +89,15 @@ func devCommand(w World) *cobra.Command {
 		Use: "kill NODE", Short: "End a node as a machine that loses its power: agent, guard, supervisors and containers", Args: cobra.ExactArgs(1),
 		Example: "  muster dev kill node-2\n  muster get pods -w        # see them move",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			n, err := dev.Kill(cmd.Context(), cfg.Dir, args[0])
+			n, err := Kill(cmd.Context(), cfg.Dir, args[0])
 			if err != nil {
 				return err
 			}
 			if n == 0 {
-				fmt.Fprintf(w.Stderr, "nothing of %s was running\n", args[0])
+				fmt.Fprintf(env.Stderr, "nothing of %s was running\n", args[0])
 				return nil
 			}
-			fmt.Fprintf(w.Stdout, "%s killed: %d processes\n", args[0], n)
+			fmt.Fprintf(env.Stdout, "%s killed: %d processes\n", args[0], n)
 			return nil
 		},
 	}
@@ -119,25 +106,15 @@ func devCommand(w World) *cobra.Command {
 		Example: "  muster dev cleanup --data-dir ~/.local/state/muster/dev",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("data-dir") {
-				return usagef("--data-dir is required, since everything in it is deleted")
+				return cli.Usagef("--data-dir is required, since everything in it is deleted")
 			}
-			n, err := dev.Cleanup(cmd.Context(), cfg.Dir, defaultConfig(w.Getenv))
+			n, err := Cleanup(cmd.Context(), cfg.Dir, env.DefaultConfigPath())
 			if err == nil {
-				fmt.Fprintf(w.Stdout, "%s is gone, and %d processes\n", cfg.Dir, n)
+				fmt.Fprintf(env.Stdout, "%s is gone, and %d processes\n", cfg.Dir, n)
 			}
 			return err
 		},
 	}
 	cmd.AddCommand(kill, cleanup)
 	return cmd
-}
-
-// isTerminal tells whether the writer is one.
-func isTerminal(w any) bool {
-	f, ok := w.(*os.File)
-	if !ok {
-		return false
-	}
-	fi, err := f.Stat()
-	return err == nil && fi.Mode()&os.ModeCharDevice != 0 && f.Name() != os.DevNull
 }

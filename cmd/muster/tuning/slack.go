@@ -1,4 +1,4 @@
-package client
+package tuning
 
 import (
 	"strconv"
@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 const (
@@ -21,18 +22,18 @@ const (
 // calm gives every thread of this process a coarse timer slack, and returns the one that the process was started with.
 // Threads inherit it, so the program is started anew with it: its process id stays. Where that can not be, all stays as it
 // was, and 0 is returned.
-func calm(w World) time.Duration {
-	if given, err := strconv.Atoi(w.Getenv(envSlack)); err == nil && given > 0 {
+func RaiseTimerSlack(env cli.Env) time.Duration {
+	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
 	}
-	if w.Exec == nil {
+	if env.Exec == nil {
 		return 0
 	}
 	own, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	if err != nil || time.Duration(own) >= agentSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(agentSlack), 0, 0, 0) != nil {
 		return 0
 	}
-	_ = w.Exec(append(w.Environ(), envSlack+"="+strconv.Itoa(own))) // returns only when it fails
+	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(own))) // returns only when it fails
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own), 0, 0, 0)
 	return 0
 }

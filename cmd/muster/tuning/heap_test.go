@@ -1,4 +1,4 @@
-package client
+package tuning
 
 import (
 	"bufio"
@@ -8,6 +8,8 @@ import (
 	"runtime/debug"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
 // vmFlags are those of the mapping that has the address, as /proc/self/smaps says.
@@ -47,7 +49,7 @@ func resident(t *testing.T) int64 {
 
 func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
-	h := &heap{world: World{Getenv: func(string) string { return "" }}}
+	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
 	h.Read(hugeFrom - 1)
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)

@@ -1,4 +1,4 @@
-package client
+package load
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/dev"
 	"github.com/musterhq/muster/internal/hosts"
 	"github.com/musterhq/muster/loadtest"
@@ -46,7 +47,7 @@ func loadtestFailoverCommand(o *options) *cobra.Command {
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "how nodes are lost: "+strings.Join(loadtest.Losses, ", ")+"; default: all, but cut as root only")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number loses other nodes at other moments")
 	page.flag(cmd, "plots and every move")
-	o.outputFlag(cmd, "table", "json")
+	o.outputFlag(cmd)
 	return cmd
 }
 
@@ -59,12 +60,12 @@ func runLoadtestFailover(ctx context.Context, o *options, cfg loadtest.FailoverC
 	cfg.Discard = dev.Discard
 	test, err := loadtest.NewFailover(cfg)
 	if err != nil {
-		return &usageError{err}
+		return cli.Usage(err)
 	}
 	if err := page.check(); err != nil {
 		return err
 	}
-	line := newLiveLine(o.world.Stderr)
+	line := newLiveLine(o.env.Stderr)
 	result, err := test.Run(ctx, func(p loadtest.FailoverProgress) {
 		if p.Round == 0 {
 			line.show(p.Doing)
@@ -79,7 +80,7 @@ func runLoadtestFailover(ctx context.Context, o *options, cfg loadtest.FailoverC
 	}
 	err = errors.Join(err, page.show(o, result, func(w io.Writer) error { return loadtest.FailoverReport(w, result) }), ctx.Err())
 	if o.output != "json" {
-		_, told := io.WriteString(o.world.Stdout, result.About())
+		_, told := io.WriteString(o.env.Stdout, result.About())
 		err = errors.Join(err, told)
 	}
 	if result.Doubled > 0 {
@@ -90,7 +91,7 @@ func runLoadtestFailover(ctx context.Context, o *options, cfg loadtest.FailoverC
 
 // loadtestMachines is the process that has a failover test's cluster. People never call it.
 func loadtestMachines(o *options) *cobra.Command {
-	return loadtestPart(o.world, "machines", func(ctx context.Context, in io.Reader, out io.Writer) error {
+	return loadtestPart(o.env, "machines", func(ctx context.Context, in io.Reader, out io.Writer) error {
 		program, err := os.Executable()
 		if err != nil {
 			return err
@@ -111,7 +112,7 @@ func loadtestHost() *cobra.Command {
 		Use: "host NAME", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if status := hosts.First(args[0]); status != 0 {
-				return exitCode(status)
+				return cli.ExitCode(status)
 			}
 			return nil
 		},
@@ -119,11 +120,11 @@ func loadtestHost() *cobra.Command {
 }
 
 // loadtestWriter is what its pods run. People never call it.
-func loadtestWriter(w World) *cobra.Command {
+func loadtestWriter(env cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "writer DIR", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return loadtest.Write(cmd.Context(), args[0], w.Getenv("MUSTER_POD_UID"), w.Getenv("MUSTER_EPOCH"))
+			return loadtest.Write(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
 		},
 	}
 }

@@ -1,7 +1,8 @@
-package client
+package main
 
 import (
 	"bytes"
+	"flag"
 	"maps"
 	"os"
 	"path/filepath"
@@ -12,8 +13,11 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/config"
 )
+
+var update = flag.Bool("update", false, "rewrite the config files in deploy/")
 
 // A configFile is one of deploy/, with what a person has to decide in it.
 type configFile struct {
@@ -41,17 +45,18 @@ var configFiles = []configFile{
 }
 
 func (f configFile) path() string {
-	return filepath.Join("..", "..", "..", "deploy", f.command+".yaml")
+	return filepath.Join("..", "..", "deploy", f.command+".yaml")
 }
 
 // settings are the flags of the command, as it declares them.
 func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 	flags := pflag.NewFlagSet(f.command, pflag.ContinueOnError)
-	if f.command == "agent" {
-		(&agentFlags{}).add(flags)
-	} else {
-		(&coordinatorFlags{}).add(flags)
-	}
+	cmd, _, _ := newRoot(cli.ProcessEnv()).Find([]string{f.command})
+	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
+		if flag.Name != "config-file" && flag.Name != "print-config" { // config.Add declares these two
+			flags.AddFlag(flag)
+		}
+	})
 	return flags, config.Add(f.command, flags)
 }
 
@@ -72,7 +77,7 @@ func TestTheConfigFilesHaveEverySettingWithItsFlagsHelp(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got, want.Bytes()) {
-			t.Errorf("%s is stale: run go test ./cmd/muster/client -run ConfigFiles -update", f.path())
+			t.Errorf("%s is stale: run go test ./cmd/muster -run ConfigFiles -update", f.path())
 		}
 	}
 }
@@ -122,8 +127,8 @@ func TestTheConfigFilesAreTakenAsTheyAreAndWithEverythingInForce(t *testing.T) {
 func TestTheServersTakeTheConfigFiles(t *testing.T) {
 	for _, f := range configFiles {
 		var out, problems bytes.Buffer
-		w := World{Stdout: &out, Stderr: &problems, Getenv: func(string) string { return "" }, Environ: func() []string { return nil }}
-		if status := Main(t.Context(), []string{f.command, "--config-file", f.path(), "--print-config"}, w); status != 0 {
+		w := cli.Env{Stdout: &out, Stderr: &problems, Getenv: func(string) string { return "" }, Environ: func() []string { return nil }}
+		if status := cli.Run(t.Context(), newRoot(w), []string{f.command, "--config-file", f.path(), "--print-config"}, w); status != 0 {
 			t.Errorf("%s: status %d: %s", f.command, status, &problems)
 		}
 		want := map[string]bool{}

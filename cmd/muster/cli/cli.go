@@ -1,0 +1,137 @@
+// Package cli is the base of all muster commands: the process environment ([Env]), the root command ([NewRoot], [Run]),
+// the choice of a cluster ([ConfigFlags]), and the conversion of errors into messages and exit statuses (errors.go).
+//
+// Commands write results to stdout and everything else to stderr. The exit status is 0 for success, 1 for a failure
+// and 2 for an invalid command line.
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/spf13/cobra"
+)
+
+// Env is the process environment of a command. Tests replace it to run commands in-process.
+type Env struct {
+	Stdin          io.Reader
+	Stdout, Stderr io.Writer
+	Getenv         func(string) string
+	Environ        func() []string
+	// Exec re-executes the program with the given environment variables. It returns only on failure. It is nil in tests.
+	Exec func(env []string) error
+}
+
+// ProcessEnv returns the environment of the current process.
+func ProcessEnv() Env {
+	return Env{Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Environ: os.Environ, Exec: reexec}
+}
+
+func reexec(env []string) error {
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	return syscall.Exec(program, os.Args, env)
+}
+
+// UnderSystemd reports whether systemd started the process as a service.
+func (e Env) UnderSystemd() bool { return e.Getenv("NOTIFY_SOCKET") != "" }
+
+// The sections of "muster --help".
+const (
+	GroupServers = "Server Commands"
+	GroupObjects = "Object Commands"
+	GroupPods    = "Troubleshooting and Debugging Commands"
+	GroupCluster = "Cluster Management Commands"
+)
+
+// InGroup assigns the commands to a section of "muster --help" and returns them.
+func InGroup(group string, commands ...*cobra.Command) []*cobra.Command {
+	for _, c := range commands {
+		c.GroupID = group
+	}
+	return commands
+}
+
+// NewRoot returns the "muster" command with the given subcommands.
+func NewRoot(commands ...*cobra.Command) *cobra.Command {
+	root := Parent("muster", "Run Kubernetes pods without Kubernetes", commands...)
+	root.Long = `muster runs Kubernetes pods without Kubernetes. An agent on each node runs and probes the pods.
+The coordinator schedules them and moves them off lost nodes.
+
+To get started, run "muster dev", then "muster apply -f FILE" in another terminal.`
+	root.SilenceErrors, root.SilenceUsage = true, true
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return Usage(err) })
+	for _, g := range []string{GroupServers, GroupObjects, GroupPods, GroupCluster} {
+		root.AddGroup(&cobra.Group{ID: g, Title: g + ":"})
+	}
+	wrapArgsErrors(root)
+	return root
+}
+
+// Run executes the command that args select, prints its error, and returns the exit status.
+func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
+	root.SetArgs(args)
+	root.SetIn(env.Stdin)
+	root.SetOut(env.Stdout)
+	root.SetErr(env.Stderr)
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
+		return 0
+	}
+	if code, ok := errors.AsType[ExitCode](err); ok {
+		return int(code)
+	}
+	switch _, usage := errors.AsType[usageError](err); {
+	case errors.Is(err, ErrReported):
+	case usage:
+		fmt.Fprintf(env.Stderr, "%v: see %q\n", err, cmd.CommandPath()+" --help")
+		if cmd.GroupID == GroupServers && env.UnderSystemd() {
+			return ExitConfig
+		}
+		return ExitUsage
+	case ctx.Err() == nil: // an error after Ctrl-C is expected and not printed
+		fmt.Fprintln(env.Stderr, Explain(err))
+	}
+	return ExitFailed
+}
+
+// wrapArgsErrors turns the argument validation errors of cmd and its subcommands into usage errors.
+func wrapArgsErrors(cmd *cobra.Command) {
+	if check := cmd.Args; check != nil {
+		cmd.Args = func(c *cobra.Command, args []string) error { return Usage(check(c, args)) }
+	}
+	for _, c := range cmd.Commands() {
+		wrapArgsErrors(c)
+	}
+}
+
+// UnknownCommand is a [cobra.PositionalArgs] that rejects any argument and suggests similar subcommands.
+func UnknownCommand(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	msg := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
+	cmd.SuggestionsMinimumDistance = 2
+	if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
+		msg += fmt.Sprintf(`: did you mean "%s"?`, strings.Join(near, `" or "`))
+	}
+	return errors.New(msg)
+}
+
+// Parent returns a command that only groups subcommands. Run by itself, it prints its help and fails with a usage error.
+func Parent(use, short string, commands ...*cobra.Command) *cobra.Command {
+	c := &cobra.Command{Use: use, Short: short, Args: UnknownCommand, RunE: func(cmd *cobra.Command, _ []string) error {
+		cmd.SetOut(cmd.ErrOrStderr())
+		return cmp.Or(cmd.Help(), Usagef("a command is missing"))
+	}}
+	c.AddCommand(commands...)
+	return c
+}

@@ -1,0 +1,58 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"github.com/musterhq/muster/internal/clientconfig"
+)
+
+// ConfigFlags are the values of --config and --context, which select a cluster.
+type ConfigFlags struct{ File, Context string }
+
+// DefaultConfigPath returns the default location of the client config, or "" if HOME is not set.
+func (e Env) DefaultConfigPath() string {
+	home := e.Getenv("HOME")
+	if home == "" {
+		return ""
+	}
+	return filepath.Join(home, ".config", "muster", "config.yaml")
+}
+
+// Path returns the path of the client config, and whether the user named it with --config or MUSTER_CONFIG.
+func (f ConfigFlags) Path(env Env) (path string, named bool) {
+	path = cmp.Or(f.File, env.Getenv("MUSTER_CONFIG"))
+	return cmp.Or(path, env.DefaultConfigPath()), path != ""
+}
+
+// ContextName returns the name of the selected context, or "" for the current context of the file.
+func (f ConfigFlags) ContextName(env Env) string {
+	return cmp.Or(f.Context, env.Getenv("MUSTER_CONTEXT"))
+}
+
+// ErrNoCluster means that the user has not configured any cluster.
+var ErrNoCluster = errors.New(`no cluster: start one with "muster dev", or pass --context`)
+
+// Target loads the client config and returns the selected context.
+func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
+	path, named := f.Path(env)
+	conf, err := clientconfig.Load(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist) && !named:
+		return clientconfig.Context{}, ErrNoCluster
+	case errors.Is(err, fs.ErrNotExist):
+		return clientconfig.Context{}, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
+	case err != nil:
+		return clientconfig.Context{}, err
+	case len(conf.Contexts) == 0 && f.ContextName(env) == "":
+		return clientconfig.Context{}, ErrNoCluster
+	}
+	target, err := conf.Context(f.ContextName(env))
+	if err != nil {
+		return target, fmt.Errorf("%s: %w", path, err)
+	}
+	return target, nil
+}

@@ -1,0 +1,42 @@
+// Package client implements the commands that use a cluster, such as apply, get and logs. They turn arguments into API
+// calls and responses into text. The rules about objects belong to the coordinator.
+package client
+
+import (
+	"context"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+)
+
+// Commands returns all client commands.
+func Commands(env cli.Env) []*cobra.Command {
+	o := &options{world: env}
+	return slices.Concat(
+		cli.InGroup(cli.GroupObjects, applyCommand(o), diffCommand(o), getCommand(o), describeCommand(o), deleteCommand(o), waitCommand(o),
+			scaleCommand(o), rolloutCommand(o), markCommand(o, labelMarks), markCommand(o, annotationMarks)),
+		cli.InGroup(cli.GroupPods, logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)),
+		cli.InGroup(cli.GroupCluster, statusCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
+			moveCommand(o), taintCommand(o), tokenCommand(o), imageCommand(o), configCommand(o), snapshotCommand(o), versionCommand(o)),
+	)
+}
+
+// Apply runs "muster apply" for the given manifest files with the given client config.
+func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
+	return runApply(ctx, &options{world: env, config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
+}
+
+func versionCommand(o *options) *cobra.Command {
+	clientOnly := false
+	cmd := &cobra.Command{
+		Use: "version", Short: "Show the versions of this client and of the coordinator", Args: cobra.NoArgs,
+		Example: "  muster version\n  muster version --client -o json",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return runVersion(cmd.Context(), o, clientOnly) },
+	}
+	cmd.Flags().BoolVar(&clientOnly, "client", false, "this client's version only")
+	o.connectFlags(cmd)
+	o.outputFlag(cmd, "json", "yaml")
+	return cmd
+}

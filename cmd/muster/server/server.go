@@ -1,0 +1,62 @@
+// Package server implements "muster coordinator" and "muster agent". It declares their flags with defaults and help texts,
+// validates them, and runs the server in the foreground. The servers themselves are the packages coordinator and agent.
+package server
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/config"
+	"github.com/musterhq/muster/internal/telemetry"
+)
+
+// serverFlags are the settings that both servers have.
+type serverFlags struct {
+	dataDir, gossipListen, httpListen, advertise, metricsAuth string
+	log                                                       telemetry.LogConfig
+}
+
+func (s *serverFlags) add(f *pflag.FlagSet, http string) {
+	f.StringVar(&s.dataDir, "data-dir", "", "this server's directory (required)")
+	f.StringVar(&s.gossipListen, "gossip-listen", ":7702", "where the gossip is, TCP and UDP, HOST:PORT; port 0: any free one")
+	f.StringVar(&s.httpListen, "http-listen", http, "where HTTPS is served (metrics, health), HOST:PORT; port 0: any free one")
+	f.StringVar(&s.metricsAuth, "metrics-auth", "required", "required: metrics and health need a client certificate; none: they are open")
+	s.log.AddFlags(f)
+}
+
+// check finds what is wrong with the settings that both servers have.
+func (s *serverFlags) check() error {
+	switch {
+	case s.dataDir == "":
+		return cli.Usagef("--data-dir is required")
+	case s.metricsAuth != "required" && s.metricsAuth != "none":
+		return cli.Usagef("--metrics-auth %s: want required or none", s.metricsAuth)
+	}
+	return cli.Usage(telemetry.CheckExport())
+}
+
+// setRun makes cmd resolve its settings from flags, environment and config file, validate the common ones, and call run.
+// With --print-config, cmd prints the settings instead. All flags of cmd must be declared first.
+func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.Context, *slog.Logger) error) {
+	settings := config.Add(cmd.Name(), cmd.Flags())
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if err := settings.Resolve(env.Environ()); err != nil {
+			return cli.Usage(err)
+		}
+		if settings.Print() {
+			return settings.Write(env.Stdout)
+		}
+		if err := s.check(); err != nil {
+			return err
+		}
+		log, err := telemetry.NewLogger(env.Stderr, s.log)
+		if err != nil {
+			return cli.Usage(err)
+		}
+		return run(cmd.Context(), log)
+	}
+}
