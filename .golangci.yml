@@ -60,7 +60,7 @@ linters:
             - "${base-path}/coordinator/workload/*.go"
             - "${base-path}/internal/spec/*.go"
             - "${base-path}/internal/probelint/*.go"
-            - "${base-path}/internal/story/*.go"
+            - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/fence/*.go"
             - "!$test"
           allow:
@@ -172,7 +172,7 @@ linters:
     rules:
       # The clock is forbidden in the pure core only.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartguard|coordinator/workload|internal/probelint|internal/spec|internal/story|internal/fence)/
+        path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartguard|coordinator/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # What is written through a file is closed with a look at the error; what was only read or spoken to is just closed.

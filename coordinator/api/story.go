@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/diagnosis"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/story"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -40,7 +40,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		}
 		return nil, invalid("container", fmt.Sprintf("pod %s has no container %q: it has %s", name, c, strings.Join(has, ", ")))
 	}
-	f := &story.Facts{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
+	f := &diagnosis.Facts{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves = movesOf(v, p.UID)
 	if p.Binding == nil {
@@ -60,7 +60,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 			f.Evidence = s.recentEvidence(rows)
 		}
 	}
-	told := story.Tell(f)
+	told := diagnosis.Tell(f)
 	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&told)}, nil
 }
 

@@ -4,29 +4,29 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/story"
+	"github.com/musterhq/muster/internal/diagnosis"
 )
 
-var storyKinds = newEnum("story kind", map[story.Kind]musterv1.StoryKind{
-	story.Healthy: musterv1.StoryKind_STORY_KIND_HEALTHY, story.Pending: musterv1.StoryKind_STORY_KIND_PENDING,
-	story.Starting: musterv1.StoryKind_STORY_KIND_STARTING, story.Liveness: musterv1.StoryKind_STORY_KIND_LIVENESS,
-	story.Startup: musterv1.StoryKind_STORY_KIND_STARTUP, story.OOMKilled: musterv1.StoryKind_STORY_KIND_OOM_KILLED,
-	story.Crashed: musterv1.StoryKind_STORY_KIND_CRASHED, story.Hook: musterv1.StoryKind_STORY_KIND_HOOK,
-	story.Stopped: musterv1.StoryKind_STORY_KIND_STOPPED, story.Moved: musterv1.StoryKind_STORY_KIND_MOVED,
-	story.Unready: musterv1.StoryKind_STORY_KIND_UNREADY, story.Node: musterv1.StoryKind_STORY_KIND_NODE,
-	story.Deleting: musterv1.StoryKind_STORY_KIND_DELETING, story.Finished: musterv1.StoryKind_STORY_KIND_FINISHED,
+var storyKinds = newEnum("story kind", map[diagnosis.Kind]musterv1.StoryKind{
+	diagnosis.Healthy: musterv1.StoryKind_STORY_KIND_HEALTHY, diagnosis.Pending: musterv1.StoryKind_STORY_KIND_PENDING,
+	diagnosis.Starting: musterv1.StoryKind_STORY_KIND_STARTING, diagnosis.Liveness: musterv1.StoryKind_STORY_KIND_LIVENESS,
+	diagnosis.Startup: musterv1.StoryKind_STORY_KIND_STARTUP, diagnosis.OOMKilled: musterv1.StoryKind_STORY_KIND_OOM_KILLED,
+	diagnosis.Crashed: musterv1.StoryKind_STORY_KIND_CRASHED, diagnosis.Hook: musterv1.StoryKind_STORY_KIND_HOOK,
+	diagnosis.Stopped: musterv1.StoryKind_STORY_KIND_STOPPED, diagnosis.Moved: musterv1.StoryKind_STORY_KIND_MOVED,
+	diagnosis.Unready: musterv1.StoryKind_STORY_KIND_UNREADY, diagnosis.Node: musterv1.StoryKind_STORY_KIND_NODE,
+	diagnosis.Deleting: musterv1.StoryKind_STORY_KIND_DELETING, diagnosis.Finished: musterv1.StoryKind_STORY_KIND_FINISHED,
 })
 
-var storySteps = newEnum("story step kind", map[story.StepKind]musterv1.StoryStepKind{
-	story.Started: musterv1.StoryStepKind_STORY_STEP_KIND_STARTED, story.Attempt: musterv1.StoryStepKind_STORY_STEP_KIND_ATTEMPT,
-	story.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, story.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
-	story.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, story.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
-	story.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, story.Standing: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
-	story.Asked: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
+var storySteps = newEnum("story step kind", map[diagnosis.StepKind]musterv1.StoryStepKind{
+	diagnosis.Started: musterv1.StoryStepKind_STORY_STEP_KIND_STARTED, diagnosis.Attempt: musterv1.StoryStepKind_STORY_STEP_KIND_ATTEMPT,
+	diagnosis.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, diagnosis.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
+	diagnosis.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
+	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.Standing: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
+	diagnosis.Asked: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
 })
 
 // DiagnosisToProto converts a story.
-func DiagnosisToProto(s *story.Story) *musterv1.PodStory {
+func DiagnosisToProto(s *diagnosis.Story) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
 		Node: s.Node, Kind: storyKinds.to[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: stamp(s.Time), Since: stamp(s.Since),
@@ -40,7 +40,7 @@ func DiagnosisToProto(s *story.Story) *musterv1.PodStory {
 		if step.Terminated != nil {
 			one.Terminated = terminatedToProto(step.Terminated)
 		}
-		if step.Duration > 0 || step.Kind == story.Phase {
+		if step.Duration > 0 || step.Kind == diagnosis.Phase {
 			one.Duration = durationpb.New(step.Duration)
 		}
 		pb.Steps = append(pb.Steps, one)

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/diagnosis"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/story"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -58,9 +58,9 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 }
 
 // storyFacts are the facts of a pod that is ready on node-1 and whose agent has answered.
-func storyFacts(e spec.ContainerHistory) *story.Facts {
+func storyFacts(e spec.ContainerHistory) *diagnosis.Facts {
 	e.Container = "main"
-	return &story.Facts{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
+	return &diagnosis.Facts{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
 		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Evidence: []spec.ContainerHistory{e}}
 }
 
@@ -131,13 +131,13 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 	held.Status.Conditions = append(held.Status.Conditions, spec.Condition{Type: spec.ConditionRestartHeld, Status: spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 
-	for name, f := range map[string]*story.Facts{
+	for name, f := range map[string]*diagnosis.Facts{
 		"held":     held,
 		"liveness": killed, "oom": oomed, "crash": crashed, "move": moved, "unready": unready,
 		"lost": lost, "pending": pending, "hook": hooked, "startup": startup, "healthy": healthy,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := story.Tell(f)
+			s := diagnosis.Tell(f)
 			var got strings.Builder
 			if err := printStory(&got, "", wire.DiagnosisToProto(&s)); err != nil {
 				t.Fatal(err)

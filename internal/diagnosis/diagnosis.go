@@ -1,6 +1,6 @@
 // Package story tells what led to where a pod stands: its last restart, unreadiness or move. It is pure: facts in, steps out. Who
 // gathers the facts is coordinator/api; who prints the steps is internal/cli.
-package story
+package diagnosis
 
 import (
 	"slices"
