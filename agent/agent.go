@@ -428,7 +428,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		g.Go(func() error { return flat.Run(ctx) })
 	}
 	g.Go(func() error { return https.Run(ctx) })
-	g.Go(func() error { return telemetry.TellSystemd(ctx, health, log) })
+	g.Go(func() error { return telemetry.NotifySystemd(ctx, health, log) })
 	g.Go(func() error { return cert.rotate(ctx, dialer.dial) })
 	return g.Wait()
 }

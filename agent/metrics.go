@@ -113,8 +113,8 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// alike tells whether two probes of pods of one name share a histogram, as those of a pod and of the one that takes its place do.
-func (s *series) alike(other *series) bool {
+// sharesHistogram tells whether two probes of pods of one name share a histogram, as those of a pod and of the one that takes its place do.
+func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
@@ -137,7 +137,7 @@ func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	}
 	m.pods[pod] = first
 	for s := first; s != nil; s = s.next {
-		if s.alike(gone) {
+		if s.sharesHistogram(gone) {
 			s.took.merge(&gone.took)
 			return
 		}
@@ -164,7 +164,7 @@ func (m *metrics) Collect(to chan<- prometheus.Metric) {
 	for pod, s := range m.pods {
 		for first := len(all); s != nil; s = s.next {
 			c := counted{pod, *s}
-			if i := slices.IndexFunc(all[first:], func(o counted) bool { return o.alike(s) }); i >= 0 {
+			if i := slices.IndexFunc(all[first:], func(o counted) bool { return o.sharesHistogram(s) }); i >= 0 {
 				all[first+i].took.merge(&s.took)
 				c.took = durations{}
 			}

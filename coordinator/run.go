@@ -222,7 +222,7 @@ func (r *run) announce() error {
 	if err := r.writeClientFiles(); err != nil {
 		return errors.Join(err, r.stopAndWait())
 	}
-	r.spawn(func(ctx context.Context) error { return telemetry.TellSystemd(ctx, &r.health, r.log) })
+	r.spawn(func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
 	if r.cfg.Heap != nil {
 		delay := reconnectTime
 		if r.cache.View().Len(store.NodeLeases) == 0 {

@@ -53,7 +53,7 @@ func (r *run) prepareStore() (err error) {
 	if r.cfg.Etcd == nil {
 		return r.dir.Room(minFreeBytes)
 	}
-	telemetry.TellSystemdWaits("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
+	telemetry.NotifySystemdWaiting("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
 	if err = r.claimExternalStore(r.starting); err != nil && r.starting.Err() != nil {
 		return errInterrupted
 	}

@@ -22,15 +22,15 @@ type Health struct {
 
 type check struct {
 	name string
-	ask  func(context.Context) error
+	run  func(context.Context) error
 }
 
 // Check adds a named check, or replaces the one of that name. ask is called with every request for readiness, together
 // with the others, and says what is wrong, in one line, or nil. It should end with its context.
-func (h *Health) Check(name string, ask func(context.Context) error) {
+func (h *Health) Check(name string, run func(context.Context) error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	c := check{name, ask}
+	c := check{name, run}
 	i := slices.IndexFunc(h.checks, func(c check) bool { return c.name == name })
 	if i >= 0 {
 		h.checks[i] = c
@@ -47,16 +47,16 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	h.mu.Lock()
 	checks := slices.Clone(h.checks)
 	h.mu.Unlock()
-	answers := make([]chan error, len(checks))
+	results := make([]chan error, len(checks))
 	for i, c := range checks {
-		answers[i] = make(chan error, 1)
-		go func() { answers[i] <- c.ask(ctx) }() // one that hangs ends when its part does
+		results[i] = make(chan error, 1)
+		go func() { results[i] <- c.run(ctx) }() // one that hangs ends when its part does
 	}
 	ok = true
 	for i, c := range checks {
 		var err error
 		select {
-		case err = <-answers[i]:
+		case err = <-results[i]:
 		case <-ctx.Done():
 			err = fmt.Errorf("no answer within %v", checkTimeout)
 		}

@@ -74,7 +74,7 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	}
 	h := &HTTPS{cfg: cfg, deps: deps}
 	mux := http.NewServeMux()
-	guarded := h.identified
+	guarded := h.requireAuth
 	if cfg.MetricsAuth == AuthNone {
 		guarded = func(next http.Handler) http.Handler { return next }
 	}
@@ -88,7 +88,7 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	if rest == nil {
 		rest = http.NotFoundHandler()
 	}
-	mux.Handle("/", h.identified(rest))
+	mux.Handle("/", h.requireAuth(rest))
 	// With HTTP/2 each connection could hold hundreds of requests, and maxConns would not limit the memory.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
@@ -131,10 +131,10 @@ func PrincipalOf(ctx context.Context) identity.Principal {
 	return p
 }
 
-// identified lets only requests through that show a client certificate of the cluster or a bearer token.
-func (h *HTTPS) identified(next http.Handler) http.Handler {
+// requireAuth lets only requests through that show a client certificate of the cluster or a bearer token.
+func (h *HTTPS) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p, err := h.identify(r)
+		p, err := h.authenticate(r)
 		if err != nil {
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			http.Error(w, err.Error(), http.StatusUnauthorized)
@@ -144,7 +144,7 @@ func (h *HTTPS) identified(next http.Handler) http.Handler {
 	})
 }
 
-func (h *HTTPS) identify(r *http.Request) (identity.Principal, error) {
+func (h *HTTPS) authenticate(r *http.Request) (identity.Principal, error) {
 	header := r.Header.Get("Authorization")
 	if header == "" {
 		p, err := identity.FromTLS(r.TLS)

@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// lineEvery is how often a LineLimiter lets a line through.
-const lineEvery = time.Second
+// lineInterval is how often a LineLimiter lets a line through.
+const lineInterval = time.Second
 
 // LineLimiter limits log lines that strangers can cause to one a second. The zero value is ready; it is safe for concurrent use.
 type LineLimiter struct {
 	mu sync.Mutex
 	// recent is set for a second after a line.
 	recent bool
-	// waiting writes the newest line that was held back since then, of so many.
-	waiting func(leftOut int)
-	held    int
+	// pending writes the newest line that was held back since then, of so many.
+	pending    func(leftOut int)
+	suppressed int
 }
 
 // Write calls write at once, or after the second in which a line was written, unless a newer line has replaced it by then.
@@ -25,29 +25,29 @@ func (l *LineLimiter) Write(write func(leftOut int)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.recent {
-		l.waiting = write
-		l.held++
+		l.pending = write
+		l.suppressed++
 		return
 	}
 	l.recent = true
 	write(0)
-	time.AfterFunc(lineEvery, l.next)
+	time.AfterFunc(lineInterval, l.next)
 }
 
 func (l *LineLimiter) next() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.waiting == nil {
+	if l.pending == nil {
 		l.recent = false
 		return
 	}
-	l.waiting(l.held - 1)
-	l.waiting, l.held = nil, 0
-	time.AfterFunc(lineEvery, l.next)
+	l.pending(l.suppressed - 1)
+	l.pending, l.suppressed = nil, 0
+	time.AfterFunc(lineInterval, l.next)
 }
 
-// repeatsEvery is how often Repeats lets the same text through.
-const repeatsEvery = time.Minute
+// repeatInterval is how often Repeats lets the same text through.
+const repeatInterval = time.Minute
 
 // Repeats limits lines that repeat themselves, such as those of attempts that fail alike, to one a minute of each text. The zero value is
 // ready; it is not safe for concurrent use.
@@ -55,7 +55,7 @@ type Repeats struct{ logged map[string]time.Time }
 
 // Due reports whether to log a line with this text now.
 func (r *Repeats) Due(text string) bool {
-	maps.DeleteFunc(r.logged, func(_ string, at time.Time) bool { return time.Since(at) >= repeatsEvery })
+	maps.DeleteFunc(r.logged, func(_ string, at time.Time) bool { return time.Since(at) >= repeatInterval })
 	if _, ok := r.logged[text]; ok {
 		return false
 	}

@@ -15,7 +15,7 @@ func TestStrangersCauseOneLineASecondAndAllAreCounted(t *testing.T) {
 		for range 1000 {
 			l.Write(write)
 		}
-		time.Sleep(lineEvery + time.Millisecond)
+		time.Sleep(lineInterval + time.Millisecond)
 		for range 10 {
 			l.Write(write)
 		}

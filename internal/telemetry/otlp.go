@@ -29,10 +29,10 @@ import (
 )
 
 const (
-	// shutdownLimit bounds what a server that stops spends on handing over what is queued.
-	shutdownLimit = 2 * time.Second
-	// quietFor is how long a collector that does not take what it is sent is not mentioned again.
-	quietFor = 5 * time.Minute
+	// shutdownTimeout bounds what a server that stops spends on handing over what is queued.
+	shutdownTimeout = 2 * time.Second
+	// warnInterval is how long a collector that does not take what it is sent is not mentioned again.
+	warnInterval = 5 * time.Minute
 	// defaultQueue and maxQueue are how many spans may wait, unless OTEL_BSP_MAX_QUEUE_SIZE says so, and at most.
 	defaultQueue, maxQueue = 2048, 65536
 )
@@ -49,10 +49,10 @@ const (
 	envQueue    = "OTEL_BSP_MAX_QUEUE_SIZE"
 )
 
-// export reads from the environment how a signal, TRACES or METRICS, is exported by OTLP: the protocol, or "" when it is
+// exportProtocol reads from the environment how a signal, TRACES or METRICS, is exported by OTLP: the protocol, or "" when it is
 // not. It is when OTEL_<signal>_EXPORTER says otlp, or says nothing and there is an endpoint. Endpoint, headers,
 // certificates, compression and timeouts are read by the exporters themselves. An error names the variable.
-func export(signal string) (protocol string, err error) {
+func exportProtocol(signal string) (protocol string, err error) {
 	if disabled, err := disabled(); disabled || err != nil {
 		return "", err
 	}
@@ -101,14 +101,14 @@ func export(signal string) (protocol string, err error) {
 // begun anything. An error names the variable.
 func CheckExport() error {
 	for _, signal := range []string{"TRACES", "METRICS"} {
-		if _, err := export(signal); err != nil {
+		if _, err := exportProtocol(signal); err != nil {
 			return err
 		}
 	}
 	if _, err := queueSize(); err != nil {
 		return err
 	}
-	_, err := identify("", "", "")
+	_, err := newResource("", "", "")
 	return err
 }
 
@@ -136,8 +136,8 @@ func queueSize() (int, error) {
 	return n, nil
 }
 
-// identify says whose the signals are: OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES have the last word.
-func identify(service, instance, version string) (*resource.Resource, error) {
+// newResource says whose the signals are: OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES have the last word.
+func newResource(service, instance, version string) (*resource.Resource, error) {
 	r, err := resource.New(context.Background(), resource.WithAttributes(
 		attribute.String("service.name", "muster-"+service),
 		attribute.String("service.instance.id", instance),
@@ -151,8 +151,8 @@ func identify(service, instance, version string) (*resource.Resource, error) {
 
 // exportedMetrics is the reader that sends metrics to a collector once a minute (OTEL_METRIC_EXPORT_INTERVAL), nil
 // where the environment asks for none.
-func exportedMetrics(log *slog.Logger) (sdk.Reader, *collector, error) {
-	protocol, err := export("METRICS")
+func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
+	protocol, err := exportProtocol("METRICS")
 	if err != nil || protocol == "" {
 		return nil, nil, err
 	}
@@ -166,7 +166,7 @@ func exportedMetrics(log *slog.Logger) (sdk.Reader, *collector, error) {
 		return nil, nil, fmt.Errorf("export of metrics by OTLP: %w", err)
 	}
 	log.Info("metrics are exported by OTLP", "protocol", protocol)
-	c := &collector{signal: "metrics", log: log}
+	c := &exportStatus{signal: "metrics", log: log}
 	return sdk.NewPeriodicReader(&metricExporter{exporter, c}), c, nil
 }
 
@@ -184,7 +184,7 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 	if text := os.Getenv("OTEL_LOGS_EXPORTER"); text != "" && text != "none" {
 		log.Warn("logs are not exported: they are on stderr", "variable", "OTEL_LOGS_EXPORTER")
 	}
-	protocol, err := export("TRACES")
+	protocol, err := exportProtocol("TRACES")
 	if err != nil || protocol == "" {
 		return t, err
 	}
@@ -192,7 +192,7 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 	if err != nil {
 		return nil, err
 	}
-	from, err := identify(service, instance, version)
+	res, err := newResource(service, instance, version)
 	if err != nil {
 		return nil, err
 	}
@@ -207,15 +207,15 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 		return nil, fmt.Errorf("export of traces by OTLP: %w", err)
 	}
 	log.Info("traces are exported by OTLP", "protocol", protocol)
-	return newTraces(from, exporter, size, m, log)
+	return newTraces(res, exporter, size, m, log)
 }
 
 // newTraces sends spans to an exporter.
-func newTraces(from *resource.Resource, exporter sdktrace.SpanExporter, size int, m *Metrics, log *slog.Logger) (*Traces, error) {
+func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int, m *Metrics, log *slog.Logger) (*Traces, error) {
 	q := &spanQueue{size: int64(size)}
-	out := &spanExporter{exporter, q, &collector{signal: "traces", log: log}}
+	out := &spanExporter{exporter, q, &exportStatus{signal: "traces", log: log}}
 	q.SpanProcessor = sdktrace.NewBatchSpanProcessor(out, sdktrace.WithMaxQueueSize(size))
-	if err := out.collector.count(m); err != nil {
+	if err := out.status.registerMetric(m); err != nil {
 		return nil, err
 	}
 	_, err := m.Meter("telemetry").Int64ObservableCounter("muster_otlp_spans_dropped",
@@ -228,7 +228,7 @@ func newTraces(from *resource.Resource, exporter sdktrace.SpanExporter, size int
 	if err != nil {
 		return nil, err
 	}
-	p := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(q), sdktrace.WithResource(from))
+	p := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(q), sdktrace.WithResource(res))
 	return &Traces{provider: p, shutdown: p.Shutdown}, nil
 }
 
@@ -240,7 +240,7 @@ func (t *Traces) Shutdown(ctx context.Context) error { return t.shutdown(ctx) }
 
 // Shutdown ends signals at the same time. It takes at most 2 s, also when a collector hangs, and logs what fails.
 func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) error }) {
-	ctx, cancel := context.WithTimeout(context.Background(), shutdownLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	done := make(chan error, len(signals))
 	for _, s := range signals {
@@ -282,8 +282,8 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 // spanExporter keeps a failed export from the SDK's own log, which knows no bound.
 type spanExporter struct {
 	sdktrace.SpanExporter
-	queue     *spanQueue
-	collector *collector
+	queue  *spanQueue
+	status *exportStatus
 }
 
 func (e *spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
@@ -292,34 +292,34 @@ func (e *spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnl
 	if err != nil {
 		e.queue.refused.Add(int64(len(spans)))
 	}
-	e.collector.answered(err)
+	e.status.record(err)
 	return nil
 }
 
 type metricExporter struct {
 	sdk.Exporter
-	collector *collector
+	status *exportStatus
 }
 
 func (e *metricExporter) Export(ctx context.Context, data *metricdata.ResourceMetrics) error {
-	e.collector.answered(e.Exporter.Export(ctx, data))
+	e.status.record(e.Exporter.Export(ctx, data))
 	return nil
 }
 
-// collector is what is known of the other end: it speaks of it once when exports begin to fail, then every five minutes,
+// exportStatus is what is known of the other end: it speaks of it once when exports begin to fail, then every five minutes,
 // and once when they work again.
-type collector struct {
+type exportStatus struct {
 	signal string
 	log    *slog.Logger
 	failed atomic.Int64
 
-	mu    sync.Mutex
-	down  bool
-	spoke time.Time
+	mu          sync.Mutex
+	down        bool
+	lastWarning time.Time
 }
 
-// count puts the failed exports among the metrics.
-func (c *collector) count(m *Metrics) error {
+// registerMetric puts the failed exports among the metrics.
+func (c *exportStatus) registerMetric(m *Metrics) error {
 	_, err := m.Meter("telemetry").Int64ObservableCounter("muster_otlp_failed_exports",
 		metric.WithDescription("Exports by OTLP that failed, retries within their time included."),
 		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
@@ -329,8 +329,8 @@ func (c *collector) count(m *Metrics) error {
 	return err
 }
 
-// answered takes how an export went.
-func (c *collector) answered(err error) {
+// record takes how an export went.
+func (c *exportStatus) record(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil {
@@ -341,18 +341,18 @@ func (c *collector) answered(err error) {
 		return
 	}
 	c.failed.Add(1)
-	if now := time.Now(); !c.down || now.Sub(c.spoke) >= quietFor {
-		c.down, c.spoke = true, now
-		c.log.Warn("export by OTLP failed", "signal", c.signal, "failed", c.failed.Load(), "err", brief(err))
+	if now := time.Now(); !c.down || now.Sub(c.lastWarning) >= warnInterval {
+		c.down, c.lastWarning = true, now
+		c.log.Warn("export by OTLP failed", "signal", c.signal, "failed", c.failed.Load(), "err", truncateError(err))
 	}
 }
 
-// brief is the first of what an error says, on one line: a collector's answer may be long.
-func brief(err error) error {
-	const most = 300
+// truncateError is the first of what an error says, on one line: a collector's answer may be long.
+func truncateError(err error) error {
+	const maxLen = 300
 	text := strings.ReplaceAll(err.Error(), "\n", " ")
-	if len(text) > most {
-		text = text[:most] + "…"
+	if len(text) > maxLen {
+		text = text[:maxLen] + "…"
 	}
 	return errors.New(text)
 }

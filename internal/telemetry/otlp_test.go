@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/telemetry/collectortest"
 )
 
-// noVariables takes what the machine that runs the test has set away.
-func noVariables(t *testing.T) {
+// clearOTelEnv takes what the machine that runs the test has set away.
+func clearOTelEnv(t *testing.T) {
 	t.Helper()
 	for _, e := range os.Environ() {
 		if name, value, _ := strings.Cut(e, "="); strings.HasPrefix(name, "OTEL_") {
@@ -54,7 +54,7 @@ func scraped(t *testing.T, m *Metrics) string {
 func TestACollectorGetsTracesAndMetricsByEitherProtocolUnderTheNameOfTheVariables(t *testing.T) {
 	for _, protocol := range []string{"grpc", "http/protobuf", ""} {
 		t.Run(protocol, func(t *testing.T) {
-			noVariables(t)
+			clearOTelEnv(t)
 			c := collectortest.New(t)
 			t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", map[bool]string{true: c.GRPC, false: c.HTTP}[protocol == "grpc"])
 			if protocol != "" {
@@ -112,15 +112,15 @@ func TestNothingIsExportedUnlessTheVariablesSaySo(t *testing.T) {
 		"the whole switched off": {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_SDK_DISABLED": "TRUE"}, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			noVariables(t)
+			clearOTelEnv(t)
 			for k, v := range row.env {
 				t.Setenv(k, v)
 			}
-			traces, err := export("TRACES")
+			traces, err := exportProtocol("TRACES")
 			if err != nil {
 				t.Fatal(err)
 			}
-			metrics, err := export("METRICS")
+			metrics, err := exportProtocol("METRICS")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -144,7 +144,7 @@ func TestAVariableThatCannotBeFollowedIsNamed(t *testing.T) {
 		"OTEL_BSP_MAX_QUEUE_SIZE":             "65537",
 	} {
 		t.Run(variable, func(t *testing.T) {
-			noVariables(t)
+			clearOTelEnv(t)
 			t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:9")
 			t.Setenv(variable, value)
 			early := CheckExport()
@@ -176,7 +176,7 @@ func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing
 	for name, address := range map[string]string{"hangs": hung.Addr().String(), "is not there": closed.Addr().String()} {
 		for _, protocol := range []string{"grpc", "http/protobuf"} {
 			t.Run(name+" "+protocol, func(t *testing.T) {
-				noVariables(t)
+				clearOTelEnv(t)
 				t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://"+address)
 				t.Setenv("OTEL_EXPORTER_OTLP_PROTOCOL", protocol)
 				m, traces := signals(t, quiet)
@@ -190,7 +190,7 @@ func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing
 				}
 				start = time.Now()
 				Shutdown(quiet, m, traces)
-				if took := time.Since(start); took > shutdownLimit+5*time.Second { // it may find a busy machine
+				if took := time.Since(start); took > shutdownTimeout+5*time.Second { // it may find a busy machine
 					t.Errorf("the stop took %v", took)
 				}
 			})
@@ -198,10 +198,10 @@ func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing
 	}
 }
 
-// stuck takes the first spans and holds on to them until it is let go, then refuses all.
-type stuck struct{ free chan struct{} }
+// blockedExporter takes the first spans and holds on to them until it is let go, then refuses all.
+type blockedExporter struct{ free chan struct{} }
 
-func (s stuck) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlySpan) error {
+func (s blockedExporter) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlySpan) error {
 	select {
 	case <-s.free:
 	case <-ctx.Done():
@@ -209,23 +209,23 @@ func (s stuck) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlySpan) error
 	return errors.New("down\nfor long")
 }
 
-func (s stuck) Shutdown(context.Context) error { return nil }
+func (s blockedExporter) Shutdown(context.Context) error { return nil }
 
 func TestSpansThatFindNoRoomOrAreNotTakenAreCountedAndTheLogSaysSoOnce(t *testing.T) {
-	noVariables(t)
+	clearOTelEnv(t)
 	var b buffer
 	log := slog.New(slog.NewTextHandler(&b, nil))
 	m, err := NewMetrics("coordinator", "c1", "1", log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	from, err := identify("coordinator", "c1", "1")
+	res, err := newResource("coordinator", "c1", "1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := stuck{make(chan struct{})}
+	s := blockedExporter{make(chan struct{})}
 	t.Setenv("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "10")
-	traces, err := newTraces(from, s, 30, m, log)
+	traces, err := newTraces(res, s, 30, m, log)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -272,16 +272,16 @@ func (b *buffer) String() string {
 func TestAFailingCollectorIsMentionedEveryFiveMinutesAndWhenItIsBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b buffer
-		c := &collector{signal: "traces", log: slog.New(slog.NewTextHandler(&b, nil))}
+		c := &exportStatus{signal: "traces", log: slog.New(slog.NewTextHandler(&b, nil))}
 		for range 720 { // an hour, every 5 s
-			c.answered(errors.New("down"))
+			c.record(errors.New("down"))
 			time.Sleep(5 * time.Second)
 		}
 		if got := strings.Count(b.String(), "failed"); got != 2*12 { // the message and its attribute
 			t.Errorf("an hour has %d lines, want 12:\n%s", got/2, b.String())
 		}
-		c.answered(nil)
-		c.answered(nil)
+		c.record(nil)
+		c.record(nil)
 		if got := strings.Count(b.String(), "works again"); got != 1 {
 			t.Errorf("it is back %d times, want once", got)
 		}

@@ -12,19 +12,19 @@ import (
 
 // The checks are asked so often for systemd's status, the second while one of them fails.
 const (
-	statusEvery = 30 * time.Second
-	failedEvery = time.Second
+	statusInterval    = 30 * time.Second
+	unhealthyInterval = time.Second
 )
 
-// TellSystemd tells systemd that the server serves, and what the checks say (systemctl status shows it), until ctx ends. It
+// NotifySystemd tells systemd that the server serves, and what the checks say (systemctl status shows it), until ctx ends. It
 // returns then, or at once where no systemd listens (NOTIFY_SOCKET). A message that does not get through is logged once:
 // nothing depends on it but the unit's start. What serves anew after an outage may tell it again.
-func TellSystemd(ctx context.Context, h *Health, log *slog.Logger) error {
+func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil
 	}
 	warned := false
-	tell(ctx, h, func(state string) {
+	reportStatus(ctx, h, func(state string) {
 		if _, err := daemon.SdNotify(false, state); err != nil && !warned {
 			warned = true
 			log.Warn("systemd not told", "err", err)
@@ -33,31 +33,31 @@ func TellSystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	return nil
 }
 
-// TellSystemdWaits tells systemd that the server has started and waits for its turn, which may take for ever; what says for
+// NotifySystemdWaiting tells systemd that the server has started and waits for its turn, which may take for ever; what says for
 // what. Without it systemd would take the unit's start for failed.
-func TellSystemdWaits(what string, log *slog.Logger) {
+func NotifySystemdWaiting(what string, log *slog.Logger) {
 	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=waits: "+what); err != nil {
 		log.Warn("systemd not told", "err", err)
 	}
 }
 
-// tell sends what has changed.
-func tell(ctx context.Context, h *Health, send func(state string)) {
-	said := ""
+// reportStatus sends what has changed.
+func reportStatus(ctx context.Context, h *Health, send func(state string)) {
+	sent := ""
 	for {
-		wait := failedEvery
+		wait := unhealthyInterval
 		ok, lines := h.Ready(ctx)
 		if ok {
-			wait = statusEvery
+			wait = statusInterval
 		}
 		switch status := "STATUS=serves: " + strings.Join(lines, ", "); {
 		case ctx.Err() != nil:
-		case said == "":
+		case sent == "":
 			send(daemon.SdNotifyReady + "\n" + status)
-			said = status
-		case status != said:
+			sent = status
+		case status != sent:
 			send(status)
-			said = status
+			sent = status
 		}
 		select {
 		case <-ctx.Done():

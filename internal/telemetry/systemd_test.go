@@ -24,11 +24,11 @@ func TestSystemdHearsOfTheStartOfEveryChangeAndOfTheEnd(t *testing.T) {
 			return nil
 		})
 		ctx, cancel := context.WithCancel(t.Context())
-		var said []string
+		var sent []string
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			tell(ctx, h, func(s string) { said = append(said, s) })
+			reportStatus(ctx, h, func(s string) { sent = append(sent, s) })
 		}()
 		time.Sleep(time.Hour)
 		down.Store(true)
@@ -41,15 +41,15 @@ func TestSystemdHearsOfTheStartOfEveryChangeAndOfTheEnd(t *testing.T) {
 			"READY=1\nSTATUS=serves: [+]session ok", "STATUS=serves: [-]session: no session with a coordinator", "STATUS=serves: [+]session ok",
 			"STATUS=serves no more",
 		}
-		if got := strings.Join(said, "|"); got != strings.Join(want, "|") {
-			t.Errorf("systemd heard %q, want %q", said, want)
+		if got := strings.Join(sent, "|"); got != strings.Join(want, "|") {
+			t.Errorf("systemd heard %q, want %q", sent, want)
 		}
 	})
 }
 
 func TestWhatSystemdIsToldGoesToItsSocketAndNowhereWithoutOne(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
-	if err := TellSystemd(t.Context(), &Health{}, quiet); err != nil { // returns though nothing has ended
+	if err := NotifySystemd(t.Context(), &Health{}, quiet); err != nil { // returns though nothing has ended
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "notify")
@@ -61,7 +61,7 @@ func TestWhatSystemdIsToldGoesToItsSocketAndNowhereWithoutOne(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", path)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- TellSystemd(ctx, &Health{}, quiet) }()
+	go func() { done <- NotifySystemd(ctx, &Health{}, quiet) }()
 	heard := func() string {
 		b := make([]byte, 1000)
 		_ = l.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -81,14 +81,14 @@ func TestWhatSystemdIsToldGoesToItsSocketAndNowhereWithoutOne(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	TellSystemdWaits("for its turn", quiet)
+	NotifySystemdWaiting("for its turn", quiet)
 	if got := heard(); got != "READY=1\nSTATUS=waits: for its turn" {
 		t.Errorf("heard %q of one that waits", got)
 	}
 	l.Close()
 	var b buffer
 	ctx, cancel = context.WithCancel(t.Context())
-	go func() { done <- TellSystemd(ctx, &Health{}, slog.New(slog.NewTextHandler(&b, nil))) }()
+	go func() { done <- NotifySystemd(ctx, &Health{}, slog.New(slog.NewTextHandler(&b, nil))) }()
 	time.AfterFunc(50*time.Millisecond, cancel)
 	if err := <-done; err != nil {
 		t.Error(err)

@@ -72,21 +72,21 @@ func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, 
 	if err != nil {
 		return nil, fmt.Errorf("metrics: %w", err)
 	}
-	from, err := identify(service, instance, version)
+	res, err := newResource(service, instance, version)
 	if err != nil {
 		return nil, err
 	}
-	exported, other, err := exportedMetrics(log)
+	exported, status, err := exportedMetrics(log)
 	if err != nil {
 		return nil, err
 	}
-	options := []sdk.Option{sdk.WithReader(exporter), sdk.WithResource(from)}
+	options := []sdk.Option{sdk.WithReader(exporter), sdk.WithResource(res)}
 	if exported != nil {
 		options = append(options, sdk.WithReader(exported))
 	}
 	m.provider = sdk.NewMeterProvider(options...)
-	if other != nil {
-		err = other.count(m)
+	if status != nil {
+		err = status.registerMetric(m)
 	}
 	return m, err
 }
