@@ -15,38 +15,38 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// metrics has the probes' metrics, under the kubelet's names and labels. They are Prometheus' own, and not meters': the series of
-// a probe go with the probe (13.1), and a probe costs two hundred bytes.
+// metrics records probe results under the kubelet's metric names and labels. It is a native Prometheus collector because an
+// OpenTelemetry meter can't delete the series of a removed probe (rule 13.1). Each probe uses about 200 bytes.
 type metrics struct {
 	lag metric.Float64Histogram
 
 	mu sync.Mutex
-	// pods has the series of probes by their pod's name: a list, of a few.
+	// pods maps a pod's name to a short linked list with one entry per probe.
 	pods map[spec.ObjectName]*series
 }
 
-// series are those of one probe.
+// series contains the counters of one probe.
 type series struct {
 	next *series
 	id   spec.ProbeID
-	// runs are counted by result: in 32 bits, ten a second for thirteen years.
+	// runs counts runs by result. At ten runs per second, 32 bits last 13 years.
 	runs [spec.ResultFailure + 1]uint32
 	took durations
 }
 
-// durations is a histogram: how many were in each bucket, and their sum.
+// durations is a histogram with non-cumulative buckets.
 type durations struct {
 	buckets [len(buckets) + 1]uint32
 	sum     time.Duration
 }
 
-// buckets are the kubelet's, which are Prometheus' defaults, in seconds.
+// buckets are the kubelet's histogram bounds, in seconds.
 var buckets = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
 var (
-	totalDesc = prometheus.NewDesc("prober_probe_total", "Runs of probes that count, by kind and result.",
+	totalDesc = prometheus.NewDesc("prober_probe_total", "Probe runs by type and result.",
 		[]string{"probe_type", "container", "pod", "namespace", "result", "pod_uid"}, nil)
-	durationDesc = prometheus.NewDesc("prober_probe_duration_seconds", "How long runs of probes took that were a success.",
+	durationDesc = prometheus.NewDesc("prober_probe_duration_seconds", "Duration of successful probe runs.",
 		[]string{"probe_type", "container", "pod", "namespace"}, nil)
 )
 
@@ -57,7 +57,7 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	}
 	var err error
 	m.lag, err = t.Meter("agent/prober").Float64Histogram("muster_prober_lag", metric.WithUnit("s"),
-		metric.WithDescription("How late attempts of probes began."),
+		metric.WithDescription("Delay between the scheduled and the actual start of probe attempts."),
 		metric.WithExplicitBucketBoundaries(0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5))
 	return m, err
 }
@@ -79,7 +79,7 @@ func watchSession(t *telemetry.Metrics, up func() (bool, error)) error {
 
 var resultLabels = [...]string{spec.ResultUnknown: "unknown", spec.ResultSuccess: "successful", spec.ResultFailure: "failed"}
 
-// Run counts a run, with the kubelet's labels (13).
+// Run records the result of one probe run (rule 13).
 func (m *metrics) Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -113,12 +113,13 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram tells whether two probes of pods of one name share a histogram, as those of a pod and of the one that takes its place do.
+// sharesHistogram reports whether two probes under the same pod name have the same histogram labels. That happens while a pod is
+// replaced, because the histogram has no pod_uid label.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }
 
-// Forget lets the series of a probe go that has gone (13.1). What it has in a histogram stays while others are in it.
+// Forget deletes the series of a removed probe (rule 13.1). If another probe shares its histogram, that probe inherits the counts.
 func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -144,16 +145,16 @@ func (m *metrics) Forget(pod spec.ObjectName, id spec.ProbeID) {
 	}
 }
 
-// Lag takes how late an attempt began.
+// Lag records how late an attempt started.
 func (m *metrics) Lag(d time.Duration) { m.lag.Record(context.Background(), d.Seconds()) }
 
-// Describe is prometheus.Collector's.
+// Describe implements prometheus.Collector.
 func (m *metrics) Describe(to chan<- *prometheus.Desc) {
 	to <- totalDesc
 	to <- durationDesc
 }
 
-// Collect is prometheus.Collector's. No probe waits for whoever takes the metrics.
+// Collect implements prometheus.Collector. It copies the counters first, so that a slow scrape can't block probes.
 func (m *metrics) Collect(to chan<- prometheus.Metric) {
 	type counted struct {
 		pod spec.ObjectName
@@ -192,7 +193,7 @@ func (m *metrics) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
-// handler serves the probes' metrics alone, as the kubelet does at /metrics/probes.
+// handler serves only the probe metrics, like the kubelet's /metrics/probes.
 func (m *metrics) handler() http.Handler {
 	alone := prometheus.NewRegistry()
 	alone.MustRegister(m)

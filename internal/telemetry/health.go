@@ -10,11 +10,10 @@ import (
 	"time"
 )
 
-// checkTimeout is how long the checks of one request may take, all together.
+// checkTimeout limits the total time of the checks of one request.
 const checkTimeout = 2 * time.Second
 
-// Health has the checks that say whether a server is ready. It is safe for concurrent use; the zero value has none and
-// is ready.
+// Health is the set of a server's readiness checks. It is safe for concurrent use. The zero value has no checks and is ready.
 type Health struct {
 	mu     sync.Mutex
 	checks []check
@@ -25,8 +24,8 @@ type check struct {
 	run  func(context.Context) error
 }
 
-// Check adds a named check, or replaces the one of that name. ask is called with every request for readiness, together
-// with the others, and says what is wrong, in one line, or nil. It should end with its context.
+// Check adds or replaces a named check. All checks run concurrently on every readiness request. run returns nil if the component
+// is healthy, and should return when its context is canceled.
 func (h *Health) Check(name string, run func(context.Context) error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -39,8 +38,8 @@ func (h *Health) Check(name string, run func(context.Context) error) {
 	h.checks = append(h.checks, c)
 }
 
-// Ready asks all checks and returns a line for each, in the order in which they were added: "[+]store ok" or
-// "[-]store: READ-ONLY". One that takes longer than 2 s has failed.
+// Ready runs all checks and returns one line for each, in the order they were added: "[+]store ok" or "[-]store: READ-ONLY". A
+// check that takes longer than checkTimeout fails.
 func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -50,7 +49,7 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	results := make([]chan error, len(checks))
 	for i, c := range checks {
 		results[i] = make(chan error, 1)
-		go func() { results[i] <- c.run(ctx) }() // one that hangs ends when its part does
+		go func() { results[i] <- c.run(ctx) }() // a hung check is abandoned
 	}
 	ok = true
 	for i, c := range checks {
@@ -70,13 +69,13 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 	return ok, lines
 }
 
-// live says that the process serves.
+// live serves /healthz, which succeeds as long as the process responds.
 func live(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	fmt.Fprintln(w, "ok")
 }
 
-// ready says whether the server is, and why not: status 200 or 503.
+// ready serves /readyz: the result of each check, with status 200 or 503.
 func (h *Health) ready(w http.ResponseWriter, r *http.Request) {
 	ok, lines := h.Ready(r.Context())
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

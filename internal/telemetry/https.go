@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// stopTimeout is how long requests in flight may take when the server stops.
+	// stopTimeout is how long in-flight requests may continue during shutdown.
 	stopTimeout = 2 * time.Second
-	// maxHeader bounds the header of a request, in bytes.
+	// maxHeader limits the size of a request's header, in bytes.
 	maxHeader = 8 << 10
-	// readTimeout and writeTimeout limit a request and its answer: a peer may send and read slowly.
+	// readTimeout and writeTimeout keep slow clients from occupying connections.
 	readTimeout, writeTimeout = 10 * time.Second, time.Minute
-	// maxConns limits the connections. Each takes up to 300 KiB before the server knows the peer, most of it for a client's certificates.
+	// maxConns limits open connections. Each uses up to 300 KiB before authentication, mostly for the client's certificate chain.
 	maxConns = 200
 )
 
@@ -35,72 +35,70 @@ const (
 	AuthNone     = "none"
 )
 
-// HTTPSConfig says how a server's HTTPS behaves.
+// HTTPSConfig configures the listener and its authentication.
 type HTTPSConfig struct {
-	// Listener is bound already, without TLS; Run closes it.
+	// Listener is a bound TCP listener. Run closes it.
 	Listener net.Listener
-	// TLS is the server's: see identity.ServerTLS.
+	// TLS is the server's configuration, usually from identity.ServerTLS.
 	TLS *tls.Config
-	// MetricsAuth is AuthRequired, or AuthNone to let everybody read metrics and health. Nothing else is ever open.
+	// MetricsAuth is AuthRequired, or AuthNone to serve all endpoints without authentication.
 	MetricsAuth string
-	// Bearer says who a bearer token stands for; nil: bearer tokens are refused.
+	// Bearer validates a bearer token and returns its principal.
 	Bearer func(ctx context.Context, token string) (identity.Principal, error)
 }
 
-// HTTPSDeps are what is served.
+// HTTPSDeps provides the content of the endpoints.
 type HTTPSDeps struct {
 	Metrics *Metrics
 	Health  *Health
-	// Probes serves /metrics/probes, to those who may read the metrics; nil: 404.
+	// Probes serves /metrics/probes. It is nil on a coordinator.
 	Probes http.Handler
-	// Handler gets every other path, from callers who have shown who they are; see PrincipalOf. nil: 404.
-	Handler http.Handler
-	Log     *slog.Logger
+	// Agents serves /discovery/agents, for Prometheus' HTTP service discovery. It is nil on an agent.
+	Agents http.Handler
+	Log    *slog.Logger
 }
 
-// HTTPS serves /metrics, /metrics/probes, /healthz and /readyz, and the handler that it was given.
+// HTTPS is the monitoring server. It serves /metrics, /healthz, /readyz and the optional endpoints in HTTPSDeps.
 type HTTPS struct {
 	cfg    HTTPSConfig
 	deps   HTTPSDeps
 	server *http.Server
-	// refused limits the lines about bearer tokens.
+	// refused rate-limits log lines about invalid bearer tokens.
 	refused LineLimiter
 }
 
-// NewHTTPS checks cfg; nothing is served before Run.
+// NewHTTPS validates cfg and returns a server. Call Run to start it.
 func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	if cfg.MetricsAuth != AuthRequired && cfg.MetricsAuth != AuthNone {
 		return nil, fmt.Errorf("--metrics-auth %q: want %s or %s", cfg.MetricsAuth, AuthRequired, AuthNone)
 	}
 	h := &HTTPS{cfg: cfg, deps: deps}
 	mux := http.NewServeMux()
-	guarded := h.requireAuth
-	if cfg.MetricsAuth == AuthNone {
-		guarded = func(next http.Handler) http.Handler { return next }
-	}
-	mux.Handle("GET /metrics", guarded(deps.Metrics.Handler()))
+	mux.Handle("GET /metrics", deps.Metrics.Handler())
+	mux.HandleFunc("GET /healthz", live)
+	mux.HandleFunc("GET /readyz", deps.Health.ready)
 	if deps.Probes != nil {
-		mux.Handle("GET /metrics/probes", guarded(deps.Probes))
+		mux.Handle("GET /metrics/probes", deps.Probes)
 	}
-	mux.Handle("GET /healthz", guarded(http.HandlerFunc(live)))
-	mux.Handle("GET /readyz", guarded(http.HandlerFunc(deps.Health.ready)))
-	rest := deps.Handler
-	if rest == nil {
-		rest = http.NotFoundHandler()
+	if deps.Agents != nil {
+		mux.Handle("GET /discovery/agents", deps.Agents)
 	}
-	mux.Handle("/", h.requireAuth(rest))
-	// With HTTP/2 each connection could hold hundreds of requests, and maxConns would not limit the memory.
+	handler := h.requireAuth(mux)
+	if cfg.MetricsAuth == AuthNone {
+		handler = mux
+	}
+	// HTTP/2 is off: it allows hundreds of requests per connection, so maxConns would not limit memory.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	h.server = &http.Server{
-		Handler: mux, TLSConfig: cfg.TLS.Clone(), Protocols: &protocols,
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: maxHeader,
-		ErrorLog: log.New(&errorLog{deps.Log}, "", 0),
+		Handler: handler, TLSConfig: cfg.TLS.Clone(), Protocols: &protocols,
+		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: 2 * time.Minute,
+		MaxHeaderBytes: maxHeader, ErrorLog: log.New(&errorLog{deps.Log}, "", 0),
 	}
 	return h, nil
 }
 
-// Run serves until ctx ends, gives requests in flight 2 s, and returns nil. An error is a server that failed.
+// Run serves until ctx is canceled, then waits up to stopTimeout for in-flight requests. It returns an error only if serving fails.
 func (h *HTTPS) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
@@ -116,64 +114,53 @@ func (h *HTTPS) Run(ctx context.Context) error {
 		limit, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if h.server.Shutdown(limit) != nil {
-			_ = h.server.Close() // what is cut off has had its time
+			_ = h.server.Close() // abort the remaining requests
 		}
 		return nil
 	})
 	return g.Wait()
 }
 
-type principalKey struct{}
-
-// PrincipalOf is who makes a request: a handler of HTTPS always has one.
-func PrincipalOf(ctx context.Context) identity.Principal {
-	p, _ := ctx.Value(principalKey{}).(identity.Principal)
-	return p
-}
-
-// requireAuth lets only requests through that show a client certificate of the cluster or a bearer token.
+// requireAuth rejects requests that have neither a client certificate of the cluster nor a valid bearer token.
 func (h *HTTPS) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p, err := h.authenticate(r)
-		if err != nil {
+		if err := h.authenticate(r); err != nil {
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			http.Error(w, err.Error(), http.StatusUnauthorized)
 			return
 		}
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), principalKey{}, p)))
+		next.ServeHTTP(w, r)
 	})
 }
 
-func (h *HTTPS) authenticate(r *http.Request) (identity.Principal, error) {
+func (h *HTTPS) authenticate(r *http.Request) error {
 	header := r.Header.Get("Authorization")
 	if header == "" {
-		p, err := identity.FromTLS(r.TLS)
-		if err != nil {
-			return p, errors.New("show a client certificate or a bearer token")
+		if _, err := identity.FromTLS(r.TLS); err != nil {
+			return errors.New("a client certificate or a bearer token is required")
 		}
-		return p, nil
+		return nil
 	}
 	token, ok := strings.CutPrefix(header, "Bearer ")
 	if !ok {
-		return identity.Principal{}, errors.New("authorization: want a bearer token")
+		return errors.New("authorization: want a bearer token")
 	}
 	if h.cfg.Bearer == nil {
-		return identity.Principal{}, errors.New("bearer tokens on an agent: not built yet; show a client certificate")
+		return errors.New("bearer tokens on an agent: not built yet; show a client certificate")
 	}
-	p, err := h.cfg.Bearer(r.Context(), token)
-	if err != nil {
+	if _, err := h.cfg.Bearer(r.Context(), token); err != nil {
 		h.refused.Write(func(leftOut int) {
 			h.deps.Log.Info("bearer token refused", "remote", r.RemoteAddr, "left_out", leftOut, "err", err)
 		})
-		return p, errors.New("the bearer token is not accepted")
+		return errors.New("the bearer token is not accepted")
 	}
-	return p, nil
+	return nil
 }
 
-// errorLog takes what net/http says: mostly handshakes of strangers.
+// errorLog logs the errors of net/http at debug level. Most are failed handshakes of unauthenticated peers.
 type errorLog struct{ log *slog.Logger }
 
 func (w *errorLog) Write(line []byte) (int, error) {
-	w.log.Debug("https", "says", strings.TrimSpace(string(line)))
+	w.log.Debug("https error", "err", strings.TrimSpace(string(line)))
 	return len(line), nil
 }

@@ -6,21 +6,22 @@ import (
 	"time"
 )
 
-// lineInterval is how often a LineLimiter lets a line through.
+// lineInterval is the minimum time between two lines of a LineLimiter.
 const lineInterval = time.Second
 
-// LineLimiter limits log lines that strangers can cause to one a second. The zero value is ready; it is safe for concurrent use.
+// LineLimiter allows one log line per second, so that unauthenticated peers can't flood the log. The zero value is ready to use.
+// It is safe for concurrent use.
 type LineLimiter struct {
 	mu sync.Mutex
-	// recent is set for a second after a line.
+	// recent is true for lineInterval after a line is written.
 	recent bool
-	// pending writes the newest line that was held back since then, of so many.
+	// pending writes the newest of the lines that were suppressed in this interval.
 	pending    func(leftOut int)
 	suppressed int
 }
 
-// Write calls write at once, or after the second in which a line was written, unless a newer line has replaced it by then.
-// leftOut is how many lines were replaced.
+// Write calls write immediately if no line was written in the last second. Otherwise the call is delayed until that second is
+// over, and is dropped if a newer line arrives first. leftOut is the number of dropped lines.
 func (l *LineLimiter) Write(write func(leftOut int)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,11 +47,11 @@ func (l *LineLimiter) next() {
 	time.AfterFunc(lineInterval, l.next)
 }
 
-// repeatInterval is how often Repeats lets the same text through.
+// repeatInterval is the minimum time between two lines with the same text.
 const repeatInterval = time.Minute
 
-// Repeats limits lines that repeat themselves, such as those of attempts that fail alike, to one a minute of each text. The zero value is
-// ready; it is not safe for concurrent use.
+// Repeats limits identical log lines, such as the errors of a retry loop, to one per minute. The zero value is ready to use. It
+// is not safe for concurrent use.
 type Repeats struct{ logged map[string]time.Time }
 
 // Due reports whether to log a line with this text now.

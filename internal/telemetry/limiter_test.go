@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestStrangersCauseOneLineASecondAndAllAreCounted(t *testing.T) {
+func TestLineLimiterAllowsOneLinePerSecondAndCountsTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var l LineLimiter
 		var leftOut []int
@@ -25,6 +25,6 @@ func TestStrangersCauseOneLineASecondAndAllAreCounted(t *testing.T) {
 		if want := []int{0, 998, 9, 0}; !slices.Equal(leftOut, want) {
 			t.Errorf("lines with %v left out, want %v", leftOut, want)
 		}
-		time.Sleep(time.Minute) // its timer ends
+		time.Sleep(time.Minute) // let the limiter's timer expire
 	})
 }

@@ -29,29 +29,29 @@ import (
 )
 
 const (
-	// shutdownTimeout bounds what a server that stops spends on handing over what is queued.
+	// shutdownTimeout limits how long a stopping server flushes queued telemetry.
 	shutdownTimeout = 2 * time.Second
-	// warnInterval is how long a collector that does not take what it is sent is not mentioned again.
+	// warnInterval is the minimum time between two warnings about a failing collector.
 	warnInterval = 5 * time.Minute
-	// defaultQueue and maxQueue are how many spans may wait, unless OTEL_BSP_MAX_QUEUE_SIZE says so, and at most.
+	// defaultQueue and maxQueue are the default and the maximum of OTEL_BSP_MAX_QUEUE_SIZE, in spans.
 	defaultQueue, maxQueue = 2048, 65536
 )
 
-// The protocols that are spoken to a collector.
+// The supported OTLP protocols.
 const (
 	protocolGRPC = "grpc"
 	protocolHTTP = "http/protobuf"
 )
 
-// The variables that more than one function reads.
+// Names of OpenTelemetry environment variables.
 const (
 	envDisabled = "OTEL_SDK_DISABLED"
 	envQueue    = "OTEL_BSP_MAX_QUEUE_SIZE"
 )
 
-// exportProtocol reads from the environment how a signal, TRACES or METRICS, is exported by OTLP: the protocol, or "" when it is
-// not. It is when OTEL_<signal>_EXPORTER says otlp, or says nothing and there is an endpoint. Endpoint, headers,
-// certificates, compression and timeouts are read by the exporters themselves. An error names the variable.
+// exportProtocol returns the OTLP protocol for a signal (TRACES, METRICS or LOGS), or "" if the signal is not exported. Export is
+// on if OTEL_<signal>_EXPORTER is otlp, or if that variable is unset and an endpoint is set. The exporters read all other
+// variables themselves. An error names the invalid variable.
 func exportProtocol(signal string) (protocol string, err error) {
 	if disabled, err := disabled(); disabled || err != nil {
 		return "", err
@@ -63,7 +63,7 @@ func exportProtocol(signal string) (protocol string, err error) {
 			continue
 		}
 		endpoint = true
-		// The exporters take an endpoint that they cannot read for none, and go to localhost.
+		// The exporters would ignore an invalid endpoint and send to localhost.
 		if u, err := url.Parse(text); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 			return "", fmt.Errorf("%s %q: want http://HOST:PORT or https://HOST:PORT", name, text)
 		}
@@ -76,7 +76,7 @@ func exportProtocol(signal string) (protocol string, err error) {
 			switch one = strings.TrimSpace(one); {
 			case one == "otlp":
 				wanted = true
-			case one == "none", one == "prometheus" && signal == "METRICS": // /metrics is served in any case
+			case one == "none", one == "prometheus" && signal == "METRICS": // /metrics is always served
 			default:
 				return "", fmt.Errorf("%s %q: want otlp or none", name, one)
 			}
@@ -97,8 +97,7 @@ func exportProtocol(signal string) (protocol string, err error) {
 	return protocolHTTP, nil
 }
 
-// CheckExport finds what the variables of OpenTelemetry say that cannot be followed, so that a server ends before it has
-// begun anything. An error names the variable.
+// CheckExport validates the OpenTelemetry environment variables, so that a server can fail early. An error names the invalid variable.
 func CheckExport() error {
 	for _, signal := range []string{"TRACES", "METRICS"} {
 		if _, err := exportProtocol(signal); err != nil {
@@ -123,7 +122,7 @@ func disabled() (bool, error) {
 	}
 }
 
-// queueSize is how many spans may wait for their export.
+// queueSize returns the capacity of the span queue.
 func queueSize() (int, error) {
 	text := os.Getenv(envQueue)
 	if text == "" {
@@ -136,7 +135,7 @@ func queueSize() (int, error) {
 	return n, nil
 }
 
-// newResource says whose the signals are: OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES have the last word.
+// newResource returns the attributes that identify this server. OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override them.
 func newResource(service, instance, version string) (*resource.Resource, error) {
 	r, err := resource.New(context.Background(), resource.WithAttributes(
 		attribute.String("service.name", "muster-"+service),
@@ -149,8 +148,7 @@ func newResource(service, instance, version string) (*resource.Resource, error) 
 	return r, nil
 }
 
-// exportedMetrics is the reader that sends metrics to a collector once a minute (OTEL_METRIC_EXPORT_INTERVAL), nil
-// where the environment asks for none.
+// exportedMetrics returns a reader that sends metrics to the collector every OTEL_METRIC_EXPORT_INTERVAL, or nil if export is off.
 func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
 	protocol, err := exportProtocol("METRICS")
 	if err != nil || protocol == "" {
@@ -158,7 +156,7 @@ func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
 	}
 	var exporter sdk.Exporter
 	if protocol == protocolGRPC {
-		exporter, err = otlpmetricgrpc.New(context.Background()) // connects when it has something to send
+		exporter, err = otlpmetricgrpc.New(context.Background()) // connects on the first export
 	} else {
 		exporter, err = otlpmetrichttp.New(context.Background())
 	}
@@ -170,15 +168,14 @@ func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
 	return sdk.NewPeriodicReader(&metricExporter{exporter, c}), c, nil
 }
 
-// Traces has a server's spans. Without an export they cost nothing and go nowhere.
+// Traces provides a server's tracers. They do nothing if export is off.
 type Traces struct {
 	provider trace.TracerProvider
 	shutdown func(context.Context) error
 }
 
-// NewTraces makes the traces of a server, exported by OTLP when the environment says so; an error names the variable. At
-// most 2048 spans wait (OTEL_BSP_MAX_QUEUE_SIZE, up to 65536); those that find no room, or that a collector does not
-// take, are dropped and counted in m, as muster_otlp_spans_dropped.
+// NewTraces sets up tracing from the OpenTelemetry environment variables. Spans are dropped if the queue is full or their export
+// fails. m counts them in muster_otlp_spans_dropped_total.
 func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) (*Traces, error) {
 	t := &Traces{provider: noop.NewTracerProvider(), shutdown: func(context.Context) error { return nil }}
 	if text := os.Getenv("OTEL_LOGS_EXPORTER"); text != "" && text != "none" {
@@ -202,7 +199,7 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 	} else {
 		client = otlptracehttp.NewClient()
 	}
-	exporter, err := otlptrace.New(context.Background(), client) // connects when it has something to send
+	exporter, err := otlptrace.New(context.Background(), client) // connects on the first export
 	if err != nil {
 		return nil, fmt.Errorf("export of traces by OTLP: %w", err)
 	}
@@ -210,7 +207,7 @@ func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) 
 	return newTraces(res, exporter, size, m, log)
 }
 
-// newTraces sends spans to an exporter.
+// newTraces returns Traces that queue up to size spans for exporter.
 func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int, m *Metrics, log *slog.Logger) (*Traces, error) {
 	q := &spanQueue{size: int64(size)}
 	out := &spanExporter{exporter, q, &exportStatus{signal: "traces", log: log}}
@@ -232,41 +229,41 @@ func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int,
 	return &Traces{provider: p, shutdown: p.Shutdown}, nil
 }
 
-// Tracer returns the tracer of a part, named by its package.
+// Tracer returns the tracer for the named package.
 func (t *Traces) Tracer(name string) trace.Tracer { return t.provider.Tracer(name) }
 
-// Shutdown hands over what is queued, for as long as ctx lasts. What is left then is dropped.
+// Shutdown exports the queued spans until ctx is done, and drops the rest.
 func (t *Traces) Shutdown(ctx context.Context) error { return t.shutdown(ctx) }
 
-// Shutdown ends signals at the same time. It takes at most 2 s, also when a collector hangs, and logs what fails.
+// Shutdown flushes and stops the signals concurrently, and logs failures. It returns within shutdownTimeout even if a collector hangs.
 func Shutdown(log *slog.Logger, signals ...interface{ Shutdown(context.Context) error }) {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	done := make(chan error, len(signals))
 	for _, s := range signals {
-		go func() { done <- s.Shutdown(ctx) }() // one that hangs ends with the process
+		go func() { done <- s.Shutdown(ctx) }() // a hung export is abandoned
 	}
 	for range signals {
 		select {
 		case err := <-done:
 			if err != nil {
-				log.Warn("telemetry not handed over", "err", err)
+				log.Warn("telemetry not flushed", "err", err)
 			}
 		case <-ctx.Done():
-			log.Warn("telemetry not handed over", "err", ctx.Err())
+			log.Warn("telemetry not flushed", "err", ctx.Err())
 			return
 		}
 	}
 }
 
-// spanQueue counts the spans that wait, so that the processor behind it, which drops without a word, never has to.
+// spanQueue enforces the queue limit and counts dropped spans. The SDK's batch processor would drop them silently.
 type spanQueue struct {
 	sdktrace.SpanProcessor
 	size                   int64
 	waiting, full, refused atomic.Int64
 }
 
-// OnEnd never waits.
+// OnEnd queues or drops a finished span. It never blocks.
 func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 	if !s.SpanContext().IsSampled() {
 		return
@@ -279,7 +276,7 @@ func (q *spanQueue) OnEnd(s sdktrace.ReadOnlySpan) {
 	q.SpanProcessor.OnEnd(s)
 }
 
-// spanExporter keeps a failed export from the SDK's own log, which knows no bound.
+// spanExporter reports export errors to exportStatus instead of the SDK, which would log every one of them.
 type spanExporter struct {
 	sdktrace.SpanExporter
 	queue  *spanQueue
@@ -306,8 +303,7 @@ func (e *metricExporter) Export(ctx context.Context, data *metricdata.ResourceMe
 	return nil
 }
 
-// exportStatus is what is known of the other end: it speaks of it once when exports begin to fail, then every five minutes,
-// and once when they work again.
+// exportStatus tracks the export failures of one signal. It logs the first failure, a reminder every warnInterval, and the recovery.
 type exportStatus struct {
 	signal string
 	log    *slog.Logger
@@ -318,7 +314,7 @@ type exportStatus struct {
 	lastWarning time.Time
 }
 
-// registerMetric puts the failed exports among the metrics.
+// registerMetric adds the number of failed exports to m.
 func (c *exportStatus) registerMetric(m *Metrics) error {
 	_, err := m.Meter("telemetry").Int64ObservableCounter("muster_otlp_failed_exports",
 		metric.WithDescription("Exports by OTLP that failed, retries within their time included."),
@@ -329,7 +325,7 @@ func (c *exportStatus) registerMetric(m *Metrics) error {
 	return err
 }
 
-// record takes how an export went.
+// record counts and logs the result of one export.
 func (c *exportStatus) record(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -347,7 +343,7 @@ func (c *exportStatus) record(err error) {
 	}
 }
 
-// truncateError is the first of what an error says, on one line: a collector's answer may be long.
+// truncateError shortens err to one line, because it may contain the collector's whole response.
 func truncateError(err error) error {
 	const maxLen = 300
 	text := strings.ReplaceAll(err.Error(), "\n", " ")

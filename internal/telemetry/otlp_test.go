@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/telemetry/collectortest"
 )
 
-// clearOTelEnv takes what the machine that runs the test has set away.
+// clearOTelEnv unsets all OpenTelemetry variables for the duration of the test.
 func clearOTelEnv(t *testing.T) {
 	t.Helper()
 	for _, e := range os.Environ() {
@@ -51,7 +51,7 @@ func scraped(t *testing.T, m *Metrics) string {
 	return w.body.String()
 }
 
-func TestACollectorGetsTracesAndMetricsByEitherProtocolUnderTheNameOfTheVariables(t *testing.T) {
+func TestAllSignalsAreExportedOverBothProtocols(t *testing.T) {
 	for _, protocol := range []string{"grpc", "http/protobuf", ""} {
 		t.Run(protocol, func(t *testing.T) {
 			clearOTelEnv(t)
@@ -93,7 +93,7 @@ func TestACollectorGetsTracesAndMetricsByEitherProtocolUnderTheNameOfTheVariable
 	}
 }
 
-func TestNothingIsExportedUnlessTheVariablesSaySo(t *testing.T) {
+func TestExportIsOffUnlessTheEnvironmentEnablesIt(t *testing.T) {
 	for name, row := range map[string]struct {
 		env             map[string]string
 		traces, metrics string
@@ -131,7 +131,7 @@ func TestNothingIsExportedUnlessTheVariablesSaySo(t *testing.T) {
 	}
 }
 
-func TestAVariableThatCannotBeFollowedIsNamed(t *testing.T) {
+func TestErrorNamesTheInvalidVariable(t *testing.T) {
 	for variable, value := range map[string]string{
 		"OTEL_EXPORTER_OTLP_ENDPOINT":         "collector:4317",
 		"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT":  "unix:///run/collector",
@@ -162,8 +162,8 @@ func TestAVariableThatCannotBeFollowedIsNamed(t *testing.T) {
 	}
 }
 
-func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing.T) {
-	hung, err := net.Listen("tcp", "127.0.0.1:0") // takes connections and says nothing
+func TestUnresponsiveCollectorDoesNotBlockShutdown(t *testing.T) {
+	hung, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -190,7 +190,7 @@ func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing
 				}
 				start = time.Now()
 				Shutdown(quiet, m, traces)
-				if took := time.Since(start); took > shutdownTimeout+5*time.Second { // it may find a busy machine
+				if took := time.Since(start); took > shutdownTimeout+5*time.Second { // allow for a busy machine
 					t.Errorf("the stop took %v", took)
 				}
 			})
@@ -198,7 +198,7 @@ func TestACollectorThatHangsOrIsNotThereDelaysAStopByTwoSecondsAtMost(t *testing
 	}
 }
 
-// blockedExporter takes the first spans and holds on to them until it is let go, then refuses all.
+// blockedExporter blocks until free is closed, then fails every export.
 type blockedExporter struct{ free chan struct{} }
 
 func (s blockedExporter) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlySpan) error {
@@ -211,7 +211,7 @@ func (s blockedExporter) ExportSpans(ctx context.Context, _ []sdktrace.ReadOnlyS
 
 func (s blockedExporter) Shutdown(context.Context) error { return nil }
 
-func TestSpansThatFindNoRoomOrAreNotTakenAreCountedAndTheLogSaysSoOnce(t *testing.T) {
+func TestDroppedSpansAreCountedAndLoggedOnce(t *testing.T) {
 	clearOTelEnv(t)
 	var b buffer
 	log := slog.New(slog.NewTextHandler(&b, nil))
@@ -251,7 +251,7 @@ func TestSpansThatFindNoRoomOrAreNotTakenAreCountedAndTheLogSaysSoOnce(t *testin
 	}
 }
 
-// buffer is a log that goroutines write.
+// buffer is a log destination that is safe for concurrent use.
 type buffer struct {
 	mu sync.Mutex
 	b  strings.Builder
@@ -269,15 +269,15 @@ func (b *buffer) String() string {
 	return b.b.String()
 }
 
-func TestAFailingCollectorIsMentionedEveryFiveMinutesAndWhenItIsBack(t *testing.T) {
+func TestExportFailureIsLoggedEveryFiveMinutesAndOnRecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b buffer
 		c := &exportStatus{signal: "traces", log: slog.New(slog.NewTextHandler(&b, nil))}
-		for range 720 { // an hour, every 5 s
+		for range 720 { // one export every 5 s for an hour
 			c.record(errors.New("down"))
 			time.Sleep(5 * time.Second)
 		}
-		if got := strings.Count(b.String(), "failed"); got != 2*12 { // the message and its attribute
+		if got := strings.Count(b.String(), "failed"); got != 2*12 { // each line contains the word twice
 			t.Errorf("an hour has %d lines, want 12:\n%s", got/2, b.String())
 		}
 		c.record(nil)

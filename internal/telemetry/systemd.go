@@ -10,15 +10,15 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// The checks are asked so often for systemd's status, the second while one of them fails.
+// The status for systemd is refreshed every statusInterval, or every unhealthyInterval while a check fails.
 const (
 	statusInterval    = 30 * time.Second
 	unhealthyInterval = time.Second
 )
 
-// NotifySystemd tells systemd that the server serves, and what the checks say (systemctl status shows it), until ctx ends. It
-// returns then, or at once where no systemd listens (NOTIFY_SOCKET). A message that does not get through is logged once:
-// nothing depends on it but the unit's start. What serves anew after an outage may tell it again.
+// NotifySystemd reports readiness to systemd, then keeps the text in "systemctl status" up to date until ctx is canceled. It
+// returns immediately if NOTIFY_SOCKET is unset, and logs only the first failure. A server may call it again after an internal
+// restart.
 func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	if os.Getenv("NOTIFY_SOCKET") == "" {
 		return nil
@@ -27,21 +27,21 @@ func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	reportStatus(ctx, h, func(state string) {
 		if _, err := daemon.SdNotify(false, state); err != nil && !warned {
 			warned = true
-			log.Warn("systemd not told", "err", err)
+			log.Warn("systemd not notified", "err", err)
 		}
 	})
 	return nil
 }
 
-// NotifySystemdWaiting tells systemd that the server has started and waits for its turn, which may take for ever; what says for
-// what. Without it systemd would take the unit's start for failed.
+// NotifySystemdWaiting reports to systemd that the server has started and is waiting, for example as a standby coordinator.
+// Without it, the start of the unit would time out.
 func NotifySystemdWaiting(what string, log *slog.Logger) {
-	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=waits: "+what); err != nil {
-		log.Warn("systemd not told", "err", err)
+	if _, err := daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=waiting "+what); err != nil {
+		log.Warn("systemd not notified", "err", err)
 	}
 }
 
-// reportStatus sends what has changed.
+// reportStatus sends READY=1, and then the results of the checks whenever they change.
 func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 	sent := ""
 	for {
@@ -50,7 +50,7 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 		if ok {
 			wait = statusInterval
 		}
-		switch status := "STATUS=serves: " + strings.Join(lines, ", "); {
+		switch status := "STATUS=serving: " + strings.Join(lines, ", "); {
 		case ctx.Err() != nil:
 		case sent == "":
 			send(daemon.SdNotifyReady + "\n" + status)
@@ -61,7 +61,7 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 		}
 		select {
 		case <-ctx.Done():
-			send("STATUS=serves no more") // not STOPPING=1, after which systemd lets nothing begin anew
+			send("STATUS=not serving") // after STOPPING=1, systemd would not allow an internal restart
 			return
 		case <-time.After(wait):
 		}

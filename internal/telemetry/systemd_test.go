@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-func TestSystemdHearsOfTheStartOfEveryChangeAndOfTheEnd(t *testing.T) {
+func TestSystemdIsNotifiedOfStartChangesAndStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &Health{}
 		var down atomic.Bool
@@ -38,8 +38,8 @@ func TestSystemdHearsOfTheStartOfEveryChangeAndOfTheEnd(t *testing.T) {
 		cancel()
 		<-done
 		want := []string{
-			"READY=1\nSTATUS=serves: [+]session ok", "STATUS=serves: [-]session: no session with a coordinator", "STATUS=serves: [+]session ok",
-			"STATUS=serves no more",
+			"READY=1\nSTATUS=serving: [+]session ok", "STATUS=serving: [-]session: no session with a coordinator", "STATUS=serving: [+]session ok",
+			"STATUS=not serving",
 		}
 		if got := strings.Join(sent, "|"); got != strings.Join(want, "|") {
 			t.Errorf("systemd heard %q, want %q", sent, want)
@@ -47,9 +47,9 @@ func TestSystemdHearsOfTheStartOfEveryChangeAndOfTheEnd(t *testing.T) {
 	})
 }
 
-func TestWhatSystemdIsToldGoesToItsSocketAndNowhereWithoutOne(t *testing.T) {
+func TestSystemdNotificationsNeedNotifySocket(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
-	if err := NotifySystemd(t.Context(), &Health{}, quiet); err != nil { // returns though nothing has ended
+	if err := NotifySystemd(t.Context(), &Health{}, quiet); err != nil { // must return without a cancellation
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "notify")
@@ -75,14 +75,14 @@ func TestWhatSystemdIsToldGoesToItsSocketAndNowhereWithoutOne(t *testing.T) {
 		t.Errorf("heard %q first", got)
 	}
 	cancel()
-	if got := heard(); got != "STATUS=serves no more" {
+	if got := heard(); got != "STATUS=not serving" {
 		t.Errorf("heard %q at the end", got)
 	}
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	NotifySystemdWaiting("for its turn", quiet)
-	if got := heard(); got != "READY=1\nSTATUS=waits: for its turn" {
+	if got := heard(); got != "READY=1\nSTATUS=waiting for its turn" {
 		t.Errorf("heard %q of one that waits", got)
 	}
 	l.Close()

@@ -1,6 +1,8 @@
-// Package telemetry is how a server shows itself: its log, its metrics and traces (OpenTelemetry; read by Prometheus,
-// exported by OTLP where the environment says so) and its health, and the HTTPS listener that serves them. What is
-// measured is each part's business: a part takes the meter or tracer that is handed to it.
+// Package telemetry provides the logs, metrics, traces and health checks of agents and coordinators.
+//
+// Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves them to Prometheus, along with the
+// checks of [Health]. If the standard OpenTelemetry environment variables are set, all three signals are also exported by OTLP
+// (otlp.go, logs.go).
 package telemetry
 
 import (
@@ -23,7 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// LogConfig says how a server logs.
+// LogConfig configures a server's log.
 type LogConfig struct {
 	// Format is text or json; Level is debug, info, warn or error.
 	Format, Level string
@@ -31,11 +33,11 @@ type LogConfig struct {
 
 // AddFlags declares --log-format and --log-level.
 func (c *LogConfig) AddFlags(flags *pflag.FlagSet) {
-	flags.StringVar(&c.Format, "log-format", "text", "how to log on stderr: text or json")
-	flags.StringVar(&c.Level, "log-level", "info", "what to log: debug, info, warn or error, and what is worse")
+	flags.StringVar(&c.Format, "log-format", "text", "format of the log on stderr: text or json")
+	flags.StringVar(&c.Level, "log-level", "info", "minimum log level: debug, info, warn or error")
 }
 
-// NewLogger makes the log of a server. An error names the flag.
+// NewLogger returns a logger that writes to w. An error names the invalid flag.
 func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	var level slog.Level
 	switch strings.ToLower(c.Level) {
@@ -56,15 +58,15 @@ func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 	return nil, fmt.Errorf("--log-format %q: want text or json", c.Format)
 }
 
-// Metrics has a server's meters and its registry, which is its own: nothing that a library registers by itself is in it.
+// Metrics is the set of a server's metrics. Its registry is private, so metrics that libraries register globally are not served.
 type Metrics struct {
 	provider *sdk.MeterProvider
 	registry *prometheus.Registry
 }
 
-// NewMetrics makes the metrics of a server: service is coordinator or agent, instance its name. Those of the process and
-// of Go's runtime are there from the start, on Handler only. Where the environment asks for it (OTEL_METRICS_EXPORTER,
-// OTEL_EXPORTER_OTLP_ENDPOINT and their kin) all others are exported by OTLP too; an error names the variable.
+// NewMetrics returns the metrics of a server. service is "coordinator" or "agent", and instance is the server's name. The metrics
+// of meters are also exported by OTLP if the environment enables it. Those of the process and the Go runtime are only served by
+// Handler.
 func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, error) {
 	m := &Metrics{registry: prometheus.NewRegistry()}
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -91,10 +93,10 @@ func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, 
 	return m, err
 }
 
-// Meter returns the meter of a part, named by its package.
+// Meter returns the meter for the named package.
 func (m *Metrics) Meter(name string) metric.Meter { return m.provider.Meter(name) }
 
-// Registerer takes collectors that are Prometheus' own.
+// Registerer returns the registry for native Prometheus collectors. Their metrics are not exported by OTLP.
 func (m *Metrics) Registerer() prometheus.Registerer { return m.registry }
 
 // Certificate shows until when the server's certificate is valid, as a Unix time in seconds. It is replaced at two thirds
@@ -111,14 +113,14 @@ func (m *Metrics) Certificate(holder *identity.Holder) error {
 	return err
 }
 
-// Handler serves the metrics, in Prometheus' text format or OpenMetrics'.
+// Handler serves the metrics in the Prometheus or OpenMetrics format.
 func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{EnableOpenMetrics: true, MaxRequestsInFlight: 8})
 }
 
-// Shutdown ends the metrics, after one last export where there is one: what is measured later is lost.
+// Shutdown exports the metrics one last time if OTLP is on. Later measurements are lost.
 func (m *Metrics) Shutdown(ctx context.Context) error {
-	// A second shutdown is no error.
+	// Shutdown may be called twice.
 	if err := m.provider.Shutdown(ctx); err != nil && !errors.Is(err, sdk.ErrReaderShutdown) {
 		return fmt.Errorf("metrics: %w", err)
 	}

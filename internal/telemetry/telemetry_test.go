@@ -24,7 +24,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func TestLogsAreTextOrJSONFromALevelOn(t *testing.T) {
+func TestLoggerHonorsFormatAndLevel(t *testing.T) {
 	var b strings.Builder
 	log, err := NewLogger(&b, LogConfig{Format: "json", Level: "warn"})
 	if err != nil {
@@ -51,7 +51,7 @@ func TestLogsAreTextOrJSONFromALevelOn(t *testing.T) {
 	}
 }
 
-func TestAPartsMetricsAndNobodyElsesAreServed(t *testing.T) {
+func TestGloballyRegisteredMetricsAreNotServed(t *testing.T) {
 	m, err := NewMetrics("agent", "n1", "1.2.3", quiet)
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +116,7 @@ func TestReadinessNamesEveryCheck(t *testing.T) {
 	})
 }
 
-// authority signs for tests.
+// authority is a certificate authority for tests.
 type authority struct {
 	t    *testing.T
 	cert *x509.Certificate
@@ -167,8 +167,8 @@ func (a *authority) issue(p identity.Principal) *identity.Holder {
 	return h
 }
 
-func TestWhoMayReadWhatOverHTTPS(t *testing.T) {
-	a, stranger := newAuthority(t), newAuthority(t)
+func TestHTTPSAuthentication(t *testing.T) {
+	a, otherCA := newAuthority(t), newAuthority(t)
 	ada := identity.Principal{Kind: identity.KindUser, Name: "ada", Role: identity.RoleViewer}
 	bearer := func(_ context.Context, token string) (identity.Principal, error) {
 		if token != "good" {
@@ -184,21 +184,22 @@ func TestWhoMayReadWhatOverHTTPS(t *testing.T) {
 		status           int
 		body             string
 	}{
-		{"metrics without anything", AuthRequired, "/metrics", true, nil, "", 401, "show a client certificate"},
-		{"health without anything", AuthRequired, "/healthz", true, nil, "", 401, ""},
-		{"readiness without anything", AuthRequired, "/readyz", true, nil, "", 401, ""},
+		{"metrics without credentials", AuthRequired, "/metrics", true, nil, "", 401, "a client certificate"},
+		{"health without credentials", AuthRequired, "/healthz", true, nil, "", 401, ""},
+		{"readiness without credentials", AuthRequired, "/readyz", true, nil, "", 401, ""},
 		{"metrics with a certificate", AuthRequired, "/metrics", true, a.issue(ada), "", 200, "go_goroutines"},
 		{"metrics with a token", AuthRequired, "/metrics", true, nil, "Bearer good", 200, "go_goroutines"},
 		{"a bad token", AuthRequired, "/metrics", true, nil, "Bearer bad", 401, "not accepted"},
-		{"a bad token beside a certificate", AuthRequired, "/metrics", true, a.issue(ada), "Bearer bad", 401, ""},
+		{"a bad token with a certificate", AuthRequired, "/metrics", true, a.issue(ada), "Bearer bad", 401, ""},
 		{"a password", AuthRequired, "/metrics", true, nil, "Basic YTpi", 401, "want a bearer token"},
 		{"a token where there are none", AuthRequired, "/metrics", false, nil, "Bearer good", 401, "not built yet"},
 		{"open metrics", AuthNone, "/metrics", true, nil, "", 200, "go_goroutines"},
 		{"open health", AuthNone, "/healthz", true, nil, "", 200, "ok"},
 		{"open readiness, not ready", AuthNone, "/readyz", true, nil, "", 503, "[-]store: down"},
-		{"nothing else is open", AuthNone, "/debug", true, nil, "", 401, ""},
-		{"the rest knows who asks", AuthRequired, "/who", true, a.issue(ada), "", 200, "user/ada (viewer)"},
-		{"reading only", AuthNone, "POST /metrics", true, nil, "", 401, ""},
+		{"unknown path", AuthNone, "/debug", true, nil, "", 404, ""},
+		{"discovery without credentials", AuthRequired, "/discovery/agents", true, nil, "", 401, ""},
+		{"discovery with a certificate", AuthRequired, "/discovery/agents", true, a.issue(ada), "", 200, "[]"},
+		{"only GET is allowed", AuthNone, "POST /metrics", true, nil, "", 405, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			metrics, err := NewMetrics("agent", "n1", "1", quiet)
@@ -214,14 +215,14 @@ func TestWhoMayReadWhatOverHTTPS(t *testing.T) {
 			}
 		})
 	}
-	t.Run("a stranger's certificate", func(t *testing.T) {
+	t.Run("a certificate of another CA", func(t *testing.T) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
 		stop := serve(t, l, a, HTTPSConfig{MetricsAuth: AuthNone})
 		defer stop()
-		client := identity.ClientTLS(a.cert, stranger.issue(ada))
+		client := identity.ClientTLS(a.cert, otherCA.issue(ada))
 		if _, _, err := get(t, l.Addr().String(), client, "/metrics", ""); err == nil {
 			t.Error("served")
 		}
@@ -271,8 +272,8 @@ func ask(t *testing.T, a *authority, cfg HTTPSConfig, bearer func(context.Contex
 	}
 	defer run(t, cfg, HTTPSDeps{
 		Metrics: metrics, Health: health, Log: quiet,
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			_, _ = io.WriteString(w, PrincipalOf(r.Context()).String())
+		Agents: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, "[]")
 		}),
 	})()
 	status, body, err := get(t, l.Addr().String(), client, path, header)
@@ -331,7 +332,7 @@ func TestIdleConnectionsAreLimited(t *testing.T) {
 	}
 }
 
-func TestAConnectionHoldsOneSmallRequestAtATime(t *testing.T) {
+func TestHeadersAreLimitedAndHTTP2IsOff(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -69,7 +69,7 @@ func saveImage(w io.Writer) error {
 	return tarball.Write(name.MustParseReference(imageHost+imagePath), image, w)
 }
 
-// serveImage runs a registry with the image on a free loopback port, and prints its URL once the image is there.
+// serveImage runs a registry on a free loopback port, pushes the image to it, and prints its URL.
 func serveImage(ctx context.Context) error {
 	image, err := ownImage()
 	if err != nil {

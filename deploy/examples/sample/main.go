@@ -85,7 +85,7 @@ func run(ctx context.Context, args []string) error {
 	return errors.New("usage: sample web|echo|worker|check|counter|back|front|frontend|cart|catalogue|fake-redis|env|image|registry|get URL")
 }
 
-// address is where to listen: the pod's own address, so that two pods of a node may use one port.
+// address returns the listen address. It uses the pod's IP, so that two pods on a node can use the same port.
 func address() string {
 	port := os.Getenv("PORT")
 	if port == "" {
@@ -121,7 +121,7 @@ func web(ctx context.Context) error {
 		fmt.Fprintln(w, "/healthz fails from now on")
 	})
 	s := &http.Server{Addr: address(), Handler: mux, ReadHeaderTimeout: 5 * time.Second}
-	stopped := context.AfterFunc(ctx, func() { _ = s.Close() }) // it is ending anyway
+	stopped := context.AfterFunc(ctx, func() { _ = s.Close() }) // the program is exiting
 	defer stopped()
 	fmt.Println("serving on", s.Addr)
 	if err := s.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
@@ -139,7 +139,7 @@ func serveTCP(ctx context.Context, handle func(net.Conn)) error {
 	if err != nil {
 		return err
 	}
-	stopped := context.AfterFunc(ctx, func() { _ = l.Close() }) // it is ending anyway
+	stopped := context.AfterFunc(ctx, func() { _ = l.Close() }) // the program is exiting
 	defer stopped()
 	fmt.Println("listening on", l.Addr())
 	for {
@@ -159,7 +159,7 @@ func serveTCP(ctx context.Context, handle func(net.Conn)) error {
 
 func heartbeat() string { return filepath.Join(os.Getenv("HOME"), "heartbeat") }
 
-// each calls f now and then every second until ctx ends.
+// each calls f immediately and then every second until ctx is canceled.
 func each(ctx context.Context, f func(n int) error) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// start runs a verb until the test ends and returns where it listens, where it does.
+// start runs a subcommand until the test ends and returns the address that it was given to listen on.
 func start(t *testing.T, verb string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -48,7 +48,7 @@ func eventually(t *testing.T, f func() error) {
 	}
 }
 
-func TestTheWebServerFailsOnceItIsToldTo(t *testing.T) {
+func TestWebServerFailsOnRequest(t *testing.T) {
 	addr := start(t, "web")
 	ask := func(path string) error { return run(t.Context(), []string{"get", "http://" + addr + path}) }
 	eventually(t, func() error { return ask("/healthz") })
@@ -65,7 +65,7 @@ func TestTheWebServerFailsOnceItIsToldTo(t *testing.T) {
 	}
 }
 
-func TestTheEchoServerSendsBackWhatComes(t *testing.T) {
+func TestEchoServerEchoesItsInput(t *testing.T) {
 	addr := start(t, "echo")
 	eventually(t, func() error {
 		c, err := net.Dial("tcp", addr)

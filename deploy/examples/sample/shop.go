@@ -72,7 +72,7 @@ func cartPage(ctx context.Context) (string, error) {
 	return fmt.Sprintf("items in the cart: %d\n", items), err
 }
 
-// fakeRedis stands in for redis-server, so that the shop runs without a download. It knows only the inline command "INCR cart".
+// fakeRedis replaces redis-server, so that the shop runs without a download. It supports only the inline command "INCR cart".
 func fakeRedis(ctx context.Context) error {
 	var items atomic.Int64
 	return serveTCP(ctx, func(c net.Conn) {

@@ -14,13 +14,13 @@ import (
 	"time"
 )
 
-// token is what both tiers know: it is read at each request, so that it may change while they run.
+// token returns the secret that both tiers share. It is read for each request, so it can be rotated without a restart.
 func token() (string, error) {
 	text, err := os.ReadFile(os.Getenv("TOKEN_FILE"))
 	return strings.TrimSpace(string(text)), err
 }
 
-// serve answers until ctx ends, and then finishes what it has begun.
+// serve handles requests until ctx is canceled, then finishes the requests in flight.
 func serve(ctx context.Context, mux *http.ServeMux) error {
 	s := &http.Server{Addr: address(), Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	done := make(chan struct{})
@@ -28,7 +28,7 @@ func serve(ctx context.Context, mux *http.ServeMux) error {
 		defer close(done)
 		ending, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
-		_ = s.Shutdown(ending) // what is left after that is lost
+		_ = s.Shutdown(ending) // requests that take longer are dropped
 	})
 	fmt.Println("serving on", s.Addr)
 	err := s.ListenAndServe()
@@ -54,8 +54,8 @@ func back(ctx context.Context) error {
 	return serve(ctx, mux)
 }
 
-// front asks the back end for every request. Its liveness (/healthz) does not depend on the back end: a front end that is started
-// again when the back end is down helps nobody. Its readiness (/ready) does.
+// front forwards every request to the back end. Its liveness endpoint (/healthz) does not depend on the back end, because
+// restarting the front end would not repair the back end.
 func front(ctx context.Context) error {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
@@ -75,8 +75,8 @@ func front(ctx context.Context) error {
 	return serve(ctx, mux)
 }
 
-// ask asks one of the pods behind the name in $BACKEND, and the next one where that can't be reached: a pod that has gone a
-// moment ago may still have been named.
+// ask sends a request to one of the addresses of $BACKEND. If that fails it tries the next address, because DNS may still list a
+// pod that has just stopped.
 func ask(ctx context.Context, path string) (said string, err error) {
 	host, port, err := net.SplitHostPort(os.Getenv("BACKEND"))
 	if err != nil {
@@ -97,8 +97,7 @@ func ask(ctx context.Context, path string) (said string, err error) {
 	return "", err
 }
 
-// resolver asks whom /etc/resolv.conf names, or where muster says that it answers: an ordinary user's agent can't do that at the
-// usual port.
+// resolver uses the DNS server in $MUSTER_DNS if that is set, and /etc/resolv.conf otherwise. A non-root agent can't listen on port 53.
 func resolver() *net.Resolver {
 	at := os.Getenv("MUSTER_DNS")
 	if at == "" {
@@ -109,7 +108,7 @@ func resolver() *net.Resolver {
 	}}
 }
 
-// client keeps no connection: the next request goes to a pod that is there now.
+// client does not reuse connections, so every request goes to a current pod.
 var client = &http.Client{Transport: &http.Transport{
 	DisableKeepAlives: true, DialContext: (&net.Dialer{Timeout: 500 * time.Millisecond}).DialContext,
 }}

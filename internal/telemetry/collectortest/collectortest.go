@@ -1,5 +1,5 @@
-// Package collectortest is a collector for tests: it takes traces and metrics by OTLP on loopback, over gRPC and over
-// HTTP, and keeps them.
+// Package collectortest provides an OpenTelemetry collector for tests. It receives OTLP over gRPC and HTTP on loopback, and keeps
+// the traces, metrics and logs in memory.
 package collectortest
 
 import (
@@ -23,21 +23,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// maxBody bounds a request over HTTP, in bytes.
+// maxBody limits the size of an HTTP request, in bytes.
 const maxBody = 8 << 20
 
-// Span is one span as it came, with the resource that it belongs to.
+// Span is a received span with the attributes of its resource.
 type Span struct {
 	*tracepb.Span
 	Resource map[string]string
 }
 
-// Attributes are the span's, those that are text.
+// Attributes returns the span's string attributes.
 func (s *Span) Attributes() map[string]string { return texts(s.Span.GetAttributes()) }
 
-// Collector keeps what it is sent. Its methods may be called from any goroutine.
+// Collector stores the telemetry that it receives. It is safe for concurrent use.
 type Collector struct {
-	// GRPC and HTTP are where it serves, as http://HOST:PORT.
+	// GRPC and HTTP are the collector's endpoints, as http://HOST:PORT.
 	GRPC, HTTP string
 
 	mu      sync.Mutex
@@ -46,7 +46,7 @@ type Collector struct {
 	header  string
 }
 
-// New starts a collector that ends with the test.
+// New starts a collector and stops it when the test ends.
 func New(t testing.TB) *Collector {
 	t.Helper()
 	c := &Collector{metrics: map[string]map[string]string{}}
@@ -77,14 +77,14 @@ func listen(t testing.TB) net.Listener {
 	return l
 }
 
-// Spans returns the spans that have come, in their order.
+// Spans returns the received spans in order of arrival.
 func (c *Collector) Spans() []Span {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]Span(nil), c.spans...)
 }
 
-// Metric returns the resource of a metric that has come, nil when none of that name has.
+// Metric returns the resource attributes of the named metric, or nil if it was not received.
 func (c *Collector) Metric(name string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,7 +126,7 @@ func (c *Collector) takeMetrics(all []*metricspb.ResourceMetrics, header string)
 
 func named(r *resourcepb.Resource) map[string]string { return texts(r.GetAttributes()) }
 
-// handler takes OTLP over HTTP, in protobuf.
+// handler serves OTLP over HTTP with protobuf bodies.
 func (c *Collector) handler() http.Handler {
 	mux := http.NewServeMux()
 	take := func(path string, request func() proto.Message, took func(proto.Message, string)) {
@@ -178,7 +178,7 @@ func header(ctx context.Context) string {
 	return strings.Join(md.Get("x-test"), ",")
 }
 
-// texts are the attributes whose values are text.
+// texts returns the attributes that have string values.
 func texts(all []*commonpb.KeyValue) map[string]string {
 	m := map[string]string{}
 	for _, a := range all {
