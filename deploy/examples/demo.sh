@@ -1,7 +1,7 @@
 #!/bin/sh
 # Shows muster at work on this machine: a registry, three nodes, the examples in this directory, a container that fails
 # its probe, and a node that dies.
-# Exits non-zero when the pods are not elsewhere in time. Leaves nothing behind, also on Ctrl-C.
+# Exits non-zero if the pods do not move in time. Cleans up on exit, including Ctrl-C.
 # "make demo" builds bin/muster and runs it.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -15,7 +15,7 @@ run() {
 	printf '$ %s\n' "$*"
 	"$@"
 }
-# Hundredths of a second since boot: a clock that nobody sets, read without starting a program.
+# now sets $now to the uptime in hundredths of a second. This clock is monotonic, and reading it starts no process.
 now() {
 	read -r up _ </proc/uptime
 	now=${up%.*}${up#*.}
@@ -31,14 +31,14 @@ fail() {
 	echo 'demo: bin/muster is missing: run "make build" first' >&2
 	exit 1
 }
-# Not below /tmp: pods without an image have a /tmp of their own, and would not see the sample there.
+# Not below /tmp: pods without an image have a private /tmp, and would not see the sample there.
 base=${TMPDIR:-/var/tmp}
 case $base/ in /tmp/*) base=/var/tmp ;; esac
 dir=$(mktemp -d "$base/muster-demo.XXXXXX")
 PATH=$dir/bin:$PWD/bin:$PATH
 export PATH
 dev= registry=
-# stop PID: ends a child process, if there is one, and waits for it.
+# stop PID: stops a child process, if there is one, and waits for it.
 stop() {
 	[ -n "$1" ] || return 0
 	kill -TERM "$1" 2>/dev/null || true
@@ -59,7 +59,7 @@ trap 'exit 130' INT
 trap 'exit 143' TERM HUP
 CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' go build -o "$dir/bin/sample" ./deploy/examples/sample
 
-# until_true SECONDS COMMAND…: polls.
+# until_true SECONDS COMMAND…: repeats COMMAND until it succeeds, and fails after SECONDS.
 until_true() {
 	now
 	deadline=$((now + $1 * 100))
@@ -104,7 +104,7 @@ if [ -n "$no_images" ]; then
 fi
 run muster get nodes
 
-# pods lists NAME NODE PHASE READY RESTARTS IP, a pod a line.
+# pods lists NAME NODE PHASE READY RESTARTS IP, one pod per line.
 pods() {
 	muster get pods "$@" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.phase} {.status.conditions[?(@.type=="Ready")].status} {.status.containerStatuses[0].restartCount} {.status.podIP}{"\n"}{end}'
 }

@@ -1,4 +1,4 @@
-# A TCP server in two copies: alive and ready as long as its port takes connections.
+# Two replicas of a TCP server. They are live and ready while their port accepts connections.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -24,7 +24,7 @@ spec:
           valueFrom: {fieldRef: {fieldPath: status.podIP}}
         ports:
         - {name: echo, containerPort: 7007}
-        livenessProbe: # more patient than readiness: what is busy is not restarted
+        livenessProbe: # tolerates more failures than readiness, so a busy server is not restarted
           tcpSocket: {port: echo}
           periodSeconds: 1
           failureThreshold: 6

@@ -1,5 +1,5 @@
-# A bare pod is of the class "fenced": at most one instance of it runs, whatever happens to its node. It moves when the
-# old instance is certainly dead, and keeps its name and uid.
+# A pod without a Deployment has the failover class "fenced": at most one instance runs at any time. If its node is lost,
+# the pod moves after the old instance is guaranteed to have stopped. It keeps its name and UID.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,12 +1,11 @@
-# A front end for the back end of two-tier.yaml, with a mistake: its *liveness* asks the back end. When the back end goes, every one of
-# its pods fails liveness at the same moment, and starting them all again helps nobody: it only takes away what they still do.
+# A front end for two-tier.yaml with a deliberate mistake: its liveness probe depends on the back end. If the back end
+# stops, all four pods fail liveness at the same time.
 #
-# The restart guard keeps the harm small. Of the four pods no more than two are restarted. Then the Deployment's restarts are held:
-# the other two run on, not ready; the event RestartsHeld and the condition of that name say so, and "muster get deployments -o wide"
-# says "holding". When the back end is there again they succeed, and were never restarted. To see it:
-#   muster scale deployment/back --replicas=0     # and, later, --replicas=3
-#   muster resume deployment/front-bad-liveness   # lets held restarts go on all the same, one at a time
-# The annotation sets the guard; what it says here are the defaults, and "off" turns it off.
+# The restart limiter restarts at most two of them and defers the other restarts. The Deployment gets the event and the
+# condition RestartsHeld. When the back end returns, the other two pods recover without a restart. To try it:
+#   muster scale deployment/back --replicas=0     # later: --replicas=3
+#   muster resume deployment/front-bad-liveness   # performs the deferred restarts, one at a time
+# The annotation below configures the limiter. It shows the defaults, and "off" disables it.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -41,7 +40,7 @@ spec:
         ports:
         - {name: http, containerPort: 8091}
         livenessProbe:
-          httpGet: {path: /ready, port: http} # the mistake: /ready asks the back end, /healthz does not
+          httpGet: {path: /ready, port: http} # the mistake: /ready calls the back end, /healthz does not
           periodSeconds: 2
         readinessProbe:
           httpGet: {path: /ready, port: http}

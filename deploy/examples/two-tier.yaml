@@ -1,6 +1,6 @@
-# Two tiers: the front end asks the back end for every request, and finds it by the name of a Service. A ConfigMap and a Secret
-# say what the back end answers, and to whom. The front end's liveness does not depend on the back end, for nobody is helped by a
-# front end that is started again because the back end is down; its readiness does.
+# The front end calls the back end for every request, and finds it through a Service. A ConfigMap sets the back end's
+# response, and a Secret contains the token that it requires. Only the front end's readiness depends on the back end. Its
+# liveness does not, because a restart would not repair the back end.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,5 +1,5 @@
-# A web server in three copies, with all three kinds of probes over HTTP. When /healthz fails, the container is started
-# again; while /ready fails, the pod is not ready. Loss of a node: the copies there run elsewhere within seconds.
+# Three replicas of a web server, with startup, liveness and readiness probes over HTTP. The container restarts if
+# /healthz fails, and is not ready while /ready fails. If a node is lost, its replicas move within seconds.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# Something without a port. A command, run inside the container, tells whether it still makes progress.
+# A worker without a port. An exec probe checks that it still makes progress.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,5 +1,5 @@
-# The probe computes for a tenth of a second every second, and the container may use a fifth of a processor. Only a pod that
-# runs shows it: muster probe lint dear
+# The probe uses 0.1 s of CPU time every second, which is half of the container's limit.
+# This rule needs a running pod: muster probe lint dear
 apiVersion: v1
 kind: Pod
 metadata: {name: dear}

@@ -1,4 +1,4 @@
-# It is not looked at for four minutes, also when it was up after two seconds.
+# The container is not probed for four minutes, even if it starts in two seconds.
 apiVersion: v1
 kind: Pod
 metadata: {name: delay-for-start}

@@ -1,4 +1,4 @@
-# Each attempt starts a Java virtual machine, of the container's memory and processor time.
+# Each attempt starts a Java virtual machine, which uses the container's memory and CPU time.
 apiVersion: v1
 kind: Pod
 metadata: {name: heavy-runtime}

@@ -1,5 +1,5 @@
-# When the database is down all replicas are restarted, which brings no database back. A Deployment's are held at half
-# of them: ../two-tier-bad-liveness.yaml.
+# Liveness depends on the database, so a database outage restarts healthy containers. In a Deployment, the restart limiter
+# stops at half of the pods: see ../two-tier-bad-liveness.yaml.
 apiVersion: v1
 kind: Pod
 metadata: {name: liveness-asks-dependencies}

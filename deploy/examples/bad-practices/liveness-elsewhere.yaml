@@ -1,5 +1,5 @@
-# When 10.0.0.1 is down this container is restarted, again and again. An agent refuses such hosts, unless
-# the coordinator allows them with --allow-probe-host; localhost and the pod itself are always allowed.
+# This container restarts repeatedly while another host, 10.0.0.1, is down. Probes may reach only their own pod and
+# localhost, unless the coordinator allows other hosts with --allow-probe-host.
 apiVersion: v1
 kind: Pod
 metadata: {name: liveness-elsewhere}

@@ -1,5 +1,5 @@
-# The page wants a login: it is answered 401, and restarted for ever. Only a pod that runs shows it:
-# muster probe lint needs-credentials
+# The probed page requires a login, so the probe gets 401 and the container keeps restarting.
+# This rule needs a running pod: muster probe lint needs-credentials
 apiVersion: v1
 kind: Pod
 metadata: {name: needs-credentials}

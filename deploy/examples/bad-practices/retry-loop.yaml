@@ -1,4 +1,4 @@
-# The command waits until all is well again: what the probe says is about the last half minute, not about now.
+# The command retries until it succeeds, so the probe hides failures for up to half a minute.
 apiVersion: v1
 kind: Pod
 metadata: {name: retry-loop}

@@ -1,4 +1,4 @@
-# A moment of overload makes it unready, and three of them have it restarted: the load goes to the others.
+# Liveness and readiness use the same check, so an overloaded container is restarted and its load moves to the others.
 apiVersion: v1
 kind: Pod
 metadata: {name: same-question}

@@ -1,4 +1,4 @@
-# It may hang for an hour before anything is done.
+# This container can hang for an hour before the liveness probe restarts it.
 apiVersion: v1
 kind: Pod
 metadata: {name: slow-restart}

@@ -1,4 +1,4 @@
-# It may need five minutes to start, so it gets five minutes every time it hangs.
+# The failure threshold allows five minutes for the start, so every later hang also lasts five minutes.
 apiVersion: v1
 kind: Pod
 metadata: {name: threshold-for-start}

@@ -1,4 +1,4 @@
-# A slow answer holds up the next question.
+# The timeout is not shorter than the period, so a slow response delays the next attempt.
 apiVersion: v1
 kind: Pod
 metadata: {name: timeout-not-below-period}

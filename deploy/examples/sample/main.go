@@ -1,15 +1,15 @@
 // Command sample is the program that muster's examples run. It does little, and can be made to fail.
 //
-//	sample web        serve HTTP on $POD_IP:$PORT: /, /healthz, /ready, the last two after $DELAY, such as 80ms; POST or
-//	                  GET /fail makes /healthz answer 500
-//	sample echo       accept TCP connections on $POD_IP:$PORT and send back what comes
-//	sample worker     write a heartbeat into $HOME/heartbeat each second
-//	sample check      exit 0 while the heartbeat is younger than three seconds: an exec probe
-//	sample counter    count aloud, and into $COUNTER_FILE where it is set, with the pod's epoch in each line
-//	sample back       serve HTTP on $POD_IP:$PORT for who knows the token in $TOKEN_FILE: $GREETING
-//	sample front      serve HTTP on $POD_IP:$PORT: what the back end at $BACKEND, NAME:PORT, says
-//	sample frontend   serve a part of shop.yaml on $POD_IP:$PORT; so do cart, catalogue and fake-redis
-//	sample get URL    print what a URL answers; exit 1 unless it is a 2xx
+//	sample web        serve /, /healthz and /ready on $POD_IP:$PORT. $DELAY, such as 80ms, delays the last two.
+//	                  After a request for /fail, /healthz returns 500
+//	sample echo       run a TCP echo server on $POD_IP:$PORT
+//	sample worker     write a heartbeat to $HOME/heartbeat every second
+//	sample check      exit 0 if the heartbeat is less than three seconds old, for use as an exec probe
+//	sample counter    write a counter and the pod's epoch to stdout, and to $COUNTER_FILE if that is set
+//	sample back       serve $GREETING on $POD_IP:$PORT to clients that send the token in $TOKEN_FILE
+//	sample front      serve the response of the back end at $BACKEND (NAME:PORT) on $POD_IP:$PORT
+//	sample frontend   serve one part of shop.yaml on $POD_IP:$PORT; the others are cart, catalogue and fake-redis
+//	sample get URL    print the response body, and exit 1 unless the status is 2xx
 //	sample env        print the environment
 //	sample image      write the examples' image to stdout, for "muster image import -"; its only file is this program
 //	sample registry   serve that image from a registry on loopback, and print the registry's URL
