@@ -296,7 +296,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	}
 	probing, err := NewProbing(ProbingConfig{
 		Attempt: attempter.Attempt, Begin: attempter.Begin,
-		Report:  func(r prober.Report) { parts.runner.Report(runner.ProbeReport(r)) },
+		Report:  func(r prober.Report) { parts.runner.Report(r) },
 		Observe: func(id spec.ProbeID, at spec.Attempt) { parts.session.Observe(id, at) },
 		Believe: func(s spec.ProbeState) { parts.session.Believe(s) }, Overload: probesLate(recorder, cfg.Node),
 		Metrics: measured, File: file, Log: log,
@@ -315,7 +315,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		Allocatable: spec.ResourceList{MilliCPU: int64(cpus()) * 1000, MemoryBytes: memoryBytes()},
 		DNS:         namesText(resolver), Resolv: resolvConf(resolver, flat, dns.NodeResolv), ServiceLinks: names.ServiceLinks,
 	}, runner.Deps{
-		Runtime: runtime, Addresses: addresses, Ports: published(flat), Lease: leases, Prober: probes{parts.prober}, Events: recorder,
+		Runtime: runtime, Addresses: addresses, Ports: published(flat), Lease: leases, Prober: parts.prober, Events: recorder,
 		Spent: func(id spec.ProbeID) pod.Spent {
 			cpu, attempts := memory.Spent(id)
 			return pod.Spent{CPU: cpu, Attempts: attempts}
@@ -351,7 +351,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		FactsChanged: room.changed, Moved: address.lost, Dial: dial, Welcomed: talk.welcomed,
 		Network: networkTold(flat, resolver, log), Services: services.update,
 	}, session.Deps{
-		Lease: leases, Pods: &pods{parts.runner, leases}, Probes: &probeMemory{parts.prober, memory}, Events: recorder, Usage: meter, Log: log,
+		Lease: leases, Pods: leasedPods{parts.runner, leases}, Probes: probing, Events: recorder, Usage: meter, Log: log,
 		Images: runtime.Images(), Standby: ahead.Set,
 	})
 	if err := errors.Join(watchSession(measured, parts.session.Up), measured.Certificate(holder)); err != nil {

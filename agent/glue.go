@@ -2,9 +2,7 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"runtime"
 	"strings"
@@ -12,13 +10,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/dns"
-	"github.com/musterhq/muster/agent/history"
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/hostgw"
-	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/event"
@@ -38,93 +33,26 @@ func memoryBytes() int64 {
 	return int64(info.Totalram) * int64(info.Unit)
 }
 
-// probes speaks to the prober as the runner does.
-type probes struct{ *prober.Prober }
-
-func (p probes) Set(r runner.ProbeRow) { p.Prober.Set(prober.Row(r)) }
-
-// pods speaks of the runner's pods as the session does, and tells the lease first what is assigned.
-type pods struct {
+// leasedPods passes assignments to the lease before the runner sees them, so that fenced pods can get a slot.
+type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease
 }
 
-func (p *pods) Assign(a session.Assignments) {
-	set := runner.Assignments{Session: a.Session, Full: a.Full, SpareOthers: a.SpareOthers}
+func (p leasedPods) Assign(set runner.Assignments) {
 	var fenced, withdrawn []fence.Binding
-	for i := range a.Assigned {
-		at := &a.Assigned[i]
-		set.Assigned = append(set.Assigned, runner.Assigned(*at))
-		if at.Class == spec.Fenced {
-			fenced = append(fenced, fence.Binding{UID: at.Pod.UID, Epoch: at.Epoch})
+	for _, a := range set.Assigned {
+		if a.Class == spec.Fenced {
+			fenced = append(fenced, fence.Binding{UID: a.Pod.UID, Epoch: a.Epoch})
 		}
 	}
-	for _, h := range a.Removed {
-		set.Removed = append(set.Removed, container.PodRef(h))
-		withdrawn = append(withdrawn, fence.Binding(h))
+	for _, ref := range set.Removed {
+		withdrawn = append(withdrawn, fence.Binding(ref))
 	}
-	p.lease.Withdraw(a.Session, withdrawn)
-	p.lease.Assign(a.Session, a.Full, fenced)
+	p.lease.Withdraw(set.Session, withdrawn)
+	p.lease.Assign(set.Session, set.Full, fenced)
 	p.Runner.Assign(set)
 }
-
-func (p *pods) Configure(c session.Configs) { p.Runner.Configure(runner.Configs(c)) }
-
-func refs(held []session.Held) []container.PodRef {
-	out := make([]container.PodRef, len(held))
-	for i, h := range held {
-		out[i] = container.PodRef(h)
-	}
-	return out
-}
-
-func (p *pods) Acked(committed, notYours []session.Held) {
-	p.Runner.Acked(refs(committed), refs(notYours))
-}
-
-func (p *pods) Logs(ctx context.Context, uid, name string, previous bool, o session.LogOptions, w io.Writer) error {
-	return absent(p.Runner.Logs(ctx, uid, name, runner.LogOptions{LogOptions: container.LogOptions(o), Previous: previous}, w))
-}
-
-func (p *pods) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
-	all, err := p.Runner.Evidence(ctx, uid, name)
-	return all, absent(err)
-}
-
-func (p *pods) RunCommand(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
-	code, err := p.Runner.Interact(ctx, uid, name, cmd)
-	if errors.Is(err, runner.ErrNotStarted) {
-		return 0, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
-	}
-	return code, absent(err)
-}
-
-func (p *pods) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
-	conn, err := p.Runner.Dial(ctx, uid, port)
-	return conn, absent(err)
-}
-
-// absent puts what is not here into the session's words.
-func absent(err error) error {
-	if errors.Is(err, runner.ErrNotFound) || errors.Is(err, runner.ErrNotStarted) || errors.Is(err, container.ErrNotFound) {
-		return fmt.Errorf("%w: %w", session.ErrNotFound, err)
-	}
-	return err
-}
-
-// probeMemory is what the session reads of probes.
-type probeMemory struct {
-	prober  *prober.Prober
-	history *history.History
-}
-
-func (p *probeMemory) States() []spec.ProbeState { return p.prober.States() }
-
-func (p *probeMemory) Follow(ctx context.Context, match func(spec.ProbeID) bool, take func([]spec.ProbeAttempt, uint64) error) error {
-	return p.history.Follow(ctx, match, take)
-}
-
-func (p *probeMemory) Results(id spec.ProbeID, n int) []spec.Attempt { return p.history.Last(id, n) }
 
 // flat is the node's part of the flat network; nil where it has none, and then what it once had is taken away.
 func (a *Agent) flat(mode string, cfg hostgw.Config, addresses *network.Allocator) (*hostgw.Network, error) {

@@ -15,8 +15,8 @@ import (
 // Probing is what probes the pods of a node, and all of an agent's work on a result but the session's: the prober, what it
 // remembers and what it counts. An agent and the load test of probes are built of it.
 type Probing struct {
-	Prober  *prober.Prober
-	History *history.History
+	*prober.Prober
+	*history.History
 	// Metrics serves the probes' metrics alone.
 	Metrics http.Handler
 }

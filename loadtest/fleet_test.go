@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/agent/session"
+	"github.com/musterhq/muster/agent/runner"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
@@ -120,20 +120,20 @@ func TestWhoAsksCountsVerdictsThatFailOrAreLostAgain(t *testing.T) {
 
 func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 	for name, c := range map[string]struct {
-		end     func(*session.Assigned)
+		end     func(*runner.Assigned)
 		stopped bool
 	}{
-		"nothing": {func(*session.Assigned) {}, false},
-		"deleted": {func(a *session.Assigned) { a.Pod.DeleteTime = time.Now() }, true},
-		"stopped": {func(a *session.Assigned) { a.Stop = true }, true},
+		"nothing": {func(*runner.Assigned) {}, false},
+		"deleted": {func(a *runner.Assigned) { a.Pod.DeleteTime = time.Now() }, true},
+		"stopped": {func(a *runner.Assigned) { a.Stop = true }, true},
 	} {
 		p := &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), believe: func(spec.ProbeState) {}}
-		assign := func(end func(*session.Assigned)) {
-			a := session.Assigned{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
+		assign := func(end func(*runner.Assigned)) {
+			a := runner.Assigned{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
 			end(&a)
-			p.Assign(session.Assignments{Assigned: []session.Assigned{a}})
+			p.Assign(runner.Assignments{Assigned: []runner.Assigned{a}})
 		}
-		assign(func(*session.Assigned) {})
+		assign(func(*runner.Assigned) {})
 		assign(c.end)
 		if s := p.held["a"]; s.Stopped != c.stopped {
 			t.Errorf("%s: stopped %v, want %v", name, s.Stopped, c.stopped)

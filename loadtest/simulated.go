@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
@@ -235,7 +236,7 @@ type simulatedPods struct {
 	more  chan struct{}
 }
 
-func (p *simulatedPods) Assign(a session.Assignments) {
+func (p *simulatedPods) Assign(a runner.Assignments) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -368,13 +369,13 @@ func (p *simulatedPods) count() (n int) {
 	return n
 }
 
-func (p *simulatedPods) Acked([]session.Held, []session.Held) {}
-func (p *simulatedPods) Configure(session.Configs)            {}
-func (p *simulatedPods) Reopen() <-chan struct{}              { return nil }
+func (p *simulatedPods) Acked([]container.PodRef, []container.PodRef) {}
+func (p *simulatedPods) Configure(runner.Configs)                     {}
+func (p *simulatedPods) Reopen() <-chan struct{}                      { return nil }
 
-var errSimulated = fmt.Errorf("a simulated agent runs nothing: %w", session.ErrNotFound)
+var errSimulated = fmt.Errorf("a simulated agent runs nothing: %w", runner.ErrNotFound)
 
-func (p *simulatedPods) Logs(context.Context, string, string, bool, session.LogOptions, io.Writer) error {
+func (p *simulatedPods) Logs(context.Context, string, string, bool, container.LogOptions, io.Writer) error {
 	return errSimulated
 }
 
@@ -382,7 +383,7 @@ func (p *simulatedPods) Evidence(context.Context, string, string) ([]spec.Contai
 	return nil, errSimulated
 }
 
-func (p *simulatedPods) RunCommand(context.Context, string, string, container.Interaction) (int32, error) {
+func (p *simulatedPods) Exec(context.Context, string, string, container.Interaction) (int32, error) {
 	return 0, errSimulated
 }
 
@@ -393,8 +394,8 @@ func (p *simulatedPods) Dial(context.Context, string, int) (container.Conn, erro
 // simulatedProbes have succeeded since they were assigned.
 type simulatedProbes struct{ states func() []spec.ProbeState }
 
-func (p simulatedProbes) States() []spec.ProbeState              { return p.states() }
-func (simulatedProbes) Results(spec.ProbeID, int) []spec.Attempt { return nil }
+func (p simulatedProbes) States() []spec.ProbeState           { return p.states() }
+func (simulatedProbes) Last(spec.ProbeID, int) []spec.Attempt { return nil }
 func (simulatedProbes) Follow(ctx context.Context, _ func(spec.ProbeID) bool, take func([]spec.ProbeAttempt, uint64) error) error {
 	if err := take(nil, 0); err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/lease"
 	machine "github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -40,7 +41,7 @@ type bench struct {
 	stop       func()
 
 	mu      sync.Mutex
-	rows    map[spec.ProbeID]runner.ProbeRow
+	rows    map[spec.ProbeID]prober.Row
 	pulls   []spec.ProbeID
 	events  []string
 	slots   map[string]int
@@ -71,7 +72,7 @@ func (b *lockedBuffer) String() string {
 	return b.b.String()
 }
 
-func (b *bench) Set(row runner.ProbeRow) {
+func (b *bench) Set(row prober.Row) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.rows[row.ID] = row
@@ -213,7 +214,7 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 }
 
 func newBench(t *testing.T) *bench {
-	b := &bench{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]runner.ProbeRow{}, slots: map[string]int{},
+	b := &bench{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.Spent{}, log: &lockedBuffer{}}
 	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"}
 	return b

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -163,45 +164,11 @@ type Lease interface {
 // Prober attempts probes. Its methods must not block and must not call the runner back.
 type Prober interface {
 	// Set adds a row, or replaces the one of the same ID. A new Instance resets what was counted.
-	Set(ProbeRow)
+	Set(prober.Row)
 	// Remove ends a row; unknown ones are no error.
 	Remove(spec.ProbeID)
 	// Trigger attempts the probe at once, unless its gates are shut, and starts its period anew.
 	Trigger(spec.ProbeID)
-}
-
-// ProbeRow is one probe of one container and where its newest instance stands.
-type ProbeRow struct {
-	ID  spec.ProbeID
-	Pod spec.ObjectName
-	// Probe is the question, with $(NAME) expanded in exec commands.
-	Probe *spec.Probe
-	// Address is the pod's; Ports resolve named ports.
-	Address string
-	Ports   []spec.Port
-	// Instance is the newest instance's id, StartedAt when it started; Running is false once it has ended.
-	Instance  container.ContainerID
-	StartedAt time.Time
-	Running   bool
-	// Started opens the gate of liveness and readiness, and shuts that of startup.
-	Started bool
-	// Adopted means that the instance ran before this agent: no verdict is assumed before a threshold is met.
-	Adopted bool
-	// Guarded asks for a report of the first verdict of an instance also when it is the one that was assumed.
-	Guarded bool
-	// Held means that a failing verdict has no consequence yet: the probe goes on being asked.
-	Held bool
-}
-
-// ProbeReport is what an attempt has brought.
-type ProbeReport struct {
-	ID       spec.ProbeID
-	Instance container.ContainerID
-	Outcome  spec.Outcome
-	// Output is what was said; for OutcomeErrored, why the attempt could not be made.
-	Output string
-	// Verdict is what is believed now; ResultUnknown while nothing is.
-	Verdict spec.Result
 }
 
 // Events takes events; internal/event's Recorder does.

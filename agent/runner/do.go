@@ -280,32 +280,25 @@ type misconfigured struct{ error }
 func (misconfigured) Is(target error) bool { return target == errMisconfigured }
 func (m misconfigured) Unwrap() error      { return m.error }
 
-// LogOptions choose what of a log is written.
-type LogOptions struct {
-	container.LogOptions
-	// Previous is the instance before the newest one.
-	Previous bool
-}
-
 // Logs writes what the newest instance of a container wrote, or the one before. ErrNotFound, ErrNotStarted,
 // container.ErrNotRunning if a known cause keeps it from starting, or the runtime's errors.
-func (r *Runner) Logs(ctx context.Context, uid, name string, o LogOptions, w io.Writer) error {
+func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
 	c, err := r.find(uid, name)
 	if err != nil {
 		return err
 	}
 	id, end := c.ID, cmp.Or(c.State.Terminated, c.Last.Terminated)
-	if o.Previous {
+	if previous {
 		if id, end = "", c.Last.Terminated; end != nil {
 			id = end.ID
 		}
 	}
 	switch waiting := c.State.Waiting; {
 	case id != "":
-		return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o.LogOptions, w)
+		return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o, w)
 	case end != nil && end.Reason == pod.ReasonStartError:
 		return noLogError(fmt.Sprintf("container %s could not be started, so nothing ran and it has no log: %s", name, end.Message))
-	case waiting != nil && waiting.Message != "" && !o.Previous:
+	case waiting != nil && waiting.Message != "" && !previous:
 		return noLogError(fmt.Sprintf("container %s is waiting to start: %s: %s", name, waiting.Reason, waiting.Message))
 	}
 	return fmt.Errorf("container %s: %w", name, ErrNotStarted)

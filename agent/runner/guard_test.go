@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -27,7 +28,7 @@ func (b *bench) fail(uid string, fails bool) {
 	b.mu.Lock()
 	row := b.rows[spec.ProbeID{PodUID: uid, Container: "web", Kind: spec.Liveness}]
 	b.mu.Unlock()
-	rep := runner.ProbeReport{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess}
+	rep := prober.Report{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess}
 	if fails {
 		rep.Outcome, rep.Verdict = spec.OutcomeFailure, spec.ResultFailure
 	}

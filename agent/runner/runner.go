@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -53,7 +54,7 @@ type Runner struct {
 	// reports has its own lock, so that the prober may report while it is being told.
 	reports struct {
 		sync.Mutex
-		last map[spec.ProbeID]ProbeReport
+		last map[spec.ProbeID]prober.Report
 	}
 }
 
@@ -130,7 +131,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 	}
 	r.host.Store(&cfg.HostIP)
 	r.configs.values = map[spec.ConfigKey]map[string][]byte{}
-	r.reports.last = map[spec.ProbeID]ProbeReport{}
+	r.reports.last = map[spec.ProbeID]prober.Report{}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -187,13 +188,13 @@ func (r *Runner) Run(ctx context.Context) error {
 func (r *Runner) pass() (next time.Time) {
 	r.reports.Lock()
 	reports := r.reports.last
-	r.reports.last = map[spec.ProbeID]ProbeReport{}
+	r.reports.last = map[spec.ProbeID]prober.Report{}
 	r.reports.Unlock()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	byUID := map[string][]ProbeReport{}
+	byUID := map[string][]prober.Report{}
 	for id, rep := range reports {
 		byUID[id.PodUID] = append(byUID[id.PodUID], rep)
 	}
@@ -471,7 +472,7 @@ func (r *Runner) probesLocked(h *held, plan *pod.Plan) {
 		}
 		h.rows[id] = state
 		sc := h.pod.Spec.Container(row.Container)
-		r.deps.Prober.Set(ProbeRow{ID: id, Pod: h.pod.Key(), Probe: probe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
+		r.deps.Prober.Set(prober.Row{ID: id, Pod: h.pod.Key(), Probe: probe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started, Adopted: row.Adopted,
 			Guarded: row.Guarded, Held: row.Held})
 	}
@@ -634,7 +635,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assigned) *held {
 
 // Report takes in what an attempt of a probe has brought. It never blocks. Attempts that succeed as the one before did
 // need not be reported. While a report waits, a newer one of the same probe takes its place.
-func (r *Runner) Report(rep ProbeReport) {
+func (r *Runner) Report(rep prober.Report) {
 	r.reports.Lock()
 	r.reports.last[rep.ID] = rep
 	r.reports.Unlock()
@@ -816,30 +817,15 @@ func (r *Runner) find(uid, name string) (spec.ContainerStatus, error) {
 	return spec.ContainerStatus{Name: name}, nil
 }
 
-// newest is the newest instance of a container. ErrNotFound or ErrNotStarted.
-func (r *Runner) newest(uid, name string) (container.ContainerID, error) {
-	c, err := r.find(uid, name)
-	if err == nil && c.ID == "" {
-		err = fmt.Errorf("container %s: %w", name, ErrNotStarted)
-	}
-	return container.ContainerID(c.ID), err
-}
-
-// Exec runs a command in the newest instance of a container. ErrNotFound, ErrNotStarted, or the runtime's errors.
-func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.ExecConfig) (container.ExecResult, error) {
-	id, err := r.newest(uid, name)
-	if err != nil {
-		return container.ExecResult{}, err
-	}
-	return r.deps.Runtime.Exec(ctx, id, cmd)
-}
-
-// Interact runs a command in the newest instance of a container on the streams given. ErrNotFound, ErrNotStarted, or the
+// Exec runs a command in the newest instance of a container on the streams given. ErrNotFound, ErrNotStarted, or the
 // runtime's errors.
-func (r *Runner) Interact(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
-	id, err := r.newest(uid, name)
+func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
+	c, err := r.find(uid, name)
 	if err != nil {
 		return 0, err
 	}
-	return r.deps.Runtime.Interact(ctx, id, cmd)
+	if c.ID == "" {
+		return 0, fmt.Errorf("%w: container %s: %w", container.ErrNotRunning, name, ErrNotStarted)
+	}
+	return r.deps.Runtime.Interact(ctx, container.ContainerID(c.ID), cmd)
 }

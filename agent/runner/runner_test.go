@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
+	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -209,7 +211,7 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		if row.Address != b.ips["a"] || row.Address == "" || !row.Started || row.Adopted || row.Instance == "" {
 			t.Fatalf("row %+v", row)
 		}
-		b.r.Report(runner.ProbeReport{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess})
+		b.r.Report(prober.Report{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess})
 		b.settle(time.Second)
 		before, calls := b.must("a", 1), len(b.fake.Calls())
 		if !before.Status.Ready() {
@@ -530,7 +532,7 @@ func TestLivenessFailureRestartsAndRowsFollow(t *testing.T) {
 		if want := []string{"test", "/x", "$(POD)", "$x"}; !slices.Equal(row.Probe.Exec.Command, want) {
 			t.Errorf("command %q, want %q (rule 3.2.1)", row.Probe.Exec.Command, want)
 		}
-		b.r.Report(runner.ProbeReport{ID: id, Instance: row.Instance, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure, Output: "no"})
+		b.r.Report(prober.Report{ID: id, Instance: row.Instance, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure, Output: "no"})
 		b.settle(time.Second)
 		if next := b.rows[id]; next.Instance == row.Instance || !next.Running || b.calls("StopContainer "+string(row.Instance)+" 30s") != 1 {
 			t.Errorf("row %+v, calls %v", next, b.fake.Calls())
@@ -630,7 +632,7 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 		b.settle(time.Second)
 		logs := func(previous bool) (string, error) {
 			var out bytes.Buffer
-			err := b.r.Logs(t.Context(), "a", "web", runner.LogOptions{LogOptions: container.LogOptions{Tail: -1}, Previous: previous}, &out)
+			err := b.r.Logs(t.Context(), "a", "web", previous, container.LogOptions{Tail: -1}, &out)
 			return out.String(), err
 		}
 		if _, err := logs(true); !errors.Is(err, runner.ErrNotStarted) {
@@ -644,13 +646,13 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 		if old, err := logs(true); old != "attempt 0\n" || err != nil {
 			t.Errorf("previous logs %q, %v", old, err)
 		}
-		if err := b.r.Logs(t.Context(), "a", "x", runner.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
+		if err := b.r.Logs(t.Context(), "a", "x", false, container.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("logs of no container: %v", err)
 		}
-		if _, err := b.r.Exec(t.Context(), "a", "web", container.ExecConfig{Argv: []string{"true"}}); err != nil {
+		if _, err := b.r.Exec(t.Context(), "a", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard, Argv: []string{"true"}}); err != nil {
 			t.Errorf("exec: %v", err)
 		}
-		if _, err := b.r.Exec(t.Context(), "b", "web", container.ExecConfig{}); !errors.Is(err, runner.ErrNotFound) {
+		if _, err := b.r.Exec(t.Context(), "b", "web", container.Interaction{Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("exec in no pod: %v", err)
 		}
 	})

@@ -5,15 +5,13 @@ import (
 	"errors"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
-
-// ErrNotFound means that what was asked for is not held here.
-var ErrNotFound = errors.New("not found on this node")
 
 // Bounds of one piece of an answer.
 const pieceBytes, pieceResults = 32 << 10, 1000
@@ -70,7 +68,8 @@ func answerError(err error) *agentv1.AnswerError {
 		err    error
 		reason string
 	}{
-		{ErrNotFound, reason.NotFound}, {container.ErrNotRunning, reason.NotRunning}, {container.ErrCannotStart, reason.CannotStart},
+		{runner.ErrNotFound, reason.NotFound}, {container.ErrNotFound, reason.NotFound}, {container.ErrNotRunning, reason.NotRunning},
+		{runner.ErrNotStarted, reason.NotFound}, {container.ErrCannotStart, reason.CannotStart},
 		{container.ErrUnsupported, reason.Unsupported}, {container.ErrCannotConnect, reason.CannotConnect},
 	} {
 		if errors.Is(err, known.err) {

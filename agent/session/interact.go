@@ -70,7 +70,7 @@ func (o *open) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
 		}
 	}()
 	_ = w.send(&agentv1.InteractRequest{}) // names the question
-	code, err := o.deps.Pods.RunCommand(ctx, q.GetUid(), q.GetContainer(), cmd)
+	code, err := o.deps.Pods.Exec(ctx, q.GetUid(), q.GetContainer(), cmd)
 	last := &agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: code}}
 	if err != nil {
 		last.Output = &agentv1.InteractRequest_Error{Error: answerError(err)}

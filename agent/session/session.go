@@ -25,6 +25,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/standby"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -55,44 +56,6 @@ const (
 	batchStatuses, batchEvents, batchBytes = 200, 200, 1 << 20
 )
 
-// Assigned is one pod that this node is to run.
-type Assigned struct {
-	Pod   *spec.Pod
-	Epoch int64
-	Class spec.FailoverClass
-	// Stop asks to stop it for good, and StopReason says why.
-	Stop       bool
-	StopReason string
-	// Restarts are the restart counts it comes with from another node, by container; may be nil.
-	Restarts map[string]int32
-	// Guarded: the restart guard of its owner is on.
-	Guarded bool
-	// Finished: it has finished under this epoch, so that where nothing of it is held nothing starts.
-	Finished bool
-	// MayHaveStarted is set for a pod with restartPolicy Never that must not start again, even if local state is gone.
-	MayHaveStarted bool
-	// Failover means that the pod has moved here from another node.
-	Failover bool
-}
-
-// Held names one binding of one pod.
-type Held struct {
-	UID   string
-	Epoch int64
-}
-
-// Assignments is what a node is to run, or how that has changed.
-type Assignments struct {
-	// Session is the number of the session that said so.
-	Session int64
-	// Full means that whatever else runs is to be stopped.
-	Full bool
-	// SpareOthers lets what else runs, and is not fenced, run on until a set without it.
-	SpareOthers bool
-	Assigned    []Assigned
-	Removed     []Held
-}
-
 // Lease is what the session needs of agent/lease.
 type Lease interface {
 	// Hello returns the number of a new session, higher than any before and safe on disk.
@@ -108,7 +71,7 @@ type Lease interface {
 // Pods is what the session needs of agent/runner.
 type Pods interface {
 	// Assign takes assignments in, in order.
-	Assign(a Assignments)
+	Assign(a runner.Assignments)
 	// All returns everything that is held; complete means that what is not in it does not run.
 	All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool)
 	// Holdings is every binding that is held, as it stands now.
@@ -116,9 +79,9 @@ type Pods interface {
 	// Next waits for statuses that have changed since they were last returned, and returns at most n.
 	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 	// Acked says what is stored, and what is not this node's and has to end.
-	Acked(committed, notYours []Held)
+	Acked(committed, notYours []container.PodRef)
 	// Configure takes in what ConfigMaps and Secrets have, before the assignments that need them.
-	Configure(c Configs)
+	Configure(c runner.Configs)
 	// Guard takes in how the restart guard stands for every guarded pod of the node; CutOff says that the session has ended.
 	Guard(all []spec.RestartPermit)
 	CutOff()
@@ -127,23 +90,13 @@ type Pods interface {
 	// Reopen is signalled when only a new session can let a fenced pod go on.
 	Reopen() <-chan struct{}
 	// Logs writes what a container of a pod wrote.
-	Logs(ctx context.Context, uid, container string, previous bool, o LogOptions, w io.Writer) error
+	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
 	// Evidence is what is kept of how a pod's containers have ended, of one or with "" of all; without results of probes.
 	Evidence(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
-	// RunCommand runs a command in a container of a pod on the streams given, and returns its exit code.
-	RunCommand(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
+	// Exec runs a command in a container of a pod on the streams given, and returns its exit code.
+	Exec(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
 	// Dial connects to a TCP port of a pod.
 	Dial(ctx context.Context, uid string, port int) (container.Conn, error)
-}
-
-// LogOptions choose what of a log is written.
-type LogOptions struct {
-	Follow bool
-	// Tail is how many of the last lines; negative means all.
-	Tail int
-	// Since drops lines older than this; zero means none.
-	Since      time.Time
-	Timestamps bool
 }
 
 // Probes is what the session needs of agent/prober and agent/history.
@@ -151,7 +104,7 @@ type Probes interface {
 	// States returns what is believed of every probe.
 	States() []spec.ProbeState
 	// Results returns the newest results of a probe, oldest first.
-	Results(id spec.ProbeID, n int) []spec.Attempt
+	Last(id spec.ProbeID, n int) []spec.Attempt
 	// Follow hands take what matching probes answer from now on, at most 256 attempts at a time and at first none, and how
 	// many were dropped before them, until ctx ends or take fails.
 	Follow(ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error) error
@@ -497,7 +450,7 @@ func (o *open) bye() {
 
 // receive takes in what the coordinator says.
 func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.Timer) error {
-	var set Assignments
+	var set runner.Assignments
 	var parts networkParts
 	var services servicesParts
 	var configs configsParts
@@ -522,7 +475,7 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 				o.mu.Unlock()
 				close(held)
 			}
-			set = Assignments{}
+			set = runner.Assignments{}
 			select {
 			case o.assigned <- struct{}{}:
 			default:
@@ -559,16 +512,16 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 	}
 }
 
-func keys(pbs []*agentv1.HeldKey) []Held {
-	out := make([]Held, len(pbs))
+func keys(pbs []*agentv1.HeldKey) []container.PodRef {
+	out := make([]container.PodRef, len(pbs))
 	for i, pb := range pbs {
-		out[i] = Held{pb.GetUid(), pb.GetEpoch()}
+		out[i] = container.PodRef{UID: pb.GetUid(), Epoch: pb.GetEpoch()}
 	}
 	return out
 }
 
 // gather adds one message to a set that comes in several.
-func (o *open) gather(set *Assignments, pb *agentv1.Assignments) error {
+func (o *open) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if pb.GetFull() && o.held {
@@ -588,7 +541,7 @@ func (o *open) gather(set *Assignments, pb *agentv1.Assignments) error {
 		if err != nil {
 			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
 		}
-		set.Assigned = append(set.Assigned, Assigned{
+		set.Assigned = append(set.Assigned, runner.Assigned{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
 			Guarded: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 		})
@@ -787,7 +740,7 @@ func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
 	}()
 	switch q := ask.GetQuestion().(type) {
 	case *agentv1.Ask_Logs:
-		opts := LogOptions{Follow: q.Logs.GetFollow(), Tail: -1, Timestamps: q.Logs.GetTimestamps()}
+		opts := container.LogOptions{Follow: q.Logs.GetFollow(), Tail: -1, Timestamps: q.Logs.GetTimestamps()}
 		if q.Logs.Tail != nil {
 			opts.Tail = int(q.Logs.GetTail())
 		}
@@ -827,7 +780,7 @@ func (o *open) lookUp(q *agentv1.ResultsAsk) []*musterv1.ProbeAttempt {
 		if !match(st.ID) {
 			continue
 		}
-		for _, a := range o.deps.Probes.Results(st.ID, limit) {
+		for _, a := range o.deps.Probes.Last(st.ID, limit) {
 			out = append(out, wire.ProbeAttemptToProto(st.ID, &a))
 		}
 	}
@@ -847,7 +800,7 @@ func (o *open) evidence(ctx context.Context, w *answerWriter, q *agentv1.Evidenc
 	for i := range all {
 		for _, kind := range spec.ProbeKinds {
 			id := spec.ProbeID{PodUID: q.GetUid(), Container: all[i].Container, Kind: kind}
-			for _, a := range o.deps.Probes.Results(id, evidenceResults) {
+			for _, a := range o.deps.Probes.Last(id, evidenceResults) {
 				all[i].Results = append(all[i].Results, spec.ProbeAttempt{ID: id, Attempt: a})
 			}
 		}

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
@@ -67,9 +68,9 @@ type world struct {
 	numbers   int64
 	sent      []string
 	acked     []string
-	assigned  []Assignments
-	committed []Held
-	notYours  []Held
+	assigned  []runner.Assignments
+	committed []container.PodRef
+	notYours  []container.PodRef
 	welcomes  []Welcome
 	network   func(Network)
 	statuses  chan []spec.ReportedStatus
@@ -78,7 +79,7 @@ type world struct {
 	moved     chan struct{}
 	changed   chan struct{}
 	states    []spec.ProbeState
-	logs      func(ctx context.Context, o LogOptions, w io.Writer) error
+	logs      func(ctx context.Context, o container.LogOptions, w io.Writer) error
 	command   func(ctx context.Context, cmd container.Interaction) (int32, error)
 	dial      func(ctx context.Context, port int) (container.Conn, error)
 	// commands has what came of each command that was asked for.
@@ -121,7 +122,7 @@ func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = append(l.acked, fmt.Sprintf("%d/%d %v", session, n, ttl))
 }
 
-func (w *world) Configure(Configs) {}
+func (w *world) Configure(runner.Configs) {}
 
 func (w *world) Guard(all []spec.RestartPermit) {
 	w.mu.Lock()
@@ -143,7 +144,7 @@ func (w *world) NextRestarts(ctx context.Context, all bool) ([]spec.RestartRepor
 	}
 	return next(ctx, w.restarts)
 }
-func (w *world) Assign(a Assignments) {
+func (w *world) Assign(a runner.Assignments) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.assigned = append(w.assigned, a)
@@ -166,7 +167,7 @@ func (w *world) Next(ctx context.Context, _ int) ([]spec.ReportedStatus, error) 
 	return next(ctx, w.statuses)
 }
 
-func (w *world) Acked(committed, notYours []Held) {
+func (w *world) Acked(committed, notYours []container.PodRef) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.committed, w.notYours = append(w.committed, committed...), append(w.notYours, notYours...)
@@ -174,30 +175,30 @@ func (w *world) Acked(committed, notYours []Held) {
 
 func (w *world) Reopen() <-chan struct{} { return w.reopen }
 
-func (w *world) Logs(ctx context.Context, uid, container string, _ bool, o LogOptions, out io.Writer) error {
+func (w *world) Logs(ctx context.Context, uid, container string, _ bool, o container.LogOptions, out io.Writer) error {
 	if uid != "u1" || container != "c" {
-		return fmt.Errorf("container %s of pod %s: %w", container, uid, ErrNotFound)
+		return fmt.Errorf("container %s of pod %s: %w", container, uid, runner.ErrNotFound)
 	}
 	return w.logs(ctx, o, out)
 }
 
 func (w *world) Evidence(_ context.Context, uid, _ string) ([]spec.ContainerHistory, error) {
 	if uid != "u1" {
-		return nil, fmt.Errorf("pod %s: %w", uid, ErrNotFound)
+		return nil, fmt.Errorf("pod %s: %w", uid, runner.ErrNotFound)
 	}
 	return []spec.ContainerHistory{{Container: "c", Backoff: 10 * time.Second, Log: []byte("panic")}, {Container: "d"}}, nil
 }
 
 func (w *world) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
 	if uid != "u1" {
-		return nil, fmt.Errorf("pod %s: %w", uid, ErrNotFound)
+		return nil, fmt.Errorf("pod %s: %w", uid, runner.ErrNotFound)
 	}
 	return w.dial(ctx, port)
 }
 
-func (w *world) RunCommand(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
+func (w *world) Exec(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
 	if uid != "u1" || name != "c" {
-		return 0, fmt.Errorf("container %s of pod %s: %w", name, uid, ErrNotFound)
+		return 0, fmt.Errorf("container %s of pod %s: %w", name, uid, runner.ErrNotFound)
 	}
 	return w.command(ctx, cmd)
 }
@@ -208,7 +209,7 @@ func (q eventQueue) Next(ctx context.Context, _ int) ([]spec.Event, error) { ret
 
 func (w *world) States() []spec.ProbeState { return w.states }
 
-func (w *world) Results(id spec.ProbeID, n int) []spec.Attempt {
+func (w *world) Last(id spec.ProbeID, n int) []spec.Attempt {
 	as := []spec.Attempt{attempt(1), attempt(2), attempt(3)}
 	return as[max(0, len(as)-n):]
 }
@@ -918,7 +919,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 
 func TestWhatIsTakenAwayLeavesNothingBehind(t *testing.T) {
 	o := &open{Session: New(Config{}, Deps{}), handles: map[spec.ProbeID]uint32{}}
-	set := Assignments{}
+	set := runner.Assignments{}
 	for i := range int64(3) {
 		if err := o.gather(&set, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
 			t.Fatal(err)
@@ -965,7 +966,7 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 			Committed: []*agentv1.HeldKey{{Uid: "u1", Epoch: 3}}, NotYours: []*agentv1.HeldKey{{Uid: "u2", Epoch: 4}},
 		}}})
 		synctest.Wait()
-		if !slices.Equal(w.committed, []Held{{"u1", 3}}) || !slices.Equal(w.notYours, []Held{{"u2", 4}}) {
+		if !slices.Equal(w.committed, []container.PodRef{{UID: "u1", Epoch: 3}}) || !slices.Equal(w.notYours, []container.PodRef{{UID: "u2", Epoch: 4}}) {
 			t.Errorf("committed %v, not yours %v", w.committed, w.notYours)
 		}
 	})
@@ -1000,7 +1001,7 @@ func TestQuestionsAreAnsweredInPieces(t *testing.T) {
 	p := pod("a")
 	bubble(t, func(w *world) {
 		w.states = []spec.ProbeState{{ID: liveness(p)}}
-		w.logs = func(_ context.Context, o LogOptions, out io.Writer) error {
+		w.logs = func(_ context.Context, o container.LogOptions, out io.Writer) error {
 			if o.Tail != -1 || !o.Follow || !o.Since.IsZero() {
 				t.Errorf("asked with %+v", o)
 			}
@@ -1055,7 +1056,7 @@ func TestAnAnswerThatNobodyWantsEndsWithoutAnotherLine(t *testing.T) {
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
-		w.logs = func(ctx context.Context, _ LogOptions, out io.Writer) error {
+		w.logs = func(ctx context.Context, _ container.LogOptions, out io.Writer) error {
 			_, _ = out.Write([]byte("one\n"))
 			<-ctx.Done() // a log that is followed and stays silent
 			close(ended)

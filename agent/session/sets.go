@@ -3,19 +3,11 @@ package session
 import (
 	"net/netip"
 
+	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
-
-// Configs are the ConfigMaps and Secrets that pods here use, or how they have changed.
-type Configs struct {
-	// Full means that these are all: others that are used do not exist.
-	Full bool
-	// Values are those of new or changed ones.
-	Values  map[spec.ConfigKey]map[string][]byte
-	Removed []spec.ConfigKey
-}
 
 // servicesParts puts together what comes in parts. The size of a set is bounded by the coordinator's: an agent trusts it with its
 // pods.
@@ -45,7 +37,7 @@ func (p *servicesParts) take() spec.ServiceUpdate {
 }
 
 // configsParts puts together what comes in parts.
-type configsParts struct{ set Configs }
+type configsParts struct{ set runner.Configs }
 
 // gather adds one message, and tells whether it ends a set.
 func (p *configsParts) gather(pb *agentv1.Configs) bool {
@@ -66,8 +58,8 @@ func (p *configsParts) gather(pb *agentv1.Configs) bool {
 	return !pb.GetMore()
 }
 
-func (p *configsParts) take() Configs {
+func (p *configsParts) take() runner.Configs {
 	set := p.set
-	p.set = Configs{}
+	p.set = runner.Configs{}
 	return set
 }
