@@ -2,13 +2,16 @@ package agent
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // lookEvery is how often the agent checks that the machine still has the node's address. A session notices it only after some seconds.
@@ -21,15 +24,9 @@ type address struct {
 	log   *slog.Logger
 	// lost is signalled when the machine has lost the address.
 	lost chan struct{}
-	// moved is called with each new address. It must not block for long.
-	moved func(netip.Addr)
 
 	mu sync.Mutex
 	ip netip.Addr
-}
-
-func newAddress(ip netip.Addr, given bool, log *slog.Logger) *address {
-	return &address{ip: ip, given: given, log: log, lost: make(chan struct{}, 1)}
 }
 
 // IP is the address as it is now.
@@ -50,22 +47,17 @@ func (a *address) at(listening string) string {
 	return net.JoinHostPort(a.String(), port)
 }
 
-// connected takes in the local end of a new connection to a coordinator.
-func (a *address) connected(local netip.Addr) {
-	select {
-	case <-a.lost: // this connection is newer
-	default:
-	}
+// update adopts the local address of a new coordinator connection if the node's address is gone. It reports whether it did.
+func (a *address) update(local netip.Addr) bool {
+	wake.Clear(a.lost) // an earlier loss must not end the new session
 	a.mu.Lock()
-	was := a.ip
-	if _, connected := localaddr.Find(was); a.given || !follows(was, local, connected) {
-		a.mu.Unlock()
-		return
+	defer a.mu.Unlock()
+	if _, connected := localaddr.Find(a.ip); a.given || !follows(a.ip, local, connected) {
+		return false
 	}
+	a.log.Warn("the node's address has changed", "address", local, "was", a.ip)
 	a.ip = local
-	a.mu.Unlock()
-	a.log.Warn("the node's address has changed", "address", local, "was", was)
-	a.moved(local)
+	return true
 }
 
 // follows reports whether the local end of a connection takes the place of the node's address. An address that the machine still has on a connected
@@ -78,21 +70,63 @@ func follows(now, local netip.Addr, connected bool) bool {
 // Run notices that the machine has lost the address, until ctx ends.
 func (a *address) Run(ctx context.Context) error {
 	was := true
-	for sleep(ctx, lookEvery) {
+	for wake.Sleep(ctx, lookEvery) {
 		there, _ := localaddr.Find(a.IP())
 		if was && !there && !a.given {
-			signal(a.lost)
+			wake.Notify(a.lost)
 		}
 		was = there
 	}
 	return nil
 }
 
-// warnOfListeners names the settings that keep something at an address other than the node's new one.
-func warnOfListeners(log *slog.Logger, now netip.Addr, listening map[string]string) {
-	for flag, at := range listening {
-		if bound, err := netip.ParseAddrPort(at); err == nil && !bound.Addr().IsUnspecified() && bound.Addr().Unmap() != now {
-			log.Error("a setting names an address that the node no longer has: change it and restart the agent", "setting", flag, "listens", at)
+// address is where others reach this node: the local end of a connection to a coordinator, unless it was given.
+func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
+	if a.cfg.Advertise != "" {
+		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.cfg.Advertise)
+		if err != nil || len(ips) == 0 {
+			return netip.Addr{}, fmt.Errorf("advertise %s: %w", a.cfg.Advertise, err)
+		}
+		return ips[0].Unmap(), nil
+	}
+	// No packet is sent: the kernel only says which address it would send from.
+	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", a.cfg.Join[0])
+	if err != nil {
+		return netip.Addr{}, fmt.Errorf("find the address that others reach this node at (or give --advertise): %w", err)
+	}
+	defer conn.Close()
+	ip := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+	if ip.IsLoopback() {
+		a.log.Warn("other machines can't reach this node, since --join names this machine by loopback: pass --advertise", "address", ip.String())
+	}
+	return ip, nil
+}
+
+// followAddress receives the local address of each coordinator connection. If the node's address changes, it updates all affected parts.
+func (a *Agent) followAddress(ip netip.Addr) {
+	if !a.address.update(ip) {
+		return
+	}
+	if a.podNet != nil {
+		a.podNet.SetAddress(ip)
+	}
+	a.runner.SetHostIP(ip.String())
+	wake.Notify(a.gossip.moved)
+	if err := a.dir.WriteAddresses(a.advertised()); err != nil {
+		a.log.Warn("cannot write addresses.json", "err", err)
+	}
+	for flag, at := range map[string]string{
+		"--http-listen": a.listener.Addr().String(), "--gossip-listen": a.gossip.bound, "--guard-listen": a.guard.Info().Addr,
+	} {
+		if bound, err := netip.ParseAddrPort(at); err == nil && !bound.Addr().IsUnspecified() && bound.Addr().Unmap() != ip {
+			a.log.Error("a setting names an address that the node no longer has: change it and restart the agent",
+				"setting", flag, "listens", at)
 		}
 	}
+}
+
+// advertised returns the addresses at which other machines reach the node's listeners.
+func (a *Agent) advertised() datadir.Addresses {
+	at := a.address.at
+	return datadir.Addresses{HTTP: at(a.listener.Addr().String()), Gossip: at(a.gossip.bound), Guard: at(a.guard.Info().Addr)}
 }

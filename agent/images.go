@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -50,19 +49,8 @@ func (a *Agent) hiddenPaths(dataDir string) (func() []string, error) {
 		credentials = append(credentials, abs)
 	}
 	if fi, err := os.Stat(a.cfg.RegistryAuth); err == nil && fi.Mode()&0o004 != 0 {
-		a.cfg.Log.Warn("registry credentials are readable by all users: change the file's mode to 0600", "path", a.cfg.RegistryAuth)
+		a.log.Warn("registry credentials are readable by all users: change the file's mode to 0600", "path", a.cfg.RegistryAuth)
 	}
 	machine := &datadir.Machine{Own: dataDir}
 	return func() []string { return slices.Concat(machine.Dirs(), credentials) }, nil
-}
-
-// nodeEvent returns a function that records an event about the node.
-func nodeEvent(recorder *event.Recorder, node string) func(warning bool, reason, message string) {
-	return func(warning bool, reason, message string) {
-		kind := spec.EventNormal
-		if warning {
-			kind = spec.EventWarning
-		}
-		recorder.Record(spec.ObjectRef{Kind: "Node", Name: node}, kind, reason, message)
-	}
 }

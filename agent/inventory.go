@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -70,20 +71,20 @@ func (v *inventory) pulled(ref string, err error) {
 		v.noSpace = append(v.noSpace, failedPull{image, time.Now(), v.free()})
 		v.noSpace = v.noSpace[max(0, len(v.noSpace)-spec.MaxNoSpaceFor):]
 		v.event(true, "NoSpaceForImage", fmt.Sprintf("The disk is too full for image %q, so its pods go to other nodes: %v", ref, err))
-		signal(v.changed)
+		wake.Notify(v.changed)
 	}
 }
 
 func (v *inventory) forgetLocked(match func(failedPull) bool) {
 	before := len(v.noSpace)
 	if v.noSpace = slices.DeleteFunc(v.noSpace, match); len(v.noSpace) < before {
-		signal(v.changed)
+		wake.Notify(v.changed)
 	}
 }
 
 // run follows the store until ctx ends. onStandby reports whether an image is kept for pods of other nodes.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
-	for sleep(ctx, inventoryPause) {
+	for wake.Sleep(ctx, inventoryPause) {
 		select {
 		case <-ctx.Done():
 		case <-store.Changes():
@@ -101,7 +102,7 @@ func (v *inventory) refresh(ctx context.Context, store container.Images, onStand
 	defer v.mu.Unlock()
 	if err == nil && !reflect.DeepEqual(stored, v.stored) {
 		v.stored = stored
-		signal(v.changed)
+		wake.Notify(v.changed)
 	}
 	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
 }
@@ -136,9 +137,9 @@ func reportedImages(images []container.Image, onStandby func(name string) bool) 
 }
 
 // freeBytes returns the free space of a directory's file system; 0 if it is unknown.
-func freeBytes(dir string) uint64 {
+func (a *Agent) freeImageBytes() uint64 {
 	var fs unix.Statfs_t
-	if unix.Statfs(dir, &fs) != nil {
+	if unix.Statfs(a.path("images"), &fs) != nil {
 		return 0
 	}
 	return fs.Bavail * uint64(fs.Bsize)

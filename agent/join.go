@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -76,7 +77,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 		if text := status.Convert(err).Message(); repeats.Due(text) {
 			cfg.Log.Warn("not joined yet", "err", text)
 		}
-		if !sleep(ctx, joinRetry) {
+		if !wake.Sleep(ctx, joinRetry) {
 			return nil, nil //nolint:nilnil // as above
 		}
 	}
@@ -173,7 +174,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate replaces the certificate at two thirds of its life; while that fails it is tried again each minute.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
-	for sleep(ctx, time.Minute) { // a longer sleep would not notice that the clock was set, or the machine suspended
+	for wake.Sleep(ctx, time.Minute) { // a longer sleep would not notice that the clock was set, or the machine suspended
 		if time.Now().Before(identity.RenewAt(c.holder.Get())) {
 			continue
 		}

@@ -1,29 +1,40 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
-	"time"
 
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/network/proxy"
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// namesAt is where the cluster's names are answered on a node whose pods have no network of their own: on its own loopback, at a
-// port of any number where the usual one is not to be had. number is the node's, 0 where it has none.
-func namesAt(number int) dns.Address {
-	if number == 0 {
-		number = 255
+// buildServices builds the Service proxy and the DNS server. The server answers only this machine and the cluster's pods.
+func (a *Agent) buildServices(context.Context) error {
+	cfg := proxy.Config{Cluster: identity.CAHash(a.cert.creds.CA), Node: a.cfg.Node, Address: a.address.IP}
+	a.services = newServices(cfg, a.podNet, dns.NewNames(), a.infoChanged, a.log)
+	a.dns = dns.New(dns.Config{Allow: func(from netip.Addr) bool {
+		return from.IsLoopback() || from == a.address.IP() || a.podNet != nil && a.podNet.Has(from)
+	}}, a.services.names, a.log)
+	if a.podNet != nil {
+		a.dns.Listen(dns.Address{IP: a.podNet.Gateway()})
+		return nil
 	}
-	return dns.Address{IP: netip.AddrFrom4([4]byte{127, 77, byte(number), 53}), AnyPort: true}
+	// Without a pod network the server listens in the node's loopback range, on any port if port 53 is not available.
+	number := cmp.Or(a.guard.Info().Node, 255)
+	a.dns.Listen(dns.Address{IP: netip.AddrFrom4([4]byte{127, 77, byte(number), 53}), AnyPort: true})
+	return nil
 }
 
-// mayAsk tells who may ask for names: this machine, and the pods of the cluster.
-func mayAsk(flat *hostgw.Network, own func() netip.Addr) func(netip.Addr) bool {
-	return func(from netip.Addr) bool {
-		return from.IsLoopback() || from == own() || flat != nil && flat.Has(from)
+// dnsAddress returns the address of the DNS server, or "" while it is not listening.
+func (a *Agent) dnsAddress() string {
+	if at := a.dns.Bound(); at.IsValid() {
+		return at.String()
 	}
+	return ""
 }
 
 // resolvConf says what a pod's /etc/resolv.conf has to say. node is what the node tells pods, with a network of their own or without.
@@ -37,24 +48,5 @@ func resolvConf(server *dns.Server, flat *hostgw.Network, node func(ownNetwork b
 			at = bound.Addr().String()
 		}
 		return dns.ResolvConf(p, at, node(flat != nil && !p.Spec.HostNetwork))
-	}
-}
-
-// namesText is where programs may ask for names, for their environment.
-func namesText(server *dns.Server) func() string {
-	return func() string {
-		if at := server.Bound(); at.IsValid() {
-			return at.String()
-		}
-		return ""
-	}
-}
-
-// startNames waits a moment until names are answered: the first pods are told where.
-func startNames(ctx context.Context, server *dns.Server) {
-	select {
-	case <-server.Tried():
-	case <-ctx.Done():
-	case <-time.After(time.Second):
 	}
 }

@@ -2,12 +2,17 @@ package agent
 
 import (
 	"context"
-	"log/slog"
+	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
+	"time"
 
 	"github.com/musterhq/muster/agent/history"
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -21,40 +26,61 @@ type Probing struct {
 	Metrics http.Handler
 }
 
-// ProbingConfig is prober.Config, but for what Probing has itself. The functions may be called at once after NewProbing.
-type ProbingConfig struct {
-	// Attempt makes one attempt, as (*probe.Attempter).Attempt does.
-	Attempt func(ctx context.Context, q *probe.Question) probe.Answer
-	// Begin is prober.Config's, as (*probe.Attempter).Begin does; nil: there is none.
-	Begin func(ctx context.Context, q *probe.Question, done probe.Done) (probe.Answer, probe.Begun)
-	// Report and Believe are prober.Config's.
-	Report  func(prober.Report)
-	Believe func(spec.ProbeState)
-	// Overload is prober.Config's.
-	Overload func(spec.ProbeLateness)
-	// Observe is told of every attempt once history has it.
-	Observe func(spec.ProbeID, spec.Attempt)
-	// Metrics has the meters of the probes' metrics.
-	Metrics *telemetry.Metrics
-	// File keeps attempts beyond those in memory; nil: none are kept.
-	File *history.File
-	Log  *slog.Logger
-}
-
-// NewProbing builds it; nothing is asked before Prober.Run.
-func NewProbing(cfg ProbingConfig) (*Probing, error) {
-	metrics, err := newMetrics(cfg.Metrics)
+// NewProbing builds a prober that records its attempts in a history and in metrics. It sets cfg.Last, cfg.Forgotten and cfg.Metrics
+// itself. file may be nil. No probe runs before Run.
+func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.File) (*Probing, error) {
+	metrics, err := newMetrics(registry)
 	if err != nil {
 		return nil, err
 	}
-	memory := history.New(cfg.File)
-	return &Probing{History: memory, Metrics: metrics.handler(), Prober: prober.New(prober.Config{
-		Attempt: cfg.Attempt, Begin: cfg.Begin, Report: cfg.Report, Believe: cfg.Believe, Overload: cfg.Overload,
-		Result: func(id spec.ProbeID, at spec.Attempt) {
-			memory.Add(id, at)
-			cfg.Observe(id, at)
-		},
-		Last:      memory.Newest,
-		Forgotten: func(pod spec.ObjectName, id spec.ProbeID) { memory.Forget(id); metrics.Forget(pod, id) }, Metrics: metrics, Log: cfg.Log,
-	})}, nil
+	attempts, next := history.New(file), cfg.Result
+	cfg.Last, cfg.Metrics = attempts.Newest, metrics
+	cfg.Result = func(id spec.ProbeID, a spec.Attempt) {
+		attempts.Add(id, a)
+		next(id, a)
+	}
+	cfg.Forgotten = func(pod spec.ObjectName, id spec.ProbeID) {
+		attempts.Forget(id)
+		metrics.Forget(pod, id)
+	}
+	return &Probing{Prober: prober.New(cfg), History: attempts, Metrics: metrics.handler()}, nil
+}
+
+// buildProber builds the prober and the two queues through which it feeds the runner and the session.
+func (a *Agent) buildProber(context.Context) (err error) {
+	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewReports(), session.NewResults()
+	a.probing, err = NewProbing(prober.Config{
+		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,
+		Result: a.results.AddAttempt, Believe: a.results.SetState, Overload: a.reportOverload, Log: a.log,
+	}, a.metrics, a.historyFile(a.path("state/probes")))
+	return err
+}
+
+// historyFile is where results of probes are kept; nil where there is to be none, or where it cannot be made: pods matter more.
+func (a *Agent) historyFile(path string) *history.File {
+	if a.cfg.ProbeHistoryMiB == 0 {
+		return nil
+	}
+	err := os.MkdirAll(filepath.Dir(path), 0o700)
+	var f *history.File
+	if err == nil {
+		f, err = history.OpenFile(path, int64(a.cfg.ProbeHistoryMiB)<<20, a.log)
+	}
+	if err != nil {
+		a.log.Warn("results of probes are kept in memory only", "path", path, "err", err)
+		return nil
+	}
+	a.onStop(f.Close)
+	return f
+}
+
+// reportOverload records a node event when the prober falls behind or catches up.
+func (a *Agent) reportOverload(l spec.ProbeLateness) {
+	if !l.Overloaded {
+		a.nodeEvent(false, "ProbesOnTime", "Probes run on time again")
+		return
+	}
+	a.nodeEvent(true, "ProbesLate", fmt.Sprintf(
+		"%d of the last %d probe attempts started late, by up to %v: the agent has too little CPU or too many probes. "+
+			"All probes run less often; skipped attempts do not count as failures", l.Late, l.Started, l.Max.Round(10*time.Millisecond)))
 }

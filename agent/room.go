@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -35,8 +36,8 @@ type room struct {
 	why string
 }
 
-func newRoom(dir string, log *slog.Logger) *room {
-	r := &room{dir: dir, log: log, doubts: make(chan struct{}, 1), changed: make(chan struct{}, 1)}
+func newRoom(dir string, changed chan struct{}, log *slog.Logger) *room {
+	r := &room{dir: dir, log: log, doubts: make(chan struct{}, 1), changed: changed}
 	r.check()
 	return r
 }
@@ -49,7 +50,7 @@ func (r *room) Why() string {
 }
 
 // doubt asks for a check now. It does not block.
-func (r *room) doubt() { signal(r.doubts) }
+func (r *room) doubt() { wake.Notify(r.doubts) }
 
 // Run checks the directory now and then, until ctx ends.
 func (r *room) Run(ctx context.Context) error {
@@ -65,7 +66,7 @@ func (r *room) Run(ctx context.Context) error {
 		case <-time.After(pause):
 		}
 		r.check()
-		if !sleep(ctx, time.Second) { // pods that fail one after the other need one check
+		if !wake.Sleep(ctx, time.Second) { // pods that fail one after the other need one check
 			return nil
 		}
 	}
@@ -86,7 +87,7 @@ func (r *room) check() {
 	} else {
 		r.log.Info("pods can start on this node again")
 	}
-	signal(r.changed)
+	wake.Notify(r.changed)
 }
 
 // usable checks that a small file can be written and synced in a data directory, and that there is room for more.
@@ -141,12 +142,4 @@ func reasonOf(err error) string {
 		return "its data directory is missing"
 	}
 	return "its data directory can't be written"
-}
-
-// signal wakes who waits for a channel that holds one.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

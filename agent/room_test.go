@@ -53,7 +53,7 @@ func TestReasonsArePlain(t *testing.T) {
 
 func TestAMissingDataDirectoryIsNoticedAndItsReturnToo(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	r := newRoom(dir, slog.New(slog.DiscardHandler))
+	r := newRoom(dir, make(chan struct{}, 1), slog.New(slog.DiscardHandler))
 	if r.Why() != "its data directory is missing" {
 		t.Fatalf("why: %q", r.Why())
 	}

@@ -2,14 +2,13 @@ package agent
 
 import (
 	"context"
-	"path/filepath"
+	"fmt"
 
 	"github.com/musterhq/muster/agent/cgroup"
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/image"
-	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/standby"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
@@ -17,24 +16,9 @@ import (
 
 // This is the only file that knows the implementation of container.Runtime; lint enforces that.
 
-// supervisorCommand starts the program of the supervisors and the guard. note explains a fallback to a larger program.
-type supervisorCommand struct {
-	argv []string
-	note string
-}
-
-func (a *Agent) findSupervisor(dataDir string) (supervisorCommand, error) {
-	argv, note, err := process.SupervisorArgv(dataDir, []string{a.cfg.Program, supervisor.Subcommand})
-	return supervisorCommand{argv, note}, err
-}
-
-// runtimeDeps are the parts that the runtime is built on. flat is nil without a pod network.
-type runtimeDeps struct {
-	dataDir    string
-	supervisor supervisorCommand
-	guard      *guard.Client
-	flat       *hostgw.Network
-	inventory  *inventory
+func (a *Agent) findSupervisor(context.Context) (err error) {
+	a.supervisorArgv, a.supervisorNote, err = process.SupervisorArgv(a.dir.Path(), []string{a.cfg.Program, supervisor.Subcommand})
+	return err
 }
 
 // observedStore reports the result of every pull, whether for a pod, ahead of a failover, or for "muster image pull".
@@ -51,37 +35,55 @@ func (s observedStore) Pull(
 	return img, err
 }
 
-// newRuntime builds the container runtime. If it runs images, the caller must call runImages, which blocks until its context ends.
-func (a *Agent) newRuntime(ctx context.Context, deps runtimeDeps) (_ container.Runtime, runImages func(context.Context) error, _ error) {
-	groups, err := cgroup.New(cgroup.Config{DataDir: deps.dataDir})
+// openRuntime builds the container runtime, with an image store unless images are turned off.
+func (a *Agent) openRuntime(ctx context.Context) error {
+	a.inventory = &inventory{free: a.freeImageBytes, event: a.nodeEvent, changed: a.infoChanged}
+	groups, err := cgroup.New(cgroup.Config{DataDir: a.dir.Path()})
 	if err != nil {
-		return nil, nil, err
+		return err
 	}
 	for _, c := range groups.Controllers() {
 		if c.Why != "" {
-			a.cfg.Log.Info("control groups lack a controller", "controller", c.Name, "why", c.Why)
+			a.log.Info("control groups lack a controller", "controller", c.Name, "why", c.Why)
 		}
 	}
 	cfg := process.Config{
-		DataDir: deps.dataDir, SupervisorArgv: deps.supervisor.argv, Note: deps.supervisor.note, Version: version.Version,
-		Fence: deps.guard, Cgroups: groups, TimerSlack: a.cfg.TimerSlack, UserNamespaces: !a.cfg.AllowPrivilegedPods, Log: a.cfg.Log,
+		DataDir: a.dir.Path(), SupervisorArgv: a.supervisorArgv, Note: a.supervisorNote, Version: version.Version,
+		Fence: a.guard, Cgroups: groups, TimerSlack: a.cfg.TimerSlack, UserNamespaces: !a.cfg.AllowPrivilegedPods, Log: a.log,
 	}
-	if deps.flat != nil {
-		cfg.Network = deps.flat
+	if a.podNet != nil {
+		cfg.Network = a.podNet
 	}
 	if a.cfg.Images == "" || a.cfg.Images == spec.ImagesRun {
 		store, err := image.New(image.Config{
-			Dir: filepath.Join(deps.dataDir, "images"), Log: a.cfg.Log, Event: deps.inventory.event,
+			Dir: a.path("images"), Log: a.log, Event: a.nodeEvent,
 			RegistryConfig: a.cfg.RegistryConfig, RegistryAuth: a.cfg.RegistryAuth, InsecureRegistries: a.cfg.InsecureRegistries,
 		})
 		if err != nil {
-			return nil, nil, err
+			return err
 		}
-		cfg.Images, runImages = observedStore{store, deps.inventory.pulled}, store.Run
+		cfg.Images, a.runImageStore = observedStore{store, a.inventory.pulled}, store.Run
 	}
-	runtime, err := process.New(ctx, cfg)
-	if err != nil {
-		return nil, nil, err
+	if a.runtime, err = process.New(ctx, cfg); err == nil {
+		a.onStop(func() { a.runtime.Close() })
 	}
-	return runtime, runImages, nil
+	return err
+}
+
+// checkRuntime checks the network and image settings against the features of the runtime.
+func (a *Agent) checkRuntime(ctx context.Context) (err error) {
+	if a.runtimeInfo, err = a.runtime.Info(ctx); err != nil {
+		return err
+	}
+	if isolation := a.runtimeInfo.Isolation; a.podNet != nil && isolation != container.IsolationFull {
+		return fmt.Errorf("network host-gw: the kernel does not allow namespaces for pods (isolation %s): pass --network none", isolation)
+	}
+	if a.images, err = resolveImages(a.cfg.Images, a.runtime.Images() != nil, a.runtimeInfo.NoImages); err != nil {
+		return err
+	}
+	if a.images.reason != "" {
+		a.log.Warn("this node can't run images and refuses pods that have one", "reason", a.images.reason)
+	}
+	a.standby = standby.New(a.runtime.Images(), a.nodeEvent, a.log)
+	return nil
 }

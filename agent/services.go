@@ -20,6 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // services passes the cluster's Services to DNS and to the proxy.
@@ -40,7 +41,7 @@ func newServices(cfg proxy.Config, flat *hostgw.Network, names *dns.Names, chang
 	cfg.Report = func(status string) {
 		log.Warn("the status of virtual addresses changed", "status", status)
 		set(status)
-		signal(changed)
+		wake.Notify(changed)
 	}
 	if flat != nil {
 		cfg.IsPod = flat.Has

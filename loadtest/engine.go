@@ -209,10 +209,10 @@ func (e *engine) run(ctx context.Context) error {
 	}
 	defer func() { _ = metrics.Shutdown(context.WithoutCancel(ctx)) }()
 	rec := newRecorder(j.Targets, j.Period)
-	probing, err := agent.NewProbing(agent.ProbingConfig{
-		Attempt: e.attempt, Begin: e.begin, Report: func(prober.Report) {}, Believe: func(spec.ProbeState) {}, Metrics: metrics, Log: log,
-		Observe: func(id spec.ProbeID, a spec.Attempt) { rec.observe(id, &a) },
-	})
+	probing, err := agent.NewProbing(prober.Config{
+		Attempt: e.attempt, Begin: e.begin, Report: func(prober.Report) {}, Believe: func(spec.ProbeState) {}, Log: log,
+		Result: func(id spec.ProbeID, a spec.Attempt) { rec.observe(id, &a) },
+	}, metrics, nil)
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,7 @@ import (
 type simulated struct {
 	maxPods int32
 	session *session.Session
+	results *session.Results
 	pods    *simulatedPods
 	lease   *simulatedLease
 
@@ -104,7 +105,7 @@ func (a *simulated) change(s spec.ProbeState) {
 	}
 	a.changed[s.ID] = s
 	a.mu.Unlock()
-	a.session.Believe(s)
+	a.results.SetState(s)
 }
 
 // newSimulated is the agent of a node that has its certificate; it takes at most so many pods, and none before it is admitted.
@@ -122,6 +123,7 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 	if admitted {
 		a.room = a.maxPods
 	}
+	a.results = session.NewResults()
 	a.session = session.New(session.Config{
 		Node: node, Life: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeInfo {
 			a.mu.Lock()
@@ -129,7 +131,7 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 			facts.MaxPods = a.room
 			return facts
 		},
-		Dial: func(context.Context) (*grpc.ClientConn, error) {
+		Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 			conn, err := grpc.NewClient("passthrough:///"+server, append(session.DialOptions(1), grpc.WithTransportCredentials(tls))...)
 			if err != nil {
 				return nil, err
@@ -138,9 +140,10 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 		},
 		Welcomed: func(session.Welcome) {},
 	}, session.Deps{
-		Lease: a.lease, Pods: a.pods, Probes: simulatedProbes{states: a.States}, Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
+		Lease: a.lease, Pods: a.pods, Probes: simulatedProbes{states: a.States}, Results: a.results,
+		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
 	})
-	a.pods.believe = a.session.Believe
+	a.pods.believe = a.results.SetState
 	return a
 }
 
@@ -168,7 +171,7 @@ func (a *simulated) feed(ctx context.Context, skip *spec.ProbeID, period time.Du
 		due := int(time.Since(start).Seconds() / period.Seconds() * float64(len(ids)))
 		told(due - done)
 		for ; done < due; done++ {
-			a.session.Observe(ids[done%len(ids)], spec.Attempt{
+			a.results.AddAttempt(ids[done%len(ids)], spec.Attempt{
 				Start: time.Now(), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
 			})
 		}

@@ -44,8 +44,6 @@ type Config struct {
 	Loopback bool
 	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
-	// Changed, if not nil, is called by Run after each attempt to replace the guard, with the attempt's error.
-	Changed func(error)
 }
 
 // Info describes a running guard.
@@ -111,6 +109,12 @@ func (c *Client) ensure(ctx context.Context) error {
 type refusedError struct{ text string }
 
 func (e *refusedError) Error() string { return e.text }
+
+// Is matches a syscall.Errno by its message, because the guard is another process and sends errors as text.
+func (e *refusedError) Is(target error) bool {
+	errno, ok := target.(syscall.Errno) //nolint:errorlint // Is must not unwrap its target
+	return ok && strings.Contains(e.text, errno.Error())
+}
 
 // connect registers this agent on a long-lived connection, and fetches the fence page over a second connection.
 func (c *Client) connect(ctx context.Context) error {
@@ -226,7 +230,7 @@ func (c *Client) launch(ctx context.Context) error {
 	case len(reply) == 0:
 		return errors.New("guard exited during startup")
 	}
-	return errors.New(string(reply))
+	return &refusedError{string(reply)}
 }
 
 // Info describes the current guard.
@@ -252,7 +256,8 @@ func (c *Client) Expired(slot int, epoch int64) bool {
 }
 
 // Run replaces the guard whenever it dies or stops responding, until ctx is done.
-func (c *Client) Run(ctx context.Context) error {
+// It calls replaced after each attempt to replace the guard, and retries if the attempt failed.
+func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	pause := 100 * time.Millisecond
 	for outdated := c.outdated(); ; outdated = false {
 		c.monitor(ctx, outdated)
@@ -263,9 +268,7 @@ func (c *Client) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if c.cfg.Changed != nil {
-			c.cfg.Changed(err)
-		}
+		replaced(err)
 		if err == nil {
 			pause = 100 * time.Millisecond
 			continue

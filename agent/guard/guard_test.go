@@ -263,12 +263,12 @@ func TestIdleConnectionsDoNotDelayStatus(t *testing.T) {
 func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	dir := t.TempDir()
 	changed := make(chan error, 8)
-	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Changed = func(err error) { changed <- err } })
+	c := ensure(t, dir)
 	c.Page().Assign(9, 99)
 	pageHolder(t, dir)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- c.Run(ctx) }()
+	go func() { done <- c.Run(ctx, func(err error) { changed <- err }) }()
 	defer func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -311,10 +311,10 @@ func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
 	ensure(t, dir, func(cfg *guard.Config) { cfg.Argv = []string{old} })
 	before := identity(t, dir)
 	changed := make(chan error, 8)
-	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Changed = func(err error) { changed <- err } })
+	c := ensure(t, dir)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- c.Run(ctx) }()
+	go func() { done <- c.Run(ctx, func(err error) { changed <- err }) }()
 	defer func() {
 		cancel()
 		if err := <-done; err != nil {
@@ -449,7 +449,7 @@ func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 	defer other.Close()
 	cfg := guard.Config{DataDir: dir, Argv: []string{containertest.BuildSupervisor(t)}}
 	listen("0.0.0.0")(&cfg)
-	if _, err := guard.Ensure(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "address already in use") {
+	if _, err := guard.Ensure(t.Context(), cfg); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with a conflicting listener: %v", err)
 	}
 	if _, err := guard.Query(t.Context(), net.JoinHostPort("127.0.0.1", port)); err != nil {

@@ -42,6 +42,7 @@ type bench struct {
 
 	mu      sync.Mutex
 	rows    map[spec.ProbeID]prober.Row
+	reports *runner.Reports
 	pulls   []spec.ProbeID
 	events  []string
 	slots   map[string]int
@@ -50,7 +51,7 @@ type bench struct {
 	// spent is what each probe has spent.
 	spent map[spec.ProbeID]machine.Spent
 	// published has what pods publish; nil for a node without a pod network.
-	published map[string][]runner.PublishedPort
+	published map[string][]spec.Port
 	// notify answers the GETs of hooks.
 	notify func(ctx context.Context, a *spec.HTTPAction, address string) error
 }
@@ -97,10 +98,10 @@ func (b *bench) Record(ref spec.ObjectRef, kind, reason, message string) {
 }
 
 // spending is what a probe has spent.
-func (b *bench) spending(id spec.ProbeID) machine.Spent {
+func (b *bench) spending(id spec.ProbeID) (time.Duration, int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.spent[id]
+	return b.spent[id].CPU, b.spent[id].Attempts
 }
 
 // spend adds an attempt of a probe.
@@ -194,7 +195,7 @@ func (b *bench) notified(ctx context.Context, a *spec.HTTPAction, address string
 }
 
 // Publish notes a pod's ports.
-func (b *bench) Publish(uid string, ports []runner.PublishedPort) error {
+func (b *bench) Publish(uid string, ports []spec.Port) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.published[uid] = ports
@@ -223,9 +224,10 @@ func newBench(t *testing.T) *bench {
 // start makes a runner and runs it; stop ends it as a kill of the agent would, but orderly.
 func (b *bench) start() {
 	b.t.Helper()
-	deps := runner.Deps{Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	b.reports = runner.NewReports()
+	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
 	if b.published != nil {
-		deps.Ports = b
+		deps.PublishPorts = b.Publish
 	}
 	if b.leased {
 		deps.Lease = leases{b}

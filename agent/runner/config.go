@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -108,14 +107,15 @@ type Deps struct {
 	Runtime   container.Runtime
 	Addresses Addresses
 	// Ports is nil where pods share the node's network; then pods with host ports are refused.
-	Ports Ports
+	PublishPorts func(uid string, ports []spec.Port) error
 	// Lease may be nil; then fenced pods are refused.
-	Lease  Lease
-	Prober Prober
-	Events Events
+	Lease   Lease
+	Prober  Prober
+	Reports *Reports
+	Events  Events
 	// Spent returns what a probe has spent since it was set; it must not block, nor call the runner back. It is needed where
 	// ProbeCPUWarning is set.
-	Spent func(spec.ProbeID) pod.Spent
+	Spent func(spec.ProbeID) (cpu time.Duration, attempts int)
 	// Attempts returns the newest n attempts of a probe, oldest first, and Memory what a container was last seen to take of memory and
 	// when, 0 when that is not known. They must not block, nor call the runner back. Nil: nothing is kept of that.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
@@ -133,19 +133,6 @@ type Addresses interface {
 	Allocate(uid string) (string, error)
 	Claim(uid, address string) bool
 	Release(uid string)
-}
-
-// Ports makes ports of the node lead to pods; agent/network/hostgw does.
-type Ports interface {
-	// Publish sets all of a pod's ports, for as long as the pod has its address. An error when another pod has one of them.
-	Publish(uid string, ports []PublishedPort) error
-}
-
-// PublishedPort is a port of the node that leads to a port of a pod.
-type PublishedPort struct {
-	// Protocol is TCP or UDP.
-	Protocol  string
-	Host, Pod int32
 }
 
 // Lease is what a runner needs of agent/lease.

@@ -20,7 +20,8 @@ func (r *Runner) weighLocked(h *held, now time.Time) {
 			id := spec.ProbeID{PodUID: h.ref.UID, Container: c.Name, Kind: kind}
 			if row, ok := h.rows[id]; ok && row.row.Running {
 				instance = row.row.Instance
-				spent[kind] = r.deps.Spent(id)
+				cpu, attempts := r.deps.Spent(id)
+				spent[kind] = pod.Spent{CPU: cpu, Attempts: attempts}
 			}
 		}
 		if instance == "" {

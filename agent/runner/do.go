@@ -163,19 +163,19 @@ func (r *Runner) ensure(ctx context.Context, h *held, w *pod.Wanted) (container.
 
 // publish makes the pod's host ports lead to it.
 func (r *Runner) publish(p *spec.Pod) error {
-	var ports []PublishedPort
+	var ports []spec.Port
 	for _, c := range p.Spec.AllContainers() {
 		for _, port := range c.Ports {
 			if port.HostPort != 0 {
-				ports = append(ports, PublishedPort{Protocol: port.Protocol, Host: port.HostPort, Pod: port.Number})
+				ports = append(ports, port)
 			}
 		}
 	}
 	switch {
-	case r.deps.Ports != nil:
-		return r.deps.Ports.Publish(p.UID, ports)
+	case r.deps.PublishPorts != nil:
+		return r.deps.PublishPorts(p.UID, ports)
 	case len(ports) > 0:
-		return misconfigured{fmt.Errorf("hostPort %d: this node's pods have no network of their own", ports[0].Host)}
+		return misconfigured{fmt.Errorf("hostPort %d: this node's pods have no network of their own", ports[0].HostPort)}
 	}
 	return nil
 }

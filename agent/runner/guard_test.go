@@ -32,7 +32,7 @@ func (b *bench) fail(uid string, fails bool) {
 	if fails {
 		rep.Outcome, rep.Verdict = spec.OutcomeFailure, spec.ResultFailure
 	}
-	b.r.Report(rep)
+	b.reports.Add(rep)
 	b.settle(10 * time.Millisecond)
 }
 

@@ -49,7 +49,7 @@ func startNode(t *testing.T, dir string) *node {
 	}
 	n := &node{events: event.New("agent", "n1")}
 	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1", Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
-		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{Runtime: runtime, Addresses: addresses, Prober: &bench{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log})
+		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses, Prober: &bench{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,12 +50,6 @@ type Runner struct {
 	// let go without one.
 	cutOff time.Time
 	letGo  map[string]time.Time
-
-	// reports has its own lock, so that the prober may report while it is being told.
-	reports struct {
-		sync.Mutex
-		last map[spec.ProbeID]prober.Report
-	}
 }
 
 // held is one binding that is here in any way.
@@ -131,7 +125,6 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 	}
 	r.host.Store(&cfg.HostIP)
 	r.configs.values = map[spec.ConfigKey]map[string][]byte{}
-	r.reports.last = map[spec.ProbeID]prober.Report{}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -167,6 +160,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 		case <-r.wake:
+		case <-r.deps.Reports.added:
 		case <-timer.C:
 		}
 		next := r.pass()
@@ -186,18 +180,10 @@ func (r *Runner) Run(ctx context.Context) error {
 
 // pass takes reports in, decides for the pods whose time has come, and says when to pass again.
 func (r *Runner) pass() (next time.Time) {
-	r.reports.Lock()
-	reports := r.reports.last
-	r.reports.last = map[spec.ProbeID]prober.Report{}
-	r.reports.Unlock()
-
+	byUID := r.deps.Reports.take()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	byUID := map[string][]prober.Report{}
-	for id, rep := range reports {
-		byUID[id.PodUID] = append(byUID[id.PodUID], rep)
-	}
 	next = now.Add(relist)
 	r.letGoLocked(now)
 	for _, h := range r.pods {
@@ -631,15 +617,6 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assigned) *held {
 		r.outLocked(h) // final: it is said again
 	}
 	return h
-}
-
-// Report takes in what an attempt of a probe has brought. It never blocks. Attempts that succeed as the one before did
-// need not be reported. While a report waits, a newer one of the same probe takes its place.
-func (r *Runner) Report(rep prober.Report) {
-	r.reports.Lock()
-	r.reports.last[rep.ID] = rep
-	r.reports.Unlock()
-	poke(r.wake)
 }
 
 // Reopen is signalled when a pod was stopped by its lease: only a new session can let it go on.

@@ -211,7 +211,7 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 		if row.Address != b.ips["a"] || row.Address == "" || !row.Started || row.Adopted || row.Instance == "" {
 			t.Fatalf("row %+v", row)
 		}
-		b.r.Report(prober.Report{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess})
+		b.reports.Add(prober.Report{ID: row.ID, Instance: row.Instance, Outcome: spec.OutcomeSuccess, Verdict: spec.ResultSuccess})
 		b.settle(time.Second)
 		before, calls := b.must("a", 1), len(b.fake.Calls())
 		if !before.Status.Ready() {
@@ -532,7 +532,7 @@ func TestLivenessFailureRestartsAndRowsFollow(t *testing.T) {
 		if want := []string{"test", "/x", "$(POD)", "$x"}; !slices.Equal(row.Probe.Exec.Command, want) {
 			t.Errorf("command %q, want %q (rule 3.2.1)", row.Probe.Exec.Command, want)
 		}
-		b.r.Report(prober.Report{ID: id, Instance: row.Instance, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure, Output: "no"})
+		b.reports.Add(prober.Report{ID: id, Instance: row.Instance, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure, Output: "no"})
 		b.settle(time.Second)
 		if next := b.rows[id]; next.Instance == row.Instance || !next.Running || b.calls("StopContainer "+string(row.Instance)+" 30s") != 1 {
 			t.Errorf("row %+v, calls %v", next, b.fake.Calls())
@@ -666,12 +666,12 @@ func TestHostPortsLeadToThePodOrItDoesNotStart(t *testing.T) {
 	}
 	on(t, func(t *testing.T, b *bench) {
 		b.stop()
-		b.published = map[string][]runner.PublishedPort{}
+		b.published = map[string][]spec.Port{}
 		b.start()
 		p := publishing()
 		b.full(1, fast(p, 1))
 		b.settle(time.Second)
-		if got := b.published[p.UID]; len(got) != 1 || got[0] != (runner.PublishedPort{Protocol: "TCP", Host: 80, Pod: 8080}) {
+		if got := b.published[p.UID]; len(got) != 1 || got[0].Protocol != "TCP" || got[0].HostPort != 80 || got[0].Number != 8080 {
 			t.Errorf("published %v", got)
 		}
 	})

@@ -23,7 +23,7 @@ type observed struct {
 }
 
 // results holds what is to be reported of probes: attempts in a ring, and of verdicts the latest of each probe.
-type results struct {
+type Results struct {
 	// changed is signalled when a verdict waits.
 	changed chan struct{}
 
@@ -34,11 +34,13 @@ type results struct {
 	verdicts map[spec.ProbeID]spec.ProbeState
 }
 
-func newResults() *results {
-	return &results{changed: make(chan struct{}, 1), verdicts: map[spec.ProbeID]spec.ProbeState{}}
+// NewResults returns an empty queue.
+func NewResults() *Results {
+	return &Results{changed: make(chan struct{}, 1), verdicts: map[spec.ProbeID]spec.ProbeState{}}
 }
 
-func (r *results) observe(id spec.ProbeID, a spec.Attempt) {
+// AddAttempt queues an attempt without blocking. If the queue is full, it drops and counts the oldest attempt.
+func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.Output = "" // outputs stay with the agent, but for those that come with a verdict
@@ -51,7 +53,8 @@ func (r *results) observe(id spec.ProbeID, a spec.Attempt) {
 	r.dropped++
 }
 
-func (r *results) believe(s spec.ProbeState) {
+// SetState queues the new state of a probe without blocking. It replaces any unsent state of the same probe.
+func (r *Results) SetState(s spec.ProbeState) {
 	r.mu.Lock()
 	r.verdicts[s.ID] = s
 	r.mu.Unlock()
@@ -59,7 +62,7 @@ func (r *results) believe(s spec.ProbeState) {
 }
 
 // begin makes sure that a new session hears of every verdict.
-func (r *results) begin(states func() []spec.ProbeState) {
+func (r *Results) begin(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	clear(r.verdicts)
 	r.mu.Unlock()
@@ -74,7 +77,7 @@ func (r *results) begin(states func() []spec.ProbeState) {
 	r.signal()
 }
 
-func (r *results) signal() {
+func (r *Results) signal() {
 	select {
 	case r.changed <- struct{}{}:
 	default:
@@ -82,7 +85,7 @@ func (r *results) signal() {
 }
 
 // waiting is how many attempts wait.
-func (r *results) waiting() int {
+func (r *Results) waiting() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.attempts)
@@ -97,7 +100,7 @@ func (o *open) batch(verdicts bool) *agentv1.ResultBatch {
 	if !o.held {
 		return nil
 	}
-	r := o.results
+	r := o.deps.Results
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var out wire.Results

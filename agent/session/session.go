@@ -49,6 +49,8 @@ const (
 	steady = 5 * time.Second
 	// refusedRetry is the longest pause after a coordinator has refused a session for now.
 	refusedRetry = 500 * time.Millisecond
+	// restartTime is how soon a stopping agent promises to be back. The coordinator leaves its pods in place for that long.
+	restartTime = 30 * time.Second
 	// maxRiding bounds the results that ride on a renewal, which stays below 4 KiB: more go through the other stream.
 	maxRiding = 128
 	// batchStatuses and batchEvents bound one message. A coordinator takes no more than 4 MiB: statuses, which may be long, end one
@@ -136,7 +138,7 @@ type Config struct {
 	// Moved is signalled when the machine has another address: the session ends, and the next one begins there. May be nil.
 	Moved <-chan struct{}
 	// Dial connects to a coordinator; it is called for each session.
-	Dial func(ctx context.Context) (*grpc.ClientConn, error)
+	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
 	// Welcomed is told at the start of each session. It must not block.
 	Welcomed func(Welcome)
 	// Services is told what the cluster's names lead to: everything at the start of each session, then each change, one call after
@@ -145,16 +147,15 @@ type Config struct {
 	// Network is told what the pod network is, whole, at the start of each session and at each change, one call after the
 	// other. It must not block for long. Nil on a node that takes no part in it.
 	Network func(Network)
-	// Comeback is what Bye announces on an orderly stop; default 30 s.
-	Comeback time.Duration
 }
 
 // Deps are the parts that the session speaks for.
 type Deps struct {
-	Lease  Lease
-	Pods   Pods
-	Probes Probes
-	Events Events
+	Lease   Lease
+	Pods    Pods
+	Probes  Probes
+	Results *Results
+	Events  Events
 	// Usage may be nil; then nothing is said of it.
 	Usage Usage
 	// Images is nil on a node that runs no images. Otherwise Standby receives all images to pull ahead, and must not block.
@@ -165,9 +166,8 @@ type Deps struct {
 
 // Session is the agent's side of all its sessions, one after the other.
 type Session struct {
-	cfg     Config
-	deps    Deps
-	results *results
+	cfg  Config
+	deps Deps
 
 	mu         sync.Mutex
 	up         bool
@@ -175,19 +175,8 @@ type Session struct {
 	lastErr    error
 }
 
-// New builds it; nothing is opened before Run.
-func New(cfg Config, deps Deps) *Session {
-	if cfg.Comeback == 0 {
-		cfg.Comeback = 30 * time.Second
-	}
-	return &Session{cfg: cfg, deps: deps, results: newResults()}
-}
-
-// Observe takes one attempt to report. It never blocks; without a session the oldest are dropped and counted.
-func (s *Session) Observe(id spec.ProbeID, a spec.Attempt) { s.results.observe(id, a) }
-
-// Believe takes a change of what is believed of a probe. It never blocks; the latest of a probe wins.
-func (s *Session) Believe(state spec.ProbeState) { s.results.believe(state) }
+// New returns a Session. It does not connect before Run.
+func New(cfg Config, deps Deps) *Session { return &Session{cfg: cfg, deps: deps} }
 
 // Up tells whether a session is open, and why the last one ended.
 func (s *Session) Up() (bool, error) {
@@ -258,7 +247,8 @@ var (
 
 // once holds one session from Hello to its end, and reports whether it was opened.
 func (s *Session) once(ctx context.Context) (opened bool, err error) {
-	conn, err := s.cfg.Dial(ctx)
+	_, lastErr := s.Up()
+	conn, err := s.cfg.Dial(ctx, lastErr)
 	if err != nil {
 		return false, err
 	}
@@ -429,7 +419,7 @@ func (o *open) bye() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		bye := &agentv1.Bye{Restart: durationpb.New(o.cfg.Comeback)}
+		bye := &agentv1.Bye{Restart: durationpb.New(restartTime)}
 		if o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Bye{Bye: bye}}) != nil {
 			return
 		}
@@ -589,10 +579,10 @@ func (o *open) renew(ctx, streamCtx context.Context, every time.Duration) error 
 				Session: o.number, Number: n, Held: o.isHeld(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
 			// A renewal waits for nothing: what is too much for it is the reporter's to send.
-			if o.results.waiting() <= maxRiding {
+			if o.deps.Results.waiting() <= maxRiding {
 				m.Results = o.batch(false)
 			} else {
-				o.results.signal()
+				o.deps.Results.signal()
 			}
 			o.deps.Lease.Sent(o.number, n)
 			if stream.Send(m) != nil {
@@ -616,7 +606,7 @@ func (o *open) report(ctx context.Context) error {
 	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
 		return err
 	}
-	o.results.begin(o.deps.Probes.States)
+	o.deps.Results.begin(o.deps.Probes.States)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.reportUsage(ctx) })
 	g.Go(func() error { return o.reportRestarts(ctx) })
@@ -636,7 +626,7 @@ func (o *open) report(ctx context.Context) error {
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
-			case <-o.results.changed:
+			case <-o.deps.Results.changed:
 			}
 			// Verdicts do not wait for the next renewal.
 			if batch := o.batch(true); batch != nil {

@@ -258,13 +258,13 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 		w.s = New(Config{
 			Node: "node-1", Life: fence.Incarnation{Instance: "i", Boot: "b"}, Version: "1.2.3",
 			Facts: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
-			Dial: func(context.Context) (*grpc.ClientConn, error) {
+			Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
 					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 			},
 			Network: w.network, Moved: w.moved, FactsChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
-		}, Deps{Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events), Usage: w.usage, Log: slog.New(slog.DiscardHandler)})
+		}, Deps{Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events), Usage: w.usage, Log: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() { done <- w.s.Run(ctx) }()
@@ -706,8 +706,8 @@ func TestResultsRideOnRenewals(t *testing.T) {
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
 		w.took(l)
 		n := len(w.renewals)
-		w.s.Observe(liveness(p), attempt(1))
-		w.s.Observe(spec.ProbeID{PodUID: "unknown"}, attempt(2))
+		w.s.deps.Results.AddAttempt(liveness(p), attempt(1))
+		w.s.deps.Results.AddAttempt(spec.ProbeID{PodUID: "unknown"}, attempt(2))
 		time.Sleep(renewEvery + renewEvery/2)
 		synctest.Wait()
 		var got []uint32
@@ -731,7 +731,7 @@ func TestManyResultsTakeTheOtherStreamAndRenewalsStaySmall(t *testing.T) {
 		w.took(l)
 		n := len(w.renewals)
 		for range 5000 {
-			w.s.Observe(liveness(p), attempt(1))
+			w.s.deps.Results.AddAttempt(liveness(p), attempt(1))
 		}
 		time.Sleep(2 * renewEvery)
 		results := 0
@@ -762,7 +762,7 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 		}
 	}, func(w *world) {
 		for i := range maxWaiting + 10 {
-			w.s.Observe(liveness(p), attempt(int64(i)))
+			w.s.deps.Results.AddAttempt(liveness(p), attempt(int64(i)))
 		}
 		time.Sleep(3 * time.Second)
 		var results int
@@ -790,14 +790,14 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 }
 
 func TestTheCountOfDroppedResultsWaitsForABatch(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1}}
+	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1}}
 	for range maxWaiting + 3 {
-		o.Observe(spec.ProbeID{PodUID: "gone"}, attempt(1))
+		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "gone"}, attempt(1))
 	}
 	if b := o.batch(true); b != nil {
 		t.Fatalf("batch %v", b)
 	}
-	o.Observe(spec.ProbeID{PodUID: "a"}, attempt(1))
+	o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "a"}, attempt(1))
 	if b := o.batch(true); b.GetDropped() != 3 {
 		t.Errorf("%d dropped, want 3", b.GetDropped())
 	}
@@ -816,7 +816,7 @@ func TestVerdictsGoOutAtOnceAndAgainInTheNextSession(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		l := w.link(1)
 		w.took(l)
-		w.s.Believe(state)
+		w.s.deps.Results.SetState(state)
 		changes := func(l *link) (handles []uint32) {
 			for _, m := range w.took(l) {
 				for _, c := range m.GetResults().GetChanges() {
@@ -839,10 +839,10 @@ func TestVerdictsGoOutAtOnceAndAgainInTheNextSession(t *testing.T) {
 
 func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	p := pod("a")
-	o := &open{Session: New(Config{}, Deps{}), held: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
-	o.Believe(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // before the session
-	o.results.begin(func() []spec.ProbeState {
-		o.Believe(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // by an attempt that waited for the states
+	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
+	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // before the session
+	o.deps.Results.begin(func() []spec.ProbeState {
+		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // by an attempt that waited for the states
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
 	})
 	if c := o.batch(true).GetChanges(); len(c) != 1 || c[0].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
@@ -851,10 +851,10 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 }
 
 func TestNothingIsKeptOfAPodThatHasLeftTheNode(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{}), held: true}
-	o.Believe(spec.ProbeState{ID: spec.ProbeID{PodUID: "moved"}, Verdict: spec.ResultFailure})
-	if b := o.batch(true); b != nil || len(o.results.verdicts) != 0 {
-		t.Errorf("said %v, %d verdicts wait on", b, len(o.results.verdicts))
+	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true}
+	o.deps.Results.SetState(spec.ProbeState{ID: spec.ProbeID{PodUID: "moved"}, Verdict: spec.ResultFailure})
+	if b := o.batch(true); b != nil || len(o.deps.Results.verdicts) != 0 {
+		t.Errorf("said %v, %d verdicts wait on", b, len(o.deps.Results.verdicts))
 	}
 }
 
@@ -906,7 +906,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 		n := len(w.renewals)
 		for range 10 {
 			for range maxWaiting {
-				w.s.Observe(liveness(p), attempt(1<<30))
+				w.s.deps.Results.AddAttempt(liveness(p), attempt(1<<30))
 			}
 			time.Sleep(renewEvery)
 		}
@@ -918,7 +918,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 }
 
 func TestWhatIsTakenAwayLeavesNothingBehind(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{}), handles: map[spec.ProbeID]uint32{}}
+	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), handles: map[spec.ProbeID]uint32{}}
 	set := runner.Assignments{}
 	for i := range int64(3) {
 		if err := o.gather(&set, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
@@ -1081,9 +1081,9 @@ func TestAnAnswerThatNobodyWantsEndsWithoutAnotherLine(t *testing.T) {
 }
 
 func TestARenewalWithAllThatMayRideStaysSmall(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
+	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
 	for i := range maxRiding {
-		o.Observe(spec.ProbeID{PodUID: "a"}, spec.Attempt{
+		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "a"}, spec.Attempt{
 			Start: time.Unix(int64(i)*100, 0), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess,
 			Duration: time.Hour, CPU: time.Hour, Lag: time.Hour,
 		})

@@ -1,0 +1,120 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/user"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/musterhq/muster/agent/history"
+	"github.com/musterhq/muster/internal/event"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Config configures an agent. Addresses have the form HOST:PORT, and port 0 selects a free port.
+type Config struct {
+	// DataDir is the agent's data directory. Node is the node's name, a DNS-1123 subdomain.
+	DataDir, Node string
+	// Join lists the API addresses of one or more coordinators.
+	Join []string
+	// Token is a join token. It is required if DataDir has no certificate yet.
+	Token string
+	// GossipListen, HTTPListen and GuardListen are the listen addresses for gossip, for metrics and health, and for the guard.
+	GossipListen, HTTPListen, GuardListen string
+	// Advertise is the host at which other machines reach this node. It defaults to the local address of the coordinator connection.
+	Advertise string
+	// Images is spec.ImagesRun, ImagesIgnore or ImagesRefuse. By default the node runs images if it can, and otherwise refuses them.
+	Images string
+	// RegistryConfig is a directory with containerd's HOST/hosts.toml files. RegistryAuth is a Docker config.json. Both are optional.
+	RegistryConfig, RegistryAuth string
+	// InsecureRegistries lists the registries (HOST or HOST:PORT) that may be reached over plain HTTP.
+	InsecureRegistries []string
+	// Network is "host-gw" or "none". The default is host-gw if the machine supports it.
+	Network string
+	Labels  map[string]string
+	// RunAs is the user of containers without an image. The default is "nobody" for a root agent, and otherwise the agent's user.
+	RunAs string
+	// AllowPrivilegedPods lets pods request privileges and mount any host path.
+	AllowPrivilegedPods bool
+	// HostPathAllow lists the directories below which any pod may mount host paths.
+	HostPathAllow []string
+	// PodPIDs limits the number of processes and threads in a pod. Zero means no limit.
+	PodPIDs int64
+	// TimerSlack is the timer slack of pods. If it is zero, pods inherit the agent's.
+	TimerSlack time.Duration
+	// ProbeCPUWarning is the percentage of a container's CPU limit that its probes may use before a warning. Zero disables the warning.
+	ProbeCPUWarning int
+	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in memory only.
+	ProbeHistoryMiB int
+	// Program is the path of this executable. It runs the supervisors if no supervisor binary is embedded.
+	Program string
+	// OpenMetrics serves metrics and health without authentication.
+	OpenMetrics bool
+	Log         *slog.Logger
+}
+
+// MaxProbeCPUWarning is the largest valid Config.ProbeCPUWarning.
+const MaxProbeCPUWarning = 100
+
+// MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
+const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
+
+// New checks the configuration; nothing is opened before Run.
+func New(cfg Config) (*Agent, error) {
+	switch {
+	case cfg.DataDir == "":
+		return nil, errors.New("data directory: required")
+	case cfg.Node == "":
+		return nil, errors.New("node: required")
+	case len(cfg.Join) == 0:
+		return nil, errors.New("join: at least one coordinator's address is required")
+	case !slices.Contains([]string{"", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse}, cfg.Images):
+		return nil, fmt.Errorf("images: %q, must be run, ignore or refuse", cfg.Images)
+	}
+	if cfg.ProbeCPUWarning < 0 || cfg.ProbeCPUWarning > MaxProbeCPUWarning {
+		return nil, fmt.Errorf("probe CPU warning: %d percent, must be 0 to %d", cfg.ProbeCPUWarning, MaxProbeCPUWarning)
+	}
+	if n := cfg.ProbeHistoryMiB; n != 0 && (n < MinProbeHistoryMiB || n > MaxProbeHistoryMiB) {
+		return nil, fmt.Errorf("probe history: %d MiB, must be 0 or %d to %d", n, MinProbeHistoryMiB, MaxProbeHistoryMiB)
+	}
+	for _, to := range cfg.Join {
+		if _, _, err := net.SplitHostPort(to); err != nil {
+			return nil, fmt.Errorf("join: %q, must be HOST:PORT of a coordinator's API", to)
+		}
+	}
+	return &Agent{cfg: cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1)}, nil
+}
+
+// runAs finds the user that containers run as; both -1 for the agent's own.
+func lookupUser(name string) (uid, gid int, err error) {
+	if name == "" {
+		if os.Geteuid() != 0 {
+			return -1, -1, nil
+		}
+		name = "nobody"
+	}
+	u, err := user.Lookup(name)
+	if err != nil {
+		var byID error
+		if u, byID = user.LookupId(name); byID != nil {
+			return 0, 0, fmt.Errorf("run as %s: %w", name, err)
+		}
+	}
+	if uid, err = strconv.Atoi(u.Uid); err == nil {
+		gid, err = strconv.Atoi(u.Gid)
+	}
+	switch {
+	case err != nil:
+		return 0, 0, fmt.Errorf("run as %s: %w", name, err)
+	case uid == os.Geteuid():
+		return -1, -1, nil
+	case os.Geteuid() != 0:
+		return 0, 0, fmt.Errorf("run as %s: only root can run containers as somebody else", name)
+	}
+	return uid, gid, nil
+}

@@ -1,0 +1,67 @@
+package agent
+
+import (
+	"context"
+	"strings"
+
+	"github.com/musterhq/muster/agent/dns"
+	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/network/hostgw"
+	"github.com/musterhq/muster/agent/session"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// openNetwork opens the allocator of pod addresses and, in host-gw mode, the pod network. In other modes it removes any pod network that
+// an earlier run has left.
+func (a *Agent) openNetwork(context.Context) (err error) {
+	routed := a.networkMode == spec.NetworkHostGW
+	a.podIPs, err = network.Open(network.Config{
+		Path: a.path("addresses"), Node: a.guard.Info().Node, NodeAddress: a.address.String, Flat: routed,
+	}, a.log)
+	if err != nil {
+		return err
+	}
+	cfg := hostgw.Config{
+		ID: a.lease.Life().Instance, Node: identity.CAHash(a.cert.creds.CA) + "/" + a.cfg.Node, Path: a.path("network"),
+		Address: a.address.IP(), Problem: a.reportNetwork,
+	}
+	if routed {
+		if a.podNet, err = hostgw.New(cfg, a.podIPs, a.log); err == nil {
+			a.onStop(func() { a.podNet.Close() })
+		}
+	} else if hostgw.Permitted() {
+		err = hostgw.Clean(cfg)
+	}
+	return err
+}
+
+// updateNetwork applies the coordinator's view of the pod network.
+func (a *Agent) updateNetwork(n session.Network) {
+	c := hostgw.Cluster{Own: n.PodCIDR, All: n.ClusterCIDR}
+	for _, m := range n.Nodes {
+		c.Nodes = append(c.Nodes, hostgw.Node{Name: m.Node, Address: m.Address, Pods: m.PodCIDR})
+	}
+	if err := a.podNet.Set(c); err != nil {
+		a.log.Error("cannot update the pod network", "err", err)
+	}
+	a.dns.Listen(dns.Address{IP: a.podNet.Gateway()})
+}
+
+// reportNetwork records a problem of the pod network as a node event. An empty problem means that the network has recovered.
+func (a *Agent) reportNetwork(problem string) {
+	if problem == "" {
+		a.nodeEvent(false, "NetworkReady", "Pods on all nodes are reachable")
+	} else {
+		a.nodeEvent(true, "NetworkNotReady", problem)
+	}
+}
+
+// publishPorts forwards the host ports of a pod. Validation has limited port numbers to 65535.
+func (a *Agent) publishPorts(uid string, ports []spec.Port) error {
+	var out []hostgw.Port
+	for _, p := range ports {
+		out = append(out, hostgw.Port{Protocol: strings.ToLower(p.Protocol), Host: uint16(p.HostPort), Pod: uint16(p.Number)})
+	}
+	return a.podNet.Publish(uid, out)
+}

@@ -1,0 +1,69 @@
+package agent
+
+import (
+	"fmt"
+	"maps"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/network"
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
+)
+
+// nodeInfoFunc returns a function that describes the node for the coordinator. Properties that never change are read only once.
+func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
+	fixed := spec.NodeInfo{
+		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), Allocatable: allocatable(), MaxPods: container.MaxPods,
+		Runtimes: []string{"process"}, Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
+		BootID: supervisor.BootID(), Instance: a.lease.Life().Instance, Version: version.Version, OS: "linux", Arch: arch,
+		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: runner.MayMount(a.cfg.HostPathAllow),
+	}
+	if uts := new(unix.Utsname); unix.Uname(uts) == nil {
+		fixed.Kernel = unix.ByteSliceToString(uts.Release[:])
+	}
+	if a.podNet != nil {
+		fixed.MaxPods = network.MaxPods
+	}
+	return func() spec.NodeInfo {
+		info, at := fixed, a.advertised()
+		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
+		info.CannotStart, info.ServiceProxy = a.disk.Why(), *a.services.status.Load()
+		info.StoredImages, info.NoSpaceFor = a.inventory.facts()
+		if number := a.guard.Info().Node; number != 0 {
+			info.PodNet, info.MaxPods = fmt.Sprintf("127.77.%d.0", number), network.MaxLoopbackPods
+		}
+		return info
+	}
+}
+
+const arch = runtime.GOARCH
+
+// allocatable returns the CPU and memory that pods may request, which is the whole machine.
+func allocatable() spec.ResourceList {
+	var info unix.Sysinfo_t
+	_ = unix.Sysinfo(&info) // on failure the node reports no memory
+	return spec.ResourceList{MilliCPU: int64(runtime.NumCPU()) * 1000, MemoryBytes: int64(info.Totalram) * int64(info.Unit)}
+}
+
+// nodeLabels are the labels of the node: those that it is given, over those that every node has in Kubernetes.
+func nodeLabels(node string, given map[string]string) map[string]string {
+	labels := map[string]string{
+		"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
+		"beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": arch,
+	}
+	maps.Copy(labels, given)
+	return labels
+}
+
+func (a *Agent) nodeEvent(warning bool, reason, message string) {
+	kind := spec.EventNormal
+	if warning {
+		kind = spec.EventWarning
+	}
+	a.events.Record(spec.ObjectRef{Kind: "Node", Name: a.cfg.Node}, kind, reason, message)
+}

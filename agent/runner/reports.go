@@ -1,0 +1,44 @@
+package runner
+
+import (
+	"sync"
+
+	"github.com/musterhq/muster/agent/prober"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// Reports is the queue of probe reports from the prober to the runner. It has its own lock, so the prober can report while the runner is
+// calling it.
+type Reports struct {
+	added chan struct{}
+
+	mu     sync.Mutex
+	latest map[spec.ProbeID]prober.Report
+}
+
+// NewReports returns an empty queue.
+func NewReports() *Reports {
+	return &Reports{added: make(chan struct{}, 1), latest: map[spec.ProbeID]prober.Report{}}
+}
+
+// Add queues a report without blocking. It replaces any queued report of the same probe.
+func (q *Reports) Add(rep prober.Report) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.latest[rep.ID] = rep
+	wake.Notify(q.added)
+}
+
+// take empties the queue and returns the reports by pod UID.
+func (q *Reports) take() map[string][]prober.Report {
+	q.mu.Lock()
+	reports := q.latest
+	q.latest = map[spec.ProbeID]prober.Report{}
+	q.mu.Unlock()
+	byUID := map[string][]prober.Report{}
+	for id, rep := range reports {
+		byUID[id.PodUID] = append(byUID[id.PodUID], rep)
+	}
+	return byUID
+}

@@ -1,0 +1,103 @@
+package agent
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/musterhq/muster/agent/lease"
+	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/agent/session"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/version"
+)
+
+func (a *Agent) buildSession(context.Context) error {
+	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder, connected: a.followAddress}
+	cfg := session.Config{
+		Node: a.cfg.Node, Life: a.lease.Life(), Version: version.Version, Facts: a.nodeInfoFunc(), FactsChanged: a.infoChanged,
+		Moved: a.address.lost, Dial: a.dialSession, Welcomed: a.gossip.welcomed, Services: a.services.update,
+	}
+	if a.podNet != nil {
+		cfg.Network = a.updateNetwork
+	}
+	a.session = session.New(cfg, session.Deps{
+		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Probes: a.probing, Results: a.results, Events: a.events, Usage: a.usage,
+		Images: a.runtime.Images(), Standby: a.standby.Set, Log: a.log,
+	})
+	return errors.Join(watchSession(a.metrics, a.session.Up), a.metrics.Certificate(&a.cert.holder))
+}
+
+// dialSession connects to the next coordinator, after replacing an expired or revoked certificate. lastErr ended the previous session.
+func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientConn, error) {
+	if reason.Of(lastErr) == reason.Revoked { // the node was deleted
+		a.services.leave()
+		if a.podNet != nil {
+			a.podNet.Leave()
+		}
+	}
+	if err := a.cert.replace(ctx, lastErr); err != nil {
+		return nil, err
+	}
+	return a.dialer.dial(ctx)
+}
+
+// checkSession is a health check that fails while the agent has no session.
+func (a *Agent) checkSession(context.Context) error {
+	switch up, err := a.session.Up(); {
+	case up:
+		return nil
+	case err == nil:
+		return errors.New("no session with a coordinator yet")
+	default:
+		return fmt.Errorf("no session with a coordinator: %w", err)
+	}
+}
+
+// dialer connects to one coordinator after the other.
+type dialer struct {
+	join        []string
+	ca          *x509.Certificate
+	certificate *identity.Holder
+	// connected is told the local end of each connection.
+	connected func(netip.Addr)
+	next      atomic.Uint32
+}
+
+func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) {
+	to := d.join[int(d.next.Add(1)-1)%len(d.join)]
+	// The name by which coordinators know the agent changes with its certificate.
+	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
+	opts := append(session.DialOptions(len(d.join)), session.Dialing(d.connected), grpc.WithTransportCredentials(creds))
+	return grpc.NewClient("passthrough:///"+to, opts...)
+}
+
+// leasedPods passes assignments to the lease before the runner sees them, so that fenced pods can get a slot.
+type leasedPods struct {
+	*runner.Runner
+	lease *lease.Lease
+}
+
+func (p leasedPods) Assign(set runner.Assignments) {
+	var fenced, withdrawn []fence.Binding
+	for _, a := range set.Assigned {
+		if a.Class == spec.Fenced {
+			fenced = append(fenced, fence.Binding{UID: a.Pod.UID, Epoch: a.Epoch})
+		}
+	}
+	for _, ref := range set.Removed {
+		withdrawn = append(withdrawn, fence.Binding(ref))
+	}
+	p.lease.Withdraw(set.Session, withdrawn)
+	p.lease.Assign(set.Session, set.Full, fenced)
+	p.Runner.Assign(set)
+}
