@@ -103,7 +103,7 @@ func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, table, ok := strings.Cut(string(text), "\n| kubelet | muster | why | held by |\n")
+	_, table, ok := strings.Cut(string(text), "\n| kubelet | muster | reason | test |\n")
 	if !ok {
 		t.Fatal("docs/probes.md has no table of differences")
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// These tests are the rows of the comparison with runc in docs/containers.md.
+// These tests are the rows of the comparison with runc in docs/pods.md.
 
 func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *bench)) {
 	t.Parallel()
