@@ -23,6 +23,7 @@ linters:
       errorf-multi: true
     godot:
       scope: declarations
+      exclude: ['^ ?goverter:']
     nolintlint:
       require-explanation: true
       require-specific: true

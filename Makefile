@@ -7,6 +7,7 @@ export GOFLAGS := -trimpath -buildvcs=false
 
 buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
+goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 # The tests that start whole clusters measure time: they run by themselves, but for those that mostly wait.
 e2e  := -parallel 7 ./internal/clustertest/...
 rest  = $$(go list ./... | grep -v /internal/clustertest)
@@ -120,13 +121,15 @@ fmt: ## format the code
 	$(lint) fmt
 
 .PHONY: gen
-gen: ## generate gen/ from proto/
+gen: ## generate gen/ from proto/, then the deep copies in internal/spec and the converters in internal/wire
 	$(buf) generate --template proto/buf.gen.yaml
+	$(goverter) gen ./internal/spec ./internal/wire
 
 .PHONY: gen-check
-gen-check: ## fail when gen/ is not what proto/ makes
-	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && $(buf) generate --template proto/buf.gen.yaml -o "$$dir" && \
-		diff -r "$$dir/gen" gen || { echo 'gen/ is stale: run "make gen"' >&2; exit 1; }
+gen-check: ## fail if generated code is out of date
+	@dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && cp -R Makefile go.mod go.sum buf.yaml internal proto "$$dir" && \
+		$(MAKE) -s -C "$$dir" gen && diff -r "$$dir/gen" gen && diff -r "$$dir/internal" internal && diff -r "$$dir/proto" proto || \
+		{ echo 'generated code is out of date: run "make gen"' >&2; exit 1; }
 
 .PHONY: proto-check
 proto-check: ## lint proto/, and fail when it breaks clients of the API in proto/muster.binpb

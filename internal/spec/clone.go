@@ -2,101 +2,51 @@ package spec
 
 import (
 	"maps"
-	"slices"
+	"time"
 )
 
-// Clone returns a copy that shares nothing with p.
-func (p *Pod) Clone() *Pod {
-	return &Pod{Meta: p.clone(), Spec: p.Spec.Clone()}
+// deepCopier declares the deep copies that goverter implements in clone_gen.go. A copy preserves the difference between nil and empty
+// slices and maps, which affects TemplateHash.
+//
+// goverter:converter
+// goverter:name generatedCopier
+// goverter:output:file clone_gen.go
+// goverter:output:raw var copier = &generatedCopier{}
+// goverter:enum no
+// goverter:extend copyTime copyLabels bytes:Clone
+type deepCopier interface {
+	pod(*Pod) *Pod
+	podSpec(PodSpec) PodSpec
+	deployment(*Deployment) *Deployment
+	budget(*PodDisruptionBudget) *PodDisruptionBudget
+	service(*Service) *Service
+	configMap(*ConfigMap) *ConfigMap
+	secret(*Secret) *Secret
 }
 
-// Clone returns a copy that shares nothing with d.
-func (d *Deployment) Clone() *Deployment {
-	out := *d
-	out.Meta = d.clone()
-	out.Spec.Selector = d.Spec.Selector.clone()
-	s := &out.Spec.Strategy
-	s.MaxSurge, s.MaxUnavailable = clonePtr(s.MaxSurge), clonePtr(s.MaxUnavailable)
-	out.Spec.RevisionHistoryLimit = clonePtr(out.Spec.RevisionHistoryLimit)
-	t := &out.Spec.Template
-	t.Labels, t.Annotations, t.Spec = maps.Clone(t.Labels), maps.Clone(t.Annotations), t.Spec.Clone()
-	out.Status.Conditions = slices.Clone(d.Status.Conditions)
-	return &out
-}
+var _ deepCopier = copier
 
-// Clone returns a copy that shares nothing with s.
-func (s PodSpec) Clone() PodSpec {
-	s.InitContainers, s.Containers = cloneContainers(s.InitContainers), cloneContainers(s.Containers)
-	s.Volumes, s.ReadinessGates = slices.Clone(s.Volumes), slices.Clone(s.ReadinessGates)
-	for i := range s.Volumes {
-		s.Volumes[i].EmptyDir, s.Volumes[i].Files = clonePtr(s.Volumes[i].EmptyDir), s.Volumes[i].Files.clone()
-	}
-	s.NodeSelector, s.DNS = maps.Clone(s.NodeSelector), s.DNS.clone()
-	s.ImagePullSecrets = slices.Clone(s.ImagePullSecrets)
-	sec := &s.Security
-	sec.RunAsUser, sec.RunAsGroup, sec.FSGroup = clonePtr(sec.RunAsUser), clonePtr(sec.RunAsGroup), clonePtr(sec.FSGroup)
-	sec.SupplementalGroups = slices.Clone(sec.SupplementalGroups)
-	s.Affinity, s.Tolerations = s.Affinity.clone(), cloneTolerations(s.Tolerations)
-	s.TopologySpreadConstraints = cloneSpread(s.TopologySpreadConstraints)
-	return s
-}
+func copyTime(t time.Time) time.Time { return t }
 
-func clonePtr[T any](p *T) *T {
-	if p == nil {
-		return nil
-	}
-	v := *p
-	return &v
-}
+func copyLabels(m map[string]string) map[string]string { return maps.Clone(m) }
 
-func cloneContainers(all []Container) []Container {
-	all = slices.Clone(all)
-	for i := range all {
-		c := &all[i]
-		c.Command, c.Args, c.Env = slices.Clone(c.Command), slices.Clone(c.Args), slices.Clone(c.Env)
-		for j := range c.Env {
-			c.Env[j].Key, c.Env[j].Resource = clonePtr(c.Env[j].Key), clonePtr(c.Env[j].Resource)
-		}
-		c.EnvFrom = slices.Clone(c.EnvFrom)
-		c.Ports, c.Mounts = slices.Clone(c.Ports), slices.Clone(c.Mounts)
-		c.Liveness, c.Readiness, c.Startup = c.Liveness.clone(), c.Readiness.clone(), c.Startup.clone()
-		c.PostStart, c.PreStop = c.PostStart.clone(), c.PreStop.clone()
-		c.RestartRules = slices.Clone(c.RestartRules)
-		for j := range c.RestartRules {
-			c.RestartRules[j].ExitCodes = slices.Clone(c.RestartRules[j].ExitCodes)
-		}
-		sec := &c.Security
-		sec.RunAsUser, sec.RunAsGroup = clonePtr(sec.RunAsUser), clonePtr(sec.RunAsGroup)
-		sec.RunAsNonRoot, sec.AllowPrivilegeEscalation = clonePtr(sec.RunAsNonRoot), clonePtr(sec.AllowPrivilegeEscalation)
-		sec.AddCapabilities, sec.DropCapabilities = slices.Clone(sec.AddCapabilities), slices.Clone(sec.DropCapabilities)
-	}
-	return all
-}
+// Clone returns a deep copy of p.
+func (p *Pod) Clone() *Pod { return copier.pod(p) }
 
-func (p *Probe) clone() *Probe {
-	if p == nil {
-		return nil
-	}
-	out := *p
-	if p.Exec != nil {
-		out.Exec = &ExecAction{Command: slices.Clone(p.Exec.Command)}
-	}
-	if p.HTTP != nil {
-		a := *p.HTTP
-		a.Headers = slices.Clone(a.Headers)
-		out.HTTP = &a
-	}
-	if p.TCP != nil {
-		a := *p.TCP
-		out.TCP = &a
-	}
-	if p.GRPC != nil {
-		a := *p.GRPC
-		out.GRPC = &a
-	}
-	if p.TerminationGrace != nil {
-		g := *p.TerminationGrace
-		out.TerminationGrace = &g
-	}
-	return &out
-}
+// Clone returns a deep copy of s.
+func (s PodSpec) Clone() PodSpec { return copier.podSpec(s) }
+
+// Clone returns a deep copy of d.
+func (d *Deployment) Clone() *Deployment { return copier.deployment(d) }
+
+// Clone returns a deep copy of b.
+func (b *PodDisruptionBudget) Clone() *PodDisruptionBudget { return copier.budget(b) }
+
+// Clone returns a deep copy of s.
+func (s *Service) Clone() *Service { return copier.service(s) }
+
+// Clone returns a deep copy of m.
+func (m *ConfigMap) Clone() *ConfigMap { return copier.configMap(m) }
+
+// Clone returns a deep copy of s.
+func (s *Secret) Clone() *Secret { return copier.secret(s) }

@@ -57,28 +57,6 @@ func (k ConfigKey) String() string { return k.Kind + " " + k.Namespace + "/" + k
 // transaction beside others.
 const maxConfigBytes = 512 << 10
 
-// Clone returns a copy that shares nothing with m.
-func (m *ConfigMap) Clone() *ConfigMap {
-	out := *m
-	out.Meta, out.Data, out.Binary = m.clone(), maps.Clone(m.Data), cloneBytes(m.Binary)
-	return &out
-}
-
-// Clone returns a copy that shares nothing with s.
-func (s *Secret) Clone() *Secret {
-	out := *s
-	out.Meta, out.Data = s.clone(), cloneBytes(s.Data)
-	return &out
-}
-
-func cloneBytes(m map[string][]byte) map[string][]byte {
-	m = maps.Clone(m)
-	for k, v := range m {
-		m[k] = slices.Clone(v)
-	}
-	return m
-}
-
 // Values are the values of all keys, texts and bytes. The map is the caller's, the bytes are not.
 func (m *ConfigMap) Values() map[string][]byte {
 	all := make(map[string][]byte, len(m.Data)+len(m.Binary))
@@ -292,22 +270,6 @@ const (
 	maxFileSources = 64
 	maxFileItems   = 1000
 )
-
-func (f *Files) clone() *Files {
-	f = clonePtr(f)
-	if f == nil {
-		return nil
-	}
-	f.Sources = slices.Clone(f.Sources)
-	for i := range f.Sources {
-		items := slices.Clone(f.Sources[i].Items)
-		for j := range items {
-			items[j].Mode, items[j].Resource = clonePtr(items[j].Mode), clonePtr(items[j].Resource)
-		}
-		f.Sources[i].Items = items
-	}
-	return f
-}
 
 // HasSecret tells whether anything of the volume is secret.
 func (f *Files) HasSecret() bool {

@@ -74,15 +74,3 @@ func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
 	}
 	return c.findings
 }
-
-// Clone returns a copy that shares nothing with b.
-func (b *PodDisruptionBudget) Clone() *PodDisruptionBudget {
-	out := *b
-	out.Meta = b.clone()
-	out.Spec.MinAvailable, out.Spec.MaxUnavailable = clonePtr(b.Spec.MinAvailable), clonePtr(b.Spec.MaxUnavailable)
-	if s := b.Spec.Selector; s != nil {
-		selector := s.clone()
-		out.Spec.Selector = &selector
-	}
-	return &out
-}

@@ -3,7 +3,6 @@ package spec
 import (
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 )
 
@@ -69,14 +68,6 @@ type DNSConfig struct {
 
 // DNSOption is an option of a resolver; its value may be empty.
 type DNSOption struct{ Name, Value string }
-
-func (d *DNSConfig) clone() *DNSConfig {
-	d = clonePtr(d)
-	if d != nil {
-		d.Nameservers, d.Searches, d.Options = slices.Clone(d.Nameservers), slices.Clone(d.Searches), slices.Clone(d.Options)
-	}
-	return d
-}
 
 // ClusterDNS tells whether the pod's programs ask the cluster for names.
 func (s *PodSpec) ClusterDNS() bool {

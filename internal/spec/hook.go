@@ -1,9 +1,6 @@
 package spec
 
-import (
-	"slices"
-	"time"
-)
+import "time"
 
 // Hook is what is done at a moment of a container's life; exactly one is set.
 type Hook struct {
@@ -19,22 +16,6 @@ type Hook struct {
 type SleepAction struct {
 	// Duration is at least 0 and at most the pod's grace period.
 	Duration time.Duration
-}
-
-func (h *Hook) clone() *Hook {
-	if h == nil {
-		return nil
-	}
-	out := *h
-	if h.Exec != nil {
-		out.Exec = &ExecAction{Command: slices.Clone(h.Exec.Command)}
-	}
-	if h.HTTP != nil {
-		out.HTTP = clonePtr(h.HTTP)
-		out.HTTP.Headers = slices.Clone(h.HTTP.Headers)
-	}
-	out.Sleep = clonePtr(h.Sleep)
-	return &out
 }
 
 func (a *HTTPAction) setDefaults() {

@@ -1,9 +1,6 @@
 package spec
 
-import (
-	"maps"
-	"time"
-)
+import "time"
 
 // Meta is what every object carries.
 type Meta struct {
@@ -60,16 +57,6 @@ func (m *Meta) Key() ObjectName { return ObjectName{m.Namespace, m.Name} }
 
 // String is "namespace/name", as logs and messages show it.
 func (n ObjectName) String() string { return n.Namespace + "/" + n.Name }
-
-// clone copies what a change could reach.
-func (m Meta) clone() Meta {
-	m.Labels, m.Annotations = maps.Clone(m.Labels), maps.Clone(m.Annotations)
-	if m.Owner != nil {
-		owner := *m.Owner
-		m.Owner = &owner
-	}
-	return m
-}
 
 // Selector is a conjunction of label requirements. The zero Selector matches everything.
 type Selector struct {

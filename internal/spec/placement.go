@@ -2,7 +2,6 @@ package spec
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 )
@@ -239,86 +238,6 @@ const (
 	PolicyHonor  NodePolicy = "Honor"
 	PolicyIgnore NodePolicy = "Ignore"
 )
-
-func (s Selector) clone() Selector {
-	s.Labels, s.Expressions = maps.Clone(s.Labels), slices.Clone(s.Expressions)
-	for i := range s.Expressions {
-		s.Expressions[i].Values = slices.Clone(s.Expressions[i].Values)
-	}
-	return s
-}
-
-func (s *Selector) clonePtr() *Selector {
-	if s == nil {
-		return nil
-	}
-	out := s.clone()
-	return &out
-}
-
-func cloneTolerations(all []Toleration) []Toleration {
-	all = slices.Clone(all)
-	for i := range all {
-		all[i].Seconds = clonePtr(all[i].Seconds)
-	}
-	return all
-}
-
-func cloneSpread(all []SpreadConstraint) []SpreadConstraint {
-	all = slices.Clone(all)
-	for i := range all {
-		c := &all[i]
-		c.Selector, c.MinDomains, c.MatchLabelKeys = c.Selector.clonePtr(), clonePtr(c.MinDomains), slices.Clone(c.MatchLabelKeys)
-	}
-	return all
-}
-
-func (a Affinity) clone() Affinity {
-	if r := a.Node.Required; r != nil {
-		out := NodeSelector{Terms: slices.Clone(r.Terms)}
-		for i := range out.Terms {
-			out.Terms[i] = out.Terms[i].clone()
-		}
-		a.Node.Required = &out
-	}
-	a.Node.Preferred = slices.Clone(a.Node.Preferred)
-	for i := range a.Node.Preferred {
-		p := &a.Node.Preferred[i]
-		p.Term = p.Term.clone()
-	}
-	a.Pod, a.PodAnti = a.Pod.clone(), a.PodAnti.clone()
-	return a
-}
-
-func (t NodeTerm) clone() NodeTerm {
-	t.Labels, t.Fields = cloneRequirements(t.Labels), cloneRequirements(t.Fields)
-	return t
-}
-
-func cloneRequirements(all []NodeRequirement) []NodeRequirement {
-	all = slices.Clone(all)
-	for i := range all {
-		all[i].Values = slices.Clone(all[i].Values)
-	}
-	return all
-}
-
-func (a PodAffinity) clone() PodAffinity {
-	a.Required, a.Preferred = slices.Clone(a.Required), slices.Clone(a.Preferred)
-	for i := range a.Required {
-		a.Required[i] = a.Required[i].clone()
-	}
-	for i := range a.Preferred {
-		p := &a.Preferred[i]
-		p.Term = p.Term.clone()
-	}
-	return a
-}
-
-func (t PodTerm) clone() PodTerm {
-	t.Selector, t.Namespaces = t.Selector.clonePtr(), slices.Clone(t.Namespaces)
-	return t
-}
 
 // defaultPlacement fills in what was left out of a pod's tolerations.
 func defaultPlacement(s *PodSpec) {

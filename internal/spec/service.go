@@ -3,7 +3,6 @@ package spec
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -117,14 +116,6 @@ type EndpointPort struct {
 // Equal tells whether two endpoints say the same.
 func (e Endpoint) Equal(o Endpoint) bool {
 	return slices.Equal(e.Ports, o.Ports) && e.IP == o.IP && e.Ready == o.Ready && e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.Node == o.Node
-}
-
-// Clone returns a copy that shares nothing with s.
-func (s *Service) Clone() *Service {
-	out := *s
-	out.Meta = s.clone()
-	out.Spec.Selector, out.Spec.Ports = maps.Clone(s.Spec.Selector), slices.Clone(s.Spec.Ports)
-	return &out
 }
 
 // DefaultService fills in what was left out.

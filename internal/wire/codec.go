@@ -19,13 +19,13 @@ func message(v any) (proto.Message, error) {
 	case *spec.Pod:
 		return PodToProto(v), nil
 	case *spec.Binding:
-		return bindingToProto(v), nil
+		return enc.binding(v), nil
 	case *spec.Stop:
 		return &musterv1.Stop{Epoch: v.Epoch, Reason: v.Reason}, nil
 	case *spec.ReportedStatus:
 		return ReportedStatusToProto(v), nil
 	case *spec.Node:
-		return nodeToProto(v), nil
+		return enc.node(v), nil
 	case *spec.NodeInfo:
 		return NodeInfoToProto(v), nil
 	case *spec.NodeStatus:
@@ -37,7 +37,7 @@ func message(v any) (proto.Message, error) {
 	case *spec.Deployment:
 		return DeploymentToProto(v), nil
 	case *spec.DeploymentStatus:
-		return deploymentStatusToProto(v), nil
+		return enc.deploymentStatus(*v), nil
 	case *spec.Service:
 		return ServiceToProto(v), nil
 	case *spec.Endpoints:
@@ -127,9 +127,8 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 		return decode(data, &musterv1.Deployment{}, DeploymentFromProto)
 	case "deploystate":
 		return decode(data, &musterv1.DeploymentStatus{}, func(m *musterv1.DeploymentStatus) (*spec.DeploymentStatus, error) {
-			p := &parser{}
-			s := p.deploymentStatus(m)
-			return &s, p.err
+			s, err := parse(m, dec.deploymentStatus)
+			return &s, err
 		})
 	case "services":
 		return decode(data, &musterv1.Service{}, ServiceFromProto)

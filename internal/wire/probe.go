@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"math"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -21,8 +22,8 @@ const MaxResults = 20000
 func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 	pb := &musterv1.ProbeState{
 		Pod:       &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.ID.PodUID},
-		Container: s.ID.Container, Kind: probeKinds.to[s.ID.Kind], Handler: s.Handler, Verdict: results.to[s.Verdict],
-		Since: stamp(s.Since), RunLength: s.RunLength, Period: durationpb.New(s.Period), ErroredReason: s.ErroredReason,
+		Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind), Handler: s.Handler, Verdict: encodeResult(s.Verdict),
+		Since: encodeTime(s.Since), RunLength: s.RunLength, Period: durationpb.New(s.Period), ErroredReason: s.ErroredReason,
 	}
 	if s.Last != nil {
 		pb.Last = ProbeAttemptToProto(s.ID, s.Last)
@@ -32,21 +33,7 @@ func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 
 // ProbeAttemptToProto converts one attempt of a probe.
 func ProbeAttemptToProto(id spec.ProbeID, a *spec.Attempt) *musterv1.ProbeAttempt {
-	return &musterv1.ProbeAttempt{
-		Time: stamp(a.Start), Container: id.Container, Kind: probeKinds.to[id.Kind], Instance: a.Instance,
-		Outcome: outcomes.to[a.Outcome], Result: results.to[a.Result], Duration: durationpb.New(a.Duration),
-		Cpu: optional(a.CPU), Lag: optional(a.Lag), Output: a.Output,
-	}
-}
-
-func (p *parser) attempt(field string, pb *musterv1.ProbeAttempt) spec.Attempt {
-	return spec.Attempt{
-		Start: p.time(field+".time", pb.GetTime()), Outcome: in(p, field+".outcome", outcomes, pb.GetOutcome()),
-		Result:   in(p, field+".result", results, pb.GetResult()),
-		Duration: p.duration(field+".duration", pb.GetDuration()),
-		CPU:      p.optional(field+".cpu", pb.GetCpu()), Lag: p.optional(field+".lag", pb.GetLag()),
-		Instance: pb.GetInstance(), Output: pb.GetOutput(),
-	}
+	return enc.probeAttempt(spec.ProbeAttempt{ID: id, Attempt: *a})
 }
 
 // HandleAttempt is an attempt under the handle that a session has agreed for its probe.
@@ -104,7 +91,7 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 		for i := range r.Results {
 			a := &r.Results[i].Attempt
 			pb.Handle[i] = r.Results[i].Handle
-			pb.Outcome[i] = uint32(outcomes.to[a.Outcome]) | uint32(results.to[a.Result])<<4
+			pb.Outcome[i] = uint32(encodeOutcome(a.Outcome)) | uint32(encodeResult(a.Result))<<4
 			pb.StartUs[i] = uint64(a.Start.UnixMicro() - base)
 			pb.DurationUs[i], pb.CpuUs[i], pb.LagUs[i] = micros(a.Duration), plusOne(a.CPU), plusOne(a.Lag)
 		}
@@ -112,13 +99,13 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	for i := range r.Changes {
 		c := &r.Changes[i]
 		change := &agentv1.ProbeChange{
-			Handle: c.Handle, Verdict: results.to[c.State.Verdict], Since: stamp(c.State.Since), RunLength: c.State.RunLength,
+			Handle: c.Handle, Verdict: encodeResult(c.State.Verdict), Since: encodeTime(c.State.Since), RunLength: c.State.RunLength,
 			ErroredReason: c.State.ErroredReason,
 		}
 		if c.State.Last != nil {
 			change.Last = ProbeAttemptToProto(c.State.ID, c.State.Last)
 			change.Last.Container, change.Last.Kind = "", 0 // the handle says it
-			change.Last.Time = stamp(c.State.Last.Start.Truncate(time.Microsecond))
+			change.Last.Time = encodeTime(c.State.Last.Start.Truncate(time.Microsecond))
 		}
 		pb.Changes = append(pb.Changes, change)
 	}
@@ -134,31 +121,34 @@ type ReceivedResults struct {
 	base time.Time
 }
 
-// counted is what an outcome's number stands for; ok is false for one that nobody knows.
-type counted struct {
+// unpackedOutcome is a decoded entry of the column ResultBatch.outcome.
+type unpackedOutcome struct {
 	outcome spec.Outcome
 	result  spec.Result
-	ok      bool
 }
 
-// known are the numbers of outcomes with their results.
-var known = func() (all [256]counted) {
-	for o := range all {
-		p := &parser{}
-		c := counted{outcome: in(p, "outcome", outcomes, musterv1.ProbeOutcome(o&15)), result: in(p, "outcome", results, musterv1.ProbeResult(o>>4))}
-		c.ok = p.err == nil
-		all[o] = c
+func unpackOutcome(p *parser, n uint32) unpackedOutcome {
+	return unpackedOutcome{decodeOutcome(p, musterv1.ProbeOutcome(n&15)), decodeResult(p, musterv1.ProbeResult(n>>4))}
+}
+
+// outcomeTable returns a lookup table for unpackOutcome, which is too slow to call for every attempt. Invalid entries are zero.
+var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
+	var table [256]unpackedOutcome
+	for n := range table {
+		if o, err := parseEnum(uint32(n), unpackOutcome); err == nil {
+			table[n] = o
+		}
 	}
-	return all
-}()
+	return &table
+})
 
 // Attempts yields the attempts with their handles. Each is in the place of the one before.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
-		pb := r.pb
+		pb, table := r.pb, outcomeTable()
 		var a spec.Attempt
 		for i, handle := range pb.GetHandle() {
-			c := known[pb.GetOutcome()[i]]
+			c := table[pb.GetOutcome()[i]]
 			a.Start = r.base.Add(time.Duration(min(pb.GetStartUs()[i], math.MaxInt64/1000)) * time.Microsecond)
 			a.Outcome, a.Result = c.outcome, c.result
 			a.Duration = time.Duration(pb.GetDurationUs()[i]) * time.Microsecond
@@ -189,25 +179,20 @@ func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	if n > MaxResults || len(pb.GetChanges()) > MaxResults {
 		return nil, fmt.Errorf("%d results and %d changes, at most %d each", n, len(pb.GetChanges()), MaxResults)
 	}
+	table := outcomeTable()
 	for _, o := range pb.GetOutcome() {
-		if o >= uint32(len(known)) || !known[o].ok {
-			in(p, "outcome", outcomes, musterv1.ProbeOutcome(o&15))
-			in(p, "outcome", results, musterv1.ProbeResult(o>>4))
-			return nil, p.err
+		if o >= uint32(len(table)) || table[o].outcome == 0 {
+			_, err := parseEnum(o, unpackOutcome)
+			return nil, fmt.Errorf("outcome: %w", err)
 		}
 	}
-	out := &ReceivedResults{Dropped: pb.GetDropped(), pb: pb, base: p.time("base", pb.GetBase())}
+	out := &ReceivedResults{Dropped: pb.GetDropped(), pb: pb, base: decodeTime(p, pb.GetBase())}
 	for i, c := range pb.GetChanges() {
-		field := fmt.Sprintf("changes[%d]", i)
-		st := spec.ProbeState{
-			Verdict: in(p, field+".verdict", results, c.GetVerdict()), Since: p.time(field+".since", c.GetSince()),
-			RunLength: c.GetRunLength(), ErroredReason: c.GetErroredReason(),
+		state, err := parse(c, dec.probeChange)
+		if err != nil {
+			return nil, fmt.Errorf("changes[%d].%w", i, err)
 		}
-		if c.GetLast() != nil {
-			last := p.attempt(field+".last", c.GetLast())
-			st.Last = &last
-		}
-		out.Changes = append(out.Changes, HandleState{Handle: c.GetHandle(), State: st})
+		out.Changes = append(out.Changes, HandleState{Handle: c.GetHandle(), State: state})
 	}
-	return out, p.err
+	return out, p.err(pb)
 }

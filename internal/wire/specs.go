@@ -35,8 +35,8 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	s.mu.Unlock()
 	if ok {
 		return decode(meta, &musterv1.Pod{}, func(pb *musterv1.Pod) (*spec.Pod, error) {
-			p := &parser{}
-			return &spec.Pod{Meta: p.meta(pb.GetMeta()), Spec: known}, p.err
+			m, err := MetaFromProto(pb.GetMeta())
+			return &spec.Pod{Meta: m, Spec: known}, err
 		})
 	}
 	v, err := decode(data, &musterv1.Pod{}, PodFromProto)

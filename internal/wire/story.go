@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/diagnosis"
 )
 
-var storyKinds = newEnum("story kind", map[diagnosis.Kind]musterv1.StoryKind{
+var storyKinds = map[diagnosis.Kind]musterv1.StoryKind{
 	diagnosis.Healthy: musterv1.StoryKind_STORY_KIND_HEALTHY, diagnosis.Pending: musterv1.StoryKind_STORY_KIND_PENDING,
 	diagnosis.Starting: musterv1.StoryKind_STORY_KIND_STARTING, diagnosis.Liveness: musterv1.StoryKind_STORY_KIND_LIVENESS,
 	diagnosis.Startup: musterv1.StoryKind_STORY_KIND_STARTUP, diagnosis.OOMKilled: musterv1.StoryKind_STORY_KIND_OOM_KILLED,
@@ -15,31 +15,29 @@ var storyKinds = newEnum("story kind", map[diagnosis.Kind]musterv1.StoryKind{
 	diagnosis.Stopped: musterv1.StoryKind_STORY_KIND_STOPPED, diagnosis.Moved: musterv1.StoryKind_STORY_KIND_MOVED,
 	diagnosis.Unready: musterv1.StoryKind_STORY_KIND_UNREADY, diagnosis.Node: musterv1.StoryKind_STORY_KIND_NODE,
 	diagnosis.Deleting: musterv1.StoryKind_STORY_KIND_DELETING, diagnosis.Finished: musterv1.StoryKind_STORY_KIND_FINISHED,
-})
+}
 
-var storySteps = newEnum("story step kind", map[diagnosis.StepKind]musterv1.StoryStepKind{
+var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 	diagnosis.Started: musterv1.StoryStepKind_STORY_STEP_KIND_STARTED, diagnosis.Attempt: musterv1.StoryStepKind_STORY_STEP_KIND_ATTEMPT,
 	diagnosis.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, diagnosis.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
 	diagnosis.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
 	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.Standing: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
 	diagnosis.Asked: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
-})
+}
 
 // DiagnosisToProto converts a story.
 func DiagnosisToProto(s *diagnosis.Story) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
-		Node: s.Node, Kind: storyKinds.to[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: stamp(s.Time), Since: stamp(s.Since),
+		Node: s.Node, Kind: storyKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: encodeTime(s.Time), Since: encodeTime(s.Since),
 	}
 	for i := range s.Steps {
 		step := &s.Steps[i]
-		one := &musterv1.StoryStep{Time: stamp(step.Time), Kind: storySteps.to[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase}
+		one := &musterv1.StoryStep{Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase}
 		if step.Attempt != nil {
 			one.Attempt = ProbeAttemptToProto(step.Attempt.ID, &step.Attempt.Attempt)
 		}
-		if step.Terminated != nil {
-			one.Terminated = terminatedToProto(step.Terminated)
-		}
+		one.Terminated = enc.terminated(step.Terminated)
 		if step.Duration > 0 || step.Kind == diagnosis.Phase {
 			one.Duration = durationpb.New(step.Duration)
 		}

@@ -74,11 +74,11 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 	}
 	p := &parser{}
 	u := &spec.NodeUsage{
-		At: now.Add(-max(p.duration("age", pb.GetAge()), 0)), Window: p.duration("window", pb.GetWindow()),
+		At: now.Add(-max(decodeDuration(p, pb.GetAge()), 0)), Window: decodeDuration(p, pb.GetWindow()),
 		Machine: usageFromProto(pb.GetMachine()), Agent: usageFromProto(pb.GetAgent()), Supervisors: usageFromProto(pb.GetSupervisors()),
 		Probes: spec.ProbeLateness{
 			Started: max(pb.GetProbes().GetBegun(), 0), Late: max(pb.GetProbes().GetLate(), 0),
-			Max: max(p.duration("probes.most", pb.GetProbes().GetMost()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
+			Max: max(decodeDuration(p, pb.GetProbes().GetMost()), 0), Overloaded: pb.GetProbes().GetOverloaded(),
 		},
 	}
 	containers := make([]HandleUsage, n)
@@ -87,7 +87,7 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 			MicroCPU: knownMinusOne(pb.GetMicroCpu()[i]), MemoryBytes: knownMinusOne(pb.GetMemoryBytes()[i]),
 		}}
 	}
-	return u, containers, p.err
+	return u, containers, p.err(pb)
 }
 
 // LatenessToProto converts how late probes were asked.

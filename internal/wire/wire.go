@@ -1,300 +1,169 @@
-// Package wire converts between the plain values of internal/spec and the messages of the API, the session and the
-// store. It knows nothing of Kubernetes. What comes in is checked for what a plain value could not hold: unknown enum
-// values, times and durations out of range. Whether it makes sense is for internal/spec to say.
+// Package wire converts between the plain values of internal/spec and the protobuf messages of the API, the agent session and the store.
+// Results share maps, slices and pointers with their input.
+//
+// The FromProto functions reject input that a plain value cannot represent, such as an unknown enum value or a time out of range. Their
+// errors name the field. Validation of objects is left to internal/spec.
+//
+// Most conversions are generated from the declarations in encode.go and decode.go. To add a field, give it the same name in
+// internal/spec and in proto/, and run "make gen". Generation fails if either side lacks the field. The session's batches, such as probe
+// results and resource usage, are converted by hand.
 package wire
 
 import (
 	"fmt"
-	"math"
-	"time"
-
-	"google.golang.org/protobuf/types/known/durationpb"
-	"google.golang.org/protobuf/types/known/timestamppb"
+	"net/netip"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// enum is a table between the values of a proto enum and plain ones.
-type enum[P ~int32, S comparable] struct {
-	name string
-	to   map[S]P
-	from map[P]S
-}
-
-func newEnum[P ~int32, S comparable](name string, to map[S]P) enum[P, S] {
-	e := enum[P, S]{name: name, to: to, from: make(map[P]S, len(to))}
-	for s, p := range to {
-		e.from[p] = s
-	}
-	return e
-}
-
-func (e enum[P, S]) parse(p P) (S, error) {
-	s, ok := e.from[p]
-	if !ok {
-		return s, fmt.Errorf("%s: unknown value %d", e.name, p)
-	}
-	return s, nil
-}
-
-var (
-	failoverClasses = newEnum("failover class", map[spec.FailoverClass]musterv1.FailoverClass{
-		spec.Fast:   musterv1.FailoverClass_FAILOVER_CLASS_FAST,
-		spec.Fenced: musterv1.FailoverClass_FAILOVER_CLASS_FENCED,
-		spec.Stay:   musterv1.FailoverClass_FAILOVER_CLASS_STAY,
-	})
-	restartPolicies = newEnum("restart_policy", map[spec.RestartPolicy]musterv1.RestartPolicy{
-		"":                    musterv1.RestartPolicy_RESTART_POLICY_UNSPECIFIED,
-		spec.RestartAlways:    musterv1.RestartPolicy_RESTART_POLICY_ALWAYS,
-		spec.RestartOnFailure: musterv1.RestartPolicy_RESTART_POLICY_ON_FAILURE,
-		spec.RestartNever:     musterv1.RestartPolicy_RESTART_POLICY_NEVER,
-	})
-	phases = newEnum("phase", map[spec.Phase]musterv1.PodPhase{
-		"":                  musterv1.PodPhase_POD_PHASE_UNSPECIFIED,
-		spec.PhasePending:   musterv1.PodPhase_POD_PHASE_PENDING,
-		spec.PhaseRunning:   musterv1.PodPhase_POD_PHASE_RUNNING,
-		spec.PhaseSucceeded: musterv1.PodPhase_POD_PHASE_SUCCEEDED,
-		spec.PhaseFailed:    musterv1.PodPhase_POD_PHASE_FAILED,
-	})
-	probeKinds = newEnum("probe kind", map[spec.ProbeKind]musterv1.ProbeKind{
-		spec.Liveness:  musterv1.ProbeKind_PROBE_KIND_LIVENESS,
-		spec.Readiness: musterv1.ProbeKind_PROBE_KIND_READINESS,
-		spec.Startup:   musterv1.ProbeKind_PROBE_KIND_STARTUP,
-	})
-	outcomes = newEnum("outcome", map[spec.Outcome]musterv1.ProbeOutcome{
-		spec.OutcomeSuccess:      musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS,
-		spec.OutcomeWarning:      musterv1.ProbeOutcome_PROBE_OUTCOME_WARNING,
-		spec.OutcomeFailure:      musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE,
-		spec.OutcomeErrored:      musterv1.ProbeOutcome_PROBE_OUTCOME_ERRORED,
-		spec.OutcomeInconclusive: musterv1.ProbeOutcome_PROBE_OUTCOME_INCONCLUSIVE,
-	})
-	results = newEnum("result", map[spec.Result]musterv1.ProbeResult{
-		spec.ResultUnknown: musterv1.ProbeResult_PROBE_RESULT_UNKNOWN,
-		spec.ResultSuccess: musterv1.ProbeResult_PROBE_RESULT_SUCCESS,
-		spec.ResultFailure: musterv1.ProbeResult_PROBE_RESULT_FAILURE,
-	})
-	verdicts = newEnum("verdict", map[spec.Verdict]musterv1.NodeVerdict{
-		"":                      musterv1.NodeVerdict_NODE_VERDICT_UNSPECIFIED,
-		spec.VerdictReady:       musterv1.NodeVerdict_NODE_VERDICT_READY,
-		spec.VerdictUnreachable: musterv1.NodeVerdict_NODE_VERDICT_UNREACHABLE,
-		spec.VerdictAgentDown:   musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN,
-		spec.VerdictLost:        musterv1.NodeVerdict_NODE_VERDICT_LOST,
-	})
-	leaseStates = newEnum("lease state", map[spec.LeaseState]musterv1.LeaseState{
-		spec.LeaseOpen:    musterv1.LeaseState_LEASE_STATE_OPEN,
-		spec.LeaseSealing: musterv1.LeaseState_LEASE_STATE_SEALING,
-		spec.LeaseSealed:  musterv1.LeaseState_LEASE_STATE_SEALED,
-	})
-	operators = newEnum("operator", map[spec.SelectorOperator]musterv1.LabelExpression_Operator{
-		spec.In:           musterv1.LabelExpression_OPERATOR_IN,
-		spec.NotIn:        musterv1.LabelExpression_OPERATOR_NOT_IN,
-		spec.Exists:       musterv1.LabelExpression_OPERATOR_EXISTS,
-		spec.DoesNotExist: musterv1.LabelExpression_OPERATOR_DOES_NOT_EXIST,
-	})
-)
-
-// FailoverClassToProto converts a class; "" becomes unspecified.
-func FailoverClassToProto(c spec.FailoverClass) musterv1.FailoverClass { return failoverClasses.to[c] }
-
-// FailoverClassFromProto refuses unspecified.
-func FailoverClassFromProto(c musterv1.FailoverClass) (spec.FailoverClass, error) {
-	return failoverClasses.parse(c)
-}
-
-// ProbeKindToProto converts a kind.
-func ProbeKindToProto(k spec.ProbeKind) musterv1.ProbeKind { return probeKinds.to[k] }
-
-// ProbeKindFromProto refuses unspecified.
-func ProbeKindFromProto(k musterv1.ProbeKind) (spec.ProbeKind, error) { return probeKinds.parse(k) }
-
-// ProbeResultFromProto refuses unspecified.
-func ProbeResultFromProto(r musterv1.ProbeResult) (spec.Result, error) { return results.parse(r) }
-
-// stamp leaves a zero time unset.
-func stamp(t time.Time) *timestamppb.Timestamp {
-	if t.IsZero() {
-		return nil
-	}
-	return timestamppb.New(t)
-}
-
-// parser collects the first thing that a message has wrong.
-type parser struct{ err error }
-
-func (p *parser) fail(field string, err error) {
-	if p.err == nil {
-		p.err = fmt.Errorf("%s: %w", field, err)
-	}
-}
-
-func (p *parser) time(field string, t *timestamppb.Timestamp) time.Time {
-	if t == nil {
-		return time.Time{}
-	}
-	if err := t.CheckValid(); err != nil {
-		p.fail(field, err)
-		return time.Time{}
-	}
-	return t.AsTime()
-}
-
-func (p *parser) duration(field string, d *durationpb.Duration) time.Duration {
-	if d == nil {
-		return 0
-	}
-	if err := d.CheckValid(); err != nil {
-		p.fail(field, err)
-		return 0
-	}
-	if s := d.GetSeconds(); s > math.MaxInt64/int64(time.Second)-1 || s < math.MinInt64/int64(time.Second)+1 {
-		p.fail(field, fmt.Errorf("%d s is out of range", s))
-		return 0
-	}
-	return d.AsDuration()
-}
-
-// in parses an enum's value of a field.
-func in[P ~int32, S comparable](p *parser, field string, e enum[P, S], v P) S {
-	s, err := e.parse(v)
-	if err != nil {
-		p.fail(field, err)
-	}
-	return s
-}
-
-// optional leaves a negative duration, which means "not measured" or "not reached", unset.
-func optional(d time.Duration) *durationpb.Duration {
-	if d < 0 {
-		return nil
-	}
-	return durationpb.New(d)
-}
-
-func (p *parser) optional(field string, d *durationpb.Duration) time.Duration {
-	if d == nil {
-		return -1
-	}
-	return p.duration(field, d)
-}
-
-// MetaToProto converts an object's meta.
-func MetaToProto(m spec.Meta) *musterv1.ObjectMeta {
-	pb := &musterv1.ObjectMeta{
-		Namespace: m.Namespace, Name: m.Name, Uid: m.UID, Labels: m.Labels, Annotations: m.Annotations,
-		CreateTime: stamp(m.CreateTime), DeleteTime: stamp(m.DeleteTime), Generation: m.Generation, Revision: m.Revision,
-	}
-	if m.Deleting() {
-		pb.DeleteGrace = durationpb.New(m.DeleteGrace)
-	}
-	if m.Owner != nil {
-		pb.Owner = &musterv1.OwnerReference{Kind: m.Owner.Kind, Name: m.Owner.Name, Uid: m.Owner.UID}
-	}
-	return pb
-}
+// MetaToProto converts an object's metadata.
+func MetaToProto(m spec.Meta) *musterv1.ObjectMeta { return enc.meta(m) }
 
 // MetaFromProto is the inverse of MetaToProto.
 func MetaFromProto(pb *musterv1.ObjectMeta) (spec.Meta, error) {
-	p := &parser{}
-	m := p.meta(pb)
-	return m, p.err
+	m, err := parse(pb, dec.meta)
+	if err != nil {
+		err = fmt.Errorf("meta.%w", err)
+	}
+	return m, err
 }
 
-func (p *parser) meta(pb *musterv1.ObjectMeta) spec.Meta {
-	m := spec.Meta{
-		Namespace: pb.GetNamespace(), Name: pb.GetName(), UID: pb.GetUid(), Labels: pb.GetLabels(), Annotations: pb.GetAnnotations(),
-		CreateTime:  p.time("meta.create_time", pb.GetCreateTime()),
-		DeleteTime:  p.time("meta.delete_time", pb.GetDeleteTime()),
-		DeleteGrace: p.duration("meta.delete_grace", pb.GetDeleteGrace()),
-		Generation:  pb.GetGeneration(), Revision: pb.GetRevision(),
-	}
-	if o := pb.GetOwner(); o != nil {
-		m.Owner = &spec.OwnerRef{Kind: o.GetKind(), Name: o.GetName(), UID: o.GetUid()}
-	}
-	return m
+// PodToProto converts a pod's metadata and spec.
+func PodToProto(v *spec.Pod) *musterv1.Pod { return enc.pod(v) }
+
+// PodFromProto is the inverse of PodToProto. It ignores the status and the binding.
+func PodFromProto(pb *musterv1.Pod) (*spec.Pod, error) { return parse(pb, dec.pod) }
+
+// PodStatusToProto converts a pod's status.
+func PodStatusToProto(v *spec.PodStatus) *musterv1.PodStatus { return enc.podStatus(*v) }
+
+// PodStatusFromProto is the inverse of PodStatusToProto.
+func PodStatusFromProto(pb *musterv1.PodStatus) (spec.PodStatus, error) {
+	reported, err := ReportedStatusFromProto(&musterv1.HeldStatus{Status: pb})
+	return reported.Status, err
 }
 
-func conditionsToProto(cs []spec.Condition) []*musterv1.Condition {
-	var out []*musterv1.Condition
-	for _, c := range cs {
-		out = append(out, &musterv1.Condition{
-			Type: c.Type, Status: string(c.Status), Reason: c.Reason, Message: c.Message, TransitionTime: stamp(c.TransitionTime),
-		})
-	}
-	return out
+// ReportedStatusToProto converts the status that an agent reports for a binding.
+func ReportedStatusToProto(v *spec.ReportedStatus) *musterv1.HeldStatus { return enc.reportedStatus(v) }
+
+// ReportedStatusFromProto is the inverse of ReportedStatusToProto.
+func ReportedStatusFromProto(pb *musterv1.HeldStatus) (*spec.ReportedStatus, error) {
+	return parse(pb, dec.reportedStatus)
 }
 
-func (p *parser) conditions(field string, pbs []*musterv1.Condition) []spec.Condition {
-	if len(pbs) == 0 {
-		return nil
-	}
-	out := make([]spec.Condition, len(pbs))
-	for i, c := range pbs {
-		out[i] = spec.Condition{
-			Type: c.GetType(), Status: spec.ConditionStatus(c.GetStatus()), Reason: c.GetReason(), Message: c.GetMessage(),
-			TransitionTime: p.time(field+".transition_time", c.GetTransitionTime()),
-		}
-	}
-	return out
+// DeploymentToProto converts a Deployment with its status.
+func DeploymentToProto(v *spec.Deployment) *musterv1.Deployment { return enc.deployment(v) }
+
+// DeploymentFromProto is the inverse of DeploymentToProto. An unset replica count becomes 1.
+func DeploymentFromProto(pb *musterv1.Deployment) (*spec.Deployment, error) {
+	return parse(pb, dec.deployment)
 }
 
-func refToProto(r spec.ObjectRef) *musterv1.ObjectReference {
-	return &musterv1.ObjectReference{Kind: r.Kind, Namespace: r.Namespace, Name: r.Name, Uid: r.UID, FieldPath: r.FieldPath}
+// DeploymentRevisionToProto converts a revision of a Deployment.
+func DeploymentRevisionToProto(v *spec.DeploymentRevision) *musterv1.DeploymentRevision {
+	return enc.deploymentRevision(v)
 }
 
-func refFromProto(pb *musterv1.ObjectReference) spec.ObjectRef {
-	return spec.ObjectRef{
-		Kind: pb.GetKind(), Namespace: pb.GetNamespace(), Name: pb.GetName(), UID: pb.GetUid(), FieldPath: pb.GetFieldPath(),
-	}
+// PodDisruptionBudgetToProto converts a budget and its status, which may be nil.
+func PodDisruptionBudgetToProto(b *spec.PodDisruptionBudget, status *spec.PodDisruptionBudgetStatus) *musterv1.PodDisruptionBudget {
+	pb := enc.budget(b)
+	pb.Status = enc.budgetStatus(status)
+	return pb
+}
+
+// PodDisruptionBudgetFromProto is the inverse of PodDisruptionBudgetToProto. It ignores the status.
+func PodDisruptionBudgetFromProto(pb *musterv1.PodDisruptionBudget) (*spec.PodDisruptionBudget, error) {
+	return parse(pb, dec.budget)
+}
+
+// ServiceToProto converts a Service.
+func ServiceToProto(v *spec.Service) *musterv1.Service { return enc.service(v) }
+
+// ServiceFromProto is the inverse of ServiceToProto.
+func ServiceFromProto(pb *musterv1.Service) (*spec.Service, error) { return parse(pb, dec.service) }
+
+// EndpointsToProto converts the endpoints of a Service.
+func EndpointsToProto(v *spec.Endpoints) *musterv1.Endpoints { return enc.endpoints(v) }
+
+// EndpointsFromProto is the inverse of EndpointsToProto.
+func EndpointsFromProto(pb *musterv1.Endpoints) (*spec.Endpoints, error) {
+	return parse(pb, dec.endpoints)
+}
+
+// ConfigMapToProto converts a ConfigMap.
+func ConfigMapToProto(v *spec.ConfigMap) *musterv1.ConfigMap { return enc.configMap(v) }
+
+// ConfigMapFromProto is the inverse of ConfigMapToProto.
+func ConfigMapFromProto(pb *musterv1.ConfigMap) (*spec.ConfigMap, error) {
+	return parse(pb, dec.configMap)
 }
 
 // EventToProto converts an event.
-func EventToProto(e *spec.Event) *musterv1.Event {
-	return &musterv1.Event{
-		Meta: MetaToProto(e.Meta), Type: e.Type, Reason: e.Reason, Message: e.Message, Involved: refToProto(e.Involved),
-		Count: e.Count, FirstTime: stamp(e.FirstTime), LastTime: stamp(e.LastTime), Source: e.Source, Node: e.Node,
-	}
-}
+func EventToProto(v *spec.Event) *musterv1.Event { return enc.event(v) }
 
 // EventFromProto is the inverse of EventToProto.
-func EventFromProto(pb *musterv1.Event) (*spec.Event, error) {
-	p := &parser{}
-	e := &spec.Event{
-		Meta: p.meta(pb.GetMeta()), Type: pb.GetType(), Reason: pb.GetReason(), Message: pb.GetMessage(),
-		Involved: refFromProto(pb.GetInvolved()), Count: pb.GetCount(),
-		FirstTime: p.time("first_time", pb.GetFirstTime()), LastTime: p.time("last_time", pb.GetLastTime()),
-		Source: pb.GetSource(), Node: pb.GetNode(),
-	}
-	return e, p.err
-}
+func EventFromProto(pb *musterv1.Event) (*spec.Event, error) { return parse(pb, dec.event) }
 
-// FailoverToProto converts a failover.
-func FailoverToProto(f *spec.Failover) *musterv1.Failover {
-	return &musterv1.Failover{
-		Id: f.ID, Cause: f.Cause, Class: failoverClasses.to[f.Class], Namespace: f.Pod.Namespace, Pod: f.Pod.Name, Uid: f.PodUID,
-		From: f.From, To: f.To, Time: stamp(f.Time), Epoch: f.Epoch,
-		Phases: &musterv1.FailoverPhases{
-			Detect: optional(f.Phases.Detect), Confirm: optional(f.Phases.Confirm), Fence: optional(f.Phases.Fence),
-			Place: optional(f.Phases.Place), Deliver: optional(f.Phases.Deliver), Start: optional(f.Phases.Start),
-			Ready: optional(f.Phases.Ready),
-		},
-	}
-}
+// FailoverToProto converts the record of a failover.
+func FailoverToProto(v *spec.Failover) *musterv1.Failover { return enc.failover(v) }
 
 // FailoverFromProto is the inverse of FailoverToProto.
-func FailoverFromProto(pb *musterv1.Failover) (*spec.Failover, error) {
-	p := &parser{}
-	ph := pb.GetPhases()
-	f := &spec.Failover{
-		ID: pb.GetId(), Cause: pb.GetCause(), Class: in(p, "class", failoverClasses, pb.GetClass()),
-		Pod: spec.ObjectName{Namespace: pb.GetNamespace(), Name: pb.GetPod()}, PodUID: pb.GetUid(),
-		From: pb.GetFrom(), To: pb.GetTo(), Time: p.time("time", pb.GetTime()), Epoch: pb.GetEpoch(),
-		Phases: spec.FailoverPhases{
-			Detect: p.optional("phases.detect", ph.GetDetect()), Confirm: p.optional("phases.confirm", ph.GetConfirm()),
-			Fence: p.optional("phases.fence", ph.GetFence()), Place: p.optional("phases.place", ph.GetPlace()),
-			Deliver: p.optional("phases.deliver", ph.GetDeliver()), Start: p.optional("phases.start", ph.GetStart()),
-			Ready: p.optional("phases.ready", ph.GetReady()),
-		},
+func FailoverFromProto(pb *musterv1.Failover) (*spec.Failover, error) { return parse(pb, dec.failover) }
+
+// NodeStatusToProto converts the leader's verdict on a node.
+func NodeStatusToProto(v *spec.NodeStatus) *musterv1.NodeStatus { return enc.nodeStatus(v) }
+
+// NodeLeaseToProto converts a node's lease.
+func NodeLeaseToProto(v *spec.NodeLease) *musterv1.NodeLease { return enc.nodeLease(v) }
+
+// NodeInfoToProto converts the information that an agent reports about its node.
+func NodeInfoToProto(v *spec.NodeInfo) *musterv1.NodeFacts { return enc.nodeInfo(v) }
+
+// NodeInfoFromProto is the inverse of NodeInfoToProto. It rejects lists of images that exceed their limits.
+func NodeInfoFromProto(pb *musterv1.NodeFacts) (*spec.NodeInfo, error) {
+	if n := len(pb.GetStoredImages()); n > spec.MaxNodeImages {
+		return nil, fmt.Errorf("stored_images: %d, at most %d", n, spec.MaxNodeImages)
 	}
-	return f, p.err
+	if n := len(pb.GetNoSpaceFor()); n > spec.MaxNoSpaceFor {
+		return nil, fmt.Errorf("no_space_for: %d, at most %d", n, spec.MaxNoSpaceFor)
+	}
+	return parse(pb, dec.nodeInfo)
+}
+
+// TaintsToProto converts the taints of a node.
+func TaintsToProto(taints []spec.Taint) []*musterv1.Taint { return enc.taints(taints) }
+
+// TaintsFromProto is the inverse of TaintsToProto.
+func TaintsFromProto(pb []*musterv1.Taint) ([]spec.Taint, error) {
+	n, err := parse(&musterv1.Node{Taints: pb}, dec.node)
+	return n.Taints, err
+}
+
+func nodeNetworkToProto(n *spec.NodeNetwork) *musterv1.NodeNetwork {
+	return &musterv1.NodeNetwork{PodCidr: n.PodCIDR.String()}
+}
+
+func nodeNetworkFromProto(pb *musterv1.NodeNetwork) (*spec.NodeNetwork, error) {
+	cidr, err := netip.ParsePrefix(pb.GetPodCidr())
+	if err != nil {
+		return nil, fmt.Errorf("pod_cidr: %w", err)
+	}
+	return &spec.NodeNetwork{PodCIDR: cidr}, nil
+}
+
+func bindingFromProto(pb *musterv1.Binding) (*spec.Binding, error) { return parse(pb, dec.binding) }
+
+func nodeFromProto(pb *musterv1.Node) (*spec.Node, error) { return parse(pb, dec.node) }
+
+func nodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
+	return parse(pb, dec.nodeStatus)
+}
+
+func nodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
+	return parse(pb, dec.nodeLease)
+}
+
+func deploymentRevisionFromProto(pb *musterv1.DeploymentRevision) (*spec.DeploymentRevision, error) {
+	return parse(pb, dec.deploymentRevision)
 }

@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"math"
 	"net/netip"
 	"strings"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"pgregory.net/rapid"
@@ -148,7 +148,7 @@ func TestABadValueIsRefusedByItsField(t *testing.T) {
 		want string
 		err  error
 	}{
-		{"spec.restart_policy: restart_policy: unknown value 9", pod(func(pb *musterv1.Pod) { pb.Spec.RestartPolicy = 9 })},
+		{"spec.restart_policy: unknown RestartPolicy value 9", pod(func(pb *musterv1.Pod) { pb.Spec.RestartPolicy = 9 })},
 		{"spec.containers[0].restart_policy: ", pod(func(pb *musterv1.Pod) { pb.Spec.Containers[0].RestartPolicy = -1 })},
 		{"spec.containers[0].liveness.period: ", pod(func(pb *musterv1.Pod) { liveness(pb).Period = &durationpb.Duration{Seconds: 1, Nanos: -1} })},
 		{"spec.containers[0].liveness.timeout: 9223372036 s is out of range", pod(func(pb *musterv1.Pod) { liveness(pb).Timeout = tooLong })},
@@ -163,9 +163,9 @@ func TestABadValueIsRefusedByItsField(t *testing.T) {
 			return err
 		}()},
 		{"class: ", func() error { _, err := FailoverFromProto(&musterv1.Failover{}); return err }()},
-		{"probe kind: unknown value 0", func() error { _, err := ProbeKindFromProto(0); return err }()},
-		{"result: unknown value 0", func() error { _, err := ProbeResultFromProto(0); return err }()},
-		{"failover class: unknown value 0", func() error { _, err := FailoverClassFromProto(0); return err }()},
+		{"unknown ProbeKind value 0", func() error { _, err := ProbeKindFromProto(0); return err }()},
+		{"unknown ProbeResult value 0", func() error { _, err := ProbeResultFromProto(0); return err }()},
+		{"unknown FailoverClass value 0", func() error { _, err := FailoverClassFromProto(0); return err }()},
 	} {
 		if c.err == nil || !strings.HasPrefix(c.err.Error(), c.want) {
 			t.Errorf("%v, want %s…", c.err, c.want)
@@ -187,26 +187,35 @@ func TestAnEmptyMessageIsNoPanic(t *testing.T) {
 	}
 }
 
-// TestEveryEnumValueHasAPlainOne holds the tables to the proto: a value that is added there has to be added here.
-func TestEveryEnumValueHasAPlainOne(t *testing.T) {
-	for _, c := range []struct {
-		d     protoreflect.EnumDescriptor
-		known func(int32) bool
-	}{
-		{musterv1.FailoverClass(0).Descriptor(), func(n int32) bool { _, ok := failoverClasses.from[musterv1.FailoverClass(n)]; return ok }},
-		{musterv1.RestartPolicy(0).Descriptor(), func(n int32) bool { _, ok := restartPolicies.from[musterv1.RestartPolicy(n)]; return ok }},
-		{musterv1.PodPhase(0).Descriptor(), func(n int32) bool { _, ok := phases.from[musterv1.PodPhase(n)]; return ok }},
-		{musterv1.ProbeKind(0).Descriptor(), func(n int32) bool { _, ok := probeKinds.from[musterv1.ProbeKind(n)]; return ok }},
-		{musterv1.ProbeOutcome(0).Descriptor(), func(n int32) bool { _, ok := outcomes.from[musterv1.ProbeOutcome(n)]; return ok }},
-		{musterv1.ProbeResult(0).Descriptor(), func(n int32) bool { _, ok := results.from[musterv1.ProbeResult(n)]; return ok }},
-		{musterv1.NodeVerdict(0).Descriptor(), func(n int32) bool { _, ok := verdicts.from[musterv1.NodeVerdict(n)]; return ok }},
-		{musterv1.LeaseState(0).Descriptor(), func(n int32) bool { _, ok := leaseStates.from[musterv1.LeaseState(n)]; return ok }},
-		{musterv1.LabelExpression_Operator(0).Descriptor(), func(n int32) bool { _, ok := operators.from[musterv1.LabelExpression_Operator(n)]; return ok }},
-	} {
-		for i := range c.d.Values().Len() {
-			if n := c.d.Values().Get(i).Number(); n != 0 && !c.known(int32(n)) {
-				t.Errorf("%s %d has no plain value", c.d.FullName(), n)
-			}
+// The lists in enum.go depend on the order of their values, so this test compares them with the names in the proto files.
+func TestEveryEnumValueMapsToThePlainValueOfTheSameName(t *testing.T) {
+	checkEnum(t, encodeFailoverClass, decodeFailoverClass)
+	checkEnum(t, encodeLeaseState, decodeLeaseState)
+	checkEnum(t, encodeVerdict, decodeVerdict)
+	checkEnum(t, encodePhase, decodePhase)
+	checkEnum(t, encodeProbeKind, decodeProbeKind)
+	checkEnum(t, encodeResult, decodeResult)
+	checkEnum(t, encodeOutcome, decodeOutcome)
+	checkEnum(t, encodeRestartPolicy, decodeRestartPolicy)
+	checkEnum(t, encodeStrategyType, decodeStrategyType)
+	checkEnum(t, encodeUnhealthyPolicy, decodeUnhealthyPolicy)
+	checkEnum(t, encodeSelectorOperator, decodeSelectorOperator)
+	checkEnum(t, encodeNodeOperator, decodeNodeOperator)
+	checkEnum(t, encodeTolerationOperator, decodeTolerationOperator)
+	checkEnum(t, encodeWhenUnsatisfiable, decodeWhenUnsatisfiable)
+	checkEnum(t, encodeTaintEffect, decodeTaintEffect)
+	checkEnum(t, encodeNodePolicy, decodeNodePolicy)
+}
+
+func checkEnum[E protoEnum, T any](t *testing.T, toProto func(T) E, fromProto func(*parser, E) T) {
+	t.Helper()
+	values := E(0).Descriptor().Values()
+	prefix := strings.TrimSuffix(string(values.Get(0).Name()), "UNSPECIFIED")
+	for i := 1; i < values.Len(); i++ {
+		e := E(values.Get(i).Number())
+		want := strings.ReplaceAll(strings.TrimPrefix(fmt.Sprint(e), prefix), "_", "")
+		if got, err := parseEnum(e, fromProto); err != nil || !strings.EqualFold(fmt.Sprint(got), want) || toProto(got) != e {
+			t.Errorf("%v decodes to %v, %v, which encodes to %v", e, got, err, toProto(got))
 		}
 	}
 }
@@ -298,15 +307,15 @@ func TestABatchOutOfBoundsIsRefused(t *testing.T) {
 		t.Errorf("%d results: %v", MaxResults, err)
 	}
 	for want, spoil := range map[string]func(*agentv1.ResultBatch){
-		"outcome: 1 entries, handle has 2":     func(b *agentv1.ResultBatch) { b.Outcome = b.Outcome[:1] },
-		"start_us: 3 entries, handle has 2":    func(b *agentv1.ResultBatch) { b.StartUs = append(b.StartUs, 1) },
-		"duration_us: 0 entries, handle has 2": func(b *agentv1.ResultBatch) { b.DurationUs = nil },
-		"cpu_us: 1 entries, handle has 2":      func(b *agentv1.ResultBatch) { b.CpuUs = b.CpuUs[:1] },
-		"lag_us: 1 entries, handle has 2":      func(b *agentv1.ResultBatch) { b.LagUs = b.LagUs[:1] },
-		"outcome: outcome: unknown value 15":   func(b *agentv1.ResultBatch) { b.Outcome[1] = 0x2f },
-		"outcome: result: unknown value 9":     func(b *agentv1.ResultBatch) { b.Outcome[1] = 0x91 },
-		"base: ":                               func(b *agentv1.ResultBatch) { b.Base = &timestamppb.Timestamp{Nanos: -1} },
-		"changes[0].verdict: ":                 func(b *agentv1.ResultBatch) { b.Changes = []*agentv1.ProbeChange{{}} },
+		"outcome: 1 entries, handle has 2":       func(b *agentv1.ResultBatch) { b.Outcome = b.Outcome[:1] },
+		"start_us: 3 entries, handle has 2":      func(b *agentv1.ResultBatch) { b.StartUs = append(b.StartUs, 1) },
+		"duration_us: 0 entries, handle has 2":   func(b *agentv1.ResultBatch) { b.DurationUs = nil },
+		"cpu_us: 1 entries, handle has 2":        func(b *agentv1.ResultBatch) { b.CpuUs = b.CpuUs[:1] },
+		"lag_us: 1 entries, handle has 2":        func(b *agentv1.ResultBatch) { b.LagUs = b.LagUs[:1] },
+		"outcome: unknown ProbeOutcome value 15": func(b *agentv1.ResultBatch) { b.Outcome[1] = 0x2f },
+		"outcome: unknown ProbeResult value 9":   func(b *agentv1.ResultBatch) { b.Outcome[1] = 0x91 },
+		"base: ":                                 func(b *agentv1.ResultBatch) { b.Base = &timestamppb.Timestamp{Nanos: -1} },
+		"changes[0].verdict: ":                   func(b *agentv1.ResultBatch) { b.Changes = []*agentv1.ProbeChange{{}} },
 		"2 results and 20001 changes, at most 20000 each": func(b *agentv1.ResultBatch) {
 			b.Changes = make([]*agentv1.ProbeChange, MaxResults+1)
 		},
@@ -351,4 +360,21 @@ func FuzzDecode(f *testing.F) {
 			_, _ = ResultsFromProto(&b)
 		}
 	})
+}
+
+// goverter encodes a zero struct as an empty message by default. For a new field, that would change the bytes of all existing records.
+func TestZeroStructsAreLeftOutOfRecords(t *testing.T) {
+	pod := PodToProto(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{}}}})
+	service := ServiceToProto(&spec.Service{Spec: spec.ServiceSpec{Ports: []spec.ServicePort{{}}}})
+	status := PodStatusToProto(&spec.PodStatus{Containers: []spec.ContainerStatus{{}}})
+	for got, want := range map[proto.Message]proto.Message{
+		pod.GetMeta():     &musterv1.ObjectMeta{},
+		pod.GetSpec():     &musterv1.PodSpec{Containers: []*musterv1.Container{{}}, TerminationGrace: durationpb.New(0)},
+		service.GetSpec(): &musterv1.ServiceSpec{Ports: []*musterv1.ServicePort{{}}},
+		status:            &musterv1.PodStatus{Containers: []*musterv1.ContainerStatus{{}}},
+	} {
+		if !proto.Equal(got, want) {
+			t.Errorf("%T: got %v, want %v", got, got, want)
+		}
+	}
 }

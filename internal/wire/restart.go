@@ -15,14 +15,7 @@ const MaxRestartBatch = 5000
 
 // RestartPermitsToProto makes the message.
 func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
-	pb := &agentv1.RestartGuards{}
-	for i := range all {
-		g := &all[i]
-		pb.Pods = append(pb.Pods, &agentv1.RestartGuard{
-			Uid: g.UID, Epoch: g.Epoch, Allowed: g.Allowed, Version: g.Version, Holding: g.Limiting, ReleaseAfter: durationpb.New(g.ReleaseAfter),
-		})
-	}
-	return pb
+	return &agentv1.RestartGuards{Pods: enc.restartPermits(all)}
 }
 
 // RestartPermitsFromProto reads the message; it fails when it is too long, or a time is out of bounds.

@@ -1,0 +1,233 @@
+package wire
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// decoder declares the conversions from messages to plain values. It is the inverse of encoder and follows the same rules. Invalid
+// input does not stop a conversion, but is recorded in the parser.
+//
+// goverter:converter
+// goverter:name generatedDecoder
+// goverter:output:file convert_gen.go
+// goverter:output:raw var dec = &generatedDecoder{}
+// goverter:matchIgnoreCase
+// goverter:skipCopySameType
+// goverter:useZeroValueOnPointerInconsistency
+// goverter:arg:context:regex ^p$
+// goverter:extend decode[A-Z].*
+type decoder interface {
+	meta(p *parser, pb *musterv1.ObjectMeta) spec.Meta
+	// goverter:map MatchLabels Labels
+	// goverter:map MatchExpressions Expressions
+	selector(p *parser, pb *musterv1.LabelSelector) spec.Selector
+	event(p *parser, pb *musterv1.Event) *spec.Event
+
+	pod(p *parser, pb *musterv1.Pod) *spec.Pod
+	// goverter:default unsetPodSpec
+	// goverter:map TerminationGrace | negativeIfUnset
+	// goverter:map DnsConfig DNS
+	podSpec(p *parser, pb *musterv1.PodSpec) spec.PodSpec
+	// goverter:map . Resources | containerResources
+	// goverter:map Lifecycle.PostStart PostStart
+	// goverter:map Lifecycle.PreStop PreStop
+	// goverter:map Lifecycle.StopSignal StopSignal
+	container(p *parser, pb *musterv1.Container) spec.Container
+	// goverter:map EphemeralStorageLimitBytes EphemeralStorageLimit
+	resources(*musterv1.Container) spec.Resources
+	// goverter:map SizeLimitBytes SizeLimit
+	emptyDir(*musterv1.EmptyDir) *spec.EmptyDir
+
+	// goverter:map . Handler | probeHandler
+	probe(p *parser, pb *musterv1.Probe) *spec.Probe
+	// goverter:map GetExec Exec
+	// goverter:map GetHttpGet HTTP
+	// goverter:map GetTcpSocket TCP
+	// goverter:map GetGrpc GRPC
+	handler(*musterv1.Probe) spec.Handler
+	// goverter:map GetExec Exec
+	// goverter:map GetHttpGet HTTP
+	// goverter:map GetSleep Sleep
+	hook(p *parser, pb *musterv1.Hook) *spec.Hook
+	// goverter:map GetName Name
+	// goverter:map GetNumber Number
+	portRef(*musterv1.PortReference) spec.PortRef
+
+	// goverter:map MatchExpressions Labels
+	// goverter:map MatchFields Fields
+	nodeTerm(p *parser, pb *musterv1.NodeTerm) spec.NodeTerm
+	// goverter:map LabelSelector Selector
+	podTerm(p *parser, pb *musterv1.PodTerm) spec.PodTerm
+	// goverter:map TolerationSeconds Seconds
+	toleration(p *parser, pb *musterv1.Toleration) spec.Toleration
+	// goverter:map LabelSelector Selector
+	spreadConstraint(p *parser, pb *musterv1.TopologySpreadConstraint) spec.SpreadConstraint
+
+	binding(p *parser, pb *musterv1.Binding) *spec.Binding
+	reportedStatus(p *parser, pb *musterv1.HeldStatus) *spec.ReportedStatus
+	// goverter:map GetWaiting Waiting
+	// goverter:map GetRunning Running
+	// goverter:map GetTerminated Terminated
+	containerState(p *parser, pb *musterv1.ContainerState) spec.ContainerState
+	// goverter:map . Pod | failoverPod
+	// goverter:map Uid PodUID
+	failover(p *parser, pb *musterv1.Failover) *spec.Failover
+
+	node(p *parser, pb *musterv1.Node) *spec.Node
+	nodeInfo(p *parser, pb *musterv1.NodeFacts) *spec.NodeInfo
+	nodeStatus(p *parser, pb *musterv1.NodeStatus) *spec.NodeStatus
+	// goverter:map Owner Grantor
+	// goverter:map Barred Quarantined
+	nodeLease(p *parser, pb *musterv1.NodeLease) *spec.NodeLease
+
+	deployment(p *parser, pb *musterv1.Deployment) *spec.Deployment
+	// goverter:default unsetDeploymentSpec
+	deploymentSpec(p *parser, pb *musterv1.DeploymentSpec) spec.DeploymentSpec
+	// goverter:default unsetTemplate
+	template(p *parser, pb *musterv1.PodTemplate) spec.PodTemplate
+	// goverter:map ReadyReplicas Ready
+	// goverter:map AvailableReplicas Available
+	deploymentStatus(p *parser, pb *musterv1.DeploymentStatus) spec.DeploymentStatus
+	// goverter:map DeploymentUid Deployment
+	// goverter:map TemplateHash Hash
+	deploymentRevision(p *parser, pb *musterv1.DeploymentRevision) *spec.DeploymentRevision
+
+	budget(p *parser, pb *musterv1.PodDisruptionBudget) *spec.PodDisruptionBudget
+	// goverter:map UnhealthyPodEvictionPolicy UnhealthyPodPolicy
+	budgetSpec(p *parser, pb *musterv1.PodDisruptionBudgetSpec) spec.PodDisruptionBudgetSpec
+
+	service(p *parser, pb *musterv1.Service) *spec.Service
+	// goverter:map PublishNotReadyAddresses PublishNotReady
+	// goverter:map SessionAffinity Affinity
+	// goverter:map SessionAffinitySeconds AffinitySeconds
+	// goverter:map InternalTrafficPolicy InternalPolicy
+	// goverter:map ExternalTrafficPolicy ExternalPolicy
+	serviceSpec(*musterv1.ServiceSpec) spec.ServiceSpec
+	// goverter:map TargetPort Target
+	servicePort(*musterv1.ServicePort) spec.ServicePort
+	endpoints(p *parser, pb *musterv1.Endpoints) *spec.Endpoints
+	endpointList([]*musterv1.Endpoint) []spec.Endpoint
+
+	// goverter:map BinaryData Binary
+	configMap(p *parser, pb *musterv1.ConfigMap) *spec.ConfigMap
+	// goverter:ignore Unreadable
+	secret(p *parser, pb *musterv1.Secret) *spec.Secret
+
+	// goverter:map Time Start
+	// goverter:map Cpu CPU | negativeIfUnset
+	// goverter:map Lag | negativeIfUnset
+	attempt(p *parser, pb *musterv1.ProbeAttempt) spec.Attempt
+	// goverter:ignore ID Pod Handler Period
+	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
+	// goverter:map Ends Terminations
+	// goverter:ignore Results
+	containerHistory(p *parser, pb *agentv1.ContainerEvidence) *spec.ContainerHistory
+	// goverter:map Results Attempts
+	// goverter:map Probe | optionalProbeKind
+	terminationRecord(p *parser, pb *agentv1.InstanceEnd) spec.TerminationRecord
+}
+
+var _ decoder = dec
+
+func unsetPodSpec() spec.PodSpec { return spec.PodSpec{TerminationGrace: spec.UnsetGrace} }
+
+func unsetTemplate() spec.PodTemplate { return spec.PodTemplate{Spec: unsetPodSpec()} }
+
+func unsetDeploymentSpec() spec.DeploymentSpec {
+	return spec.DeploymentSpec{Replicas: 1, Template: unsetTemplate()}
+}
+
+func containerResources(pb *musterv1.Container) spec.Resources { return dec.resources(pb) }
+
+func probeHandler(pb *musterv1.Probe) spec.Handler { return dec.handler(pb) }
+
+func failoverPod(pb *musterv1.Failover) spec.ObjectName {
+	return spec.ObjectName{Namespace: pb.GetNamespace(), Name: pb.GetPod()}
+}
+
+func decodeFailoverPhases(p *parser, pb *musterv1.FailoverPhases) spec.FailoverPhases {
+	phase := func(d *durationpb.Duration) time.Duration { return negativeIfUnset(p, d) }
+	return spec.FailoverPhases{
+		Detect: phase(pb.GetDetect()), Confirm: phase(pb.GetConfirm()), Fence: phase(pb.GetFence()), Place: phase(pb.GetPlace()),
+		Deliver: phase(pb.GetDeliver()), Start: phase(pb.GetStart()), Ready: phase(pb.GetReady()),
+	}
+}
+
+func decodeOptionalSelector(p *parser, pb *musterv1.LabelSelector) *spec.Selector {
+	if pb == nil {
+		return nil
+	}
+	return new(dec.selector(p, pb))
+}
+
+func decodeOptionalAttempt(p *parser, pb *musterv1.ProbeAttempt) *spec.Attempt {
+	if pb == nil {
+		return nil
+	}
+	return new(dec.attempt(p, pb))
+}
+
+func optionalProbeKind(p *parser, k musterv1.ProbeKind) spec.ProbeKind {
+	if k == musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
+		return 0
+	}
+	return decodeProbeKind(p, k)
+}
+
+func decodeTime(p *parser, t *timestamppb.Timestamp) time.Time {
+	if t.IsValid() {
+		return t.AsTime()
+	}
+	if t != nil {
+		p.reject(t, t.CheckValid())
+	}
+	return time.Time{}
+}
+
+func decodeDuration(p *parser, d *durationpb.Duration) time.Duration {
+	const limit = math.MaxInt64 / int64(time.Second)
+	switch s := d.GetSeconds(); {
+	case d == nil:
+	case !d.IsValid():
+		p.reject(d, d.CheckValid())
+	case s >= limit || s <= -limit:
+		p.reject(d, fmt.Errorf("%d s is out of range", s))
+	default:
+		return d.AsDuration()
+	}
+	return 0
+}
+
+func decodeOptionalDuration(p *parser, d *durationpb.Duration) *time.Duration {
+	if d == nil {
+		return nil
+	}
+	return new(decodeDuration(p, d))
+}
+
+// negativeIfUnset returns -1 for a missing duration. Plain values use -1 for "not measured" and for spec.UnsetGrace.
+func negativeIfUnset(p *parser, d *durationpb.Duration) time.Duration {
+	if d == nil {
+		return -1
+	}
+	return decodeDuration(p, d)
+}
+
+func decodeIntOrPercent(pb *musterv1.IntOrPercent) *spec.IntOrPercent {
+	switch k := pb.GetKind().(type) {
+	case *musterv1.IntOrPercent_Percent:
+		return &spec.IntOrPercent{Value: k.Percent, Percent: true}
+	case *musterv1.IntOrPercent_Value:
+		return &spec.IntOrPercent{Value: k.Value}
+	}
+	return nil
+}

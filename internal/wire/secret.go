@@ -1,0 +1,81 @@
+package wire
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// SecretToProto converts a Secret, in the clear.
+func SecretToProto(s *spec.Secret) *musterv1.Secret {
+	pb := enc.secret(s)
+	if s.Unreadable != "" {
+		pb.Meta.Annotations = maps.Clone(pb.GetMeta().GetAnnotations())
+		if pb.Meta.Annotations == nil {
+			pb.Meta.Annotations = map[string]string{}
+		}
+		pb.Meta.Annotations[spec.AnnotationUnreadable] = s.Unreadable
+	}
+	return pb
+}
+
+// SecretFromProto is the inverse of SecretToProto.
+func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(pb, dec.secret) }
+
+var errNoKey = errors.New("there is no key to decrypt it with")
+
+// Sealer encrypts what is secret for the store. What is sealed for one path opens for no other.
+type Sealer interface {
+	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
+	Open(path, keyID string, sealed []byte) ([]byte, error)
+}
+
+func sealPath(m spec.Meta) string { return "secrets/" + m.Namespace + "/" + m.Name }
+
+// seal is a Secret as it is stored.
+func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
+	if c.Secrets == nil {
+		return nil, fmt.Errorf("secret %s: there is no key to encrypt it with", s.Key())
+	}
+	if s.Unreadable != "" {
+		return nil, fmt.Errorf("secret %s: what it has could not be decrypted, and is not overwritten with nothing", s.Key())
+	}
+	pb := SecretToProto(s)
+	pb.Meta = nil
+	plain, err := deterministic.Marshal(pb)
+	if err != nil {
+		return nil, err
+	}
+	sealed, id, err := c.Secrets.Seal(sealPath(s.Meta), plain)
+	if err != nil {
+		return nil, fmt.Errorf("encrypt secret %s: %w", s.Key(), err)
+	}
+	return &musterv1.SealedSecret{Meta: MetaToProto(s.Meta), Type: s.Type, Sealed: sealed, KeyId: id}, nil
+}
+
+// unseal is the inverse of seal. Where the key is missing, or does not fit, it is a Secret without data that says so: the other
+// records of the store are readable all the same.
+func (c Codec) unseal(pb *musterv1.SealedSecret) (*spec.Secret, error) {
+	meta, err := MetaFromProto(pb.GetMeta())
+	if err != nil {
+		return nil, err
+	}
+	err = errNoKey
+	var plain []byte
+	if c.Secrets != nil {
+		plain, err = c.Secrets.Open(sealPath(meta), pb.GetKeyId(), pb.GetSealed())
+	}
+	if err != nil {
+		return &spec.Secret{Meta: meta, Type: pb.GetType(), Unreadable: err.Error()}, nil
+	}
+	out, err := decode(plain, &musterv1.Secret{}, SecretFromProto)
+	if err != nil {
+		return nil, err
+	}
+	s := out.(*spec.Secret)
+	s.Meta = meta
+	return s, nil
+}

@@ -1,0 +1,114 @@
+package wire
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// NetworkNodeToProto converts a node as its peers see it.
+func NetworkNodeToProto(n spec.NetworkNode) *agentv1.NetworkNode {
+	return &agentv1.NetworkNode{Node: n.Node, Address: n.Address.String(), PodCidr: n.PodCIDR.String()}
+}
+
+// NetworkNodeFromProto is the inverse of NetworkNodeToProto.
+func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
+	address, err := netip.ParseAddr(pb.GetAddress())
+	if err != nil {
+		return spec.NetworkNode{}, fmt.Errorf("address: %w", err)
+	}
+	cidr, err := netip.ParsePrefix(pb.GetPodCidr())
+	if err != nil {
+		return spec.NetworkNode{}, fmt.Errorf("pod_cidr: %w", err)
+	}
+	return spec.NetworkNode{Node: pb.GetNode(), Address: address, PodCIDR: cidr}, nil
+}
+
+// NamedServiceToProto converts what agents are told of a Service. Agents that predate virtual addresses ignore its spec.
+func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
+	policy := map[bool]string{true: spec.TrafficLocal}
+	pb := &agentv1.NamedService{
+		Key: &agentv1.ObjectKey{Namespace: name.Namespace, Name: name.Name}, Endpoints: enc.endpointList(r.Endpoints),
+		Unreachable: r.Unreachable,
+		Spec: &musterv1.ServiceSpec{
+			ExternalName: r.ExternalName, SessionAffinitySeconds: int32(r.Affinity / time.Second),
+			InternalTrafficPolicy: policy[r.InternalLocal], ExternalTrafficPolicy: policy[r.ExternalLocal],
+		},
+	}
+	if r.ClusterIP.IsValid() {
+		pb.Spec.ClusterIp = r.ClusterIP.String()
+	}
+	for _, p := range r.Ports {
+		pb.Ports = append(pb.Ports, &musterv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.DirectPort})
+		pb.Spec.Ports = append(pb.Spec.Ports, &musterv1.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port, NodePort: p.NodePort})
+	}
+	return pb
+}
+
+// NamedServiceFromProto is the inverse of NamedServiceToProto. A Service without a spec, from an older coordinator, is headless.
+func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
+	s := pb.GetSpec()
+	r := &spec.ServiceRoute{
+		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
+		Affinity:      time.Duration(s.GetSessionAffinitySeconds()) * time.Second,
+		InternalLocal: s.GetInternalTrafficPolicy() == spec.TrafficLocal, ExternalLocal: s.GetExternalTrafficPolicy() == spec.TrafficLocal,
+	}
+	r.ClusterIP, _ = netip.ParseAddr(s.GetClusterIp())
+	for i, p := range pb.GetPorts() {
+		port := spec.RoutePort{Name: p.GetName(), Protocol: p.GetProtocol(), DirectPort: p.GetPort()}
+		if own := s.GetPorts(); i < len(own) {
+			port.Port, port.NodePort = own[i].GetPort(), own[i].GetNodePort()
+		}
+		r.Ports = append(r.Ports, port)
+	}
+	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, r
+}
+
+// ConfigKeyToProto converts the name of a ConfigMap or Secret.
+func ConfigKeyToProto(k spec.ConfigKey) *agentv1.ConfigKey {
+	return &agentv1.ConfigKey{Kind: k.Kind, Namespace: k.Namespace, Name: k.Name}
+}
+
+// ConfigKeyFromProto is the inverse of ConfigKeyToProto.
+func ConfigKeyFromProto(pb *agentv1.ConfigKey) spec.ConfigKey {
+	return spec.ConfigKey{Kind: pb.GetKind(), Namespace: pb.GetNamespace(), Name: pb.GetName()}
+}
+
+// ContainerHistoryToProto converts an agent's records of a container.
+func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerEvidence {
+	pb := enc.containerHistory(h)
+	for i, t := range h.Terminations {
+		for _, a := range t.Attempts {
+			pb.Ends[i].Results = append(pb.Ends[i].Results, ProbeAttemptToProto(spec.ProbeID{Container: h.Container, Kind: t.Probe}, &a))
+		}
+	}
+	return pb
+}
+
+// ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, except that probe IDs lack the pod's UID. It rejects lists that
+// exceed their limits.
+func ContainerHistoryFromProto(pb *agentv1.ContainerEvidence) (*spec.ContainerHistory, error) {
+	const maxResults = len(spec.ProbeKinds) * spec.MaxRecordedAttempts
+	if ends, results := len(pb.GetEnds()), len(pb.GetResults()); ends > spec.MaxTerminationRecords || results > maxResults {
+		return nil, fmt.Errorf("%d ends and %d results, at most %d and %d", ends, results, spec.MaxTerminationRecords, maxResults)
+	}
+	for i, end := range pb.GetEnds() {
+		if n := len(end.GetResults()); n > spec.MaxRecordedAttempts {
+			return nil, fmt.Errorf("ends[%d].results: %d, at most %d", i, n, spec.MaxRecordedAttempts)
+		}
+	}
+	h, err := parse(pb, dec.containerHistory)
+	for i, a := range pb.GetResults() {
+		var p parser
+		id := spec.ProbeID{Container: a.GetContainer(), Kind: decodeProbeKind(&p, a.GetKind())}
+		h.Results = append(h.Results, spec.ProbeAttempt{ID: id, Attempt: dec.attempt(&p, a)})
+		if err := p.err(a); err != nil {
+			return nil, fmt.Errorf("results[%d].%w", i, err)
+		}
+	}
+	return h, err
+}
