@@ -14,13 +14,13 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// lookEvery is how often the agent checks that the machine still has the node's address. A session notices it only after some seconds.
-const lookEvery = time.Second
+// addressCheckInterval is how often the agent checks that the machine still has the node's address. A session notices it only after some seconds.
+const addressCheckInterval = time.Second
 
 // address is the one that others reach this node at. Unless it is given by --advertise it follows the machine's: when the machine has lost it, the
 // session ends, and the local end of the next one's connection is the new address.
 type address struct {
-	given bool
+	fixed bool
 	log   *slog.Logger
 	// lost is signalled when the machine has lost the address.
 	lost chan struct{}
@@ -38,8 +38,8 @@ func (a *address) IP() netip.Addr {
 
 func (a *address) String() string { return a.IP().String() }
 
-// at is where others reach what listens at HOST:PORT here.
-func (a *address) at(listening string) string {
+// withPortOf is where others reach what listens at HOST:PORT here.
+func (a *address) withPortOf(listening string) string {
 	_, port, err := net.SplitHostPort(listening)
 	if err != nil {
 		return listening
@@ -52,7 +52,7 @@ func (a *address) update(local netip.Addr) bool {
 	wake.Clear(a.lost) // an earlier loss must not end the new session
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if _, connected := localaddr.Find(a.ip); a.given || !follows(a.ip, local, connected) {
+	if _, connected := localaddr.Find(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {
 		return false
 	}
 	a.log.Warn("the node's address has changed", "address", local, "was", a.ip)
@@ -60,19 +60,19 @@ func (a *address) update(local netip.Addr) bool {
 	return true
 }
 
-// follows reports whether the local end of a connection takes the place of the node's address. An address that the machine still has on a connected
+// shouldFollow reports whether the local end of a connection takes the place of the node's address. An address that the machine still has on a connected
 // link stays: a machine with several may reach one coordinator from this and the next from that. A coordinator on this machine may be reached
 // over loopback, where no other node reaches anything. What is set up for one family of addresses takes none of the other.
-func follows(now, local netip.Addr, connected bool) bool {
+func shouldFollow(now, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == now.Is4()
 }
 
 // Run notices that the machine has lost the address, until ctx ends.
 func (a *address) Run(ctx context.Context) error {
 	was := true
-	for wake.Sleep(ctx, lookEvery) {
+	for wake.Sleep(ctx, addressCheckInterval) {
 		there, _ := localaddr.Find(a.IP())
-		if was && !there && !a.given {
+		if was && !there && !a.fixed {
 			wake.Notify(a.lost)
 		}
 		was = there
@@ -127,6 +127,6 @@ func (a *Agent) followAddress(ip netip.Addr) {
 
 // advertised returns the addresses at which other machines reach the node's listeners.
 func (a *Agent) advertised() datadir.Addresses {
-	at := a.address.at
+	at := a.address.withPortOf
 	return datadir.Addresses{HTTP: at(a.listener.Addr().String()), Gossip: at(a.gossip.bound), Guard: at(a.guard.Info().Addr)}
 }

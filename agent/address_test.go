@@ -19,7 +19,7 @@ func TestANodesAddressFollowsItsMachines(t *testing.T) {
 		"the node is on loopback, and others aren't": {"127.0.0.1", "192.0.2.3", true, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := follows(netip.MustParseAddr(tc.now), netip.MustParseAddr(tc.local), tc.connected); got != tc.want {
+			if got := shouldFollow(netip.MustParseAddr(tc.now), netip.MustParseAddr(tc.local), tc.connected); got != tc.want {
 				t.Errorf("follows %v, want %v", got, tc.want)
 			}
 		})

@@ -59,7 +59,7 @@ type Agent struct {
 	networkMode    string
 	supervisorArgv []string
 	supervisorNote string // explains a fallback from the supervisor binary to this program
-	disk           *room
+	disk           *diskCheck
 	guard          *guard.Client
 	lease          *lease.Lease
 	podIPs         *network.Allocator
@@ -154,14 +154,14 @@ func (a *Agent) findAddress(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.address = &address{ip: ip, given: a.cfg.Advertise != "", log: a.log, lost: make(chan struct{}, 1)}
+	a.address = &address{ip: ip, fixed: a.cfg.Advertise != "", log: a.log, lost: make(chan struct{}, 1)}
 	a.networkMode, err = network.Mode(a.cfg.Network, hostgw.Permitted(), ip)
 	return err
 }
 
 // startGuard checks the data directory and connects to the node's guard, starting one if necessary.
 func (a *Agent) startGuard(ctx context.Context) (err error) {
-	a.disk = newRoom(a.dir.Path(), a.infoChanged, a.log)
+	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.log)
 	a.guard, err = guard.Ensure(ctx, guard.Config{
 		DataDir: a.dir.Path(), Argv: a.supervisorArgv, Listen: a.cfg.GuardListen, Loopback: a.address.IP().IsLoopback(),
 	})
@@ -216,7 +216,7 @@ func (a *Agent) buildRunner(context.Context) error {
 	a.usage = usage.New(usage.Config{Node: a.cfg.Node, Machine: usage.Machine, Self: usage.Self, Probes: a.probing.Lateness}, a.runtime, a.log)
 	deps := runner.Deps{
 		Runtime: a.runtime, Addresses: a.podIPs, Lease: a.lease, Prober: a.probing, Reports: a.reports, Events: a.events, Log: a.log,
-		Spent: a.probing.Spent, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.doubt, Notify: a.attempter.Notify,
+		Spent: a.probing.Spent, Attempts: a.probing.Last, Memory: a.usage.Memory, Failed: a.disk.request, Notify: a.attempter.Notify,
 	}
 	if a.podNet != nil {
 		deps.PublishPorts = a.publishPorts
@@ -240,8 +240,8 @@ func (a *Agent) bindGossip(context.Context) error {
 	}
 	a.onStop(func() { sockets.Close() })
 	a.gossip = &gossip{
-		cfg: a.cfg, address: a.address, listens: a.advertised, log: a.log, sockets: sockets, bound: sockets.Address(),
-		joined: make(chan struct{}), moved: make(chan struct{}, 1),
+		cfg: a.cfg, address: a.address, advertised: a.advertised, log: a.log, sockets: sockets, bound: sockets.Address(),
+		keyReceived: make(chan struct{}), moved: make(chan struct{}, 1),
 	}
 	return nil
 }

@@ -18,37 +18,37 @@ import (
 type gossip struct {
 	cfg     Config
 	address *address
-	// listens says where this node is reached.
-	listens func() datadir.Addresses
-	log     *slog.Logger
+	// advertised says where this node is reached.
+	advertised func() datadir.Addresses
+	log        *slog.Logger
 	// bound is what the sockets are bound to.
 	bound   string
 	sockets *membership.Sockets
 	moved   chan struct{} // holds one
 
-	welcome atomic.Pointer[session.Welcome] // of the latest session
-	joined  chan struct{}
+	welcome     atomic.Pointer[session.Welcome] // of the latest session
+	keyReceived chan struct{}
 }
 
 // welcomed takes the key of the first session; seeds may change with each.
 func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
-		close(g.joined)
+		close(g.keyReceived)
 	}
 }
 
-// rebindEvery is how often the gossip tries to get its port back.
-const rebindEvery = 10 * time.Second
+// rebindInterval is how often the gossip tries to get its port back.
+const rebindInterval = 10 * time.Second
 
 // Run waits for the key, then takes part until ctx ends.
 func (g *gossip) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-g.joined:
+	case <-g.keyReceived:
 	}
 	for {
-		if err := g.takePart(ctx); err != nil || ctx.Err() != nil {
+		if err := g.runMember(ctx); err != nil || ctx.Err() != nil {
 			return err
 		}
 		for {
@@ -57,22 +57,22 @@ func (g *gossip) Run(ctx context.Context) error {
 				break
 			}
 			g.log.Error("the gossip does not listen", "err", err)
-			if !wake.Sleep(ctx, rebindEvery) {
+			if !wake.Sleep(ctx, rebindInterval) {
 				return nil
 			}
 		}
 	}
 }
 
-// takePart is one member's life, which ends with ctx or when the node's address changes.
-func (g *gossip) takePart(ctx context.Context) error {
+// runMember is one member's life, which ends with ctx or when the node's address changes.
+func (g *gossip) runMember(ctx context.Context) error {
 	wake.Clear(g.moved) // the new member already uses the current address
 	welcome := g.welcome.Load()
 	m, err := membership.New(membership.Config{
 		Name: g.cfg.Node, Cluster: welcome.ClusterID, Key: welcome.GossipKey, Sockets: g.sockets, Advertise: g.address.String(),
 		Meta: membership.Meta{
 			Role: membership.Agent, BootID: strings.ReplaceAll(supervisor.BootID(), "-", ""),
-			Zone: g.cfg.Labels["topology.kubernetes.io/zone"], Guard: g.listens().Guard, HTTP: g.listens().HTTP,
+			Zone: g.cfg.Labels["topology.kubernetes.io/zone"], Guard: g.advertised().Guard, HTTP: g.advertised().HTTP,
 		},
 		Seeds: func() []string { return g.welcome.Load().GossipSeeds },
 	}, membership.Deps{Log: g.log})

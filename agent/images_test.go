@@ -53,7 +53,7 @@ func TestImageThatDidNotFitIsDeclinedForAWhile(t *testing.T) {
 		v := &inventory{free: func() uint64 { return free }, event: func(bool, string, string) {}}
 		check := func(when, want string) {
 			v.refresh(t.Context(), emptyStore{}, nil)
-			if _, got := v.facts(); strings.Join(got, " ") != want {
+			if _, got := v.report(); strings.Join(got, " ") != want {
 				t.Errorf("%s: no space for %q, want %q", when, got, want)
 			}
 		}

@@ -47,8 +47,8 @@ type failedPull struct {
 	free  uint64
 }
 
-// facts returns NodeFacts.StoredImages and NoSpaceFor.
-func (v *inventory) facts() (stored []spec.NodeImage, noSpaceFor []string) {
+// report returns NodeFacts.StoredImages and NoSpaceFor.
+func (v *inventory) report() (stored []spec.NodeImage, noSpaceFor []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, f := range v.noSpace {
@@ -88,7 +88,7 @@ func (v *inventory) run(ctx context.Context, store container.Images, onStandby f
 		select {
 		case <-ctx.Done():
 		case <-store.Changes():
-		case <-time.After(recheckEvery):
+		case <-time.After(recheckInterval):
 		}
 		v.refresh(ctx, store, onStandby)
 	}

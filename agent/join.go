@@ -41,8 +41,8 @@ type certificate struct {
 	creds *identity.Credentials
 	// key signs all requests with a token. The same key may ask again after a lost answer, and that counts as one use of the token.
 	key *ecdsa.PrivateKey
-	// asked counts requests without a session: each goes to the next coordinator.
-	asked int
+	// requests counts requests without a session: each goes to the next coordinator.
+	requests int
 }
 
 // openCertificate loads the node's certificate, or gets one for the token. It tries again while no coordinator answers, and while the
@@ -71,7 +71,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			return c, nil
 		case ctx.Err() != nil:
 			return nil, nil //nolint:nilnil // the caller's ctx says why
-		case !passes(err):
+		case !retryable(err):
 			return nil, fmt.Errorf("join: %s", status.Convert(err).Message())
 		}
 		if text := status.Convert(err).Message(); repeats.Due(text) {
@@ -83,8 +83,8 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 	}
 }
 
-// passes reports whether a later attempt to join may succeed as it is.
-func passes(err error) bool {
+// retryable reports whether a later attempt to join may succeed as it is.
+func retryable(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		// gRPC hands on the text of a failed handshake only.
@@ -117,8 +117,8 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	if req.Csr, err = identity.Request(key, c.cfg.Node); err != nil {
 		return err
 	}
-	to := c.cfg.Join[c.asked%len(c.cfg.Join)]
-	c.asked++
+	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
+	c.requests++
 	conn, err := grpc.NewClient("passthrough:///"+to, grpc.WithTransportCredentials(credentials.NewTLS(cfg)))
 	if err != nil {
 		return err
@@ -128,15 +128,15 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	if err != nil {
 		return err
 	}
-	if err := c.take(key, resp.GetCertificate(), resp.GetCa()); err != nil {
+	if err := c.install(key, resp.GetCertificate(), resp.GetCa()); err != nil {
 		return err
 	}
 	c.cfg.Log.Info("joined", "node", c.cfg.Node)
 	return nil
 }
 
-// take saves a new certificate and uses it from now on.
-func (c *certificate) take(key *ecdsa.PrivateKey, cert, ca []byte) error {
+// install saves a new certificate and uses it from now on.
+func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	creds, err := identity.NewCredentials(key, cert, ca)
 	if err != nil {
 		return err
@@ -213,5 +213,5 @@ func (c *certificate) renew(ctx context.Context, dial func(context.Context) (*gr
 	if err != nil {
 		return err
 	}
-	return c.take(key, resp.GetCertificate(), c.creds.CA.Raw)
+	return c.install(key, resp.GetCertificate(), c.creds.CA.Raw)
 }

@@ -38,15 +38,15 @@ func (a *Agent) dnsAddress() string {
 }
 
 // resolvConf says what a pod's /etc/resolv.conf has to say. node is what the node tells pods, with a network of their own or without.
-func resolvConf(server *dns.Server, flat *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
+func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
 	return func(p *spec.Pod) string {
 		at := ""
 		switch bound := server.Bound(); {
-		case flat != nil:
-			at = flat.Gateway().String() // a pod has an address: the node has a network
+		case podNet != nil:
+			at = podNet.Gateway().String() // a pod has an address: the node has a network
 		case bound.Port() == dns.Port:
 			at = bound.Addr().String()
 		}
-		return dns.ResolvConf(p, at, node(flat != nil && !p.Spec.HostNetwork))
+		return dns.ResolvConf(p, at, node(podNet != nil && !p.Spec.HostNetwork))
 	}
 }

@@ -16,7 +16,7 @@ func TestAPodThatAddsToTheNodesResolversCanReachThem(t *testing.T) {
 		return "nameserver 127.0.0.53\n"
 	}
 	for name, c := range map[string]struct {
-		flat        *hostgw.Network
+		podNet      *hostgw.Network
 		hostNetwork bool
 		want        string
 	}{
@@ -25,7 +25,7 @@ func TestAPodThatAddsToTheNodesResolversCanReachThem(t *testing.T) {
 		"a node without a pod network": {nil, false, "nameserver 127.0.0.53\noptions edns0\n"},
 	} {
 		p := &spec.Pod{Spec: spec.PodSpec{HostNetwork: c.hostNetwork, DNSPolicy: spec.DNSDefault, DNS: &spec.DNSConfig{Options: []spec.DNSOption{{Name: "edns0"}}}}}
-		if got := resolvConf(&dns.Server{}, c.flat, node)(p); got != c.want {
+		if got := resolvConf(&dns.Server{}, c.podNet, node)(p); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

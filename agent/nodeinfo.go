@@ -32,8 +32,8 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 	return func() spec.NodeInfo {
 		info, at := fixed, a.advertised()
 		info.Address, info.GuardAddress, info.GossipAddress, info.HTTPAddress = a.address.String(), at.Guard, at.Gossip, at.HTTP
-		info.CannotStart, info.ServiceProxy = a.disk.Why(), *a.services.status.Load()
-		info.StoredImages, info.NoSpaceFor = a.inventory.facts()
+		info.CannotStart, info.ServiceProxy = a.disk.Problem(), *a.services.status.Load()
+		info.StoredImages, info.NoSpaceFor = a.inventory.report()
 		if number := a.guard.Info().Node; number != 0 {
 			info.PodNet, info.MaxPods = fmt.Sprintf("127.77.%d.0", number), network.MaxLoopbackPods
 		}

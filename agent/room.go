@@ -18,51 +18,51 @@ import (
 )
 
 const (
-	// checkEvery is how often the data directory is checked, recheckEvery how often while no pod can start.
-	checkEvery, recheckEvery = 30 * time.Second, 5 * time.Second
+	// checkInterval is how often the data directory is checked, recheckInterval how often while no pod can start.
+	checkInterval, recheckInterval = 30 * time.Second, 5 * time.Second
 	// minFree and minInodes are what a pod's start needs of the data directory, with some more for its first logs. Once there was less,
 	// pods start again only with twice as much, so that the state does not change with every file.
 	minFree, minInodes = 16 << 20, 256
 )
 
-// room knows whether the data directory has what a pod's start needs.
-type room struct {
-	dir     string
-	log     *slog.Logger
-	doubts  chan struct{} // holds one: a pod did not start
-	changed chan struct{} // holds one
+// diskCheck knows whether the data directory has what a pod's start needs.
+type diskCheck struct {
+	dir       string
+	log       *slog.Logger
+	requested chan struct{} // holds one: a pod did not start
+	changed   chan struct{} // holds one
 
-	mu  sync.Mutex
-	why string
+	mu      sync.Mutex
+	problem string
 }
 
-func newRoom(dir string, changed chan struct{}, log *slog.Logger) *room {
-	r := &room{dir: dir, log: log, doubts: make(chan struct{}, 1), changed: changed}
+func newDiskCheck(dir string, changed chan struct{}, log *slog.Logger) *diskCheck {
+	r := &diskCheck{dir: dir, log: log, requested: make(chan struct{}, 1), changed: changed}
 	r.check()
 	return r
 }
 
-// Why says why no pod can start; empty when pods can.
-func (r *room) Why() string {
+// Problem says why no pod can start; empty when pods can.
+func (r *diskCheck) Problem() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.why
+	return r.problem
 }
 
-// doubt asks for a check now. It does not block.
-func (r *room) doubt() { wake.Notify(r.doubts) }
+// request asks for a check now. It does not block.
+func (r *diskCheck) request() { wake.Notify(r.requested) }
 
 // Run checks the directory now and then, until ctx ends.
-func (r *room) Run(ctx context.Context) error {
+func (r *diskCheck) Run(ctx context.Context) error {
 	for {
-		pause := checkEvery
-		if r.Why() != "" {
-			pause = recheckEvery
+		pause := checkInterval
+		if r.Problem() != "" {
+			pause = recheckInterval
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-r.doubts:
+		case <-r.requested:
 		case <-time.After(pause):
 		}
 		r.check()
@@ -72,15 +72,15 @@ func (r *room) Run(ctx context.Context) error {
 	}
 }
 
-func (r *room) check() {
-	was := r.Why()
-	err := usable(r.dir, was != "")
-	why := reasonOf(err)
+func (r *diskCheck) check() {
+	was := r.Problem()
+	err := checkDataDir(r.dir, was != "")
+	why := describeProblem(err)
 	if why == was {
 		return
 	}
 	r.mu.Lock()
-	r.why = why
+	r.problem = why
 	r.mu.Unlock()
 	if why != "" {
 		r.log.Error("no pod can start on this node", "reason", why, "path", r.dir, "err", err)
@@ -90,8 +90,8 @@ func (r *room) check() {
 	wake.Notify(r.changed)
 }
 
-// usable checks that a small file can be written and synced in a data directory, and that there is room for more.
-func usable(dir string, again bool) error {
+// checkDataDir checks that a small file can be written and synced in a data directory, and that there is room for more.
+func checkDataDir(dir string, recovering bool) error {
 	f, err := os.CreateTemp(dir, ".room-")
 	if err != nil {
 		return err
@@ -111,13 +111,13 @@ func usable(dir string, again bool) error {
 	if err := unix.Fstatfs(int(f.Fd()), &has); err != nil {
 		return err
 	}
-	return enough(&has, again)
+	return checkSpace(&has, recovering)
 }
 
-// enough checks what a file system has left. Some count no inodes.
-func enough(has *unix.Statfs_t, again bool) error {
+// checkSpace checks what a file system has left. Some count no inodes.
+func checkSpace(has *unix.Statfs_t, recovering bool) error {
 	times := uint64(1)
-	if again {
+	if recovering {
 		times = 2
 	}
 	if free := has.Bavail * uint64(has.Bsize); free < times*minFree {
@@ -129,8 +129,8 @@ func enough(has *unix.Statfs_t, again bool) error {
 	return nil
 }
 
-// reasonOf is why pods can't start, in words that do not change from one check to the next.
-func reasonOf(err error) string {
+// describeProblem is why pods can't start, in words that do not change from one check to the next.
+func describeProblem(err error) string {
 	switch {
 	case err == nil:
 		return ""

@@ -18,18 +18,18 @@ func TestANodeNeedsRoomForPodsToStart(t *testing.T) {
 	const block = 4096
 	for name, tc := range map[string]struct {
 		free, files, inodes uint64
-		again, want         bool
+		recovering, want    bool
 	}{
 		"plenty":                        {free: 1 << 30, files: 1e6, inodes: 1e6, want: true},
 		"just enough":                   {free: minFree, files: 1e6, inodes: minInodes, want: true},
 		"too little space":              {free: minFree - block, files: 1e6, inodes: 1e6},
 		"too few inodes":                {free: 1 << 30, files: 1e6, inodes: minInodes - 1},
 		"a file system without inodes":  {free: 1 << 30, want: true},
-		"just enough after there was":   {free: minFree, files: 1e6, inodes: 1e6, again: true},
-		"twice as much after there was": {free: 2 * minFree, files: 1e6, inodes: 2 * minInodes, again: true, want: true},
+		"just enough after there was":   {free: minFree, files: 1e6, inodes: 1e6, recovering: true},
+		"twice as much after there was": {free: 2 * minFree, files: 1e6, inodes: 2 * minInodes, recovering: true, want: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := enough(&unix.Statfs_t{Bsize: block, Bavail: tc.free / block, Files: tc.files, Ffree: tc.inodes}, tc.again)
+			err := checkSpace(&unix.Statfs_t{Bsize: block, Bavail: tc.free / block, Files: tc.files, Ffree: tc.inodes}, tc.recovering)
 			if got := err == nil; got != tc.want {
 				t.Errorf("enough %v (%v), want %v", got, err, tc.want)
 			}
@@ -45,7 +45,7 @@ func TestReasonsArePlain(t *testing.T) {
 		"its data directory is missing":       &fs.PathError{Err: syscall.ENOENT},
 		"its data directory can't be written": fmt.Errorf("write: %w", syscall.EIO),
 	} {
-		if got := reasonOf(err); got != want {
+		if got := describeProblem(err); got != want {
 			t.Errorf("%v: %q, want %q", err, got, want)
 		}
 	}
@@ -53,17 +53,17 @@ func TestReasonsArePlain(t *testing.T) {
 
 func TestAMissingDataDirectoryIsNoticedAndItsReturnToo(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
-	r := newRoom(dir, make(chan struct{}, 1), slog.New(slog.DiscardHandler))
-	if r.Why() != "its data directory is missing" {
-		t.Fatalf("why: %q", r.Why())
+	r := newDiskCheck(dir, make(chan struct{}, 1), slog.New(slog.DiscardHandler))
+	if r.Problem() != "its data directory is missing" {
+		t.Fatalf("why: %q", r.Problem())
 	}
 	<-r.changed
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	r.check()
-	if r.Why() != "its data directory is missing" {
-		t.Fatalf("with an empty directory in its place: %q", r.Why())
+	if r.Problem() != "its data directory is missing" {
+		t.Fatalf("with an empty directory in its place: %q", r.Problem())
 	}
 	lock, err := datadir.Lock(dir, datadir.Agent, "n1")
 	if err != nil {
@@ -71,8 +71,8 @@ func TestAMissingDataDirectoryIsNoticedAndItsReturnToo(t *testing.T) {
 	}
 	defer lock.Close()
 	r.check()
-	if r.Why() != "" {
-		t.Errorf("with the directory again: %q", r.Why())
+	if r.Problem() != "" {
+		t.Errorf("with the directory again: %q", r.Problem())
 	}
 	<-r.changed
 	if left, err := filepath.Glob(filepath.Join(dir, ".room-*")); err != nil || len(left) > 0 {

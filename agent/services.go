@@ -32,7 +32,7 @@ type services struct {
 }
 
 // newServices completes cfg and builds the proxy. It signals changed when the status changes.
-func newServices(cfg proxy.Config, flat *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
+func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
 		s.status.Store(&status)
@@ -43,8 +43,8 @@ func newServices(cfg proxy.Config, flat *hostgw.Network, names *dns.Names, chang
 		set(status)
 		wake.Notify(changed)
 	}
-	if flat != nil {
-		cfg.IsPod = flat.Has
+	if podNet != nil {
+		cfg.IsPod = podNet.Has
 	}
 	switch {
 	case !hostgw.Permitted():
@@ -112,6 +112,6 @@ func CleanNetwork(dataDir string) error {
 	if !hostgw.Permitted() {
 		return nil // an agent of this user has made none
 	}
-	flat := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
-	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(flat))
+	podNet := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
+	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))
 }
