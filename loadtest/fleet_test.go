@@ -120,20 +120,20 @@ func TestWhoAsksCountsVerdictsThatFailOrAreLostAgain(t *testing.T) {
 
 func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 	for name, c := range map[string]struct {
-		end     func(*runner.Assigned)
+		end     func(*runner.Assignment)
 		stopped bool
 	}{
-		"nothing": {func(*runner.Assigned) {}, false},
-		"deleted": {func(a *runner.Assigned) { a.Pod.DeleteTime = time.Now() }, true},
-		"stopped": {func(a *runner.Assigned) { a.Stop = true }, true},
+		"nothing": {func(*runner.Assignment) {}, false},
+		"deleted": {func(a *runner.Assignment) { a.Pod.DeleteTime = time.Now() }, true},
+		"stopped": {func(a *runner.Assignment) { a.Stop = true }, true},
 	} {
 		p := &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), believe: func(spec.ProbeState) {}}
-		assign := func(end func(*runner.Assigned)) {
-			a := runner.Assigned{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
+		assign := func(end func(*runner.Assignment)) {
+			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
 			end(&a)
-			p.Assign(runner.Assignments{Assigned: []runner.Assigned{a}})
+			p.Assign(runner.Assignments{Assigned: []runner.Assignment{a}})
 		}
-		assign(func(*runner.Assigned) {})
+		assign(func(*runner.Assignment) {})
 		assign(c.end)
 		if s := p.held["a"]; s.Stopped != c.stopped {
 			t.Errorf("%s: stopped %v, want %v", name, s.Stopped, c.stopped)

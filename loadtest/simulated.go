@@ -289,11 +289,11 @@ func (p *simulatedPods) dropLocked(uid string) {
 	p.ids = slices.DeleteFunc(p.ids, func(id spec.ProbeID) bool { return id.PodUID == uid })
 }
 
-func (p *simulatedPods) Guard([]spec.RestartPermit) {}
-func (p *simulatedPods) CutOff()                    {}
+func (p *simulatedPods) SetRestartPermits([]spec.RestartPermit) {}
+func (p *simulatedPods) Disconnected()                          {}
 
 // NextRestarts has nothing to say: these pods never fail.
-func (p *simulatedPods) Holdings(context.Context) []spec.LocalPod { return nil }
+func (p *simulatedPods) LocalPods(context.Context) []spec.LocalPod { return nil }
 
 func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	if all {
@@ -382,7 +382,7 @@ func (p *simulatedPods) Logs(context.Context, string, string, bool, container.Lo
 	return errSimulated
 }
 
-func (p *simulatedPods) Evidence(context.Context, string, string) ([]spec.ContainerHistory, error) {
+func (p *simulatedPods) ContainerHistory(context.Context, string, string) ([]spec.ContainerHistory, error) {
 	return nil, errSimulated
 }
 

@@ -225,7 +225,7 @@ func newBench(t *testing.T) *bench {
 func (b *bench) start() {
 	b.t.Helper()
 	b.reports = runner.NewReports()
-	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, Spent: b.spending, Notify: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
+	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.spending, HTTPHook: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish
 	}
@@ -274,15 +274,15 @@ func pod(uid string) *spec.Pod {
 		TerminationGrace: 30 * time.Second, Containers: []spec.Container{{Name: "web", Command: []string{"serve"}}}}}
 }
 
-func fast(p *spec.Pod, epoch int64) runner.Assigned {
-	return runner.Assigned{Pod: p, Epoch: epoch, Class: spec.Fast}
+func fast(p *spec.Pod, epoch int64) runner.Assignment {
+	return runner.Assignment{Pod: p, Epoch: epoch, Class: spec.Fast}
 }
 
-func fenced(p *spec.Pod, epoch int64) runner.Assigned {
-	return runner.Assigned{Pod: p, Epoch: epoch, Class: spec.Fenced}
+func fenced(p *spec.Pod, epoch int64) runner.Assignment {
+	return runner.Assignment{Pod: p, Epoch: epoch, Class: spec.Fenced}
 }
 
-func (b *bench) full(session int64, as ...runner.Assigned) {
+func (b *bench) full(session int64, as ...runner.Assignment) {
 	b.r.Assign(runner.Assignments{Session: session, Full: true, Assigned: as})
 }
 

@@ -20,35 +20,35 @@ import (
 
 // The times and bounds of a runner.
 const (
-	// listEvery is how often the runtime is asked what is there without a hint of it; relistGap is the least time between two
+	// listInterval is how often the runtime is asked what is there without a hint of it; minListGap is the least time between two
 	// askings.
-	listEvery = 5 * time.Second
-	relistGap = 20 * time.Millisecond
-	// relist is how long what has to wait for something outside waits, before it looks again.
-	relist = time.Second
-	// decideEvery is how often a pod is decided about of which there are no news.
-	decideEvery = 4 * time.Second
+	listInterval = 5 * time.Second
+	minListGap   = 20 * time.Millisecond
+	// retryInterval is how long what has to wait for something outside waits, before it looks again.
+	retryInterval = time.Second
+	// resyncInterval is how often a pod is decided about of which there are no news.
+	resyncInterval = 4 * time.Second
 	// minRecheck is the least time between two decisions about a pod without news.
 	minRecheck = 10 * time.Millisecond
-	// inventoryWait is how long All waits for the first full listing.
-	inventoryWait = 2 * time.Second
+	// firstListWait is how long All waits for the first full listing.
+	firstListWait = 2 * time.Second
 	// listTimeout bounds one asking.
 	listTimeout = 10 * time.Second
 	// callTimeout bounds a call of the runtime; a stop has its grace on top.
 	callTimeout = 30 * time.Second
-	// starts is how many sandboxes and containers are being made at once. One that takes longer than slowStart is no
+	// maxStarts is how many sandboxes and containers are being made at once. One that takes longer than slowStart is no
 	// longer counted, so that stuck ones hold no other.
-	starts    = 16
+	maxStarts = 16
 	slowStart = 2 * time.Second
-	// writers is how many state files are written at once.
-	writers = 8
-	// resend is how long a status may go without an acknowledgement before it is said again.
-	resend = 10 * time.Second
-	// measureEvery is how often disk use with a limit is measured; it is longer where measuring takes long, so that no
+	// maxWriters is how many state files are written at once.
+	maxWriters = 8
+	// resendAfter is how long a status may go without an acknowledgement before it is said again.
+	resendAfter = 10 * time.Second
+	// storageInterval is how often disk use with a limit is measured; it is longer where measuring takes long, so that no
 	// more than a twentieth of the time goes to it.
-	measureEvery = 10 * time.Second
-	// maxHeld bounds the pods that are held, finished and stopping ones included. More are refused.
-	maxHeld = 2 * container.MaxPods
+	storageInterval = 10 * time.Second
+	// maxEntries bounds the pods that are held, finished and stopping ones included. More are refused.
+	maxEntries = 2 * container.MaxPods
 )
 
 // The errors of a runner.
@@ -113,9 +113,9 @@ type Deps struct {
 	Prober  Prober
 	Reports *Reports
 	Events  Events
-	// Spent returns what a probe has spent since it was set; it must not block, nor call the runner back. It is needed where
+	// ProbeUsage returns what a probe has spent since it was set; it must not block, nor call the runner back. It is needed where
 	// ProbeCPUWarning is set.
-	Spent func(spec.ProbeID) (cpu time.Duration, attempts int)
+	ProbeUsage func(spec.ProbeID) (cpu time.Duration, attempts int)
 	// Attempts returns the newest n attempts of a probe, oldest first, and Memory what a container was last seen to take of memory and
 	// when, 0 when that is not known. They must not block, nor call the runner back. Nil: nothing is kept of that.
 	Attempts func(id spec.ProbeID, n int) []spec.Attempt
@@ -123,9 +123,9 @@ type Deps struct {
 	// Failed is called when a pod or container could not be started, and when a pull found the disk full. It must not block.
 	// May be nil.
 	Failed func()
-	// Notify makes the GET of a container's hook at a pod's address; agent/probe does. Nil: such hooks fail.
-	Notify func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
-	Log    *slog.Logger
+	// HTTPHook makes the GET of a container's hook at a pod's address; agent/probe does. Nil: such hooks fail.
+	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port) error
+	Log      *slog.Logger
 }
 
 // Addresses gives pods their addresses; agent/network does.
@@ -163,8 +163,8 @@ type Events interface {
 	Record(ref spec.ObjectRef, kind, reason, message string)
 }
 
-// Assigned is one pod that this node is to run.
-type Assigned struct {
+// Assignment is one pod that this node is to run.
+type Assignment struct {
 	Pod   *spec.Pod
 	Epoch int64
 	Class spec.FailoverClass
@@ -173,8 +173,8 @@ type Assigned struct {
 	StopReason string
 	// Restarts are the restart counts it comes with from another node, by container; may be nil.
 	Restarts map[string]int32
-	// Guarded: the restart guard of its owner is on.
-	Guarded bool
+	// LimitRestarts: the restart guard of its owner is on.
+	LimitRestarts bool
 	// Finished: it has finished under this epoch, so that where nothing of it is held nothing starts.
 	Finished bool
 	// MayHaveStarted is set for a pod with restartPolicy Never that must not start again, even if local state is gone.
@@ -191,6 +191,6 @@ type Assignments struct {
 	Full bool
 	// SpareOthers lets what else runs, and is not fenced, run on until a set without it.
 	SpareOthers bool
-	Assigned    []Assigned
+	Assigned    []Assignment
 	Removed     []container.PodRef
 }

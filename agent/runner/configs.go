@@ -64,7 +64,7 @@ func (r *Runner) Configure(c Configs) {
 	}
 	maps.Copy(r.configs.values, c.Values)
 	r.configs.mu.Unlock()
-	poke(r.refreshing)
+	poke(r.filesChanged)
 }
 
 // values finds the ConfigMap or Secret behind a reference. It is nil where there is none and that is no error.
@@ -227,86 +227,86 @@ func (r *Runner) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 }
 
 // project writes the files of a volume, unless they were written before.
-func (r *Runner) project(ctx context.Context, h *held, p *spec.Pod, v *spec.Volume) error {
+func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
 	files, err := r.files(p, v.Files)
 	if err != nil {
 		return fmt.Errorf("volume %q: %w", v.Name, misconfigured{err})
 	}
 	r.mu.Lock()
-	now := written{sandbox: h.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
-	was := h.written[v.Name]
+	now := volumeVersion{sandbox: pe.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
+	was := pe.written[v.Name]
 	r.mu.Unlock()
 	if was == now {
 		return nil
 	}
-	if err := r.deps.Runtime.WriteFiles(ctx, h.ref, v.Name, files); err != nil {
+	if err := r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
 		return err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h.written == nil {
-		h.written = map[string]written{}
+	if pe.written == nil {
+		pe.written = map[string]volumeVersion{}
 	}
-	h.written[v.Name] = now
+	pe.written[v.Name] = now
 	return nil
 }
 
-// written is what a volume of files was given last.
-type written struct {
+// volumeVersion is what a volume of files was given last.
+type volumeVersion struct {
 	// sandbox is when that was made in which the volume is: the next one begins with empty volumes.
 	sandbox int64
 	sum     [sha256.Size]byte
 }
 
 func sumOf(files []container.File) (sum [sha256.Size]byte) {
-	h := sha256.New()
+	hash := sha256.New()
 	part := func(b []byte) {
 		var n [8]byte
 		binary.LittleEndian.PutUint64(n[:], uint64(len(b)))
-		h.Write(n[:])
-		h.Write(b)
+		hash.Write(n[:])
+		hash.Write(b)
 	}
 	for i := range files {
 		part([]byte(files[i].Path))
 		part(files[i].Data)
 		part([]byte(files[i].Mode.String()))
 	}
-	h.Sum(sum[:0])
+	hash.Sum(sum[:0])
 	return sum
 }
 
-// refresh keeps the files of the pods that are here as their sources are, until ctx ends.
-func (r *Runner) refresh(ctx context.Context) {
+// refreshFiles keeps the files of the pods that are here as their sources are, until ctx ends.
+func (r *Runner) refreshFiles(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-r.refreshing:
+		case <-r.filesChanged:
 		}
 		type volumeOf struct {
-			h *held
-			p *spec.Pod
-			v *spec.Volume
+			pe *podEntry
+			p  *spec.Pod
+			v  *spec.Volume
 		}
 		var all []volumeOf
 		r.mu.Lock()
-		for _, h := range r.pods {
-			if h.pod == nil || h.stopped || !h.seen.Exists || h.status.Phase.Final() {
+		for _, pe := range r.pods {
+			if pe.pod == nil || pe.stopped || !pe.seen.Exists || pe.status.Phase.Final() {
 				continue
 			}
-			for i := range h.pod.Spec.Volumes {
-				if v := &h.pod.Spec.Volumes[i]; v.Files != nil {
-					all = append(all, volumeOf{h, h.pod, v})
+			for i := range pe.pod.Spec.Volumes {
+				if v := &pe.pod.Spec.Volumes[i]; v.Files != nil {
+					all = append(all, volumeOf{pe, pe.pod, v})
 				}
 			}
 		}
 		r.mu.Unlock()
 		for _, x := range all {
-			err := r.project(ctx, x.h, x.p, x.v)
+			err := r.project(ctx, x.pe, x.p, x.v)
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, errConfigsUnknown) {
 				continue
 			}
-			r.wg.Go(func() { r.warnOfMount(ctx, x.h, err) }) // the old files stay
+			r.wg.Go(func() { r.warnOfMount(ctx, x.pe, err) }) // the old files stay
 		}
 	}
 }
@@ -315,7 +315,7 @@ func (r *Runner) refresh(ctx context.Context) {
 const mountWarningDelay = 2 * time.Second
 
 // warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
-func (r *Runner) warnOfMount(ctx context.Context, h *held, err error) {
+func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
 	select {
 	case <-ctx.Done():
 		return
@@ -323,7 +323,7 @@ func (r *Runner) warnOfMount(ctx context.Context, h *held, err error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !h.stop && !h.removed && !h.pod.Deleting() {
-		r.record(h, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
+		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
 	}
 }

@@ -191,7 +191,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		b.r.Configure(runner.Configs{Values: map[spec.ConfigKey]map[string][]byte{configKey("ConfigMap", "cfg"): values("mode", "slow", "a.conf", "")}})
 		p = p.Clone()
 		p.Labels["tier"] = "2"
-		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assigned{fast(p, 5)}})
+		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(p, 5)}})
 		b.settle(10 * time.Millisecond)
 		want["conf/mode"], want["a"], want["labels"] = "slow", "", "app=\"web\"\ntier=\"2\""
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) {

@@ -16,34 +16,34 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// do carries out one action and tells the machine how it ended. What it has to do of a hook lasts no longer than hook.
-func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
+// runAction carries out one action and tells the machine how it ended. What it has to do of a hook lasts no longer than hook.
+func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Wanted, a pod.Action) {
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
 	if a.Why != "" {
 		r.deps.Log.Info("pod action", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "why", a.Why, "grace", a.Grace)
 	}
 	var err, hookErr error
-	var made container.Pod
+	var sandbox container.Pod
 	var started container.Container
 	var hint string
 	switch a.Kind {
 	case pod.EnsureSandbox:
-		made, err = r.ensure(ctx, h, &w)
+		sandbox, err = r.ensureSandbox(ctx, pe, &w)
 	case pod.StartContainer:
-		err = r.counted(ctx, func() error { started, hint, err = r.start(ctx, h, &w, a); return err })
+		err = r.withStartSlot(ctx, func() error { started, hint, err = r.start(ctx, pe, &w, a); return err })
 	case pod.RunPostStart:
-		err = r.hook(hook, h, w.Pod.Spec.Container(a.Container), a.ID, w.Pod.Spec.Container(a.Container).PostStart)
+		err = r.runHook(hook, pe, w.Pod.Spec.Container(a.Container), a.ID, w.Pod.Spec.Container(a.Container).PostStart)
 	case pod.StopContainer:
 		grace := a.Grace
 		if a.PreStop {
-			grace, hookErr = r.preStop(hook, h, w.Pod.Spec.Container(a.Container), a)
+			grace, hookErr = r.preStop(hook, pe, w.Pod.Spec.Container(a.Container), a)
 		}
 		if err = r.deps.Runtime.StopContainer(ctx, container.ContainerID(a.ID), grace); errors.Is(err, container.ErrNotFound) {
 			err = nil
 		}
 	case pod.RemoveSandbox:
-		err = r.deps.Runtime.RemovePod(ctx, h.ref)
+		err = r.deps.Runtime.RemovePod(ctx, pe.ref)
 	}
 
 	r.mu.Lock()
@@ -52,42 +52,42 @@ func (r *Runner) do(hook context.Context, h *held, w pod.Wanted, a pod.Action) {
 		return // the next agent looks for itself
 	}
 	if a.Kind == pod.RunPostStart { // it has changed nothing that is listed
-		r.hookedLocked(h, w, a, err)
+		r.postStartDoneLocked(pe, w, a, err)
 		return
 	}
-	h.since = r.listing + 1 // what began to be listed before now may lack this
+	pe.minListing = r.listing + 1 // what began to be listed before now may lack this
 	res := pod.Result{HookFailed: hookErr != nil, FailureHint: hint}
 	switch {
 	case err != nil:
-		res.Failure, res.Text = failure(err), err.Error()
+		res.Failure, res.Text = classifyFailure(err), err.Error()
 		if _, cause, ok := strings.Cut(res.Text, container.ErrCannotStart.Error()+": "); ok && res.Failure == pod.CannotStart {
 			res.Text = cause // the status already names the container and the failed start
 		}
-		h.stale = true
+		pe.stale = true
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
 			r.deps.Failed()
 		}
 		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "err", err)
 	case a.Kind == pod.EnsureSandbox:
-		h.seen = r.facts(h, &made)
+		pe.seen = r.observed(pe, &sandbox)
 	case a.Kind == pod.RemoveSandbox:
-		h.seen = pod.Seen{Known: true}
+		pe.seen = pod.Seen{Known: true}
 	case a.Kind == pod.StartContainer:
 		res.Instance = instance(&started)
-		h.seen.Instances = slices.DeleteFunc(slices.Clone(h.seen.Instances), func(i pod.Instance) bool { return i.Name == a.Container })
-		h.seen.Instances = append(h.seen.Instances, res.Instance)
+		pe.seen.Instances = slices.DeleteFunc(slices.Clone(pe.seen.Instances), func(i pod.Instance) bool { return i.Name == a.Container })
+		pe.seen.Instances = append(pe.seen.Instances, res.Instance)
 	default:
-		h.stale = true
+		pe.stale = true
 	}
-	poke(r.look)
-	h.machine.Done(time.Now(), w, a.Seq, res)
-	r.stepLocked(h)
+	poke(r.listNow)
+	pe.machine.Done(time.Now(), w, a.Seq, res)
+	r.syncLocked(pe)
 }
 
 // errMisconfigured marks what a new try can only mend when something outside the pod changes.
 var errMisconfigured = errors.New("misconfigured")
 
-func failure(err error) pod.Failure {
+func classifyFailure(err error) pod.Failure {
 	switch {
 	case errors.Is(err, container.ErrFenced), errors.Is(err, lease.ErrNotAssigned):
 		return pod.Fenced
@@ -99,28 +99,28 @@ func failure(err error) pod.Failure {
 	return pod.Other
 }
 
-// counted runs f as one of a bounded number, of which it is no longer one when it takes long.
-func (r *Runner) counted(ctx context.Context, f func() error) error {
+// withStartSlot runs f as one of a bounded number, of which it is no longer one when it takes long.
+func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
 	select {
-	case r.slots <- struct{}{}:
+	case r.startSlots <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	slow := time.AfterFunc(slowStart, func() { <-r.slots })
+	slow := time.AfterFunc(slowStart, func() { <-r.startSlots })
 	err := f()
 	if slow.Stop() {
-		<-r.slots
+		<-r.startSlots
 	}
 	return err
 }
 
-func (r *Runner) ensure(ctx context.Context, h *held, w *pod.Wanted) (container.Pod, error) {
+func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Wanted) (container.Pod, error) {
 	s := &w.Pod.Spec
 	if err := r.refusePrivileges(w.Pod); err != nil {
 		return container.Pod{}, misconfigured{err}
 	}
 	cfg := container.PodConfig{
-		PodRef: h.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
+		PodRef: pe.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
 		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork, HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
 		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.cfg.PodPIDs), UserNamespace: r.userNamespace(w.Pod),
 	}
@@ -129,36 +129,36 @@ func (r *Runner) ensure(ctx context.Context, h *held, w *pod.Wanted) (container.
 	}
 	var err error
 	if !s.HostNetwork {
-		if cfg.IP, err = r.deps.Addresses.Allocate(h.ref.UID); err != nil {
+		if cfg.IP, err = r.deps.Addresses.Allocate(pe.ref.UID); err != nil {
 			return container.Pod{}, err
 		}
 		if err := r.publish(w.Pod); err != nil {
 			return container.Pod{}, err
 		}
 	}
-	if h.class == spec.Fenced {
+	if pe.class == spec.Fenced {
 		if r.deps.Lease == nil {
 			return container.Pod{}, fmt.Errorf("fenced pods: %w", container.ErrUnsupported)
 		}
-		if cfg.FenceSlot, err = r.deps.Lease.Slot(ctx, h.ref.UID, h.ref.Epoch); err != nil {
+		if cfg.FenceSlot, err = r.deps.Lease.Slot(ctx, pe.ref.UID, pe.ref.Epoch); err != nil {
 			return container.Pod{}, err
 		}
 		r.mu.Lock()
-		h.slot = cfg.FenceSlot
+		pe.slot = cfg.FenceSlot
 		r.mu.Unlock()
 	}
 	if !r.cfg.PodNetwork {
-		r.warnOfSharedPorts(h, w.Pod)
+		r.warnOfSharedPorts(pe, w.Pod)
 	}
-	if what := limited(s); what != "" && !r.cfg.Limits {
+	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.mu.Lock()
-		r.record(h, pod.Event{Type: spec.EventWarning, Reason: "LimitsNotEnforced", Message: what + " is not held: this node's agent may not make control groups"})
+		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "LimitsNotEnforced", Message: what + " is not held: this node's agent may not make control groups"})
 		r.mu.Unlock()
 	}
 	// Not counted before: whoever waits for the lease would hold up others.
-	var made container.Pod
-	err = r.counted(ctx, func() error { made, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
-	return made, err
+	var sandbox container.Pod
+	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
+	return sandbox, err
 }
 
 // publish makes the pod's host ports lead to it.
@@ -180,8 +180,8 @@ func (r *Runner) publish(p *spec.Pod) error {
 	return nil
 }
 
-// limited names the first limit of a pod's containers; empty without one.
-func limited(s *spec.PodSpec) string {
+// firstLimit names the first limit of a pod's containers; empty without one.
+func firstLimit(s *spec.PodSpec) string {
 	for _, c := range s.AllContainers() {
 		switch l := c.Resources.Limits; {
 		case l.MilliCPU > 0:
@@ -195,16 +195,16 @@ func limited(s *spec.PodSpec) string {
 
 // warnOfSharedPorts tells of a port that another pod here declares too: unless both bind their own address, one of them
 // shuts the other out.
-func (r *Runner) warnOfSharedPorts(h *held, p *spec.Pod) {
+func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range r.pods {
-		if o == h || o.pod == nil || o.stopped || o.ref.UID == h.ref.UID || o.status.Phase.Final() || !o.seen.Exists {
+		if o == pe || o.pod == nil || o.stopped || o.ref.UID == pe.ref.UID || o.status.Phase.Final() || !o.seen.Exists {
 			continue
 		}
 		for _, port := range ports(p) {
 			if slices.Contains(ports(o.pod), port) {
-				r.record(h, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
+				r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
 					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses, or give pods their own networks "+
 						"(an agent of root with --network host-gw)", port, o.pod.Key())})
 				return
@@ -237,18 +237,18 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 }
 
 // start starts an instance. hint is its pod.Result.FailureHint.
-func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action) (c container.Container, hint string, err error) {
+func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Wanted, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
-	ip, img := h.seen.IP, h.images[a.Container]
+	ip, img := pe.seen.IP, pe.images[a.Container]
 	r.mu.Unlock()
 	sc := w.Pod.Spec.Container(a.Container)
-	cfg, skipped, err := r.containerConfig(w.Pod, h.ref, ip, sc, img)
+	cfg, skipped, err := r.containerConfig(w.Pod, pe.ref, ip, sc, img)
 	if err != nil {
 		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
 	}
 	if len(skipped) > 0 {
 		r.mu.Lock()
-		r.record(h, pod.Event{Type: spec.EventWarning, Reason: "InvalidEnvironmentVariableNames", Container: a.Container, Message: fmt.Sprintf(
+		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "InvalidEnvironmentVariableNames", Container: a.Container, Message: fmt.Sprintf(
 			"Keys [%s] were skipped: they are no names of variables, or their values can't be in one", strings.Join(skipped, ", "))})
 		r.mu.Unlock()
 	}
@@ -257,7 +257,7 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 		if v.Files == nil || !slices.ContainsFunc(sc.Mounts, func(m spec.Mount) bool { return m.Volume == v.Name }) {
 			continue
 		}
-		if err := r.project(ctx, h, w.Pod, v); err != nil {
+		if err := r.project(ctx, pe, w.Pod, v); err != nil {
 			return c, "", err
 		}
 	}
@@ -265,12 +265,12 @@ func (r *Runner) start(ctx context.Context, h *held, w *pod.Wanted, a pod.Action
 		hint = r.failureHint(w.Pod, cfg.UID)
 	}
 	if w.Pod.Spec.RestartPolicy == spec.RestartNever {
-		if err := r.save(ctx, h); err != nil {
+		if err := r.save(ctx, pe); err != nil {
 			return c, "", misconfigured{fmt.Errorf("record the start of container %s: %w", a.Container, err)}
 		}
 	}
 	cfg.Attempt = a.Attempt
-	c, err = r.deps.Runtime.StartContainer(ctx, h.ref, cfg)
+	c, err = r.deps.Runtime.StartContainer(ctx, pe.ref, cfg)
 	return c, hint, err
 }
 
@@ -283,7 +283,7 @@ func (m misconfigured) Unwrap() error      { return m.error }
 // Logs writes what the newest instance of a container wrote, or the one before. ErrNotFound, ErrNotStarted,
 // container.ErrNotRunning if a known cause keeps it from starting, or the runtime's errors.
 func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
-	c, err := r.find(uid, name)
+	c, err := r.containerStatus(uid, name)
 	if err != nil {
 		return err
 	}

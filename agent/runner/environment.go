@@ -52,7 +52,7 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	for _, a := range slices.Concat(sc.Command, sc.Args) {
 		cfg.Argv = append(cfg.Argv, expand(a, env.get))
 	}
-	if err := r.secure(p, sc, &cfg); err != nil {
+	if err := r.applySecurity(p, sc, &cfg); err != nil {
 		return cfg, nil, err
 	}
 	if img == nil {
@@ -128,14 +128,14 @@ func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spe
 func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	h := r.pods[ref]
-	if h == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
+	pe := r.pods[ref]
+	if pe == nil || r.cfg.ServiceLinks == nil || p.Spec.DisableServiceLinks {
 		return nil
 	}
 	if links, known := r.cfg.ServiceLinks(p.Namespace); known {
-		h.links = links
+		pe.links = links
 	}
-	return h.links
+	return pe.links
 }
 
 // variable is the value of a variable; false where it is optional and there is none.

@@ -21,33 +21,33 @@ const (
 	logBytes = 4 << 10
 )
 
-// keepLocked answers what a machine has asked about instances, and has the answers kept on disk.
-func (r *Runner) keepLocked(h *held, asked []pod.Asked) {
-	for _, a := range asked {
+// addDetailsLocked answers what a machine has asked about instances, and has the answers kept on disk.
+func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.Asked) {
+	for _, a := range requests {
 		switch {
 		case a.Probe == 0 && r.deps.Memory != nil:
-			memory, at := r.deps.Memory(h.ref.UID, a.Container)
-			h.machine.Keep(a, nil, memory, at)
+			memory, at := r.deps.Memory(pe.ref.UID, a.Container)
+			pe.machine.Keep(a, nil, memory, at)
 		case a.Probe != 0 && r.deps.Attempts != nil:
-			all := r.deps.Attempts(spec.ProbeID{PodUID: h.ref.UID, Container: a.Container, Kind: a.Probe}, keptAttempts)
-			h.machine.Keep(a, slices.DeleteFunc(all, func(at spec.Attempt) bool { return at.Instance != a.Instance }), 0, time.Time{})
+			all := r.deps.Attempts(spec.ProbeID{PodUID: pe.ref.UID, Container: a.Container, Kind: a.Probe}, keptAttempts)
+			pe.machine.Keep(a, slices.DeleteFunc(all, func(at spec.Attempt) bool { return at.Instance != a.Instance }), 0, time.Time{})
 		}
 	}
-	if len(asked) > 0 {
-		r.saveLocked(h)
+	if len(requests) > 0 {
+		r.saveLocked(pe)
 	}
 }
 
-// Evidence is what is kept of how the containers of a pod have ended, of one or with "" of all, in the order of the spec. The end of
+// ContainerHistory is what is kept of how the containers of a pod have ended, of one or with "" of all, in the order of the spec. The end of
 // the log is that of the instance that ended last, as far as the runtime has it. ErrNotFound.
-func (r *Runner) Evidence(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
+func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	r.mu.Lock()
-	h, err := r.newestLocked(uid)
+	pe, err := r.newestLocked(uid)
 	var all []spec.ContainerHistory
-	if err == nil && h.machine != nil {
+	if err == nil && pe.machine != nil {
 		now := time.Now()
-		for _, sc := range h.pod.Spec.AllContainers() {
-			if e := h.machine.Evidence(now, sc.Name); e != nil && (name == "" || name == sc.Name) {
+		for _, sc := range pe.pod.Spec.AllContainers() {
+			if e := pe.machine.Evidence(now, sc.Name); e != nil && (name == "" || name == sc.Name) {
 				all = append(all, *e)
 			}
 		}

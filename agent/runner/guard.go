@@ -9,187 +9,187 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartGuard is how the restart guard stands for one binding, and what was said of it.
-type restartGuard struct {
+// limiterState is how the restart guard stands for one binding, and what was said of it.
+type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// let is when this agent let a held restart go by itself, without a coordinator; zero when it has not.
-	let time.Time
-	// said is the newest word that was returned, of the restart at last; heard whether there is one.
-	said  spec.RestartReport
-	last  time.Time
-	heard bool
-	// kept is the restart that was last written to the disk.
-	kept time.Time
+	// releasedAt is when this agent let a held restart go by itself, without a coordinator; zero when it has not.
+	releasedAt time.Time
+	// sent is the newest word that was returned, of the restart at last; heard whether there is one.
+	sent        spec.RestartReport
+	sentRestart time.Time
+	everSent    bool
+	// savedRestart is the restart that was last written to the disk.
+	savedRestart time.Time
 }
 
-// keptGuard is what must not be forgotten of a guard: without it an agent that starts without a coordinator would restart
+// limiterRecord is what must not be forgotten of a guard: without it an agent that starts without a coordinator would restart
 // whatever fails. That a restart is allowed is forgotten.
-type keptGuard struct {
+type limiterRecord struct {
 	ReleaseAfter time.Duration
 }
 
-func (g *restartGuard) wanted() pod.Guard {
-	return pod.Guard{On: g.on, Allowed: g.on && (g.Allowed || !g.let.IsZero()), Holding: g.Limiting}
+func (g *limiterState) wanted() pod.Guard {
+	return pod.Guard{On: g.on, Allowed: g.on && (g.Allowed || !g.releasedAt.IsZero()), Holding: g.Limiting}
 }
 
-func (g *restartGuard) record() *keptGuard {
+func (g *limiterState) record() *limiterRecord {
 	if !g.on {
 		return nil
 	}
-	return &keptGuard{ReleaseAfter: g.ReleaseAfter}
+	return &limiterRecord{ReleaseAfter: g.ReleaseAfter}
 }
 
-func (g *restartGuard) take(k *keptGuard) {
+func (g *limiterState) restore(k *limiterRecord) {
 	if k != nil {
 		g.on, g.ReleaseAfter = true, k.ReleaseAfter
 	}
 }
 
-// begin turns the guard of a pod on or off by what its assignment says; what it is allowed comes with Guard.
-func (g *restartGuard) begin(on bool) {
+// enable turns the guard of a pod on or off by what its assignment says; what it is allowed comes with Guard.
+func (g *limiterState) enable(on bool) {
 	switch {
 	case !on:
-		*g = restartGuard{}
+		*g = limiterState{}
 	case !g.on:
 		g.on, g.ReleaseAfter = true, spec.DefaultRestartLimit().ReleaseAfter
 	}
 }
 
-// Guard takes in how the restart guard stands for every pod of the node whose owner has one: others are not guarded.
+// SetRestartPermits takes in how the restart guard stands for every pod of the node whose owner has one: others are not guarded.
 // It also says that a coordinator is there.
-func (r *Runner) Guard(all []spec.RestartPermit) {
+func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cutOff = time.Time{}
+	r.disconnectedAt = time.Time{}
 	by := make(map[container.PodRef]*spec.RestartPermit, len(all))
 	for i := range all {
 		by[container.PodRef{UID: all[i].UID, Epoch: all[i].Epoch}] = &all[i]
 	}
-	for ref, h := range r.pods {
-		if h.machine == nil {
+	for ref, pe := range r.pods {
+		if pe.machine == nil {
 			continue
 		}
-		g, was := by[ref], h.guard
-		if h.guard.begin(g != nil); g != nil {
-			h.guard.RestartPermit, h.guard.let = *g, time.Time{}
+		g, was := by[ref], pe.limiter
+		if pe.limiter.enable(g != nil); g != nil {
+			pe.limiter.RestartPermit, pe.limiter.releasedAt = *g, time.Time{}
 		}
-		if h.guard == was {
+		if pe.limiter == was {
 			continue
 		}
-		if h.guard.on != was.on || h.guard.ReleaseAfter != was.ReleaseAfter {
-			r.saveLocked(h)
+		if pe.limiter.on != was.on || pe.limiter.ReleaseAfter != was.ReleaseAfter {
+			r.saveLocked(pe)
 		}
-		r.stepLocked(h)
+		r.syncLocked(pe)
 	}
 }
 
-// CutOff says that no coordinator is there any more: what is allowed stays so, and held restarts are let go slowly.
-func (r *Runner) CutOff() {
+// Disconnected says that no coordinator is there any more: what is allowed stays so, and held restarts are let go slowly.
+func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.cutOff.IsZero() {
-		r.cutOff = time.Now()
+	if r.disconnectedAt.IsZero() {
+		r.disconnectedAt = time.Now()
 	}
 }
 
-// letGoLocked lets one held restart of each owner go when there has been no coordinator for as long as the owner's guard
+// releaseDeferredLocked lets one held restart of each owner go when there has been no coordinator for as long as the owner's guard
 // holds at most, and one more after as long again.
-func (r *Runner) letGoLocked(now time.Time) {
-	if r.cutOff.IsZero() {
-		clear(r.letGo)
+func (r *Runner) releaseDeferredLocked(now time.Time) {
+	if r.disconnectedAt.IsZero() {
+		clear(r.releasedAt)
 		return
 	}
-	longest := map[string]*held{} // by owner
-	for _, h := range r.pods {
-		if h.machine == nil || !h.guard.on || h.pod.Owner == nil || !h.guard.let.IsZero() {
+	longest := map[string]*podEntry{} // by owner
+	for _, pe := range r.pods {
+		if pe.machine == nil || !pe.limiter.on || pe.pod.Owner == nil || !pe.limiter.releasedAt.IsZero() {
 			continue
 		}
-		since, first := h.machine.Restarts().Held, longest[h.pod.Owner.UID]
+		since, first := pe.machine.Restarts().Held, longest[pe.pod.Owner.UID]
 		if !since.IsZero() && (first == nil || since.Before(first.machine.Restarts().Held)) {
-			longest[h.pod.Owner.UID] = h
+			longest[pe.pod.Owner.UID] = pe
 		}
 	}
-	for owner := range r.letGo {
-		if longest[owner] == nil && now.Sub(r.letGo[owner]) > 24*time.Hour {
-			delete(r.letGo, owner)
+	for owner := range r.releasedAt {
+		if longest[owner] == nil && now.Sub(r.releasedAt[owner]) > 24*time.Hour {
+			delete(r.releasedAt, owner)
 		}
 	}
-	for owner, h := range longest {
-		from := r.cutOff
-		for _, at := range []time.Time{h.machine.Restarts().Held, r.letGo[owner]} {
+	for owner, pe := range longest {
+		from := r.disconnectedAt
+		for _, at := range []time.Time{pe.machine.Restarts().Held, r.releasedAt[owner]} {
 			if at.After(from) {
 				from = at
 			}
 		}
-		if now.Sub(from) < h.guard.ReleaseAfter {
+		if now.Sub(from) < pe.limiter.ReleaseAfter {
 			continue
 		}
-		h.guard.let, r.letGo[owner] = now, now
-		r.deps.Log.Warn("held restart let go without a coordinator", "pod", h.pod.Key().String(), "epoch", h.ref.Epoch)
-		r.stepLocked(h)
+		pe.limiter.releasedAt, r.releasedAt[owner] = now, now
+		r.deps.Log.Warn("held restart let go without a coordinator", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
+		r.syncLocked(pe)
 	}
 }
 
-// guardedLocked takes in what a decision has made of a pod's restarts.
-func (r *Runner) guardedLocked(h *held) {
-	if !h.guard.on {
+// syncLimiterLocked takes in what a decision has made of a pod's restarts.
+func (r *Runner) syncLimiterLocked(pe *podEntry) {
+	if !pe.limiter.on {
 		return
 	}
-	if s := h.machine.Restarts(); s.Last.After(h.guard.kept) {
-		h.guard.kept = s.Last
-		r.saveLocked(h)
-		if !h.guard.let.IsZero() && !s.Last.Before(h.guard.let) {
-			h.guard.let = time.Time{} // it was for one restart
+	if s := pe.machine.Restarts(); s.Last.After(pe.limiter.savedRestart) {
+		pe.limiter.savedRestart = s.Last
+		r.saveLocked(pe)
+		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
+			pe.limiter.releasedAt = time.Time{} // it was for one restart
 		}
 	}
-	if _, _, changed := h.word(); changed {
-		poke(r.words)
+	if _, _, changed := pe.restartReport(); changed {
+		poke(r.restartsReady)
 	}
 }
 
-// word is what there is to say of a guarded pod, and whether that is new. Its Ago is left out.
-func (h *held) word() (w spec.RestartReport, last time.Time, changed bool) {
-	s := h.machine.Restarts()
+// restartReport is what there is to say of a guarded pod, and whether that is new. Its Ago is left out.
+func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
+	s := pe.machine.Restarts()
 	w = spec.RestartReport{
-		UID: h.ref.UID, Epoch: h.ref.Epoch, Version: h.guard.Version, Allowed: h.guard.Allowed, Deferred: !s.Held.IsZero(),
+		UID: pe.ref.UID, Epoch: pe.ref.Epoch, Version: pe.limiter.Version, Allowed: pe.limiter.Allowed, Deferred: !s.Held.IsZero(),
 		Restarted: !s.Last.IsZero(), Live: s.Live && !s.Last.IsZero(),
 	}
-	return w, s.Last, !h.guard.heard || w != h.guard.said || !s.Last.Equal(h.guard.last)
+	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
 // NextRestarts waits until there is something new to say of guarded pods and returns it; with all it returns at once what
 // there is to say of every one. It fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
-		if words := r.takeWords(all); all || len(words) > 0 {
-			return words, nil
+		if reports := r.takeRestartReports(all); all || len(reports) > 0 {
+			return reports, nil
 		}
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-r.words:
+		case <-r.restartsReady:
 		}
 	}
 }
 
-func (r *Runner) takeWords(all bool) (words []spec.RestartReport) {
+func (r *Runner) takeRestartReports(all bool) (reports []spec.RestartReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for _, h := range r.pods {
-		if h.machine == nil || !h.guard.on {
+	for _, pe := range r.pods {
+		if pe.machine == nil || !pe.limiter.on {
 			continue
 		}
-		w, last, changed := h.word()
+		w, last, changed := pe.restartReport()
 		if !changed && !all {
 			continue
 		}
-		h.guard.said, h.guard.last, h.guard.heard = w, last, true
+		pe.limiter.sent, pe.limiter.sentRestart, pe.limiter.everSent = w, last, true
 		if w.Restarted {
 			w.Ago = max(0, now.Sub(last))
 		}
-		words = append(words, w)
+		reports = append(reports, w)
 	}
-	return words
+	return reports
 }

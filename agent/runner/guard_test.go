@@ -13,12 +13,12 @@ import (
 )
 
 // replica is an assigned pod of the Deployment "site" with a liveness probe; its epoch is 1.
-func replica(uid string) runner.Assigned {
+func replica(uid string) runner.Assignment {
 	p := pod(uid)
 	p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}
 	p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{}}, Period: time.Second}
 	a := fast(p, 1)
-	a.Guarded = true
+	a.LimitRestarts = true
 	return a
 }
 
@@ -41,9 +41,9 @@ func (b *bench) words(all bool) []spec.RestartReport {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), time.Millisecond)
 	defer cancel()
-	words, _ := b.r.NextRestarts(ctx, all)
-	slices.SortFunc(words, func(a, b spec.RestartReport) int { return strings.Compare(a.UID, b.UID) })
-	return words
+	reports, _ := b.r.NextRestarts(ctx, all)
+	slices.SortFunc(reports, func(a, b spec.RestartReport) int { return strings.Compare(a.UID, b.UID) })
+	return reports
 }
 
 func (b *bench) word(uid string) (found spec.RestartReport) {
@@ -64,7 +64,7 @@ func guard(uid string, version uint64, allowed bool) spec.RestartPermit {
 func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), replica("b"))
-		b.r.Guard([]spec.RestartPermit{guard("a", 7, true), guard("b", 0, false)})
+		b.r.SetRestartPermits([]spec.RestartPermit{guard("a", 7, true), guard("b", 0, false)})
 		b.settle(time.Second)
 		if got := b.words(true); len(got) != 2 || !got[0].Allowed || got[0].Version != 7 || got[1].Allowed || got[0].Restarted {
 			t.Errorf("at first: %+v", got)
@@ -82,7 +82,7 @@ func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 		if w := b.word("a"); w.Ago < 29*time.Second || w.Ago > 31*time.Second {
 			t.Errorf("restarted %v ago, want half a minute", w.Ago)
 		}
-		b.r.Guard([]spec.RestartPermit{guard("a", 8, false), guard("b", 9, true)})
+		b.r.SetRestartPermits([]spec.RestartPermit{guard("a", 8, false), guard("b", 9, true)})
 		b.settle(time.Second)
 		if w := b.word("b"); !w.Restarted || w.Deferred || w.Version != 9 || b.calls("StartContainer") != 4 {
 			t.Errorf("allowed at last: %+v, %d starts", w, b.calls("StartContainer"))
@@ -92,7 +92,7 @@ func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 		if w := b.word("a"); !w.Live || !w.Deferred || w.Allowed || w.Version != 8 {
 			t.Errorf("failing again after it was live: %+v", w)
 		}
-		b.r.Guard(nil)
+		b.r.SetRestartPermits(nil)
 		b.settle(time.Minute) // of which the back-off takes some
 		if b.calls("StartContainer") != 5 || len(b.words(true)) != 0 {
 			t.Errorf("the guard is off: %d starts, %+v said", b.calls("StartContainer"), b.words(true))
@@ -103,7 +103,7 @@ func TestAGuardedPodIsRestartedWhenItIsAllowedAndSaysSo(t *testing.T) {
 func TestAPodWithoutAGuardIsRestartedAtOnce(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		a := replica("a")
-		a.Guarded = false
+		a.LimitRestarts = false
 		b.full(1, a)
 		b.settle(time.Second)
 		b.fail("a", true)
@@ -116,9 +116,9 @@ func TestAPodWithoutAGuardIsRestartedAtOnce(t *testing.T) {
 func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), replica("b"), replica("c"))
-		b.r.Guard([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
+		b.r.SetRestartPermits([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
 		b.settle(time.Second)
-		b.r.CutOff()
+		b.r.Disconnected()
 		b.settle(time.Hour)
 		for _, uid := range []string{"a", "b", "c"} {
 			b.fail(uid, true)
@@ -142,7 +142,7 @@ func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testin
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")
-		b.r.Guard([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
+		b.r.SetRestartPermits([]spec.RestartPermit{guard("a", 1, true), guard("b", 0, false), guard("c", 0, false)})
 		b.settle(time.Hour)
 		starts(6, "with a coordinator it alone lets go")
 		if w := b.word("b"); !w.Restarted || !w.Deferred {
@@ -154,7 +154,7 @@ func TestWithoutACoordinatorTheAllowanceStaysAndHeldOnesAreLetGoSlowly(t *testin
 func TestAnAgentThatStartsWithoutACoordinatorKnowsThatPodsAreGuarded(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, replica("a"), fast(pod("bare"), 2))
-		b.r.Guard([]spec.RestartPermit{guard("a", 1, true)})
+		b.r.SetRestartPermits([]spec.RestartPermit{guard("a", 1, true)})
 		b.settle(time.Second)
 		b.fail("a", true)
 		b.settle(time.Minute)

@@ -11,57 +11,57 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// hookLocked sets going an action that may have a hook in it. A stop ends whatever hook of the instance is under way: a
+// startHookActionLocked sets going an action that may have a hook in it. A stop ends whatever hook of the instance is under way: a
 // postStart one, or the preStop one of a stop that had more time.
-func (r *Runner) hookLocked(h *held, w pod.Wanted, a pod.Action) {
-	if end := h.hooks[a.ID]; end != nil {
+func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Wanted, a pod.Action) {
+	if end := pe.hooks[a.ID]; end != nil {
 		end()
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
 	if a.Kind == pod.RunPostStart || a.PreStop {
-		h.hooks[a.ID] = cancel
+		pe.hooks[a.ID] = cancel
 	}
 	r.wg.Go(func() {
 		defer cancel()
-		r.do(ctx, h, w, a)
+		r.runAction(ctx, pe, w, a)
 	})
 }
 
-// endHooks ends the hooks of instances that run no more.
-func endHooks(h *held, seen *pod.Seen) {
-	if !seen.Known || len(h.hooks) == 0 {
+// cancelStaleHooks ends the hooks of instances that run no more.
+func cancelStaleHooks(pe *podEntry, seen *pod.Seen) {
+	if !seen.Known || len(pe.hooks) == 0 {
 		return
 	}
 	runs := map[string]bool{}
 	for _, in := range seen.Instances {
 		runs[in.ID] = in.Running && !seen.Dead
 	}
-	for id, end := range h.hooks {
+	for id, end := range pe.hooks {
 		if !runs[id] {
 			end()
-			delete(h.hooks, id)
+			delete(pe.hooks, id)
 		}
 	}
 }
 
-// hookedLocked tells the machine how a postStart hook ended.
-func (r *Runner) hookedLocked(h *held, w pod.Wanted, a pod.Action, err error) {
+// postStartDoneLocked tells the machine how a postStart hook ended.
+func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Wanted, a pod.Action, err error) {
 	res := pod.Result{}
 	if err != nil {
 		res.Failure, res.Text = pod.Other, err.Error()
 		r.deps.Log.Info("postStart hook failed", "pod", w.Pod.Key().String(), "container", a.Container, "err", err)
 	}
-	h.machine.Done(time.Now(), w, a.Seq, res)
-	r.stepLocked(h)
+	pe.machine.Done(time.Now(), w, a.Seq, res)
+	r.syncLocked(pe)
 }
 
 // preStop does an instance's preStop hook within the grace, and returns what is left of that. That the time was over, or the
 // instance at its end, is no failure of the hook.
-func (r *Runner) preStop(ctx context.Context, h *held, sc *spec.Container, a pod.Action) (left time.Duration, err error) {
+func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, a pod.Action) (left time.Duration, err error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, a.Grace)
 	defer cancel()
-	err = r.hook(ctx, h, sc, a.ID, sc.PreStop)
+	err = r.runHook(ctx, pe, sc, a.ID, sc.PreStop)
 	left = max(a.Grace-time.Since(began), pod.MinGrace)
 	switch {
 	case err == nil:
@@ -74,8 +74,8 @@ func (r *Runner) preStop(ctx context.Context, h *held, sc *spec.Container, a pod
 	return left, err
 }
 
-// hook does what a hook says, for one instance; it lasts no longer than ctx.
-func (r *Runner) hook(ctx context.Context, h *held, sc *spec.Container, id string, hook *spec.Hook) error {
+// runHook does what a hook says, for one instance; it lasts no longer than ctx.
+func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, id string, hook *spec.Hook) error {
 	switch {
 	case hook.Exec != nil:
 		cfg := container.ExecConfig{Argv: hook.Exec.Command}
@@ -97,13 +97,13 @@ func (r *Runner) hook(ctx context.Context, h *held, sc *spec.Container, id strin
 			return ctx.Err()
 		}
 	case hook.HTTP != nil:
-		if r.deps.Notify == nil {
+		if r.deps.HTTPHook == nil {
 			return fmt.Errorf("httpGet hook: %w", container.ErrUnsupported)
 		}
 		r.mu.Lock()
-		ip := h.seen.IP
+		ip := pe.seen.IP
 		r.mu.Unlock()
-		return r.deps.Notify(ctx, hook.HTTP, ip, sc.Ports)
+		return r.deps.HTTPHook(ctx, hook.HTTP, ip, sc.Ports)
 	}
 	return errors.New("hook without a handler")
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Question is a container's probe of a kind as it is asked: with $(NAME) expanded in an exec command. Nil where there is none.
-func Question(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
+// ExpandProbe is a container's probe of a kind as it is asked: with $(NAME) expanded in an exec command. Nil where there is none.
+func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	if sc.Probe(kind) == nil {
 		return nil
 	}

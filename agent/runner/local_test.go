@@ -22,10 +22,10 @@ func TestWithoutAPodACommandSeesWhatIsKnownOfIt(t *testing.T) {
 	if want := []string{"NODE", "MUSTER_EPOCH"}; !slices.Equal(missing, want) {
 		t.Errorf("missing %q, want %q", missing, want)
 	}
-	if Question(sc, spec.Readiness) != nil {
+	if ExpandProbe(sc, spec.Readiness) != nil {
 		t.Error("a probe that there is not")
 	}
-	if got := Question(sc, spec.Liveness).Exec.Command; !slices.Equal(got, []string{"get", "80", "$(IP)"}) {
+	if got := ExpandProbe(sc, spec.Liveness).Exec.Command; !slices.Equal(got, []string{"get", "80", "$(IP)"}) {
 		t.Errorf("3.2.1: asked %q", got)
 	}
 }

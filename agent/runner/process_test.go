@@ -112,7 +112,7 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 	c.Mounts = []spec.Mount{{Volume: "v", Path: out}}
 	c.Env = []spec.EnvVar{{Name: "OUT", Value: out}, {Name: "IP", FieldPath: "status.podIP"}}
 	c.Command = []string{"/bin/sh", "-c", `env >>"$OUT/env"; cat "$MUSTER_POD_DIR/epoch" >>"$OUT/epoch"; trap 'exit 0' TERM; while [ ! -e "$OUT/crash" ]; do sleep 0.02; done; rm "$OUT/crash"; exit 3`}
-	set := runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assigned{fast(p, 42)}}
+	set := runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assignment{fast(p, 42)}}
 
 	begin := time.Now()
 	n.Assign(set)
@@ -195,7 +195,7 @@ func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
 	for _, c := range p.Spec.AllContainers() {
 		c.Mounts = []spec.Mount{{Volume: "v", Path: out}}
 	}
-	n.Assign(runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assigned{fast(p, 1)}})
+	n.Assign(runner.Assignments{Session: 1, Full: true, Assigned: []runner.Assignment{fast(p, 1)}})
 	s := n.until(t, "start", func(s spec.ReportedStatus, ok bool) bool {
 		text, _ := os.ReadFile(log)
 		return ok && s.Status.Ready() && strings.Contains(string(text), "web up")

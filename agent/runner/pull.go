@@ -30,33 +30,33 @@ func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
 
 // puller is one attempt to get a container's image.
 type puller struct {
-	r   *Runner
-	h   *held
-	pod *spec.Pod
-	sc  *spec.Container
+	r     *Runner
+	entry *podEntry
+	pod   *spec.Pod
+	sc    *spec.Container
 	// auth are the pull secrets, and stored is whether the node had the image, when the attempt began.
 	auth   []container.DockerConfig
 	stored bool
 }
 
 // pullLocked starts a PullImage action. It has no time limit and takes no start slot.
-func (r *Runner) pullLocked(h *held, w pod.Wanted, a pod.Action) {
-	if cancel := h.pulls[a.Container]; cancel != nil {
+func (r *Runner) pullLocked(pe *podEntry, w pod.Wanted, a pod.Action) {
+	if cancel := pe.pulls[a.Container]; cancel != nil {
 		cancel() // the previous attempt still polls
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
-	h.pulls[a.Container] = cancel
-	p := &puller{r: r, h: h, pod: w.Pod, sc: w.Pod.Spec.Container(a.Container)}
+	pe.pulls[a.Container] = cancel
+	p := &puller{r: r, entry: pe, pod: w.Pod, sc: w.Pod.Spec.Container(a.Container)}
 	r.wg.Go(func() {
 		defer cancel()
 		img, err := p.ensure(ctx, a.Urgent)
 		res := p.result(ctx, &img, err)
 		p.update(func() {
-			h.images[a.Container] = &img
-			h.machine.Done(time.Now(), w, a.Seq, res)
+			pe.images[a.Container] = &img
+			pe.machine.Done(time.Now(), w, a.Seq, res)
 		})
 		if err != nil && res.Failure != pod.InvalidImage && p.awaitChange(ctx) {
-			p.update(func() { h.machine.RetryPull(a.Container) })
+			p.update(func() { pe.machine.RetryPull(a.Container) })
 		}
 	})
 }
@@ -65,16 +65,16 @@ func (r *Runner) pullLocked(h *held, w pod.Wanted, a pod.Action) {
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
-	if p.r.pods[p.h.ref] == p.h {
+	if p.r.pods[p.entry.ref] == p.entry {
 		change()
-		p.r.stepLocked(p.h)
+		p.r.syncLocked(p.entry)
 	}
 }
 
 func (p *puller) event(kind, reason, format string, args ...any) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
-	p.r.record(p.h, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: p.sc.Name})
+	p.r.recordEvent(p.entry, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: p.sc.Name})
 }
 
 // ensure applies the pull policy.
@@ -146,7 +146,7 @@ func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], 
 				p.event(spec.EventNormal, "Pulling", "%s", text)
 			}
 		}
-		p.update(func() { p.h.machine.PullProgress(p.sc.Name, text) })
+		p.update(func() { p.entry.machine.PullProgress(p.sc.Name, text) })
 	}
 }
 

@@ -261,7 +261,7 @@ func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 				}
 				b.fake.Exit(b.running()[0], 1)
 				b.settle(time.Second)
-				all, _ := b.r.Evidence(t.Context(), "a", "")
+				all, _ := b.r.ContainerHistory(t.Context(), "a", "")
 				if hint := all[0].Terminations[0].Hint; (hint != "") != tt.hint || b.hasEvent("can't switch users or chown") != tt.hint {
 					t.Errorf("hint %q, events %q", hint, b.events)
 				}

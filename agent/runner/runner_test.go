@@ -55,7 +55,7 @@ func TestWhatIsSparedRunsUntilASetDoesNotSpareItAndFencedPodsAreNotSpared(t *tes
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, fast(pod("a"), 1), fenced(pod("b"), 2))
 		b.settle(time.Second)
-		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assigned{fast(pod("c"), 3)}})
+		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
 		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}}) // the coordinator knows nothing of it
 		b.settle(10 * time.Second)
 		if _, ok := b.held("a", 1); !ok || len(b.running()) != 2 {
@@ -75,7 +75,7 @@ func TestAPodIsNotSparedWhenAnotherOfItsNameIsToStart(t *testing.T) {
 		b.settle(time.Second)
 		again := pod("b")
 		again.Name = pod("a").Name
-		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assigned{fast(again, 2)}})
+		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(again, 2)}})
 		b.settle(10 * time.Second)
 		if _, ok := b.held("a", 1); ok || len(b.running()) != 1 {
 			t.Errorf("the first is held: %v, %d containers run, want that of the second", ok, len(b.running()))
@@ -90,7 +90,7 @@ func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
-		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assigned{fast(pod("c"), 3)}})
+		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
 		b.settle(time.Second)
 		if n := len(b.running()); n != 3 {
 			t.Fatalf("%d containers run, want 3", n)
@@ -180,10 +180,10 @@ func TestNewerEpochWaitsForTheOlder(t *testing.T) {
 		}
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
-		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assigned{fast(pod("a"), 2)}})
+		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(pod("a"), 2)}})
 		renamed := pod("z")
 		renamed.Name = "pod-a"
-		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assigned{fast(renamed, 3)}})
+		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(renamed, 3)}})
 		b.settle(4 * time.Second)
 		if n := b.calls("EnsurePod"); n != 1 {
 			t.Errorf("%d sandboxes while the older epoch stops", n)
@@ -360,7 +360,7 @@ func TestStuckCallHoldsNoOtherPod(t *testing.T) {
 			}
 			return containertest.Behaviour{}
 		}
-		var set []runner.Assigned
+		var set []runner.Assignment
 		for i := range 40 { // more than are started at once
 			set = append(set, fast(pod(fmt.Sprintf("stuck%02d", i)), int64(i+1)))
 		}
@@ -383,7 +383,7 @@ func TestStuckCallHoldsNoOtherPod(t *testing.T) {
 func TestPodsThatWaitForTheLeaseHoldUpNoOther(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.slotTakes = time.Second
-		var set []runner.Assigned
+		var set []runner.Assignment
 		for i := range 40 { // more than are started at once
 			set = append(set, fenced(pod(fmt.Sprintf("waits%02d", i)), int64(i+1)))
 		}
@@ -412,7 +412,7 @@ func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
 		if complete || len(all) != 1 {
 			t.Errorf("complete %v with %d pods", complete, len(all))
 		}
-		b.r.Assign(runner.Assignments{Session: 2, Assigned: []runner.Assigned{fast(pod("b"), 2)}})
+		b.r.Assign(runner.Assignments{Session: 2, Assigned: []runner.Assignment{fast(pod("b"), 2)}})
 		b.settle(time.Minute)
 		if b.calls("EnsurePod b") != 0 {
 			t.Error("started although it might run already")
@@ -596,7 +596,7 @@ func TestAPodThatHasFinishedDoesNotRunAgainWhereItsStateIsLost(t *testing.T) {
 
 func TestBadAssignmentsAreRefused(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
-		for _, a := range []runner.Assigned{fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1)} {
+		for _, a := range []runner.Assignment{fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1)} {
 			b.full(1, a)
 		}
 		crowd := pod("a")
@@ -762,7 +762,7 @@ func TestSharedPortIsToldInAnEvent(t *testing.T) {
 
 func TestCalmNodeWritesAndSaysNothing(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
-		var set []runner.Assigned
+		var set []runner.Assignment
 		for i := range 50 {
 			set = append(set, fast(pod(fmt.Sprintf("p%02d", i)), int64(i+1)))
 		}
@@ -850,8 +850,8 @@ func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
 		b.settle(10 * time.Second)
 		is := func() map[string]spec.LocalPod {
 			all := map[string]spec.LocalPod{}
-			for _, h := range b.r.Holdings(t.Context()) {
-				all[h.UID] = h
+			for _, pe := range b.r.LocalPods(t.Context()) {
+				all[pe.UID] = pe
 			}
 			return all
 		}

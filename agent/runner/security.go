@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// secure fills in what a container may see and do. Its errors are for people.
-func (r *Runner) secure(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
+// applySecurity fills in what a container may see and do. Its errors are for people.
+func (r *Runner) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
 	if !r.cfg.AllowPrivileged && r.cfg.MusterDirs != nil {
 		cfg.Hidden = r.cfg.MusterDirs()

@@ -41,9 +41,9 @@ func TestAContainersSecurityWinsOverItsPods(t *testing.T) {
 func TestOnlyNodesThatAllowPrivilegedPodsAllowPrivilegeEscalation(t *testing.T) {
 	yes := true
 	for _, allowed := range []bool{false, true} {
-		for _, asked := range []*bool{nil, &yes} {
+		for _, requests := range []*bool{nil, &yes} {
 			container, init := pod("u1"), pod("u1")
-			container.Spec.Containers[0].Security.AllowPrivilegeEscalation = asked
+			container.Spec.Containers[0].Security.AllowPrivilegeEscalation = requests
 			init.Spec.InitContainers = []spec.Container{container.Spec.Containers[0]}
 			init.Spec.InitContainers[0].Name = "init"
 			for name, p := range map[string]*spec.Pod{"container": container, "init container": init} {

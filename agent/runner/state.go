@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxState bounds one pod's file, in bytes.
-const maxState = 2 << 20
+// maxStateBytes bounds one pod's file, in bytes.
+const maxStateBytes = 2 << 20
 
 // stateVersion is the version of the files' format.
 const stateVersion = 1
@@ -35,14 +35,14 @@ type record struct {
 	Stop, Removed bool
 	StopReason    string
 	Restarts      map[string]int32
-	Failover      bool       `json:",omitempty"`
-	ServiceLinks  []string   `json:",omitempty"`
-	Guard         *keptGuard `json:",omitempty"`
-	Memory        pod.Memory
+	Failover      bool           `json:",omitempty"`
+	ServiceLinks  []string       `json:",omitempty"`
+	Limiter       *limiterRecord `json:"Guard,omitempty"`
+	Checkpoint    pod.Memory     `json:"Memory"`
 }
 
-// uidForm is what a uid must look like to name a file.
-var uidForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,63}$`)
+// validUID is what a uid must look like to name a file.
+var validUID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,63}$`)
 
 func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
@@ -50,18 +50,18 @@ func (r *Runner) statePath(ref container.PodRef) string {
 
 // write stores a record whole or not at all. It syncs records whose loss in a power failure could run a pod again.
 func (r *Runner) write(rec *record) error {
-	durable := rec.Memory.Stopped || rec.Memory.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
+	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
-	if len(data) > maxState { // what probes have said must not keep a state from being kept
-		rec.Memory.DropAttempts()
+	if len(data) > maxStateBytes { // what probes have said must not keep a state from being kept
+		rec.Checkpoint.DropAttempts()
 		if data, err = json.Marshal(rec); err != nil {
 			return err
 		}
 	}
-	if len(data) > maxState {
+	if len(data) > maxStateBytes {
 		return fmt.Errorf("%d bytes are too many", len(data))
 	}
 	return atomicfile.Rewrite(r.statePath(rec.Ref), data, 0o600, durable)
@@ -86,8 +86,8 @@ func (r *Runner) load() error {
 			continue
 		}
 		rec, err := r.read(path)
-		if err == nil && len(r.pods) >= maxHeld {
-			err = fmt.Errorf("more than %d pods", maxHeld)
+		if err == nil && len(r.pods) >= maxEntries {
+			err = fmt.Errorf("more than %d pods", maxEntries)
 		}
 		if err != nil {
 			r.deps.Log.Error("state of a pod is damaged: put aside", "path", path, "err", err)
@@ -96,19 +96,19 @@ func (r *Runner) load() error {
 			}
 			continue
 		}
-		h := r.newHeld(rec.Ref, rec.Pod, rec.Class)
-		h.stop, h.stopReason, h.removed, h.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
-		h.machine = pod.New(rec.Pod, &rec.Memory, rec.Restarts, rec.Class != spec.Fenced)
-		h.failover, h.links = rec.Failover, rec.ServiceLinks
-		h.guard.take(rec.Guard)
-		h.status, h.stopped, h.durable = rec.Memory.Status, rec.Memory.Stopped, rec.Memory.Stopped
-		if h.fenced = rec.Memory.Fenced; h.fenced {
+		pe := r.addEntry(rec.Ref, rec.Pod, rec.Class)
+		pe.stop, pe.stopReason, pe.removed, pe.restarts = rec.Stop, rec.StopReason, rec.Removed, rec.Restarts
+		pe.machine = pod.New(rec.Pod, &rec.Checkpoint, rec.Restarts, rec.Class != spec.Fenced)
+		pe.failover, pe.links = rec.Failover, rec.ServiceLinks
+		pe.limiter.restore(rec.Limiter)
+		pe.status, pe.stopped, pe.durable = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
+		if pe.fenced = rec.Checkpoint.Fenced; pe.fenced {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}
-	for _, h := range r.pods { // the agent before this one may have ended between writing this and doing so
-		if h.stopped || h.status.Phase.Final() {
-			r.releaseAddressLocked(h)
+	for _, pe := range r.pods { // the agent before this one may have ended between writing this and doing so
+		if pe.stopped || pe.status.Phase.Final() {
+			r.releaseAddressLocked(pe)
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func (r *Runner) read(path string) (*record, error) {
 	if err != nil {
 		return nil, err
 	}
-	if info.Size() > maxState {
+	if info.Size() > maxStateBytes {
 		return nil, fmt.Errorf("%d bytes are too many", info.Size())
 	}
 	data, err := os.ReadFile(path)
@@ -133,7 +133,7 @@ func (r *Runner) read(path string) (*record, error) {
 	switch {
 	case rec.Version != stateVersion:
 		return nil, fmt.Errorf("version %d is not known", rec.Version)
-	case rec.Pod == nil || len(rec.Pod.Spec.Containers) == 0 || !uidForm.MatchString(rec.Ref.UID):
+	case rec.Pod == nil || len(rec.Pod.Spec.Containers) == 0 || !validUID.MatchString(rec.Ref.UID):
 		return nil, errors.New("names no pod")
 	case r.statePath(rec.Ref) != path:
 		return nil, errors.New("is another pod's")
@@ -142,54 +142,54 @@ func (r *Runner) read(path string) (*record, error) {
 }
 
 // saveLocked writes the pod's record in the background. While one write is under way the next is only noted.
-func (r *Runner) saveLocked(h *held) {
-	if h.pod == nil {
+func (r *Runner) saveLocked(pe *podEntry) {
+	if pe.pod == nil {
 		return
 	}
-	h.dirty = true
-	if h.saving || r.ctx == nil || r.ctx.Err() != nil || time.Now().Before(h.saveAfter) {
+	pe.dirty = true
+	if pe.saving || r.ctx == nil || r.ctx.Err() != nil || time.Now().Before(pe.saveAfter) {
 		return
 	}
-	h.saving = true
+	pe.saving = true
 	r.wg.Go(func() {
-		r.disk <- struct{}{}
-		defer func() { <-r.disk }()
+		r.writeSlots <- struct{}{}
+		defer func() { <-r.writeSlots }()
 		r.mu.Lock()
-		for h.dirty {
-			if r.pods[h.ref] != h { // forgotten meanwhile
+		for pe.dirty {
+			if r.pods[pe.ref] != pe { // forgotten meanwhile
 				break
 			}
-			rec, saved := h.record(), h.saved
-			h.dirty, h.saved = false, nil
+			rec, saved := pe.record(), pe.saved
+			pe.dirty, pe.saved = false, nil
 			r.mu.Unlock()
 			err := r.write(&rec)
 			if saved != nil {
 				saved <- err
 			}
-			erased := err != nil && rec.Memory.Stopped && !rec.Memory.Status.Started() && r.erase(h.ref)
+			erased := err != nil && rec.Checkpoint.Stopped && !rec.Checkpoint.Status.Started() && r.erase(pe.ref)
 			r.mu.Lock()
-			r.wroteLocked(h, &rec, err)
+			r.writeDoneLocked(pe, &rec, err)
 			if erased {
-				r.durableLocked(h, &rec)
+				r.durableLocked(pe, &rec)
 			}
 			if err != nil {
 				break
 			}
 		}
-		h.saving = false
-		if r.pods[h.ref] != h {
-			r.unlinkLocked(h)
+		pe.saving = false
+		if r.pods[pe.ref] != pe {
+			r.unlinkLocked(pe)
 		}
 		r.mu.Unlock()
 	})
 }
 
 // save writes the pod's record and waits for the result. Only one call for a pod may be in flight.
-func (r *Runner) save(ctx context.Context, h *held) error {
+func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	saved := make(chan error, 1)
 	r.mu.Lock()
-	h.saved = saved
-	r.saveLocked(h)
+	pe.saved = saved
+	r.saveLocked(pe)
 	r.mu.Unlock()
 	select {
 	case err := <-saved:
@@ -207,16 +207,16 @@ func (r *Runner) erase(ref container.PodRef) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-func (h *held) record() record {
-	return record{Version: stateVersion, Ref: h.ref, Pod: h.pod, Class: h.class, Stop: h.stop, Removed: h.removed,
-		StopReason: h.stopReason, Restarts: h.restarts, Failover: h.failover, ServiceLinks: h.links,
-		Guard: h.guard.record(), Memory: h.machine.Memory()}
+func (pe *podEntry) record() record {
+	return record{Version: stateVersion, Ref: pe.ref, Pod: pe.pod, Class: pe.class, Stop: pe.stop, Removed: pe.removed,
+		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, ServiceLinks: pe.links,
+		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Memory()}
 }
 
-// wroteLocked takes in how a write ended. What must be durable before it is said is said from here.
-func (r *Runner) wroteLocked(h *held, rec *record, err error) {
+// writeDoneLocked takes in how a write ended. What must be durable before it is said is said from here.
+func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 	if err != nil {
-		h.dirty, h.saveAfter = true, time.Now().Add(relist)
+		pe.dirty, pe.saveAfter = true, time.Now().Add(retryInterval)
 		if !r.diskFailed {
 			r.diskFailed = true
 			r.deps.Log.Error("pod state not written: final states are held back until it is", "path", r.cfg.StateDir, "err", err)
@@ -227,30 +227,30 @@ func (r *Runner) wroteLocked(h *held, rec *record, err error) {
 		r.diskFailed = false
 		r.deps.Log.Info("pod state written again", "path", r.cfg.StateDir)
 	}
-	r.durableLocked(h, rec)
+	r.durableLocked(pe, rec)
 }
 
 // durableLocked says what may be said once a record is safe.
-func (r *Runner) durableLocked(h *held, rec *record) {
-	if rec.Memory.Status.Phase.Final() {
-		r.releaseAddressLocked(h) // its sandbox stays, for the logs, but nothing runs in it any more
+func (r *Runner) durableLocked(pe *podEntry, rec *record) {
+	if rec.Checkpoint.Status.Phase.Final() {
+		r.releaseAddressLocked(pe) // its sandbox stays, for the logs, but nothing runs in it any more
 	}
-	if rec.Memory.Stopped && !h.durable {
-		h.durable = true
-		r.releaseLocked(h)
-		r.outLocked(h)
-		if h.removed {
-			r.forgetLocked(h)
+	if rec.Checkpoint.Stopped && !pe.durable {
+		pe.durable = true
+		r.releaseLocked(pe)
+		r.queueStatusLocked(pe)
+		if pe.removed {
+			r.forgetLocked(pe)
 		}
 	}
 }
 
 // unlinkLocked takes away the file of a pod that is forgotten.
-func (r *Runner) unlinkLocked(h *held) {
-	if h.saving || r.pods[h.ref] != nil {
+func (r *Runner) unlinkLocked(pe *podEntry) {
+	if pe.saving || r.pods[pe.ref] != nil {
 		return // the writer does it, or it is another's by now
 	}
-	if err := atomicfile.Remove(r.statePath(h.ref)); err != nil {
-		r.deps.Log.Error("state of a forgotten pod stays", "path", r.statePath(h.ref), "err", err)
+	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
+		r.deps.Log.Error("state of a forgotten pod stays", "path", r.statePath(pe.ref), "err", err)
 	}
 }

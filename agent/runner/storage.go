@@ -20,9 +20,9 @@ type storageUser struct {
 	instances []pod.Instance
 }
 
-// measure evicts pods that use more disk space than their limits allow.
-func (r *Runner) measure(ctx context.Context) {
-	wait := time.NewTimer(measureEvery)
+// enforceStorageLimits evicts pods that use more disk space than their limits allow.
+func (r *Runner) enforceStorageLimits(ctx context.Context) {
+	wait := time.NewTimer(storageInterval)
 	defer wait.Stop()
 	for {
 		select {
@@ -36,16 +36,16 @@ func (r *Runner) measure(ctx context.Context) {
 				r.evict(u.ref, why)
 			}
 		}
-		wait.Reset(max(measureEvery, 20*time.Since(begun)))
+		wait.Reset(max(storageInterval, 20*time.Since(begun)))
 	}
 }
 
 func (r *Runner) storageUsers() (all []storageUser) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for ref, h := range r.pods {
-		if h.pod != nil && !h.stopped && h.seen.Exists && !h.status.Phase.Final() {
-			all = append(all, storageUser{ref, &h.pod.Spec, slices.Clone(h.seen.Instances)})
+	for ref, pe := range r.pods {
+		if pe.pod != nil && !pe.stopped && pe.seen.Exists && !pe.status.Phase.Final() {
+			all = append(all, storageUser{ref, &pe.pod.Spec, slices.Clone(pe.seen.Instances)})
 		}
 	}
 	return all
@@ -104,12 +104,12 @@ func bytesText(n int64) string {
 func (r *Runner) evict(ref container.PodRef, why string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	h := r.pods[ref]
-	if h == nil || h.machine == nil {
+	pe := r.pods[ref]
+	if pe == nil || pe.machine == nil {
 		return
 	}
-	r.deps.Log.Warn("pod evicted", "pod", h.pod.Key().String(), "epoch", ref.Epoch, "why", why)
-	h.machine.Evict(why)
-	r.saveLocked(h)
-	r.stepLocked(h)
+	r.deps.Log.Warn("pod evicted", "pod", pe.pod.Key().String(), "epoch", ref.Epoch, "why", why)
+	pe.machine.Evict(why)
+	r.saveLocked(pe)
+	r.syncLocked(pe)
 }

@@ -65,8 +65,8 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount,
 	return out, nil
 }
 
-// files are what hostPath needs of the host's files, or of those below an allowed directory: an *os.Root, which no link leads out of.
-type files interface {
+// fileSystem are what hostPath needs of the host's files, or of those below an allowed directory: an *os.Root, which no link leads out of.
+type fileSystem interface {
 	Stat(name string) (fs.FileInfo, error)
 	MkdirAll(name string, perm fs.FileMode) error
 	OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error)
@@ -116,7 +116,7 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 
 // allowed finds the outermost directory of --host-path-allow that has the path, and the path from there.
 func (r *Runner) allowed(path string) (within, name string) {
-	for _, dir := range MayMount(r.cfg.HostPathAllow) {
+	for _, dir := range AllowedHostPaths(r.cfg.HostPathAllow) {
 		rel, err := filepath.Rel(dir, path)
 		if err == nil && filepath.IsLocal(rel) && (within == "" || len(dir) < len(within)) {
 			within, name = dir, rel
@@ -125,7 +125,7 @@ func (r *Runner) allowed(path string) (within, name string) {
 	return within, name
 }
 
-func checkHostPath(on files, path, kind string) error {
+func checkHostPath(on fileSystem, path, kind string) error {
 	info, err := on.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		switch kind {
@@ -178,8 +178,8 @@ func resolve(path string) string {
 	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
 }
 
-// MayMount are the directories that pods may mount, each as it was given and where its symbolic links lead now.
-func MayMount(allow []string) (all []string) {
+// AllowedHostPaths are the directories that pods may mount, each as it was given and where its symbolic links lead now.
+func AllowedHostPaths(allow []string) (all []string) {
 	for _, dir := range allow {
 		all = append(all, filepath.Clean(dir))
 		if real := resolve(dir); real != all[len(all)-1] {

@@ -68,7 +68,7 @@ func TestAnAssignmentSaysWhetherItsPodIsGuarded(t *testing.T) {
 		w.assign(w.links[0], &agentv1.Assignments{Assignments: []*agentv1.Assignment{
 			{Pod: pod, Epoch: 1, Class: musterv1.FailoverClass_FAILOVER_CLASS_FAST, Guarded: true},
 		}})
-		if last := w.assigned[len(w.assigned)-1]; len(last.Assigned) != 1 || !last.Assigned[0].Guarded {
+		if last := w.assigned[len(w.assigned)-1]; len(last.Assigned) != 1 || !last.Assigned[0].LimitRestarts {
 			t.Errorf("assigned %+v", last)
 		}
 	})

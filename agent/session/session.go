@@ -76,25 +76,25 @@ type Pods interface {
 	Assign(a runner.Assignments)
 	// All returns everything that is held; complete means that what is not in it does not run.
 	All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool)
-	// Holdings is every binding that is held, as it stands now.
-	Holdings(ctx context.Context) []spec.LocalPod
+	// LocalPods is every binding that is held, as it stands now.
+	LocalPods(ctx context.Context) []spec.LocalPod
 	// Next waits for statuses that have changed since they were last returned, and returns at most n.
 	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 	// Acked says what is stored, and what is not this node's and has to end.
 	Acked(committed, notYours []container.PodRef)
 	// Configure takes in what ConfigMaps and Secrets have, before the assignments that need them.
 	Configure(c runner.Configs)
-	// Guard takes in how the restart guard stands for every guarded pod of the node; CutOff says that the session has ended.
-	Guard(all []spec.RestartPermit)
-	CutOff()
+	// SetRestartPermits takes in how the restart guard stands for every guarded pod of the node; Disconnected says that the session has ended.
+	SetRestartPermits(all []spec.RestartPermit)
+	Disconnected()
 	// NextRestarts waits for what is new of guarded pods' restarts; with all it returns at once what there is of every one.
 	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)
 	// Reopen is signalled when only a new session can let a fenced pod go on.
 	Reopen() <-chan struct{}
 	// Logs writes what a container of a pod wrote.
 	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
-	// Evidence is what is kept of how a pod's containers have ended, of one or with "" of all; without results of probes.
-	Evidence(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
+	// ContainerHistory is what is kept of how a pod's containers have ended, of one or with "" of all; without results of probes.
+	ContainerHistory(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
 	// Exec runs a command in a container of a pod on the streams given, and returns its exit code.
 	Exec(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
 	// Dial connects to a TCP port of a pod.
@@ -305,7 +305,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
 		// Looked up now, as Welcome is the word of a coordinator that certainly serves.
-		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: holdings(s.deps.Pods.Holdings(ctx))}}); err != nil {
+		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: holdings(s.deps.Pods.LocalPods(ctx))}}); err != nil {
 			return false, recvError(stream, err)
 		}
 	}
@@ -314,7 +314,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	}
 	s.setUp(true, nil)
 	s.deps.Log.Info("session opened", "session", number, "coordinator", welcome.GetOwner())
-	defer s.deps.Pods.CutOff()
+	defer s.deps.Pods.Disconnected()
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
@@ -491,7 +491,7 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 			if err != nil {
 				return fmt.Errorf("restart guards: %w", err)
 			}
-			o.deps.Pods.Guard(guards)
+			o.deps.Pods.SetRestartPermits(guards)
 		case *agentv1.ConnectResponse_StandbyImages:
 			o.setStandby(m.StandbyImages)
 		case *agentv1.ConnectResponse_StatusAck:
@@ -531,9 +531,9 @@ func (o *open) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 		if err != nil {
 			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
 		}
-		set.Assigned = append(set.Assigned, runner.Assigned{
+		set.Assigned = append(set.Assigned, runner.Assignment{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
-			Guarded: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
+			LimitRestarts: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
 		})
 		handle := a.GetFirstProbeHandle()
 		for _, c := range pod.Spec.AllContainers() {
@@ -783,7 +783,7 @@ const evidenceResults = 8
 
 // evidence says what is kept of a pod's containers, each in a piece of its own.
 func (o *open) evidence(ctx context.Context, w *answerWriter, q *agentv1.EvidenceAsk) error {
-	all, err := o.deps.Pods.Evidence(ctx, q.GetUid(), q.GetContainer())
+	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
 		return err
 	}

@@ -124,19 +124,19 @@ func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
 
 func (w *world) Configure(runner.Configs) {}
 
-func (w *world) Guard(all []spec.RestartPermit) {
+func (w *world) SetRestartPermits(all []spec.RestartPermit) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.guards = append(w.guards, all)
 }
 
-func (w *world) CutOff() {
+func (w *world) Disconnected() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cutOff++
 }
 
-func (w *world) Holdings(context.Context) []spec.LocalPod { return w.holds }
+func (w *world) LocalPods(context.Context) []spec.LocalPod { return w.holds }
 
 func (w *world) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	if all {
@@ -182,7 +182,7 @@ func (w *world) Logs(ctx context.Context, uid, container string, _ bool, o conta
 	return w.logs(ctx, o, out)
 }
 
-func (w *world) Evidence(_ context.Context, uid, _ string) ([]spec.ContainerHistory, error) {
+func (w *world) ContainerHistory(_ context.Context, uid, _ string) ([]spec.ContainerHistory, error) {
 	if uid != "u1" {
 		return nil, fmt.Errorf("pod %s: %w", uid, runner.ErrNotFound)
 	}

@@ -99,7 +99,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 		}
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {
-				if p := runner.Question(c, kind); p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || r.kind == kind.String()) {
+				if p := runner.ExpandProbe(c, kind); p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || r.kind == kind.String()) {
 					trials = append(trials, trial{x.ref(), pod, c, kind, p})
 				}
 			}
