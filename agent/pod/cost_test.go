@@ -27,8 +27,8 @@ func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
 		limit   int64
 		percent int
 		looks   []weighed
-		// told are the looks that brought an event.
-		told []int
+		// reportAt are the looks that brought an event.
+		reportAt []int
 	}{
 		"over a tenth":                          {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
 		"just a tenth":                          {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
@@ -47,19 +47,19 @@ func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
 	} {
 		var cost ProbeCost
 		now := time.Unix(1_700_000_000, 0)
-		var told []int
+		var reportAt []int
 		for i, l := range tc.looks {
 			now = now.Add(l.after)
-			spent := map[spec.ProbeKind]Spent{spec.Liveness: {l.liveness, l.attempts}, spec.Readiness: {l.readiness, l.attempts}}
-			if e, ok := cost.Weigh(now, l.instance, spent, tc.limit, tc.percent); ok {
-				told = append(told, i)
+			spent := map[spec.ProbeKind]ProbeUsage{spec.Liveness: {l.liveness, l.attempts}, spec.Readiness: {l.readiness, l.attempts}}
+			if e, ok := cost.Check(now, l.instance, spent, tc.limit, tc.percent); ok {
+				reportAt = append(reportAt, i)
 				if e.Type != spec.EventWarning || e.Reason != "ProbesExpensive" {
 					t.Errorf("%s: event %+v", name, e)
 				}
 			}
 		}
-		if len(told) != len(tc.told) || len(told) > 0 && (told[0] != tc.told[0] || told[len(told)-1] != tc.told[len(told)-1]) {
-			t.Errorf("%s: told at %v, want %v", name, told, tc.told)
+		if len(reportAt) != len(tc.reportAt) || len(reportAt) > 0 && (reportAt[0] != tc.reportAt[0] || reportAt[len(reportAt)-1] != tc.reportAt[len(reportAt)-1]) {
+			t.Errorf("%s: told at %v, want %v", name, reportAt, tc.reportAt)
 		}
 	}
 }
@@ -67,8 +67,8 @@ func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
 func TestTheEventHasTheFiguresAndTheDearestProbe(t *testing.T) {
 	var cost ProbeCost
 	now := time.Unix(1_700_000_000, 0)
-	cost.Weigh(now, "a", map[spec.ProbeKind]Spent{spec.Readiness: {time.Second, 10}}, 100, 10)
-	e, ok := cost.Weigh(now.Add(75*time.Second), "a", map[spec.ProbeKind]Spent{
+	cost.Check(now, "a", map[spec.ProbeKind]ProbeUsage{spec.Readiness: {time.Second, 10}}, 100, 10)
+	e, ok := cost.Check(now.Add(75*time.Second), "a", map[spec.ProbeKind]ProbeUsage{
 		spec.Liveness: {500 * time.Millisecond, 5}, spec.Readiness: {2 * time.Second, 30},
 	}, 100, 10)
 	const want = "Probes take 20.0% of the CPU limit of 100m (more than 10%): 1.5s of processor time in 1m15s, of which the readiness probe took 1s in 20 attempts"
@@ -90,8 +90,8 @@ func TestProbesWithinTheirShareAreNeverToldAndOthersWithinTwoMinutes(t *testing.
 		events := 0
 		now := start
 		for i := 0; now.Sub(start) < 40*time.Minute; i++ {
-			spent := map[spec.ProbeKind]Spent{spec.Liveness: {time.Duration(share * allowed * float64(now.Sub(start))), i}}
-			e, ok := cost.Weigh(now, "a", spent, limit, percent)
+			spent := map[spec.ProbeKind]ProbeUsage{spec.Liveness: {time.Duration(share * allowed * float64(now.Sub(start))), i}}
+			e, ok := cost.Check(now, "a", spent, limit, percent)
 			if ok {
 				events++
 			}

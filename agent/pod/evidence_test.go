@@ -9,38 +9,38 @@ import (
 )
 
 // evidenceMachine is a machine of a pod with one container that has a liveness probe and runs.
-func evidenceMachine(t *testing.T) (*Machine, Wanted, *Seen, time.Time) {
+func evidenceMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
 	t.Helper()
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: spec.PodSpec{TerminationGrace: 30 * time.Second,
 		Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, FailureThreshold: 3}}}}}
 	now := time.Unix(1000, 0)
-	s := &Seen{Known: true, Exists: true, CreatedAt: now, Instances: []Instance{{ID: "i0", Name: "c", Running: true, StartedAt: now}}}
+	s := &Observed{Known: true, Exists: true, CreatedAt: now, Instances: []Instance{{ID: "i0", Name: "c", Running: true, StartedAt: now}}}
 	m := New(p, nil, nil, true)
-	m.Decide(now, Wanted{Pod: p}, *s)
-	return m, Wanted{Pod: p}, s, now
+	m.Decide(now, Desired{Pod: p}, *s)
+	return m, Desired{Pod: p}, s, now
 }
 
 func TestWhatLedToAKillIsKeptWithTheEnd(t *testing.T) {
 	m, w, s, now := evidenceMachine(t)
-	m.Probe(ProbeNews{Container: "c", Kind: spec.Liveness, Instance: "i0", Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
+	m.Probe(ProbeReport{Container: "c", Kind: spec.Liveness, Instance: "i0", Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
 	now = now.Add(10 * time.Second)
 	plan := m.Decide(now, w, *s)
-	want := Asked{Container: "c", Instance: "i0", Probe: spec.Liveness}
-	if len(plan.Asked) != 1 || plan.Asked[0] != want {
-		t.Fatalf("asked %+v, want %+v", plan.Asked, want)
+	want := DetailRequest{Container: "c", Instance: "i0", Probe: spec.Liveness}
+	if len(plan.DetailRequests) != 1 || plan.DetailRequests[0] != want {
+		t.Fatalf("asked %+v, want %+v", plan.DetailRequests, want)
 	}
 	var attempts []spec.Attempt
 	for i := range spec.MaxRecordedAttempts + 3 {
 		attempts = append(attempts, spec.Attempt{Start: now.Add(time.Duration(i)), Instance: "i0"})
 	}
-	m.Keep(plan.Asked[0], attempts, 0, time.Time{})
-	mem := m.Memory() // the agent is killed here
+	m.AddDetails(plan.DetailRequests[0], attempts, 0, time.Time{})
+	mem := m.Checkpoint() // the agent is killed here
 	m = New(w.Pod, &mem, nil, true)
 	in := s.Instances[0]
 	in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, now.Add(2*time.Second), 143, 15, "Error"
 	s.Instances = []Instance{in}
 	m.Decide(now.Add(3*time.Second), w, *s)
-	e := m.Evidence(now.Add(3*time.Second), "c")
+	e := m.History(now.Add(3*time.Second), "c")
 	if len(e.Terminations) != 1 {
 		t.Fatalf("%d ends are kept", len(e.Terminations))
 	}
@@ -62,16 +62,16 @@ func TestTheLastThreeEndsAreKeptOnceEachAndTheMemoryOfThoseThatLackedIt(t *testi
 		asked := 0
 		for range 3 { // it is listed again and again
 			plan := m.Decide(now.Add(2*time.Second), w, *s)
-			for _, a := range plan.Asked {
+			for _, a := range plan.DetailRequests {
 				asked++
-				m.Keep(a, nil, int64(i+1)<<20, now)
+				m.AddDetails(a, nil, int64(i+1)<<20, now)
 			}
 		}
 		if asked != 1 {
 			t.Errorf("end %d: asked %d times", i, asked)
 		}
 	}
-	ends := m.Evidence(now, "c").Terminations
+	ends := m.History(now, "c").Terminations
 	if len(ends) != spec.MaxTerminationRecords {
 		t.Fatalf("%d ends are kept", len(ends))
 	}
@@ -89,7 +89,7 @@ func TestEvidenceSaysWhenAContainerStartsAgain(t *testing.T) {
 	in.Running, in.FinishedAt, in.ExitCode = false, now.Add(10*time.Second), 1
 	s.Instances = []Instance{in}
 	m.Decide(now.Add(11*time.Second), w, *s)
-	e := m.Evidence(now.Add(20*time.Second), "c")
+	e := m.History(now.Add(20*time.Second), "c")
 	if want := now.Add(50 * time.Second); !e.RestartTime.Equal(want) || e.Backoff != 40*time.Second {
 		t.Errorf("restart at %v after %v, want %v after 40s", e.RestartTime, e.Backoff, want)
 	}

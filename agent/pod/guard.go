@@ -7,23 +7,23 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// heldTold is how long a restart waits before anybody is told: mostly a coordinator answers at once.
-const heldTold = time.Second
+// deferralReported is how long a restart waits before anybody is told: mostly a coordinator answers at once.
+const deferralReportDelay = time.Second
 
-// Guard is how the restart guard of the pod's owner stands; see coordinator/restartguard. The zero Guard is off: liveness
+// Limiter is how the restart guard of the pod's owner stands; see coordinator/restartguard. The zero Guard is off: liveness
 // restarts at once.
-type Guard struct {
+type Limiter struct {
 	On bool
 	// Allowed: liveness may restart without asking.
 	Allowed bool
-	// Holding: too many pods of the owner fail.
-	Holding bool
+	// Limiting: too many pods of the owner fail.
+	Limiting bool
 }
 
 // Restarts is what there is to say to the guard.
 type Restarts struct {
-	// Held is the time since when a restart waits; zero when none does.
-	Held time.Time
+	// DeferredSince is the time since when a restart waits; zero when none does.
+	DeferredSince time.Time
 	// Last is when liveness restarted a container of the pod last while the guard was on; zero for never.
 	Last time.Time
 	// Live: the liveness of each container that was restarted has succeeded since.
@@ -34,8 +34,8 @@ type Restarts struct {
 func (m *Machine) Restarts() Restarts {
 	r := Restarts{Live: true}
 	for _, c := range m.containers {
-		if !c.heldSince.IsZero() && (r.Held.IsZero() || c.heldSince.Before(r.Held)) {
-			r.Held = c.heldSince
+		if !c.deferredSince.IsZero() && (r.DeferredSince.IsZero() || c.deferredSince.Before(r.DeferredSince)) {
+			r.DeferredSince = c.deferredSince
 		}
 		if c.LivenessKill.IsZero() {
 			continue
@@ -47,74 +47,74 @@ func (m *Machine) Restarts() Restarts {
 		if at.After(r.Last) {
 			r.Last = at
 		}
-		r.Live = r.Live && c.Lived
+		r.Live = r.Live && c.Recovered
 	}
 	return r
 }
 
-// holds tells whether the restart of a container whose liveness fails has to wait.
-func (m *Machine) holds(now time.Time, w *Wanted, sc *spec.Container, c *container, plan *Plan) bool {
-	if !w.Guard.On || w.Guard.Allowed || c.stopping == c.Instance.ID {
+// deferRestart tells whether the restart of a container whose liveness fails has to wait.
+func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c *container, plan *Plan) bool {
+	if !w.Limiter.On || w.Limiter.Allowed || c.stopping == c.Instance.ID {
 		return false
 	}
-	c.stillHeld = true
-	if c.heldSince.IsZero() {
-		c.heldSince = now
+	c.stillDeferred = true
+	if c.deferredSince.IsZero() {
+		c.deferredSince = now
 	}
-	if told := c.heldSince.Add(heldTold); now.Before(told) {
-		plan.recheck(told)
-	} else if !c.heldTold {
-		c.heldTold = true
-		_, text := heldText(w)
+	if reportAt := c.deferredSince.Add(deferralReportDelay); now.Before(reportAt) {
+		plan.recheck(reportAt)
+	} else if !c.deferralReported {
+		c.deferralReported = true
+		_, text := deferralReason(w)
 		m.event(spec.EventWarning, ReasonRestartHeld, fmt.Sprintf("Container %s failed liveness probe, its restart is held: %s", sc.Name, text), sc.Name)
 	}
 	return true
 }
 
 // killedByLiveness notes a restart that the guard counts.
-func (c *container) killedByLiveness(now time.Time, w *Wanted) {
-	if w.Guard.On && c.stopping != c.Instance.ID {
-		c.killed, c.LivenessKill, c.Lived = now, wall(now), false
+func (c *container) killedByLiveness(now time.Time, w *Desired) {
+	if w.Limiter.On && c.stopping != c.Instance.ID {
+		c.killed, c.LivenessKill, c.Recovered = now, wall(now), false
 	}
 }
 
-// letGo forgets which restarts waited, but for those that still do.
-func (m *Machine) letGo() {
+// clearDeferrals forgets which restarts waited, but for those that still do.
+func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
-		if !c.stillHeld {
-			c.heldSince, c.heldTold = time.Time{}, false
+		if !c.stillDeferred {
+			c.deferredSince, c.deferralReported = time.Time{}, false
 		}
-		c.stillHeld = false
+		c.stillDeferred = false
 	}
 }
 
-func heldText(w *Wanted) (reason, text string) {
+func deferralReason(w *Desired) (reason, text string) {
 	owner := "its owner"
 	if o := w.Pod.Owner; o != nil {
 		owner = "deployment " + o.Name
 	}
-	if w.Guard.Holding {
+	if w.Limiter.Limiting {
 		return "TooManyFail", "too many pods of " + owner + " fail at once"
 	}
 	return "NotAllowed", "the coordinator has not allowed it"
 }
 
-// heldBefore tells whether a restart may have waited before this agent's start, of which its probe has not said anything yet:
+// livenessUnknown tells whether a restart may have waited before this agent's start, of which its probe has not said anything yet:
 // then what was told stays.
-func (m *Machine) heldBefore(w *Wanted) bool {
+func (m *Machine) livenessUnknown(w *Desired) bool {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		c := m.containers[sc.Name]
-		if c != nil && sc.Liveness != nil && c.running() && c.kept.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {
+		if c != nil && sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {
 			return true
 		}
 	}
 	return false
 }
 
-// heldIsTold tells whether anybody was told of a restart that waits.
-func (m *Machine) heldIsTold() bool {
+// deferralReported tells whether anybody was told of a restart that waits.
+func (m *Machine) deferralReported() bool {
 	for _, c := range m.containers {
-		if c.heldTold {
+		if c.deferralReported {
 			return true
 		}
 	}

@@ -13,11 +13,11 @@ import (
 )
 
 // guarded is a running pod of a Deployment whose restart guard stands so.
-func guarded(t fataler, g pod.Guard, kinds ...spec.ProbeKind) *world {
+func guarded(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	w := newWorld(t, onePod(withProbes(kinds...), withContainer("other"), func(p *spec.Pod, _ *spec.Container) {
 		p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}
 	}))
-	w.w.Guard = g
+	w.w.Limiter = g
 	w.step()
 	w.starts = w.starts[1:] // the other container's
 	return w
@@ -31,11 +31,11 @@ func heldCondition(w *world) string {
 }
 
 func TestALivenessThatFailsRestartsAtOnceWhereItIsAllowedOrNotGuarded(t *testing.T) {
-	for name, g := range map[string]pod.Guard{"not guarded": {}, "allowed": {On: true, Allowed: true}, "allowed while others are held": {On: true, Allowed: true, Holding: true}} {
+	for name, g := range map[string]pod.Limiter{"not guarded": {}, "allowed": {On: true, Allowed: true}, "allowed while others are held": {On: true, Allowed: true, Limiting: true}} {
 		w := guarded(t, g, spec.Liveness)
 		w.verdict("web", spec.Liveness, spec.ResultFailure)
 		w.step()
-		if len(w.starts) != 2 || heldCondition(w) != "" || !w.m.Restarts().Held.IsZero() {
+		if len(w.starts) != 2 || heldCondition(w) != "" || !w.m.Restarts().DeferredSince.IsZero() {
 			t.Errorf("%s: %d starts, condition %q", name, len(w.starts), heldCondition(w))
 		}
 		if r := w.m.Restarts(); r.Last.IsZero() == g.On || g.On && (!r.Last.Equal(w.now) || r.Live) {
@@ -45,15 +45,15 @@ func TestALivenessThatFailsRestartsAtOnceWhereItIsAllowedOrNotGuarded(t *testing
 }
 
 func TestALivenessThatFailsWhereItIsNotAllowedIsHeldAndProbedOn(t *testing.T) {
-	w := guarded(t, pod.Guard{On: true}, spec.Liveness, spec.Readiness)
+	w := guarded(t, pod.Limiter{On: true}, spec.Liveness, spec.Readiness)
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
-	if len(w.starts) != 1 || !w.m.Restarts().Held.Equal(w.now) || heldCondition(w) != "" || w.hasEvent("RestartHeld") {
+	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.Equal(w.now) || heldCondition(w) != "" || w.hasEvent("RestartHeld") {
 		t.Errorf("at first: %d starts, %+v, condition %q; want it held, and nobody told", len(w.starts), w.m.Restarts(), heldCondition(w))
 	}
 	row := w.plan.Probes[0]
-	if row.Kind != spec.Liveness || !row.Held || !row.Guarded || w.plan.Probes[1].Held || w.plan.Probes[1].Guarded {
+	if row.Kind != spec.Liveness || !row.Deferred || !row.ReportFirst || w.plan.Probes[1].Deferred || w.plan.Probes[1].ReportFirst {
 		t.Errorf("rows %+v, want liveness to be asked on", w.plan.Probes)
 	}
 	if !w.plan.Status.Ready() {
@@ -64,7 +64,7 @@ func TestALivenessThatFailsWhereItIsNotAllowedIsHeldAndProbedOn(t *testing.T) {
 	if heldCondition(w) != "True NotAllowed" {
 		t.Errorf("after a second the condition is %q", heldCondition(w))
 	}
-	w.w.Guard.Holding = true
+	w.w.Limiter.Limiting = true
 	w.after(time.Hour)
 	if n := len(slices.DeleteFunc(slices.Clone(w.events), func(e string) bool { return !strings.Contains(e, "RestartHeld") })); n != 1 || heldCondition(w) != "True TooManyFail" {
 		t.Errorf("%d events, condition %q", n, heldCondition(w))
@@ -76,17 +76,17 @@ func TestALivenessThatFailsWhereItIsNotAllowedIsHeldAndProbedOn(t *testing.T) {
 	}
 	w.verdict("web", spec.Liveness, spec.ResultSuccess)
 	w.step()
-	if len(w.starts) != 1 || !w.m.Restarts().Held.IsZero() || heldCondition(w) != "False " || w.plan.Probes[0].Held {
+	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.IsZero() || heldCondition(w) != "False " || w.plan.Probes[0].Deferred {
 		t.Errorf("after a success: %d starts, %+v, condition %q", len(w.starts), w.m.Restarts(), heldCondition(w))
 	}
 }
 
 func TestAHeldRestartIsDoneOnceItIsAllowed(t *testing.T) {
-	w := guarded(t, pod.Guard{On: true}, spec.Liveness)
+	w := guarded(t, pod.Limiter{On: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.after(time.Minute)
-	w.w.Guard.Allowed = true
+	w.w.Limiter.Allowed = true
 	w.step()
 	if len(w.starts) != 2 || heldCondition(w) != "False " || w.m.Restarts().Live {
 		t.Errorf("%d starts, condition %q, %+v", len(w.starts), heldCondition(w), w.m.Restarts())
@@ -103,13 +103,13 @@ func TestAHeldRestartIsDoneOnceItIsAllowed(t *testing.T) {
 	if r := w.m.Restarts(); !r.Last.Equal(at) || !r.Live {
 		t.Errorf("after the agent's restart: %+v", r)
 	}
-	w.w.Guard.Allowed = false
+	w.w.Limiter.Allowed = false
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
-	if r := w.m.Restarts(); r.Held.IsZero() || !r.Live || len(w.starts) != 2 {
+	if r := w.m.Restarts(); r.DeferredSince.IsZero() || !r.Live || len(w.starts) != 2 {
 		t.Errorf("failing again: %+v, want it held; it was live since its restart", r)
 	}
-	w.w.Guard.Allowed = true
+	w.w.Limiter.Allowed = true
 	w.step()
 	if r := w.m.Restarts(); r.Live || !r.Last.Equal(w.now) {
 		t.Errorf("restarted once more: %+v, want that it was not live since", r)
@@ -117,7 +117,7 @@ func TestAHeldRestartIsDoneOnceItIsAllowed(t *testing.T) {
 }
 
 func TestARestartOfTheAgentLeavesWhatWasToldOfAHeldRestart(t *testing.T) {
-	w := guarded(t, pod.Guard{On: true, Holding: true}, spec.Liveness)
+	w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.after(time.Minute)
@@ -135,15 +135,15 @@ func TestARestartOfTheAgentLeavesWhatWasToldOfAHeldRestart(t *testing.T) {
 }
 
 func TestTakingTheAllowanceBackEndsNoRestartThatHasBegun(t *testing.T) {
-	w := guarded(t, pod.Guard{On: true, Allowed: true}, spec.Liveness)
+	w := guarded(t, pod.Limiter{On: true, Allowed: true}, spec.Liveness)
 	w.hold[pod.StopContainer] = true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	at := w.now
-	w.w.Guard.Allowed = false
+	w.w.Limiter.Allowed = false
 	w.now = w.now.Add(time.Second)
 	w.step()
-	if r := w.m.Restarts(); !r.Held.IsZero() || !r.Last.Equal(at) || len(w.held) != 1 {
+	if r := w.m.Restarts(); !r.DeferredSince.IsZero() || !r.Last.Equal(at) || len(w.held) != 1 {
 		t.Errorf("%+v, stops %v", r, w.held)
 	}
 	w.hold = map[pod.ActionKind]bool{}
@@ -161,19 +161,19 @@ func TestTheGuardHoldsNoCrashNoStartupAndNoDeletion(t *testing.T) {
 		"a crash while held":  func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure); w.step(); w.exit("web", 1) },
 		"an end by a success": func(w *world) { w.exit("web", 0) },
 	} {
-		w := guarded(t, pod.Guard{On: true, Holding: true}, spec.Liveness, spec.Startup)
+		w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness, spec.Startup)
 		end(w)
 		w.step()
 		if len(w.starts) != 2 || !w.m.Restarts().Last.IsZero() {
 			t.Errorf("%s: %d starts, %+v", name, len(w.starts), w.m.Restarts())
 		}
 	}
-	w := guarded(t, pod.Guard{On: true, Holding: true}, spec.Liveness)
+	w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, time.Second
 	w.step()
-	if !w.plan.Stopped || !w.m.Restarts().Held.IsZero() {
+	if !w.plan.Stopped || !w.m.Restarts().DeferredSince.IsZero() {
 		t.Errorf("deleted while held: stopped %v, %+v", w.plan.Stopped, w.m.Restarts())
 	}
 }
@@ -182,9 +182,9 @@ func TestTheGuardHoldsNoCrashNoStartupAndNoDeletion(t *testing.T) {
 func TestAGuardThatIsOffChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var worlds []*world
-		for _, g := range []pod.Guard{{}, {Holding: true}, {Holding: true, Allowed: true}} {
+		for _, g := range []pod.Limiter{{}, {Limiting: true}, {Limiting: true, Allowed: true}} {
 			w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness), withContainer("other")))
-			w.w.Guard = g
+			w.w.Limiter = g
 			w.step()
 			worlds = append(worlds, w)
 		}

@@ -32,28 +32,28 @@ type pull struct {
 }
 
 // needsImage reports whether the container's next start still waits for its image.
-func (c *container) needsImage(w *Wanted, sc *spec.Container) bool {
+func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }
 
 // recovering reports whether the next start ends an outage that muster caused: a failover, the fence or a lost sandbox.
-func (m *Machine) recovering(now time.Time, w *Wanted, c *container) bool {
+func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
 		return true
 	}
 	if c.Instance == nil {
 		return w.Failover
 	}
-	return !c.failed() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
+	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
 // keepsOrder reports whether later containers wait for this one's pull. The first starts in a sandbox keep their order until one fails.
-func (c *container) keepsOrder(s *Seen) bool {
-	return !c.in(s) && c.trouble.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
+func (c *container) keepsOrder(s *Observed) bool {
+	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }
 
 // planPulls pulls the images of all due containers in parallel.
-func (m *Machine) planPulls(now time.Time, w *Wanted, due []*spec.Container, plan *Plan) {
+func (m *Machine) planPulls(now time.Time, w *Desired, due []*spec.Container, plan *Plan) {
 	for _, sc := range due {
 		c := m.containers[sc.Name]
 		if !c.needsImage(w, sc) || m.pending(PullImage, sc.Name) || !m.mayRetry(now, &c.retry, plan) {
@@ -64,12 +64,12 @@ func (m *Machine) planPulls(now time.Time, w *Wanted, due []*spec.Container, pla
 		case !now.Before(next):
 			m.act(plan, Action{Kind: PullImage, Container: sc.Name, Urgent: m.recovering(now, w, c)})
 			continue
-		case c.trouble.Reason != reasonErrImagePull:
+		case c.waiting.Reason != reasonErrImagePull:
 		case now.Before(backOff):
 			plan.recheck(backOff)
 		default:
 			text := fmt.Sprintf("Back-off pulling image %q", sc.Image)
-			c.trouble = spec.Waiting{Reason: reasonImagePullBackOff, Message: cut(text + ": " + c.trouble.Message)}
+			c.waiting = spec.Waiting{Reason: reasonImagePullBackOff, Message: truncate(text + ": " + c.waiting.Message)}
 			m.event(spec.EventNormal, "BackOff", text, sc.Name)
 		}
 		plan.recheck(next)
@@ -83,7 +83,7 @@ func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Resu
 	switch r.Failure {
 	case None:
 		if c.pull.delay > 0 {
-			c.trouble = spec.Waiting{}
+			c.waiting = spec.Waiting{}
 		}
 		c.pull = pull{imageID: r.ImageID}
 		return
@@ -97,14 +97,14 @@ func (m *Machine) pulled(now time.Time, sc *spec.Container, c *container, r Resu
 		reason, event, text = reasonNeverPull, reasonNeverPull, message
 	}
 	c.pull = pull{failedAt: now, delay: min(max(2*c.pull.delay, BackoffFirst), BackoffMax)}
-	c.trouble = spec.Waiting{Reason: reason, Message: cut(message)}
-	m.event(spec.EventWarning, event, cut(text), sc.Name)
+	c.waiting = spec.Waiting{Reason: reason, Message: truncate(message)}
+	m.event(spec.EventWarning, event, truncate(text), sc.Name)
 }
 
 // PullProgress sets the waiting message of a container while its image is pulled.
 func (m *Machine) PullProgress(name, text string) {
 	if m.pending(PullImage, name) {
-		m.containers[name].pull.progress = cut(text)
+		m.containers[name].pull.progress = truncate(text)
 	}
 }
 

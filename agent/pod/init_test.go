@@ -230,16 +230,16 @@ func TestNothingRunsBeforeItsTurn(t *testing.T) {
 		inits := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "s+", "z+"}), 1, 4, strings.Clone).Draw(t, "inits")
 		w := newWorld(t, onePod(withInit(inits...), withContainer("log"), withPolicy(policy)))
 		completed := map[string]bool{} // in this sandbox
-		sandbox, begun := time.Time{}, false
+		sandbox, initialized := time.Time{}, false
 		check := func() {
 			if !w.s.CreatedAt.Equal(sandbox) {
-				sandbox, begun = w.s.CreatedAt, false
+				sandbox, initialized = w.s.CreatedAt, false
 				clear(completed)
 			}
 			held := ""
 			for _, c := range w.w.Pod.Spec.InitContainers {
 				in := w.instance(c.Name)
-				if in != nil && held != "" && !begun {
+				if in != nil && held != "" && !initialized {
 					t.Fatalf("%s was started before %s let it", c.Name, held)
 				}
 				if in != nil && !in.Running && in.ExitCode == 0 {
@@ -251,7 +251,7 @@ func TestNothingRunsBeforeItsTurn(t *testing.T) {
 			}
 			for _, name := range []string{"web", "log"} {
 				if w.instance(name) != nil {
-					if begun = true; held != "" && !slices.Contains(inits, held+"+") {
+					if initialized = true; held != "" && !slices.Contains(inits, held+"+") {
 						t.Fatalf("%s was started before %s completed", name, held)
 					}
 				}

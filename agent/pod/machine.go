@@ -29,9 +29,9 @@ type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced: the lease ended the pod, which waits for an assignment; fenceOf is the sandbox that this was read from.
-	fenced  bool
-	fenceOf time.Time
+	// fenced: the lease ended the pod, which waits for an assignment; fencedSandbox is the sandbox that this was read from.
+	fenced        bool
+	fencedSandbox time.Time
 	// evicted is why the node has ended the pod for good; evictedReason replaces ReasonEvicted in its status.
 	evicted, evictedReason string
 	// mayHaveStarted covers starts whose instance is unknown.
@@ -41,16 +41,16 @@ type Machine struct {
 	// resetting: containers are still to end because all of the pod restart; nothing starts meanwhile.
 	resetting bool
 	// unassigned: a fenced pod that is known from the disk only makes no new sandbox.
-	unassigned bool
-	deadOf     time.Time
+	unassigned  bool
+	deadSandbox time.Time
 	// stopSince is when the pod began to end, for good or because its regular containers have.
 	stopSince time.Time
 	seq       int
 	inflight  map[int]Action
 	retry     retry
 	events    []Event
-	// news is set when something has changed since the readiness probes were last triggered.
-	news      bool
+	// changed is set when something has changed since the readiness probes were last triggered.
+	changed   bool
 	triggered time.Time
 }
 
@@ -70,41 +70,41 @@ type role uint8
 
 const (
 	regular role = iota
-	// initial is an init container that runs to its end before the next one starts.
-	initial
+	// plainInit is an init container that runs to its end before the next one starts.
+	plainInit
 	// sidecar is an init container that runs on beside the regular ones.
 	sidecar
 )
 
 type container struct {
-	ContainerMemory
+	ContainerCheckpoint
 	role role
 	// ending is set for a sidecar whose pod is over.
 	ending bool
-	// kept is the status from before the agent's restart, for the instance it names (rule 11.3).
-	kept     spec.ContainerStatus
+	// restored is the status from before the agent's restart, for the instance it names (rule 11.3).
+	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is when the instance ended, on a scale that a change of the clock does not move.
 	ended time.Time
 	// stopping is the instance that is being stopped, until the deadline, because of that kind of probe.
 	stopping string
 	deadline time.Time
-	// heldSince is since when its restart waits, heldTold whether that was told, stillHeld whether it does by this decision.
-	heldSince           time.Time
-	heldTold, stillHeld bool
+	// deferredSince is since when its restart waits, deferralReported whether that was told, stillDeferred whether it does by this decision.
+	deferredSince                   time.Time
+	deferralReported, stillDeferred bool
 	// killed is LivenessKill on a scale that a change of the clock does not move; zero if that was before the agent's start.
 	killed time.Time
-	// hookedStop is the instance whose preStop hook was asked for.
-	hookedStop string
-	// told is the attempt whose wait was told in an event.
-	told int32
-	// trouble is why it can't be started now.
-	trouble spec.Waiting
+	// preStopStarted is the instance whose preStop hook was asked for.
+	preStopStarted string
+	// backoffReported is the attempt whose wait was told in an event.
+	backoffReported int32
+	// waiting is why it can't be started now.
+	waiting spec.Waiting
 	retry   retry
 	pull    pull
 	due     bool
-	// owesMemory is set until the memory of the newest end is asked for.
-	owesMemory bool
+	// needsMemory is set until the memory of the newest end is asked for.
+	needsMemory bool
 }
 
 // verdict is what is believed of one probe of the newest instance.
@@ -118,42 +118,42 @@ type verdict struct {
 
 // New returns a machine for a pod that is new to this node, or with its memory for one that is taken up again. first
 // has the restarts of its containers on other nodes and may be nil. assigned is false for a fenced pod that is known
-// from the disk only: no sandbox is made for it before AssignedAnew.
-func New(p *spec.Pod, m *Memory, first map[string]int32, assigned bool) *Machine {
-	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, news: true}
+// from the disk only: no sandbox is made for it before Reassigned.
+func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
+	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
-		c := &container{ContainerMemory: ContainerMemory{First: first[sc.Name]}, told: -1}
+		c := &container{ContainerCheckpoint: ContainerCheckpoint{First: first[sc.Name]}, backoffReported: -1}
 		switch {
 		case i >= len(p.Spec.InitContainers):
 		case sc.Sidecar():
 			c.role = sidecar
 		default:
-			c.role = initial
+			c.role = plainInit
 		}
 		mc.containers[sc.Name] = c
 	}
 	if m == nil {
 		return mc
 	}
-	mc.status, mc.stopped, mc.fenced, mc.fenceOf, mc.evicted = m.Status, m.Stopped, m.Fenced, m.FenceOf, m.Evicted
+	mc.status, mc.stopped, mc.fenced, mc.fencedSandbox, mc.evicted = m.Status, m.Stopped, m.Fenced, m.FencedSandbox, m.Evicted
 	mc.evictedReason, mc.mayHaveStarted = m.EvictedReason, m.MayHaveStarted
 	for name, c := range mc.containers {
 		if cm, ok := m.Containers[name]; ok {
-			c.ContainerMemory = cm
+			c.ContainerCheckpoint = cm
 		}
 		if s := m.Status.Container(name); s != nil {
-			c.kept = *s
+			c.restored = *s
 		}
 	}
 	return mc
 }
 
-// Memory is what to keep for New.
-func (m *Machine) Memory() Memory {
-	mem := Memory{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FenceOf: m.fenceOf, Evicted: m.evicted, Containers: map[string]ContainerMemory{}}
+// Checkpoint is what to keep for New.
+func (m *Machine) Checkpoint() Checkpoint {
+	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evicted, Containers: map[string]ContainerCheckpoint{}}
 	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
 	for name, c := range m.containers {
-		cm := c.ContainerMemory
+		cm := c.ContainerCheckpoint
 		if cm.Instance != nil {
 			in := *cm.Instance
 			cm.Instance = &in
@@ -167,8 +167,8 @@ func (m *Machine) Memory() Memory {
 	return mem
 }
 
-// AssignedAnew tells that a session which began after the fence has assigned the pod: it may start again.
-func (m *Machine) AssignedAnew() {
+// Reassigned tells that a session which began after the fence has assigned the pod: it may start again.
+func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
 		m.fenced, m.rebuild = false, true
@@ -181,7 +181,7 @@ func (m *Machine) Evict(why string) {
 	if m.evicted != "" || m.stopped || m.status.Phase.Final() {
 		return
 	}
-	m.evicted, m.news = cut(why), true
+	m.evicted, m.changed = truncate(why), true
 	m.event(spec.EventWarning, ReasonEvicted, m.evicted, "")
 }
 
@@ -196,15 +196,15 @@ func (m *Machine) Idle() bool {
 }
 
 // Done tells how an action ended. Facts that are older than its end must not be given to Decide any more.
-func (m *Machine) Done(now time.Time, w Wanted, seq int, r Result) {
+func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	a, ok := m.inflight[seq]
 	if !ok {
 		return
 	}
 	delete(m.inflight, seq)
-	m.news = true
+	m.changed = true
 	c := m.containers[a.Container]
-	text := cut(r.Text)
+	text := truncate(r.Text)
 	switch a.Kind {
 	case EnsureSandbox, RemoveSandbox:
 		switch r.Failure {
@@ -224,7 +224,7 @@ func (m *Machine) Done(now time.Time, w Wanted, seq int, r Result) {
 			m.event(spec.EventWarning, reason, fmt.Sprintf("%s: %s", a.Kind, text), "")
 		}
 	case StartContainer:
-		m.started(now, c, a, r, text)
+		m.startDone(now, c, a, r, text)
 	case StopContainer:
 		if c.stopping == a.ID && !m.pending(StopContainer, a.Container) {
 			c.stopping = ""
@@ -239,13 +239,13 @@ func (m *Machine) Done(now time.Time, w Wanted, seq int, r Result) {
 			m.event(spec.EventWarning, "FailedPreStopHook", "PreStopHook failed", a.Container)
 		}
 	case RunPostStart:
-		m.hooked(&w, c, a, r)
+		m.postStartDone(&w, c, a, r)
 	case PullImage:
 		m.pulled(now, w.Pod.Spec.Container(a.Container), c, r)
 	}
 }
 
-func (m *Machine) started(now time.Time, c *container, a Action, r Result, text string) {
+func (m *Machine) startDone(now time.Time, c *container, a Action, r Result, text string) {
 	if r.Failure == None || r.Failure == CannotStart {
 		c.ImageID, c.FailureHint = c.pull.imageID, r.FailureHint
 	}
@@ -256,34 +256,34 @@ func (m *Machine) started(now time.Time, c *container, a Action, r Result, text 
 	case None:
 		m.event(spec.EventNormal, "Created", "Container created", a.Container)
 		m.event(spec.EventNormal, "Started", "Container started", a.Container)
-		m.see(now, c, r.Instance)
+		m.observeInstance(now, c, r.Instance)
 	case CannotStart:
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
-		m.see(now, c, Instance{Name: a.Container, Attempt: a.Attempt, StartedAt: now, FinishedAt: now, ExitCode: 128,
+		m.observeInstance(now, c, Instance{Name: a.Container, Attempt: a.Attempt, StartedAt: now, FinishedAt: now, ExitCode: 128,
 			Reason: ReasonStartError, Message: text})
 	case Fenced:
 		c.retry.at = now.Add(retryFenced)
-		c.trouble = spec.Waiting{Reason: ReasonLeaseExpired, Message: "the node's lease has too little time left"}
+		c.waiting = spec.Waiting{Reason: ReasonLeaseExpired, Message: "the node's lease has too little time left"}
 	case Misconfigured:
 		c.retry.failed(now)
-		c.trouble = spec.Waiting{Reason: "CreateContainerConfigError", Message: text}
+		c.waiting = spec.Waiting{Reason: "CreateContainerConfigError", Message: text}
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
 	case Other:
 		m.mayHaveStarted = true // the runtime may have failed after the command began
 		c.retry.failed(now)
-		c.trouble = spec.Waiting{Reason: "RunContainerError", Message: text}
+		c.waiting = spec.Waiting{Reason: "RunContainerError", Message: text}
 		m.event(spec.EventWarning, "Failed", "Error: "+text, a.Container)
 	}
 }
 
 // Probe takes in what an attempt has brought. Decide should follow when it returns true.
-func (m *Machine) Probe(n ProbeNews) (changed bool) {
+func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	c := m.containers[n.Container]
 	if c == nil || n.Kind < spec.Liveness || n.Kind > spec.Startup || c.Instance == nil || c.Instance.ID == "" ||
 		c.Instance.ID != n.Instance || !c.Instance.Running {
 		return false
 	}
-	v, output, title := &c.verdicts[n.Kind], cut(n.Output), n.Kind.Title()
+	v, output, title := &c.verdicts[n.Kind], truncate(n.Output), n.Kind.Title()
 	warn := func(reason, message string) {
 		if m.stopSince.IsZero() { // probes are expected to fail while the pod terminates
 			m.event(spec.EventWarning, reason, message, n.Container)
@@ -306,7 +306,7 @@ func (m *Machine) Probe(n ProbeNews) (changed bool) {
 		v.errored, changed = errored, true
 	}
 	if n.Kind == spec.Liveness && n.Verdict == spec.ResultSuccess {
-		c.Lived = !c.LivenessKill.IsZero()
+		c.Recovered = !c.LivenessKill.IsZero()
 	}
 	if n.Verdict != spec.ResultUnknown && n.Verdict != v.result {
 		v.result, changed = n.Verdict, true
@@ -315,12 +315,12 @@ func (m *Machine) Probe(n ProbeNews) (changed bool) {
 			m.event(spec.EventNormal, "Healthy", title+" probe succeeded again", n.Container)
 		}
 	}
-	m.news = m.news || changed
+	m.changed = m.changed || changed
 	return changed || len(m.events) > 0
 }
 
 // Decide folds in the facts and says what is to be done.
-func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
+func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	var plan Plan
 	if m.status.StartTime.IsZero() {
 		m.status.StartTime = wall(now)
@@ -328,7 +328,7 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 	if s.Known && !m.stopped {
 		m.observe(now, &w, &s)
 		m.failInterrupted(&w, &s)
-		m.hint()
+		m.reportHints()
 		m.markResets(&w)
 		m.markEnding(&w)
 		switch {
@@ -340,11 +340,11 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 		default:
 			m.planRun(now, &w, &s, &plan)
 		}
-		m.letGo()
+		m.clearDeferrals()
 	}
 	status := m.status
 	if s.Known {
-		status = m.describe(now, &w, &s)
+		status = m.buildStatus(now, &w, &s)
 	} else if status.Phase == "" {
 		status.Phase = spec.PhasePending
 	}
@@ -355,13 +355,13 @@ func (m *Machine) Decide(now time.Time, w Wanted, s Seen) Plan {
 	if !m.stopped && !status.Phase.Final() {
 		m.planProbes(now, &w, &plan)
 	}
-	m.askMemory(&plan)
+	m.requestMemory(&plan)
 	plan.Events, m.events = m.events, nil
 	return plan
 }
 
 // observe brings what is remembered of the instances in line with what is there.
-func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
+func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	expired := s.Dead && s.DeadReason == ReasonLeaseExpired
 	seen := map[string]bool{}
 	for _, in := range s.Instances {
@@ -375,7 +375,7 @@ func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
 		// An older one says nothing of the newest, but that it is gone.
 		seen[in.Name] = c.Instance == nil || in.Attempt >= c.Instance.Attempt
-		m.see(now, c, in)
+		m.observeInstance(now, c, in)
 		c.Sandbox = wall(s.CreatedAt)
 	}
 	for name, c := range m.containers {
@@ -392,45 +392,45 @@ func (m *Machine) observe(now time.Time, w *Wanted, s *Seen) {
 		default:
 			in.Message = "nothing is left of the container: the machine or the pod's supervisor was restarted"
 		}
-		m.see(now, c, in)
+		m.observeInstance(now, c, in)
 	}
-	if s.Exists && expired && !m.fenceOf.Equal(s.CreatedAt) && !m.status.Phase.Final() {
-		m.fenced, m.fenceOf, m.news = true, s.CreatedAt, true
-		if !m.spent(w) {
+	if s.Exists && expired && !m.fencedSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
+		m.fenced, m.fencedSandbox, m.changed = true, s.CreatedAt, true
+		if !m.cannotRerun(w) {
 			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned again", "")
 		}
 	}
-	if w.stopping() || m.spent(w) { // removing a sandbox ends its supervisor, and neither pod gets a new one
+	if w.stopping() || m.cannotRerun(w) { // removing a sandbox ends its supervisor, and neither pod gets a new one
 		return
 	}
-	if s.Exists && s.Dead && !expired && !m.deadOf.Equal(s.CreatedAt) && !m.status.Phase.Final() {
-		m.deadOf, m.news = s.CreatedAt, true
+	if s.Exists && s.Dead && !expired && !m.deadSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
+		m.deadSandbox, m.changed = s.CreatedAt, true
 		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor died and its containers with it: its sandbox is made anew", "")
 	}
 }
 
-// hint reports the FailureHint of instances that have exited with an error, once each.
-func (m *Machine) hint() {
+// reportHints reports the FailureHint of instances that have exited with an error, once each.
+func (m *Machine) reportHints() {
 	for name, c := range m.containers {
-		if c.FailureHint == "" || c.running() || len(c.Ends) == 0 {
+		if c.FailureHint == "" || c.running() || len(c.Terminations) == 0 {
 			continue
 		}
-		if end := &c.Ends[len(c.Ends)-1]; end.Reason == "Error" && end.Signal == 0 && end.Why == "" {
+		if end := &c.Terminations[len(c.Terminations)-1]; end.Reason == "Error" && end.Signal == 0 && end.Why == "" {
 			m.event(spec.EventWarning, "FailureHint", c.FailureHint, name)
-			c.Ends = slices.Clone(c.Ends) // Memory shares the old array
-			c.Ends[len(c.Ends)-1].Hint = c.FailureHint
+			c.Terminations = slices.Clone(c.Terminations) // Memory shares the old array
+			c.Terminations[len(c.Terminations)-1].Hint = c.FailureHint
 		}
 		c.FailureHint = ""
 	}
 }
 
-// see takes in the state of an instance. Older instances than the one that is known are passed over.
-func (m *Machine) see(now time.Time, c *container, in Instance) {
+// observeInstance takes in the state of an instance. Older instances than the one that is known are passed over.
+func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	in.StartedAt, in.FinishedAt = wall(in.StartedAt), wall(in.FinishedAt)
 	if share := maxMessages / len(m.containers); len(in.Message) > share {
 		in.Message = strings.ToValidUTF8(in.Message[:share], "")
 	}
-	if !in.Running && c.Reset == in.Attempt+1 && !c.Resetter {
+	if !in.Running && c.Reset == in.Attempt+1 && !c.CausedReset {
 		in.Reason, in.Message = reasonRestartingAll, restartingAllText
 	}
 	old := c.Instance
@@ -446,23 +446,23 @@ func (m *Machine) see(now time.Time, c *container, in Instance) {
 	default:
 		if old.Running {
 			old.Running, old.FinishedAt, old.ExitCode, old.Reason = false, wall(now), 137, ReasonUnknown
-			c.ends(old)
+			c.recordTermination(old)
 		}
 		c.Last = terminated(old)
 		c.verdicts = [spec.Startup + 1]verdict{}
-		c.stopping, c.Owed, c.HookFailed = "", "", false
+		c.stopping, c.MustRestart, c.HookFailed = "", "", false
 	}
 	c.Instance = &in
-	c.retry, c.trouble = retry{}, spec.Waiting{}
-	m.news = true
+	c.retry, c.waiting = retry{}, spec.Waiting{}
+	m.changed = true
 	if !in.Running {
 		c.ended = now.Add(-max(0, now.Sub(in.FinishedAt)))
-		c.ends(&in)
+		c.recordTermination(&in)
 	}
 }
 
-// end is when the newest instance ended.
-func (c *container) end(now time.Time) time.Time {
+// endTime is when the newest instance ended.
+func (c *container) endTime(now time.Time) time.Time {
 	if c.ended.IsZero() { // it had ended before the agent's start
 		c.ended = now.Add(-max(0, now.Sub(c.Instance.FinishedAt)))
 	}
@@ -471,7 +471,7 @@ func (c *container) end(now time.Time) time.Time {
 
 func (c *container) running() bool { return c.Instance != nil && c.Instance.Running }
 
-func (c *container) next() int32 {
+func (c *container) nextAttempt() int32 {
 	if c.Instance == nil {
 		return c.First
 	}
@@ -483,16 +483,16 @@ func (c *container) expired() bool {
 	return c.Instance != nil && !c.Instance.Running && c.Instance.Reason == ReasonLeaseExpired
 }
 
-// again tells whether a container that does not run now is to start, if not at once then later.
-func (c *container) again(w *Wanted, sc *spec.Container) bool {
+// willStart tells whether a container that does not run now is to start, if not at once then later.
+func (c *container) willStart(w *Desired, sc *spec.Container) bool {
 	switch {
 	case w.stopping():
 		return false
 	case c.Instance == nil, c.expired():
 		return true
-	case c.Owed != "" && c.Owed == c.Instance.ID, c.reset():
+	case c.MustRestart != "" && c.MustRestart == c.Instance.ID, c.reset():
 		return true
-	case c.role == initial && c.Instance.ExitCode == 0:
+	case c.role == plainInit && c.Instance.ExitCode == 0:
 		return false
 	}
 	if c.role == sidecar {
@@ -502,7 +502,7 @@ func (c *container) again(w *Wanted, sc *spec.Container) bool {
 }
 
 // planRun is for a pod that is wanted.
-func (m *Machine) planRun(now time.Time, w *Wanted, s *Seen, plan *Plan) {
+func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	for _, c := range m.containers {
 		c.due = false
 	}
@@ -510,9 +510,9 @@ func (m *Machine) planRun(now time.Time, w *Wanted, s *Seen, plan *Plan) {
 		m.stopSince = time.Time{}
 		return
 	}
-	if m.over(w) {
+	if m.finished(w) {
 		if m.stopSince.IsZero() {
-			m.stopSince, m.news = now, true
+			m.stopSince, m.changed = now, true
 		}
 		m.stopSidecar(now, w, plan)
 		return
@@ -556,15 +556,15 @@ func (m *Machine) planRun(now time.Time, w *Wanted, s *Seen, plan *Plan) {
 		if !m.mayRetry(now, &c.retry, plan) {
 			continue
 		}
-		if c.failed() {
-			c.Backoff.begin(now, c.end(now), c.next())
+		if c.needsBackoff() {
+			c.Backoff.begin(now, c.endTime(now), c.nextAttempt())
 		}
-		m.act(plan, Action{Kind: StartContainer, Container: sc.Name, Attempt: c.next()})
+		m.act(plan, Action{Kind: StartContainer, Container: sc.Name, Attempt: c.nextAttempt()})
 	}
 }
 
 // planEviction stops whatever runs.
-func (m *Machine) planEviction(now time.Time, w *Wanted, plan *Plan) {
+func (m *Machine) planEviction(now time.Time, w *Desired, plan *Plan) {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		if c := m.containers[sc.Name]; c != nil && c.running() {
 			m.stop(now, w, sc, c, 0, MinGrace, "Stopping container "+sc.Name, plan)
@@ -573,7 +573,7 @@ func (m *Machine) planEviction(now time.Time, w *Wanted, plan *Plan) {
 }
 
 // planKills is rule 8.1 with 8.3.1: what the verdicts of probes lead to.
-func (m *Machine) planKills(now time.Time, w *Wanted, plan *Plan) {
+func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	type kill struct {
 		sc   *spec.Container
 		kind spec.ProbeKind
@@ -596,7 +596,7 @@ func (m *Machine) planKills(now time.Time, w *Wanted, plan *Plan) {
 		}
 		restarted := policy(w.Pod, sc) != spec.RestartNever
 		if kind == spec.Liveness {
-			if m.holds(now, w, sc, c, plan) {
+			if m.deferRestart(now, w, sc, c, plan) {
 				anyLeft = true
 				continue
 			}
@@ -615,7 +615,7 @@ func (m *Machine) planKills(now time.Time, w *Wanted, plan *Plan) {
 		case kind != 0:
 			kills = append(kills, kill{sc, kind})
 			anyLeft = anyLeft || restarted
-		case c.running() || c.again(w, sc):
+		case c.running() || c.willStart(w, sc):
 			anyLeft = true
 		}
 	}
@@ -628,14 +628,14 @@ func (m *Machine) planKills(now time.Time, w *Wanted, plan *Plan) {
 		why := fmt.Sprintf("Container %s failed %s probe", k.sc.Name, k.kind)
 		if policy(w.Pod, k.sc) != spec.RestartNever {
 			why += ", will be restarted"
-			c.Owed = c.Instance.ID
+			c.MustRestart = c.Instance.ID
 		}
 		m.stop(now, w, k.sc, c, k.kind, grace(w, k.sc, k.kind), why, plan)
 	}
 }
 
 // stop asks for the end of a running instance, because of that kind of probe if it is not 0, or for a shorter grace of one that is being stopped.
-func (m *Machine) stop(now time.Time, w *Wanted, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan) {
+func (m *Machine) stop(now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan) {
 	deadline, hook := now.Add(g), false
 	if c.stopping == c.Instance.ID {
 		if !w.stopping() || !deadline.Before(c.deadline) {
@@ -647,22 +647,22 @@ func (m *Machine) stop(now time.Time, w *Wanted, sc *spec.Container, c *containe
 		}
 		m.event(spec.EventNormal, "Killing", why, sc.Name)
 		// No time was given where the deletion's grace is 0 (rule 8.2).
-		hook = sc.PreStop != nil && c.hookedStop != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
+		hook = sc.PreStop != nil && c.preStopStarted != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
 	}
-	if c.asks(now, g, why, probe) && probe != 0 {
-		plan.Asked = append(plan.Asked, Asked{Container: sc.Name, Instance: c.Instance.ID, Probe: probe})
+	if c.recordStop(now, g, why, probe) && probe != 0 {
+		plan.DetailRequests = append(plan.DetailRequests, DetailRequest{Container: sc.Name, Instance: c.Instance.ID, Probe: probe})
 	}
 	c.stopping, c.deadline = c.Instance.ID, deadline
 	if hook {
-		c.hookedStop = c.Instance.ID
+		c.preStopStarted = c.Instance.ID
 	}
 	m.act(plan, Action{Kind: StopContainer, Container: sc.Name, ID: c.Instance.ID, Grace: g, PreStop: hook, Why: why})
 }
 
 // planStop is section 10: a pod that is to end here.
-func (m *Machine) planStop(now time.Time, w *Wanted, s *Seen, plan *Plan) {
+func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
-		m.stopSince, m.news = now, true
+		m.stopSince, m.changed = now, true
 	}
 	if !s.Exists {
 		if m.Idle() {
@@ -681,7 +681,7 @@ func (m *Machine) planStop(now time.Time, w *Wanted, s *Seen, plan *Plan) {
 		}
 		alive = true
 		if !w.Pod.Deleting() {
-			c.Owed = c.Instance.ID // should the stop be called off, it was no exit
+			c.MustRestart = c.Instance.ID // should the stop be called off, it was no exit
 		}
 		m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)
 		if c.deadline.After(last) {
@@ -745,8 +745,8 @@ func (p *Plan) recheck(t time.Time) {
 }
 
 // planProbes says which rows the prober should have, and is rule 5.5.1.
-func (m *Machine) planProbes(now time.Time, w *Wanted, plan *Plan) {
-	trigger := m.news || now.Sub(m.triggered) >= resync
+func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
+	trigger := m.changed || now.Sub(m.triggered) >= resync
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		c := m.containers[sc.Name]
 		if c == nil || c.Instance == nil || c.Instance.ID == "" {
@@ -754,12 +754,12 @@ func (m *Machine) planProbes(now time.Time, w *Wanted, plan *Plan) {
 		}
 		for _, kind := range spec.ProbeKinds {
 			// Rules 5.1.4 and 10.1: an end for good ends the probes; deletion ends all but readiness.
-			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.again(w, sc)) {
+			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.willStart(w, sc)) {
 				continue
 			}
 			row := Probe{Container: sc.Name, Kind: kind, Instance: c.Instance.ID, StartedAt: c.Instance.StartedAt,
-				Running: c.running(), Started: c.started(sc), Adopted: c.kept.ID == c.Instance.ID,
-				Guarded: kind == spec.Liveness && w.Guard.On, Held: kind == spec.Liveness && !c.heldSince.IsZero()}
+				Running: c.running(), Started: c.started(sc), Adopted: c.restored.ID == c.Instance.ID,
+				ReportFirst: kind == spec.Liveness && w.Limiter.On, Deferred: kind == spec.Liveness && !c.deferredSince.IsZero()}
 			plan.Probes = append(plan.Probes, row)
 			if kind != spec.Readiness || !row.Started || c.ready(sc) {
 				continue
@@ -771,7 +771,7 @@ func (m *Machine) planProbes(now time.Time, w *Wanted, plan *Plan) {
 			plan.recheck(m.triggered.Add(resync))
 		}
 	}
-	m.news = false
+	m.changed = false
 }
 
 // started is rule 7.1 with 11.3: a new instance is never started before its own startup probe succeeded.
@@ -781,7 +781,7 @@ func (c *container) started(sc *spec.Container) bool {
 		return false
 	case c.verdicts[spec.Startup].result != spec.ResultUnknown:
 		return c.verdicts[spec.Startup].result == spec.ResultSuccess
-	case c.kept.ID == c.Instance.ID && c.kept.Started:
+	case c.restored.ID == c.Instance.ID && c.restored.Started:
 		return true
 	}
 	return sc.Startup == nil
@@ -791,14 +791,14 @@ func (c *container) started(sc *spec.Container) bool {
 // looks at the container's own standing and not at the pod's, so that the restart changes nothing that can be seen.
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
-	case c.role == initial:
+	case c.role == plainInit:
 		return c.Instance != nil && !c.Instance.Running && c.Instance.ExitCode == 0 // rule 7.3
 	case !c.running() || !c.started(sc):
 		return false
 	case sc.Readiness == nil:
 		return true
 	case c.verdicts[spec.Readiness].result == spec.ResultUnknown:
-		return c.kept.ID == c.Instance.ID && c.kept.Ready
+		return c.restored.ID == c.Instance.ID && c.restored.Ready
 	}
 	return c.verdicts[spec.Readiness].result == spec.ResultSuccess
 }
@@ -809,8 +809,8 @@ func podText(p *spec.Pod) string { return fmt.Sprintf("%s_%s(%s)", p.Name, p.Nam
 // wall is t as it would come back from being stored: in UTC and without the monotonic part.
 func wall(t time.Time) time.Time { return t.Round(0).UTC() }
 
-// cut bounds what others say, and makes it text.
-func cut(s string) string {
+// truncate bounds what others say, and makes it text.
+func truncate(s string) string {
 	if len(s) > maxText {
 		s = s[:maxText-len("…")] + "…"
 	}

@@ -5,8 +5,8 @@ import "github.com/musterhq/muster/internal/spec"
 // AssumeStarted records that a container may have started, although this node has no record of it.
 func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
 
-// spent reports whether the pod has restartPolicy Never and may have started. Such a pod never gets a second sandbox.
-func (m *Machine) spent(w *Wanted) bool {
+// cannotRerun reports whether the pod has restartPolicy Never and may have started. Such a pod never gets a second sandbox.
+func (m *Machine) cannotRerun(w *Desired) bool {
 	started := m.mayHaveStarted
 	for _, c := range m.containers {
 		started = started || c.Instance != nil
@@ -16,8 +16,8 @@ func (m *Machine) spent(w *Wanted) bool {
 
 // failInterrupted ends a spent pod for good if it has lost its sandbox or has to leave the node.
 // As after an eviction, the phase becomes Failed only when no container runs.
-func (m *Machine) failInterrupted(w *Wanted, s *Seen) {
-	if !m.spent(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
+func (m *Machine) failInterrupted(w *Desired, s *Observed) {
+	if !m.cannotRerun(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return
 	}
 	kind, reason, cause := spec.EventWarning, "", ""
@@ -34,7 +34,7 @@ func (m *Machine) failInterrupted(w *Wanted, s *Seen) {
 		return
 	}
 	m.evicted, m.evictedReason = cause+"; with restartPolicy Never the pod does not run again", reason
-	m.fenced, m.news = false, true
+	m.fenced, m.changed = false, true
 	m.event(kind, reason, m.evicted, "")
 }
 
@@ -45,5 +45,5 @@ func (m *Machine) completed(p *spec.Pod) bool {
 			return false
 		}
 	}
-	return m.over(&Wanted{Pod: p})
+	return m.finished(&Desired{Pod: p})
 }

@@ -12,7 +12,7 @@ import (
 var interruptions = map[string]func(*world){
 	pod.ReasonLeaseExpired:   func(w *world) { w.s.Dead, w.s.DeadReason = true, pod.ReasonLeaseExpired },
 	pod.ReasonSupervisorDied: func(w *world) { w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied },
-	pod.ReasonUnknown:        func(w *world) { w.s = pod.Seen{Known: true} },
+	pod.ReasonUnknown:        func(w *world) { w.s = pod.Observed{Known: true} },
 	pod.ReasonEvicted:        func(w *world) { w.w.Stop, w.term = true, 0 },
 }
 
@@ -33,7 +33,7 @@ func TestInterruptedNeverPodFailsAndStartsNothing(t *testing.T) {
 				for range 2 {
 					w.restart()
 					w.step()
-					w.m.AssignedAnew()
+					w.m.Reassigned()
 					if s := w.after(time.Hour).Status; len(w.starts) != starts || s.Phase != spec.PhaseFailed || s.Reason != reason {
 						t.Fatalf("phase %s, reason %q after %v", s.Phase, s.Reason, w.actions)
 					}

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Wanted is what is asked of the pod.
-type Wanted struct {
+// Desired is what is asked of the pod.
+type Desired struct {
 	// Pod is the object; never nil. Its containers do not change during a Machine's life.
 	Pod *spec.Pod
 	// HostIP is the node's address.
@@ -16,18 +16,18 @@ type Wanted struct {
 	Stop bool
 	// Blocked keeps a new sandbox from being made: something else must go first.
 	Blocked bool
-	// Guard is the restart guard of the pod's owner.
-	Guard Guard
+	// Limiter is the restart guard of the pod's owner.
+	Limiter Limiter
 	// RunImages means that a container with an image needs it before each start.
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
 }
 
-func (w *Wanted) stopping() bool { return w.Stop || w.Pod.Deleting() }
+func (w *Desired) stopping() bool { return w.Stop || w.Pod.Deleting() }
 
-// Seen is what the runtime says of the pod.
-type Seen struct {
+// Observed is what the runtime says of the pod.
+type Observed struct {
 	// Known is false while nothing certain can be said: nothing is decided then.
 	Known bool
 	// Exists tells whether there is a sandbox.
@@ -74,8 +74,8 @@ const (
 	ReasonUnknown = "ContainerStatusUnknown"
 )
 
-// ProbeNews is what an attempt of a probe has brought.
-type ProbeNews struct {
+// ProbeReport is what an attempt of a probe has brought.
+type ProbeReport struct {
 	Container string
 	Kind      spec.ProbeKind
 	// Instance is the id of the instance that was asked. News of others than the newest are dropped.
@@ -203,10 +203,10 @@ type Probe struct {
 	Started bool
 	// Adopted means that the instance ran before this agent did: no verdict is assumed for it (rule 11.2).
 	Adopted bool
-	// Guarded asks to be told of the first verdict of an instance also when it is the one that was assumed.
-	Guarded bool
-	// Held: the verdict has no consequence yet, so the probe goes on being asked.
-	Held bool
+	// ReportFirst asks to be told of the first verdict of an instance also when it is the one that was assumed.
+	ReportFirst bool
+	// Deferred: the verdict has no consequence yet, so the probe goes on being asked.
+	Deferred bool
 }
 
 // Plan is a decision.
@@ -226,28 +226,28 @@ type Plan struct {
 	// Probes are all rows that the prober should have now; Trigger are the ones of them to attempt at once.
 	Probes  []Probe
 	Trigger []Probe
-	// Asked are to be answered with Machine.Keep at once.
-	Asked []Asked
+	// DetailRequests are to be answered with Machine.Keep at once.
+	DetailRequests []DetailRequest
 	// Recheck is when to decide again without news; zero means never.
 	Recheck time.Time
 }
 
-// Memory is what must not be forgotten when the agent restarts. It can be stored as JSON.
-type Memory struct {
-	Status  spec.PodStatus
-	Stopped bool
-	Fenced  bool
-	FenceOf time.Time
+// Checkpoint is what must not be forgotten when the agent restarts. It can be stored as JSON.
+type Checkpoint struct {
+	Status        spec.PodStatus
+	Stopped       bool
+	Fenced        bool
+	FencedSandbox time.Time `json:"FenceOf"`
 	// Evicted is why the pod was ended by its node; empty if it was not.
 	Evicted, EvictedReason string `json:",omitempty"`
 	// MayHaveStarted is set while a start is in flight, and after one with an unknown result.
 	// With restartPolicy Never it must be on disk before StartContainer is carried out.
 	MayHaveStarted bool `json:",omitempty"`
-	Containers     map[string]ContainerMemory
+	Containers     map[string]ContainerCheckpoint
 }
 
-// ContainerMemory is what must not be forgotten of a container.
-type ContainerMemory struct {
+// ContainerCheckpoint is what must not be forgotten of a container.
+type ContainerCheckpoint struct {
 	// Instance is the newest one, nil before the first.
 	Instance *Instance
 	// ImageID and FailureHint belong to the newest instance.
@@ -258,21 +258,21 @@ type ContainerMemory struct {
 	Last *spec.Terminated
 	// First is the attempt number of the first instance: restarts on other nodes are counted on.
 	First int32
-	// Hooked is the instance whose postStart hook has ended, HookFailed whether it failed.
-	Hooked     string `json:",omitempty"`
-	HookFailed bool   `json:",omitempty"`
+	// PostStartDone is the instance whose postStart hook has ended, HookFailed whether it failed.
+	PostStartDone string `json:"Hooked,omitempty"`
+	HookFailed    bool   `json:",omitempty"`
 	// LivenessKill is when liveness killed an instance last while the restart guard was on, Lived whether one has been live since.
 	LivenessKill time.Time `json:",omitzero"`
-	Lived        bool      `json:",omitzero"`
-	// Owed is the instance that a probe killed and that will be restarted whatever its exit code (rule 8.1).
-	Owed string
+	Recovered    bool      `json:"Lived,omitzero"`
+	// MustRestart is the instance that a probe killed and that will be restarted whatever its exit code (rule 8.1).
+	MustRestart string `json:"Owed"`
 	// Reset is 1 more than the attempt that is done away with because all containers of the pod restart; 0 for none. Resetter is
 	// set when its own exit asked for that.
-	Reset    int32 `json:",omitempty"`
-	Resetter bool  `json:",omitempty"`
+	Reset       int32 `json:",omitempty"`
+	CausedReset bool  `json:"Resetter,omitempty"`
 	// Backoff is the restart delay; see backoff.
 	Backoff Backoff
-	// Ends are how the last instances ended, at most spec.KeptEnds; Stop is how the newest was asked to, nil if it was not.
-	Ends []spec.TerminationRecord `json:",omitempty"`
-	Stop *Stop                    `json:",omitempty"`
+	// Terminations are how the last instances ended, at most spec.KeptEnds; Stop is how the newest was asked to, nil if it was not.
+	Terminations []spec.TerminationRecord `json:"Ends,omitempty"`
+	Stop         *StopRequest             `json:",omitempty"`
 }

@@ -249,7 +249,7 @@ func TestABackoffGoesByAClockThatNobodySets(t *testing.T) {
 	w.step()
 	w.exit("web", 1)
 	w.step()
-	if stamp := w.m.Memory().Containers["web"].Backoff.Stamp; stamp.IsZero() || stamp == stamp.Round(0) {
+	if stamp := w.m.Checkpoint().Containers["web"].Backoff.Stamp; stamp.IsZero() || stamp == stamp.Round(0) {
 		t.Errorf("the restart was begun at %v, which is a time of day alone", stamp)
 	}
 }
@@ -284,7 +284,7 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 	old := w.instance("web").ID
 	w.exit("web", 1)
 	w.step()
-	w.m.Probe(pod.ProbeNews{Container: "web", Kind: spec.Liveness, Instance: old, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
+	w.m.Probe(pod.ProbeReport{Container: "web", Kind: spec.Liveness, Instance: old, Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
 	if w.step(); len(w.grace) != 0 || w.hasEvent("Unhealthy") {
 		t.Errorf("killed for its predecessor: %v", w.events)
 	}
@@ -396,7 +396,7 @@ func TestDeletionStopsAllAtOnceAndForGood(t *testing.T) {
 	}
 	// Stopped is final, whatever is asked for afterwards.
 	w.w.Pod, w.w.Stop = onePod(), false
-	w.m.AssignedAnew()
+	w.m.Reassigned()
 	if w.after(time.Hour); len(w.starts) != 2 || !w.plan.Stopped {
 		t.Error("a stopped pod was started again")
 	}
@@ -525,7 +525,7 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w.exit("web", 143)
 	w.instance("web").Reason = pod.ReasonLeaseExpired // SIGTERM came, then the lease was extended
 	w.after(time.Minute)
-	w.m.AssignedAnew()
+	w.m.Reassigned()
 	if w.after(0); w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {
 		t.Errorf("removed %d, starts %d, fenced %v; want it made anew", w.removed, len(w.starts), w.plan.Fenced)
 	}
@@ -577,7 +577,7 @@ func TestLeaseStopIsNoExit(t *testing.T) {
 			if c.Last.Terminated == nil || c.Last.Terminated.Reason != "LeaseExpired" || c.Last.Terminated.ID != first || c.State.Waiting == nil || c.Ready {
 				t.Errorf("status %+v", c)
 			}
-			w.m.AssignedAnew()
+			w.m.Reassigned()
 			w.after(0)
 			if len(w.starts) != 2 || w.removed != 1 || w.plan.Fenced {
 				t.Errorf("assigned anew: starts %d, sandboxes removed %d, fenced %v", len(w.starts), w.removed, w.plan.Fenced)
@@ -592,14 +592,14 @@ func TestLeaseStopIsNoExit(t *testing.T) {
 func TestFencedPodFromDiskMakesNoSandboxUntilAssigned(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
-	mem := w.m.Memory()
+	mem := w.m.Checkpoint()
 	w.m = pod.New(w.w.Pod, &mem, nil, false)
-	w.s = pod.Seen{Known: true} // the machine was rebooted
+	w.s = pod.Observed{Known: true} // the machine was rebooted
 	w.actions = nil
 	if w.after(time.Hour); len(w.actions) != 0 || w.plan.Stopped {
 		t.Fatalf("%v from disk", w.actions)
 	}
-	w.m.AssignedAnew()
+	w.m.Reassigned()
 	if w.after(time.Minute); len(w.starts) != 2 {
 		t.Error("not started after an assignment")
 	}
@@ -667,7 +667,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 func TestVanishedInstanceCountsAsEnded(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
-	w.s = pod.Seen{Known: true}
+	w.s = pod.Observed{Known: true}
 	w.after(time.Minute)
 	c := w.status("web")
 	if len(w.starts) != 2 || c.Restarts != 1 || c.Last.Terminated.Reason != pod.ReasonUnknown || c.Last.Terminated.ExitCode != 137 {
@@ -758,7 +758,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 func TestReadinessGates(t *testing.T) {
 	p := onePod(func(p *spec.Pod, _ *spec.Container) { p.Spec.ReadinessGates = []string{"a.example/x", "b.example/y"} })
 	w := newWorld(t, p)
-	w.m = pod.New(p, &pod.Memory{Status: spec.PodStatus{Conditions: []spec.Condition{{Type: "b.example/y", Status: spec.ConditionFalse, TransitionTime: epoch}}}}, nil, true)
+	w.m = pod.New(p, &pod.Checkpoint{Status: spec.PodStatus{Conditions: []spec.Condition{{Type: "b.example/y", Status: spec.ConditionFalse, TransitionTime: epoch}}}}, nil, true)
 	w.step()
 	ready := condition(w.plan.Status, spec.ConditionReady)
 	if want := `corresponding condition of pod readiness gate "a.example/x" does not exist., the status of pod readiness gate "b.example/y" is not "True", but False`; ready.Status != spec.ConditionFalse ||

@@ -130,7 +130,7 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 				}
 				w.s.Dead, w.s.DeadReason = true, reason
 			case "assign":
-				w.m.AssignedAnew()
+				w.m.Reassigned()
 			case "stop":
 				if rapid.IntRange(0, 5).Draw(t, "really") == 0 {
 					w.w.Stop = true

@@ -42,7 +42,7 @@ func hasResetRule(c *spec.Container) bool {
 
 // markResets is RestartAllContainers of rule 8.4: an exit that a rule of its container names is the end of all instances that
 // the pod has.
-func (m *Machine) markResets(w *Wanted) {
+func (m *Machine) markResets(w *Desired) {
 	m.resetting = false
 	if w.stopping() || m.fenced || m.evicted != "" || m.status.Phase.Final() {
 		return
@@ -55,7 +55,7 @@ func (m *Machine) markResets(w *Wanted) {
 			if m.pending(StartContainer, "") { // what is being started has to end, too
 				continue
 			}
-			c.Reset, c.Resetter, m.news = c.Instance.Attempt+1, true, true
+			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true
 		}
 	}
 	if asked && m.pending(StartContainer, "") {
@@ -64,17 +64,17 @@ func (m *Machine) markResets(w *Wanted) {
 	}
 	for _, c := range m.containers {
 		if asked && c.Instance != nil && !c.reset() {
-			c.Reset, c.Resetter = c.Instance.Attempt+1, false
+			c.Reset, c.CausedReset = c.Instance.Attempt+1, false
 		}
 		m.resetting = m.resetting || c.reset() && c.running()
 	}
 }
 
 // planResets ends what still runs of a pod whose containers all restart: with no time but the least, and so without hooks.
-func (m *Machine) planResets(now time.Time, w *Wanted, plan *Plan) {
+func (m *Machine) planResets(now time.Time, w *Desired, plan *Plan) {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		if c := m.containers[sc.Name]; c != nil && c.reset() && c.running() {
-			c.hookedStop = c.Instance.ID
+			c.preStopStarted = c.Instance.ID
 			m.stop(now, w, sc, c, 0, MinGrace, "killing", plan)
 		}
 	}

@@ -78,7 +78,7 @@ func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 }
 
 // grace is rule 8.3. killedBy is the kind of probe that asked for the kill, 0 for none.
-func grace(w *Wanted, c *spec.Container, killedBy spec.ProbeKind) time.Duration {
+func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration {
 	g := w.Pod.Spec.TerminationGrace
 	switch probe := c.Probe(killedBy); {
 	case w.Pod.Deleting():

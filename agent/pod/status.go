@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// describe makes the status from what is known now.
-func (m *Machine) describe(now time.Time, w *Wanted, s *Seen) spec.PodStatus {
+// buildStatus makes the status from what is known now.
+func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodStatus {
 	st := spec.PodStatus{Phase: m.status.Phase, Reason: m.status.Reason, Message: m.status.Message, HostIP: w.HostIP,
 		PodIP: m.status.PodIP, StartTime: m.status.StartTime, Fence: m.status.Fence}
 	if s.Exists {
@@ -35,9 +35,9 @@ func (m *Machine) describe(now time.Time, w *Wanted, s *Seen) spec.PodStatus {
 	return st
 }
 
-func (m *Machine) containerStatus(now time.Time, w *Wanted, sc *spec.Container, c *container) spec.ContainerStatus {
+func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container, c *container) spec.ContainerStatus {
 	st := spec.ContainerStatus{Name: sc.Name, Image: sc.Image, Restarts: c.First, Started: c.started(sc), Ready: c.ready(sc)}
-	waiting := c.trouble
+	waiting := c.waiting
 	if c.pull.progress != "" {
 		waiting = spec.Waiting{Reason: cmp.Or(waiting.Reason, "ContainerCreating"), Message: c.pull.progress}
 	}
@@ -63,15 +63,15 @@ func (m *Machine) containerStatus(now time.Time, w *Wanted, sc *spec.Container, 
 		return st
 	}
 	end := terminated(c.Instance)
-	again := c.again(w, sc) && !m.status.Phase.Final()
+	again := c.willStart(w, sc) && !m.status.Phase.Final()
 	delay := c.Backoff.Delay
 	switch {
 	case m.stopped || m.evictedReason != "" || !again && !c.expired():
 		waiting = spec.Waiting{}
 	case m.fenced || c.expired():
 		waiting = waitsForAssignment()
-	case !c.due && c.failed():
-		if c.Backoff.wait(now, c.end(now), c.next()) > 0 {
+	case !c.due && c.needsBackoff():
+		if c.Backoff.wait(now, c.endTime(now), c.nextAttempt()) > 0 {
 			waiting = spec.Waiting{Reason: "CrashLoopBackOff",
 				Message: fmt.Sprintf("back-off %s restarting failed container=%s pod=%s", delay, sc.Name, podText(w.Pod))}
 		}
@@ -98,15 +98,15 @@ func terminated(in *Instance) *spec.Terminated {
 
 // phase is rules 7.7 and 7.8. A pod that is stopped without being deleted keeps its phase: it goes on elsewhere, unless it is spent.
 // A pod whose end is certain keeps its phase until the last sidecar is gone: what is final has no process left.
-func (m *Machine) phase(w *Wanted, s *Seen) spec.Phase {
+func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	if m.status.Phase.Final() {
 		return m.status.Phase
 	}
 	if w.stopping() {
 		switch {
-		case m.stopped && m.evicted != "" && m.spent(w):
+		case m.stopped && m.evicted != "" && m.cannotRerun(w):
 			return spec.PhaseFailed
-		case m.stopped && (w.Pod.Deleting() || m.spent(w)):
+		case m.stopped && (w.Pod.Deleting() || m.cannotRerun(w)):
 			if m.allExitedZero() {
 				return spec.PhaseSucceeded
 			}
@@ -116,7 +116,7 @@ func (m *Machine) phase(w *Wanted, s *Seen) spec.Phase {
 		}
 		return m.status.Phase
 	}
-	over, running := m.over(w), m.pending(StartContainer, "")
+	over, running := m.finished(w), m.pending(StartContainer, "")
 	for _, c := range m.containers {
 		running = running || c.running()
 	}
@@ -159,7 +159,7 @@ func (m *Machine) allExitedZero() bool {
 }
 
 // conditions is rules 7.3 to 7.6.
-func (m *Machine) conditions(now time.Time, w *Wanted, s *Seen, st *spec.PodStatus) {
+func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.PodStatus) {
 	set := func(kind string, status spec.ConditionStatus, reason, message string) {
 		c := spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: wall(now)}
 		if old := m.status.Condition(kind); old != nil && old.Status == status {
@@ -202,14 +202,14 @@ func (m *Machine) conditions(now time.Time, w *Wanted, s *Seen, st *spec.PodStat
 	}
 	switch {
 	case st.Phase.Final():
-		status, reason = spec.ConditionFalse, podOver[st.Phase]
+		status, reason = spec.ConditionFalse, finalReasons[st.Phase]
 	case len(unready) > 0:
 		status, reason = spec.ConditionFalse, "ContainersNotReady"
 		message = fmt.Sprintf("containers with unready status: [%s]", strings.Join(unready, " "))
 	}
 	set(spec.ConditionContainersReady, status, reason, message)
 	if status == spec.ConditionTrue {
-		if blocked := m.gates(w); len(blocked) > 0 {
+		if blocked := m.unmetGates(w); len(blocked) > 0 {
 			status, reason, message = spec.ConditionFalse, "ReadinessGatesNotReady", strings.Join(blocked, ", ")
 		}
 	}
@@ -219,20 +219,20 @@ func (m *Machine) conditions(now time.Time, w *Wanted, s *Seen, st *spec.PodStat
 		if m.resetting {
 			set("AllContainersRestarting", spec.ConditionTrue, "RestartAllContainersStarted", "container exited with restart policy rule")
 		} else {
-			set("AllContainersRestarting", spec.ConditionFalse, podOver[st.Phase], "")
+			set("AllContainersRestarting", spec.ConditionFalse, finalReasons[st.Phase], "")
 		}
 	}
 
 	own := len(st.Conditions)
-	if errored := m.errored(w); errored != "" {
+	if errored := m.probeErrors(w); errored != "" {
 		set(spec.ConditionProbeErrored, spec.ConditionTrue, "ProbeErrored", errored)
 	} else if m.status.Condition(spec.ConditionProbeErrored) != nil {
 		set(spec.ConditionProbeErrored, spec.ConditionFalse, "", "")
 	}
-	if m.heldIsTold() {
-		reason, text := heldText(w)
+	if m.deferralReported() {
+		reason, text := deferralReason(w)
 		set(spec.ConditionRestartHeld, spec.ConditionTrue, reason, text)
-	} else if m.status.Condition(spec.ConditionRestartHeld) != nil && !m.heldBefore(w) {
+	} else if m.status.Condition(spec.ConditionRestartHeld) != nil && !m.livenessUnknown(w) {
 		set(spec.ConditionRestartHeld, spec.ConditionFalse, "", "")
 	}
 	for _, c := range m.status.Conditions { // those of others stay
@@ -243,11 +243,11 @@ func (m *Machine) conditions(now time.Time, w *Wanted, s *Seen, st *spec.PodStat
 	slices.SortFunc(st.Conditions[own:], func(a, b spec.Condition) int { return cmp.Compare(a.Type, b.Type) })
 }
 
-// podOver are the reasons of conditions of a pod that has ended.
-var podOver = map[spec.Phase]string{spec.PhaseSucceeded: "PodCompleted", spec.PhaseFailed: "PodFailed"}
+// finalReasons are the reasons of conditions of a pod that has ended.
+var finalReasons = map[spec.Phase]string{spec.PhaseSucceeded: "PodCompleted", spec.PhaseFailed: "PodFailed"}
 
-// gates is rule 7.4.
-func (m *Machine) gates(w *Wanted) []string {
+// unmetGates is rule 7.4.
+func (m *Machine) unmetGates(w *Desired) []string {
 	var blocked []string
 	for _, gate := range w.Pod.Spec.ReadinessGates {
 		switch c := m.status.Condition(gate); {
@@ -260,8 +260,8 @@ func (m *Machine) gates(w *Wanted) []string {
 	return blocked
 }
 
-// errored says which probes of running containers could not be attempted the last time.
-func (m *Machine) errored(w *Wanted) string {
+// probeErrors says which probes of running containers could not be attempted the last time.
+func (m *Machine) probeErrors(w *Desired) string {
 	var all []string
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		name := sc.Name
@@ -275,5 +275,5 @@ func (m *Machine) errored(w *Wanted) string {
 			}
 		}
 	}
-	return cut(strings.Join(all, "; "))
+	return truncate(strings.Join(all, "; "))
 }

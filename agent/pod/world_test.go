@@ -18,8 +18,8 @@ var epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 type world struct {
 	t    fataler
 	m    *pod.Machine
-	w    pod.Wanted
-	s    pod.Seen
+	w    pod.Desired
+	s    pod.Observed
 	now  time.Time
 	plan pod.Plan
 
@@ -48,7 +48,7 @@ type fataler interface {
 }
 
 func newWorld(t fataler, p *spec.Pod) *world {
-	w := &world{t: t, m: pod.New(p, nil, nil, true), w: pod.Wanted{Pod: p, HostIP: "127.0.0.1"}, now: epoch, term: 143,
+	w := &world{t: t, m: pod.New(p, nil, nil, true), w: pod.Desired{Pod: p, HostIP: "127.0.0.1"}, now: epoch, term: 143,
 		fail: map[pod.ActionKind]pod.Result{}, hold: map[pod.ActionKind]bool{}, ends: map[string]time.Time{}}
 	w.s.Known = true
 	return w
@@ -147,7 +147,7 @@ func (w *world) finish(a pod.Action) {
 		w.s.Exists, w.s.CreatedAt, w.s.Dead, w.s.DeadReason, w.s.IP = true, w.now.Add(time.Duration(w.ids)), false, "", "127.77.1.1"
 	case pod.RemoveSandbox:
 		w.removed++
-		w.s = pod.Seen{Known: true}
+		w.s = pod.Observed{Known: true}
 	case pod.StartContainer:
 		if !w.s.Exists || w.s.Dead {
 			w.t.Fatalf("start of %s without a sandbox", a.Container)
@@ -204,7 +204,7 @@ func (w *world) after(d time.Duration) pod.Plan {
 func (w *world) news(name string, kind spec.ProbeKind, outcome spec.Outcome, verdict spec.Result, output string) {
 	w.t.Helper()
 	in := w.instance(name)
-	w.m.Probe(pod.ProbeNews{Container: name, Kind: kind, Instance: in.ID, Outcome: outcome, Verdict: verdict, Output: output})
+	w.m.Probe(pod.ProbeReport{Container: name, Kind: kind, Instance: in.ID, Outcome: outcome, Verdict: verdict, Output: output})
 }
 
 func (w *world) verdict(name string, kind spec.ProbeKind, verdict spec.Result) {
@@ -230,11 +230,11 @@ func (w *world) status(name string) spec.ContainerStatus {
 // restart is a restart of the agent: all that is kept is the memory, as JSON.
 func (w *world) restart() {
 	w.t.Helper()
-	data, err := json.Marshal(w.m.Memory())
+	data, err := json.Marshal(w.m.Checkpoint())
 	if err != nil {
 		w.t.Fatalf("memory: %v", err)
 	}
-	var mem pod.Memory
+	var mem pod.Checkpoint
 	if err := json.Unmarshal(data, &mem); err != nil {
 		w.t.Fatalf("memory: %v", err)
 	}

@@ -49,7 +49,7 @@ type bench struct {
 	adopted []string
 	ips     map[string]string
 	// spent is what each probe has spent.
-	spent map[spec.ProbeID]machine.Spent
+	spent map[spec.ProbeID]machine.ProbeUsage
 	// published has what pods publish; nil for a node without a pod network.
 	published map[string][]spec.Port
 	// notify answers the GETs of hooks.
@@ -109,7 +109,7 @@ func (b *bench) spend(id spec.ProbeID, cpu time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.spent[id]
-	b.spent[id] = machine.Spent{CPU: s.CPU + cpu, Attempts: s.Attempts + 1}
+	b.spent[id] = machine.ProbeUsage{CPU: s.CPU + cpu, Attempts: s.Attempts + 1}
 }
 
 func (b *bench) hasEvent(part string) bool {
@@ -216,7 +216,7 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 
 func newBench(t *testing.T) *bench {
 	b := &bench{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
-		ips: map[string]string{}, spent: map[spec.ProbeID]machine.Spent{}, log: &lockedBuffer{}}
+		ips: map[string]string{}, spent: map[spec.ProbeID]machine.ProbeUsage{}, log: &lockedBuffer{}}
 	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"}
 	return b
 }

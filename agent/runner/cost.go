@@ -15,13 +15,13 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) {
 		if limit <= 0 {
 			continue
 		}
-		spent, instance := map[spec.ProbeKind]pod.Spent{}, ""
+		spent, instance := map[spec.ProbeKind]pod.ProbeUsage{}, ""
 		for _, kind := range spec.ProbeKinds {
 			id := spec.ProbeID{PodUID: pe.ref.UID, Container: c.Name, Kind: kind}
 			if row, ok := pe.rows[id]; ok && row.row.Running {
 				instance = row.row.Instance
 				cpu, attempts := r.deps.ProbeUsage(id)
-				spent[kind] = pod.Spent{CPU: cpu, Attempts: attempts}
+				spent[kind] = pod.ProbeUsage{CPU: cpu, Attempts: attempts}
 			}
 		}
 		if instance == "" {
@@ -33,7 +33,7 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) {
 			cost = &pod.ProbeCost{}
 			pe.costs[c.Name] = cost
 		}
-		if e, expensive := cost.Weigh(now, instance, spent, limit, r.cfg.ProbeCPUWarning); expensive {
+		if e, expensive := cost.Check(now, instance, spent, limit, r.cfg.ProbeCPUWarning); expensive {
 			e.Container = c.Name
 			r.recordEvent(pe, e)
 		}

@@ -17,7 +17,7 @@ import (
 )
 
 // runAction carries out one action and tells the machine how it ended. What it has to do of a hook lasts no longer than hook.
-func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Wanted, a pod.Action) {
+func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a pod.Action) {
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
 	if a.Why != "" {
@@ -71,7 +71,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Wanted, a p
 	case a.Kind == pod.EnsureSandbox:
 		pe.seen = r.observed(pe, &sandbox)
 	case a.Kind == pod.RemoveSandbox:
-		pe.seen = pod.Seen{Known: true}
+		pe.seen = pod.Observed{Known: true}
 	case a.Kind == pod.StartContainer:
 		res.Instance = instance(&started)
 		pe.seen.Instances = slices.DeleteFunc(slices.Clone(pe.seen.Instances), func(i pod.Instance) bool { return i.Name == a.Container })
@@ -114,7 +114,7 @@ func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
 	return err
 }
 
-func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Wanted) (container.Pod, error) {
+func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired) (container.Pod, error) {
 	s := &w.Pod.Spec
 	if err := r.refusePrivileges(w.Pod); err != nil {
 		return container.Pod{}, misconfigured{err}
@@ -237,7 +237,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 }
 
 // start starts an instance. hint is its pod.Result.FailureHint.
-func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Wanted, a pod.Action) (c container.Container, hint string, err error) {
+func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]
 	r.mu.Unlock()

@@ -22,15 +22,15 @@ const (
 )
 
 // addDetailsLocked answers what a machine has asked about instances, and has the answers kept on disk.
-func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.Asked) {
+func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {
 		case a.Probe == 0 && r.deps.Memory != nil:
 			memory, at := r.deps.Memory(pe.ref.UID, a.Container)
-			pe.machine.Keep(a, nil, memory, at)
+			pe.machine.AddDetails(a, nil, memory, at)
 		case a.Probe != 0 && r.deps.Attempts != nil:
 			all := r.deps.Attempts(spec.ProbeID{PodUID: pe.ref.UID, Container: a.Container, Kind: a.Probe}, keptAttempts)
-			pe.machine.Keep(a, slices.DeleteFunc(all, func(at spec.Attempt) bool { return at.Instance != a.Instance }), 0, time.Time{})
+			pe.machine.AddDetails(a, slices.DeleteFunc(all, func(at spec.Attempt) bool { return at.Instance != a.Instance }), 0, time.Time{})
 		}
 	}
 	if len(requests) > 0 {
@@ -47,7 +47,7 @@ func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec
 	if err == nil && pe.machine != nil {
 		now := time.Now()
 		for _, sc := range pe.pod.Spec.AllContainers() {
-			if e := pe.machine.Evidence(now, sc.Name); e != nil && (name == "" || name == sc.Name) {
+			if e := pe.machine.History(now, sc.Name); e != nil && (name == "" || name == sc.Name) {
 				all = append(all, *e)
 			}
 		}

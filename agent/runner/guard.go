@@ -29,8 +29,8 @@ type limiterRecord struct {
 	ReleaseAfter time.Duration
 }
 
-func (g *limiterState) wanted() pod.Guard {
-	return pod.Guard{On: g.on, Allowed: g.on && (g.Allowed || !g.releasedAt.IsZero()), Holding: g.Limiting}
+func (g *limiterState) wanted() pod.Limiter {
+	return pod.Limiter{On: g.on, Allowed: g.on && (g.Allowed || !g.releasedAt.IsZero()), Limiting: g.Limiting}
 }
 
 func (g *limiterState) record() *limiterRecord {
@@ -105,8 +105,8 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 		if pe.machine == nil || !pe.limiter.on || pe.pod.Owner == nil || !pe.limiter.releasedAt.IsZero() {
 			continue
 		}
-		since, first := pe.machine.Restarts().Held, longest[pe.pod.Owner.UID]
-		if !since.IsZero() && (first == nil || since.Before(first.machine.Restarts().Held)) {
+		since, first := pe.machine.Restarts().DeferredSince, longest[pe.pod.Owner.UID]
+		if !since.IsZero() && (first == nil || since.Before(first.machine.Restarts().DeferredSince)) {
 			longest[pe.pod.Owner.UID] = pe
 		}
 	}
@@ -117,7 +117,7 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 	}
 	for owner, pe := range longest {
 		from := r.disconnectedAt
-		for _, at := range []time.Time{pe.machine.Restarts().Held, r.releasedAt[owner]} {
+		for _, at := range []time.Time{pe.machine.Restarts().DeferredSince, r.releasedAt[owner]} {
 			if at.After(from) {
 				from = at
 			}
@@ -152,7 +152,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
-		UID: pe.ref.UID, Epoch: pe.ref.Epoch, Version: pe.limiter.Version, Allowed: pe.limiter.Allowed, Deferred: !s.Held.IsZero(),
+		UID: pe.ref.UID, Epoch: pe.ref.Epoch, Version: pe.limiter.Version, Allowed: pe.limiter.Allowed, Deferred: !s.DeferredSince.IsZero(),
 		Restarted: !s.Last.IsZero(), Live: s.Live && !s.Last.IsZero(),
 	}
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)

@@ -13,7 +13,7 @@ import (
 
 // startHookActionLocked sets going an action that may have a hook in it. A stop ends whatever hook of the instance is under way: a
 // postStart one, or the preStop one of a stop that had more time.
-func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Wanted, a pod.Action) {
+func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if end := pe.hooks[a.ID]; end != nil {
 		end()
 	}
@@ -28,7 +28,7 @@ func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Wanted, a pod.Action)
 }
 
 // cancelStaleHooks ends the hooks of instances that run no more.
-func cancelStaleHooks(pe *podEntry, seen *pod.Seen) {
+func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 	if !seen.Known || len(pe.hooks) == 0 {
 		return
 	}
@@ -45,7 +45,7 @@ func cancelStaleHooks(pe *podEntry, seen *pod.Seen) {
 }
 
 // postStartDoneLocked tells the machine how a postStart hook ended.
-func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Wanted, a pod.Action, err error) {
+func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Desired, a pod.Action, err error) {
 	res := pod.Result{}
 	if err != nil {
 		res.Failure, res.Text = pod.Other, err.Error()

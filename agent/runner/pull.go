@@ -40,7 +40,7 @@ type puller struct {
 }
 
 // pullLocked starts a PullImage action. It has no time limit and takes no start slot.
-func (r *Runner) pullLocked(pe *podEntry, w pod.Wanted, a pod.Action) {
+func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if cancel := pe.pulls[a.Container]; cancel != nil {
 		cancel() // the previous attempt still polls
 	}

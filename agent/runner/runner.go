@@ -68,7 +68,7 @@ type podEntry struct {
 	// spared means that it is not assigned either, and runs on until a set that does not spare it.
 	spared bool
 
-	seen pod.Seen
+	seen pod.Observed
 	// minListing is the first listing that is new enough to be believed; stale means that it has not come yet.
 	minListing uint64
 	stale      bool
@@ -190,7 +190,7 @@ func (r *Runner) syncDue() (next time.Time) {
 		due := !pe.recheck.IsZero() && !now.Before(pe.recheck)
 		if pe.machine != nil {
 			for _, rep := range byUID[pe.ref.UID] {
-				due = pe.machine.Probe(pod.ProbeNews{Container: rep.ID.Container, Kind: rep.ID.Kind, Instance: string(rep.Instance),
+				due = pe.machine.Probe(pod.ProbeReport{Container: rep.ID.Container, Kind: rep.ID.Kind, Instance: string(rep.Instance),
 					Outcome: rep.Outcome, Output: rep.Output, Verdict: rep.Verdict}) || due
 			}
 		}
@@ -315,11 +315,11 @@ func (r *Runner) SetHostIP(ip string) {
 func (r *Runner) hostIP() string { return *r.host.Load() }
 
 // observed puts the runtime's words into the machine's. nil means that there is no such pod.
-func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Seen {
+func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 	if p == nil {
-		return pod.Seen{Known: true}
+		return pod.Observed{Known: true}
 	}
-	s := pod.Seen{Known: true, Exists: true, CreatedAt: p.CreatedAt, Dead: p.Dead, DeadReason: p.DeadReason, Fence: p.Fence, IP: p.IP}
+	s := pod.Observed{Known: true, Exists: true, CreatedAt: p.CreatedAt, Dead: p.Dead, DeadReason: p.DeadReason, Fence: p.Fence, IP: p.IP}
 	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the runtime knows what it was when the pod was made
 		s.IP = r.hostIP()
 	}
@@ -334,7 +334,7 @@ func instance(c *container.Container) pod.Instance {
 		FinishedAt: c.FinishedAt, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason, Message: c.Message}
 }
 
-func sameObserved(a, b *pod.Seen) bool {
+func sameObserved(a, b *pod.Observed) bool {
 	return a.Known == b.Known && a.Exists == b.Exists && a.CreatedAt.Equal(b.CreatedAt) && a.Dead == b.Dead &&
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
@@ -354,8 +354,8 @@ func (r *Runner) blocked(pe *podEntry) bool {
 	return false
 }
 
-func (pe *podEntry) wanted(r *Runner) pod.Wanted {
-	return pod.Wanted{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Guard: pe.limiter.wanted(),
+func (pe *podEntry) wanted(r *Runner) pod.Desired {
+	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.wanted(),
 		RunImages: r.runsImages(), Failover: pe.failover}
 }
 
@@ -382,7 +382,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		r.deps.Log.Warn("pod stopped by its lease", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		poke(r.reopen)
 	}
-	r.addDetailsLocked(pe, plan.Asked)
+	r.addDetailsLocked(pe, plan.DetailRequests)
 	if plan.StatusChanged || fenced || plan.Stopped != pe.stopped {
 		pe.status, pe.stopped = plan.Status, plan.Stopped
 		r.saveLocked(pe)
@@ -460,7 +460,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: probe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started, Adopted: row.Adopted,
-			Guarded: row.Guarded, Held: row.Held})
+			Guarded: row.ReportFirst, Held: row.Deferred})
 	}
 	for id := range gone {
 		delete(pe.rows, id)
@@ -610,7 +610,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
 	pe.limiter.enable(a.LimitRestarts)
 	if !pe.fenced || r.session > pe.fencedIn {
-		pe.machine.AssignedAnew()
+		pe.machine.Reassigned()
 		pe.fenced = false
 	}
 	if pe.stopped {

@@ -38,7 +38,7 @@ type record struct {
 	Failover      bool           `json:",omitempty"`
 	ServiceLinks  []string       `json:",omitempty"`
 	Limiter       *limiterRecord `json:"Guard,omitempty"`
-	Checkpoint    pod.Memory     `json:"Memory"`
+	Checkpoint    pod.Checkpoint `json:"Memory"`
 }
 
 // validUID is what a uid must look like to name a file.
@@ -210,7 +210,7 @@ func (r *Runner) erase(ref container.PodRef) bool {
 func (pe *podEntry) record() record {
 	return record{Version: stateVersion, Ref: pe.ref, Pod: pe.pod, Class: pe.class, Stop: pe.stop, Removed: pe.removed,
 		StopReason: pe.stopReason, Restarts: pe.restarts, Failover: pe.failover, ServiceLinks: pe.links,
-		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Memory()}
+		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
 }
 
 // writeDoneLocked takes in how a write ended. What must be durable before it is said is said from here.

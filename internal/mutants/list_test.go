@@ -41,7 +41,7 @@ var mutants = []mutant{
 	{"4.3", healthGo, `if r == spec.ResultUnknown || t.held {`, `if t.held {`},
 	// Steps.
 	{"5.1.3", proberGo, "if w.running {\n\t\tw.again = true", "if false {\n\t\tw.again = true"},
-	{"5.1.4", machineGo, ` || (!c.running() && !c.again(w, sc)) {`, ` {`},
+	{"5.1.4", machineGo, ` || (!c.running() && !c.willStart(w, sc)) {`, ` {`},
 	{"5.1.5", proberGo, `if r := recover(); r != nil {`, `if r := any(nil); r != nil {`},
 	{"5.2.4", healthGo, `t.last, t.run, t.held, t.hasValue = spec.ResultUnknown, 0, false, false`, `t.last, t.run, t.hasValue = spec.ResultUnknown, 0, false`},
 	{"5.2.5", healthGo, `if t.held || !t.facts.Running`, `if !t.facts.Running`},
@@ -57,14 +57,14 @@ var mutants = []mutant{
 	{"5.5.1", machineGo, `if kind != spec.Readiness || !row.Started || c.ready(sc) {`, `if kind != spec.Readiness || !row.Started {`},
 	{"5.6.1", proberGo, "if changed {\n\t\tlast := a", "if true {\n\t\tlast := a"},
 	// Standing.
-	{"7.1.1", machineGo, `case c.kept.ID == c.Instance.ID && c.kept.Started:`, `case c.kept.Started:`},
+	{"7.1.1", machineGo, `case c.restored.ID == c.Instance.ID && c.restored.Started:`, `case c.restored.Started:`},
 	{"7.2", machineGo, "case !c.running() || !c.started(sc):\n\t\treturn false\n\tcase sc.Readiness", "case !c.running():\n\t\treturn false\n\tcase sc.Readiness"},
 	{"7.4", statusGo, `case c.Status != spec.ConditionTrue:`, `case false:`},
 	{"7.6", statusGo, `old != nil && old.Status == status {`, `old != nil && false {`},
 	{"7.7", statusGo, "c.Instance == nil {\n\t\t\treturn spec.PhasePending", "c.Instance == nil {\n\t\t\treturn spec.PhaseRunning"},
 	{"7.8", statusGo, "if m.status.Phase.Final() {\n\t\treturn m.status.Phase", "if false {\n\t\treturn m.status.Phase"},
 	// Consequences.
-	{"8.1", machineGo, `c.Owed = c.Instance.ID
+	{"8.1", machineGo, `c.MustRestart = c.Instance.ID
 		}
 		m.stop(now, w, k.sc`, `}
 		m.stop(now, w, k.sc`},
@@ -74,21 +74,21 @@ var mutants = []mutant{
 	{"8.3.1", machineGo, `grace(w, k.sc, 0), "Stopping container "+k.sc.Name`, `grace(w, k.sc, k.kind), "Stopping container "+k.sc.Name`},
 	{"8.4", restartGo, `return exitCode != 0`, `return true`},
 	{"8.4", restartGo, `if slices.Contains(r.ExitCodes, exitCode) == r.In {`, `if slices.Contains(r.ExitCodes, exitCode) {`},
-	{"8.4", initGo, `c.in(s) && !c.reset()
-}`, `c.in(s)
+	{"8.4", initGo, `c.inSandbox(s) && !c.reset()
+}`, `c.inSandbox(s)
 }`},
 	{"8.5", restartGo, `b.Delay = min(2*b.Delay, BackoffMax)`, `b.Delay = 2 * b.Delay`},
 	{"8.5", restartGo, `case b.Delay == 0 || ended.Sub(b.Stamp) > BackoffReset:`, `case b.Delay == 0:`},
 	// Init containers and sidecars.
-	{"9.1", initGo, `if !begun && !c.started(sc) {`, `if false {`},
-	{"9.3", machineGo, `if m.over(w) {`, `if false {`},
-	{"9.4", initGo, `c.Instance.ExitCode != 0 && !c.again(w, sc) {`, `false {`},
+	{"9.1", initGo, `if !initialized && !c.started(sc) {`, `if false {`},
+	{"9.3", machineGo, `if m.finished(w) {`, `if false {`},
+	{"9.4", initGo, `c.Instance.ExitCode != 0 && !c.willStart(w, sc) {`, `false {`},
 	// Deletion.
 	{"10.1", machineGo, `(w.stopping() && kind != spec.Readiness)`, `(w.stopping() && kind == spec.Startup)`},
 	{"10.4", initGo, `slices.Backward(w.Pod.Spec.AllContainers())`, `slices.All(w.Pod.Spec.AllContainers())`},
 	// The agent's restart.
 	{"11.2", healthGo, `if f.Instance != "" && !f.Adopted {`, `if f.Instance != "" {`},
-	{"11.3", machineGo, `return c.kept.ID == c.Instance.ID && c.kept.Ready`, `return false`},
+	{"11.3", machineGo, `return c.restored.ID == c.Instance.ID && c.restored.Ready`, `return false`},
 	// Events and metrics.
 	{"12", machineGo, `why += ", will be restarted"`, `why += ", to be restarted"`},
 	{"12.2", "internal/event/event.go", `SimilarMax    = 10`, `SimilarMax    = 11`},
