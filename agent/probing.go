@@ -39,7 +39,7 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 		attempts.Add(id, a)
 		next(id, a)
 	}
-	cfg.Forgotten = func(pod spec.ObjectName, id spec.ProbeID) {
+	cfg.Removed = func(pod spec.ObjectName, id spec.ProbeID) {
 		attempts.Forget(id)
 		metrics.Forget(pod, id)
 	}
@@ -51,7 +51,7 @@ func (a *Agent) buildProber(context.Context) (err error) {
 	a.attempter, a.reports, a.results = probe.New(a.runtime), runner.NewReports(), session.NewResults()
 	a.probing, err = NewProbing(prober.Config{
 		Attempt: a.attempter.Attempt, Begin: a.attempter.Begin, Report: a.reports.Add,
-		Result: a.results.AddAttempt, Believe: a.results.SetState, Overload: a.reportOverload, Log: a.log,
+		Result: a.results.AddAttempt, StateChanged: a.results.SetState, Overload: a.reportOverload, Log: a.log,
 	}, a.metrics, a.historyFile(a.path("state/probes")))
 	return err
 }

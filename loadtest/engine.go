@@ -210,7 +210,7 @@ func (e *engine) run(ctx context.Context) error {
 	defer func() { _ = metrics.Shutdown(context.WithoutCancel(ctx)) }()
 	rec := newRecorder(j.Targets, j.Period)
 	probing, err := agent.NewProbing(prober.Config{
-		Attempt: e.attempt, Begin: e.begin, Report: func(prober.Report) {}, Believe: func(spec.ProbeState) {}, Log: log,
+		Attempt: e.attempt, Begin: e.begin, Report: func(prober.Report) {}, StateChanged: func(spec.ProbeState) {}, Log: log,
 		Result: func(id spec.ProbeID, a spec.Attempt) { rec.observe(id, &a) },
 	}, metrics, nil)
 	if err != nil {

@@ -130,7 +130,7 @@ func (r *Result) fill(t *Test, runs []run, series [][]Sample, interrupted bool) 
 	r.Latency = medians(runs, func(r *run) quantiles { return r.Latency })
 	r.Duration = median(runs, func(r *run) float64 { return r.Seconds })
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
-	r.EnginePeriod, r.InFlight = max(cfg.Period, leastPeriod).Seconds(), prober.InFlight
+	r.EnginePeriod, r.InFlight = max(cfg.Period, leastPeriod).Seconds(), prober.MaxInFlight
 	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r run) bool {
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // else few were due
 	}))

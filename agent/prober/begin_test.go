@@ -61,7 +61,7 @@ func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{}
 		p := New(Config{
-			Attempt: b.attempt, Begin: b.begin, Report: func(Report) {}, Believe: func(spec.ProbeState) {}, Forgotten: func(spec.ObjectName, spec.ProbeID) {},
+			Attempt: b.attempt, Begin: b.begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Result:  func(id spec.ProbeID, a spec.Attempt) { attempts[id.PodUID] = append(attempts[id.PodUID], a) },
 			Metrics: r, Log: slog.New(slog.DiscardHandler),
 		})
@@ -117,7 +117,7 @@ func TestAQuestionIsAnotherWhereItsRowHasChanged(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{
-			Begin: begin, Report: func(Report) {}, Believe: func(spec.ProbeState) {}, Forgotten: func(spec.ObjectName, spec.ProbeID) {}, Result: func(spec.ProbeID, spec.Attempt) {},
+			Begin: begin, Report: func(Report) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {}, Result: func(spec.ProbeID, spec.Attempt) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(t.Context())

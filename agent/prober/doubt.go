@@ -11,35 +11,35 @@ const (
 	// watchAfter is how long an attempt is under way before the monitor watches it, or a quarter of its time-out where that is less: most
 	// are over by then, and wake nobody.
 	watchAfter = 30 * time.Millisecond
-	// beat is how often the monitor looks at the clock while it watches.
-	beat = 20 * time.Millisecond
-	// late is how late a beat has to be to count, and leastLate how much of it, in all, an attempt's time-out is doubted for, or a
+	// tickInterval is how often the monitor looks at the clock while it watches.
+	tickInterval = 20 * time.Millisecond
+	// minDelay is how late a beat has to be to count, and minStall how much of it, in all, an attempt's time-out is doubted for, or a
 	// twentieth of the time-out where that is more.
-	late, leastLate = 5 * time.Millisecond, 20 * time.Millisecond
-	// retryDoubted is the longest pause before a probe is asked again whose attempt was doubted.
-	retryDoubted = time.Second
+	minDelay, minStall = 5 * time.Millisecond, 20 * time.Millisecond
+	// inconclusiveRetry is the longest pause before a probe is asked again whose attempt was doubted.
+	inconclusiveRetry = time.Second
 )
 
-// monitor measures how late this process is, while somebody watches. Its zero value is ready.
-type monitor struct {
+// stallMonitor measures how late this process is, while somebody watches. Its zero value is ready.
+type stallMonitor struct {
 	mu       sync.Mutex
 	watching int
-	beating  bool
-	lastBeat time.Time
+	ticking  bool
+	lastTick time.Time
 	// sum is all lateness so far.
 	sum time.Duration
 }
 
 // watch is one attempt under way. It can be used again once it is over.
 type watch struct {
-	m     *monitor
+	m     *stallMonitor
 	timer *time.Timer
 
 	// Under m.mu. The monitor watches it after that long.
 	begun  time.Time
 	after  time.Duration
 	joined bool
-	over   bool
+	done   bool
 	// before is the monitor's sum at the start, own what the watch was late itself.
 	before, own time.Duration
 }
@@ -48,7 +48,7 @@ type watch struct {
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
-	w.begun, w.after, w.joined, w.over, w.before, w.own = time.Now(), after, false, false, 0, 0
+	w.begun, w.after, w.joined, w.done, w.before, w.own = time.Now(), after, false, false, 0, 0
 	w.m.mu.Unlock()
 	if w.timer == nil {
 		w.timer = time.AfterFunc(after, w.join)
@@ -61,41 +61,41 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w.over || w.joined { // a timer that fires as it is stopped may find the next attempt under way: that joins early
+	if w.done || w.joined { // a timer that fires as it is stopped may find the next attempt under way: that joins early
 		return
 	}
 	now := time.Now()
-	if own := now.Sub(w.begun) - w.after; own > late {
+	if own := now.Sub(w.begun) - w.after; own > minDelay {
 		w.own = own
 	}
 	w.joined, w.before = true, m.sum+m.overdueLocked(now)
 	m.watching++
-	if !m.beating {
-		m.beating, m.lastBeat = true, now
-		time.AfterFunc(beat, m.tick)
+	if !m.ticking {
+		m.ticking, m.lastTick = true, now
+		time.AfterFunc(tickInterval, m.tick)
 	}
 }
 
 // tick is one beat; the last one is that after the last watch.
-func (m *monitor) tick() {
+func (m *stallMonitor) tick() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
 	m.sum += m.overdueLocked(now)
-	m.lastBeat = now
+	m.lastTick = now
 	if m.watching == 0 {
-		m.beating = false
+		m.ticking = false
 		return
 	}
-	time.AfterFunc(beat, m.tick)
+	time.AfterFunc(tickInterval, m.tick)
 }
 
 // overdueLocked is how late the next beat is already.
-func (m *monitor) overdueLocked(now time.Time) time.Duration {
-	if !m.beating {
+func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
+	if !m.ticking {
 		return 0
 	}
-	if d := now.Sub(m.lastBeat) - beat; d > late {
+	if d := now.Sub(m.lastTick) - tickInterval; d > minDelay {
 		return d
 	}
 	return 0
@@ -107,11 +107,11 @@ func (w *watch) end() time.Duration {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	w.over = true
+	w.done = true
 	now := time.Now()
 	if !w.joined {
 		// The join itself is what was late.
-		if own := now.Sub(w.begun) - w.after; own > late {
+		if own := now.Sub(w.begun) - w.after; own > minDelay {
 			return own
 		}
 		return 0
@@ -120,18 +120,20 @@ func (w *watch) end() time.Duration {
 	return w.own + max(0, m.sum+m.overdueLocked(now)-w.before)
 }
 
-// doubtful tells whether a time-out after so much lateness is to be doubted.
-func doubtful(lateness, timeout time.Duration) bool { return lateness >= max(leastLate, timeout/20) }
+// significantStall tells whether a time-out after so much lateness is to be doubted.
+func significantStall(lateness, timeout time.Duration) bool {
+	return lateness >= max(minStall, timeout/20)
+}
 
-// doubts tells whether a failure of a row is doubted: it timed out while this process was late, and has not been doubted for as
+// inconclusive tells whether a failure of a row is doubted: it timed out while this process was late, and has not been doubted for as
 // long as it takes the threshold to be met. So a container that does not answer is found within twice the time.
-func (w *row) doubts(took, lateness time.Duration, now moment) bool {
-	asked := w.question.Probe
-	if took < asked.Timeout || !doubtful(lateness, asked.Timeout) {
+func (w *row) inconclusive(took, lateness time.Duration, now moment) bool {
+	asked := w.request.Probe
+	if took < asked.Timeout || !significantStall(lateness, asked.Timeout) {
 		return false
 	}
-	if w.doubted == 0 {
-		w.doubted = now
+	if w.inconclusiveSince == 0 {
+		w.inconclusiveSince = now
 	}
-	return now.sub(w.doubted) < time.Duration(max(asked.FailureThreshold, 1))*asked.Period
+	return now.sub(w.inconclusiveSince) < time.Duration(max(asked.FailureThreshold, 1))*asked.Period
 }

@@ -20,7 +20,7 @@ func doubting(t *testing.T, d time.Duration, row Row, attempt func(context.Conte
 		p := New(Config{
 			Attempt: attempt, Late: late,
 			Report: func(rep Report) { reports, at = append(reports, rep), append(at, time.Since(began)) },
-			Result: func(spec.ProbeID, spec.Attempt) {}, Believe: func(spec.ProbeState) {}, Forgotten: func(spec.ObjectName, spec.ProbeID) {},
+			Result: func(spec.ProbeID, spec.Attempt) {}, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		row.StartedAt = time.Now()
@@ -108,10 +108,10 @@ func TestOnlyATimeOutIsDoubtedAndOnlyWhileTheAgentIsLate(t *testing.T) {
 func TestAStallIsSeenWhateverTheTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, timeout := range []time.Duration{10 * time.Millisecond, 20 * time.Millisecond, 100 * time.Millisecond} {
-			w := watch{m: &monitor{}}
+			w := watch{m: &stallMonitor{}}
 			w.begin(timeout)
 			w.begun = w.begun.Add(-timeout - 25*time.Millisecond) // as if nothing of this process had run since
-			if late := w.end(); !doubtful(late, timeout) {
+			if late := w.end(); !significantStall(late, timeout) {
 				t.Errorf("a time-out after %v is not doubted, the process was %v late", timeout, late)
 			}
 		}
@@ -120,7 +120,7 @@ func TestAStallIsSeenWhateverTheTimeOut(t *testing.T) {
 
 func TestTheMonitorMeasuresNothingWhereNothingIsLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var m monitor
+		var m stallMonitor
 		for _, d := range []time.Duration{0, watchAfter, time.Second} {
 			w := watch{m: &m}
 			w.begin(time.Second)
@@ -129,10 +129,10 @@ func TestTheMonitorMeasuresNothingWhereNothingIsLate(t *testing.T) {
 				t.Errorf("over %v it was %v late", d, late)
 			}
 		}
-		time.Sleep(10 * beat)
+		time.Sleep(10 * tickInterval)
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if m.beating {
+		if m.ticking {
 			t.Error("it goes on without an attempt")
 		}
 	})

@@ -33,7 +33,7 @@ func TestAnOutputIsTextHoweverItIsCut(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		in := string(rapid.SliceOfN(rapid.Byte(), 0, 2*maxOutput).Draw(t, "output"))
-		switch got := text(in); {
+		switch got := sanitizeOutput(in); {
 		case !utf8.ValidString(got) || len(got) > maxOutput:
 			t.Errorf("%q", got)
 		case utf8.ValidString(in) && !strings.HasPrefix(in, got):

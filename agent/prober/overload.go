@@ -10,24 +10,24 @@ import (
 // which they were due, and a time that passes meanwhile counts as one with the next: so all probes are asked more seldom, and
 // none is taken for failed that was not asked.
 const (
-	// lateShare is which part of its period after its time an attempt is late, and lateLeast what is late at least.
-	lateShare, lateLeast = 10, 500 * time.Millisecond
-	// judgeEvery is how long attempts are counted before it is judged anew whether there are too many late ones: a hundredth, and
-	// at least fewLate. It is over once a whole time had none.
-	judgeEvery = 10 * time.Second
-	fewLate    = 3
+	// lateDivisor is which part of its period after its time an attempt is late, and minLate what is late at least.
+	lateDivisor, minLate = 10, 500 * time.Millisecond
+	// overloadWindow is how long attempts are counted before it is judged anew whether there are too many late ones: a hundredth, and
+	// at least minLateAttempts. It is over once a whole time had none.
+	overloadWindow  = 10 * time.Second
+	minLateAttempts = 3
 )
 
 // overload counts late attempts. Its zero value is ready; all times are those of now.
 type overload struct {
 	since time.Time
-	// begun and late are those since then, and most the most lag.
-	begun, late int64
-	most        time.Duration
-	// over: it has too many.
-	over bool
-	// told are those since the last reading of Lateness.
-	told spec.ProbeLateness
+	// started and late are those since then, and most the most lag.
+	started, late int64
+	maxLag        time.Duration
+	// active: it has too many.
+	active bool
+	// unread are those since the last reading of Lateness.
+	unread spec.ProbeLateness
 }
 
 // begin counts an attempt that begins with a lag, and says what is to be told where that has changed.
@@ -36,40 +36,40 @@ func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLa
 	if o.since.IsZero() {
 		o.since = now
 	}
-	if now.Sub(o.since) < judgeEvery {
+	if now.Sub(o.since) < overloadWindow {
 		return spec.ProbeLateness{}, false
 	}
-	said := spec.ProbeLateness{Started: o.begun, Late: o.late, Max: o.most}
-	was := o.over
+	stats := spec.ProbeLateness{Started: o.started, Late: o.late, Max: o.maxLag}
+	was := o.active
 	switch {
-	case o.late >= fewLate && o.late*100 >= o.begun:
-		o.over = true
+	case o.late >= minLateAttempts && o.late*100 >= o.started:
+		o.active = true
 	case o.late == 0:
-		o.over = false
+		o.active = false
 	}
-	o.since, o.begun, o.late, o.most = now, 0, 0, 0
-	said.Overloaded = o.over
-	return said, o.over != was
+	o.since, o.started, o.late, o.maxLag = now, 0, 0, 0
+	stats.Overloaded = o.active
+	return stats, o.active != was
 }
 
 // Late tells whether an attempt of a probe with that period which begins so long after its time is late.
-func Late(lag, period time.Duration) bool { return lag > max(period/lateShare, lateLeast) }
+func Late(lag, period time.Duration) bool { return lag > max(period/lateDivisor, minLate) }
 
 func (o *overload) count(lag, period time.Duration) {
 	lag = max(lag, 0)
-	o.begun++
-	o.told.Started++
+	o.started++
+	o.unread.Started++
 	if Late(lag, period) {
 		o.late++
-		o.told.Late++
+		o.unread.Late++
 	}
-	o.most, o.told.Max = max(o.most, lag), max(o.told.Max, lag)
+	o.maxLag, o.unread.Max = max(o.maxLag, lag), max(o.unread.Max, lag)
 }
 
 // read is what was counted since the last time.
 func (o *overload) read() spec.ProbeLateness {
-	told := o.told
-	told.Overloaded = o.over
-	o.told = spec.ProbeLateness{}
-	return told
+	unread := o.unread
+	unread.Overloaded = o.active
+	o.unread = spec.ProbeLateness{}
+	return unread
 }

@@ -18,25 +18,25 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 	var o overload
 	now := time.Unix(1000, 0)
 	// second has a hundred attempts begin, so many of them late, and says what was told.
-	second := func(late int, lag, period time.Duration) (told []spec.ProbeLateness) {
+	second := func(late int, lag, period time.Duration) (unread []spec.ProbeLateness) {
 		for i := range 100 {
 			is := time.Duration(0)
 			if i < late {
 				is = lag
 			}
-			if said, changed := o.begin(now, is, period); changed {
-				told = append(told, said)
+			if stats, changed := o.begin(now, is, period); changed {
+				unread = append(unread, stats)
 			}
 			now = now.Add(10 * time.Millisecond)
 		}
-		return told
+		return unread
 	}
-	var told []spec.ProbeLateness
+	var unread []spec.ProbeLateness
 	for _, late := range slices.Concat(slices.Repeat([]int{0}, 20), slices.Repeat([]int{2}, 30), slices.Repeat([]int{0}, 30)) {
-		told = append(told, second(late, 1001*time.Millisecond, 10*time.Second)...)
+		unread = append(unread, second(late, 1001*time.Millisecond, 10*time.Second)...)
 	}
-	if len(told) != 2 || !told[0].Overloaded || told[0].Late < 3 || told[0].Started < 900 || told[0].Max != 1001*time.Millisecond || told[1].Overloaded {
-		t.Errorf("told %+v", told)
+	if len(unread) != 2 || !unread[0].Overloaded || unread[0].Late < 3 || unread[0].Started < 900 || unread[0].Max != 1001*time.Millisecond || unread[1].Overloaded {
+		t.Errorf("told %+v", unread)
 	}
 	for name, c := range map[string]struct {
 		late        int
@@ -48,8 +48,8 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 	} {
 		o = overload{}
 		for range 40 {
-			if told := second(c.late, c.lag, c.period); len(told) != 0 {
-				t.Errorf("%s: told %+v", name, told)
+			if unread := second(c.late, c.lag, c.period); len(unread) != 0 {
+				t.Errorf("%s: told %+v", name, unread)
 			}
 		}
 	}
@@ -60,10 +60,10 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 
 // TestAnOverloadedProberAsksAllEvenlyAndFailsNone has 1,024 probes of a second whose attempts take 400 ms: 640 a second fit.
 func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
-	const rows = 4 * InFlight
+	const rows = 4 * MaxInFlight
 	var mu sync.Mutex
 	asked, failed := map[string]int{}, 0
-	var told []spec.ProbeLateness
+	var unread []spec.ProbeLateness
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{
 			Attempt: func(ctx context.Context, _ *probe.Question) probe.Answer {
@@ -85,7 +85,7 @@ func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
 				defer mu.Unlock()
 				asked[id.PodUID]++
 			},
-			Overload: func(l spec.ProbeLateness) { told = append(told, l) }, Believe: func(spec.ProbeState) {}, Forgotten: func(spec.ObjectName, spec.ProbeID) {},
+			Overload: func(l spec.ProbeLateness) { unread = append(unread, l) }, StateChanged: func(spec.ProbeState) {}, Removed: func(spec.ObjectName, spec.ProbeID) {},
 			Metrics: &recorder{}, Log: slog.New(slog.DiscardHandler),
 		})
 		for i := range rows {
@@ -108,7 +108,7 @@ func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
 	if failed != 0 || len(asked) != rows || most-least > 2 || most > 45 {
 		t.Errorf("%d failed; %d rows were asked %d to %d times", failed, len(asked), least, most)
 	}
-	if len(told) != 1 || !told[0].Overloaded || told[0].Late < 3 {
-		t.Errorf("told %+v", told)
+	if len(unread) != 1 || !unread[0].Overloaded || unread[0].Late < 3 {
+		t.Errorf("told %+v", unread)
 	}
 }

@@ -25,10 +25,10 @@ import (
 const (
 	// FineSlot is the width of the narrowest slots, and all others are multiples of it; MaxSlot is that of the widest.
 	FineSlot, MaxSlot = 5 * time.Millisecond, 100 * time.Millisecond
-	// InFlight bounds the attempts under way; more wait their turn, and their lag says so.
-	InFlight = 256
-	// attempts is how often an attempt that could not be made is made at most in one run (4.1).
-	attempts = 3
+	// MaxInFlight bounds the attempts under way; more wait their turn, and their lag says so.
+	MaxInFlight = 256
+	// maxAttempts is how often an attempt that could not be made is made at most in one run (4.1).
+	maxAttempts = 3
 	// maxOutput bounds what is kept of an attempt's output, in bytes.
 	maxOutput = 1 << 10
 )
@@ -60,10 +60,10 @@ type Row struct {
 	Started bool
 	// Adopted means that the instance ran before this agent.
 	Adopted bool
-	// Guarded has Report told of the first verdict of an instance also when it is the one that was assumed.
-	Guarded bool
-	// Held means that a failing verdict has no consequence yet: the probe goes on being asked, a period after the last time.
-	Held bool
+	// ReportFirst has Report told of the first verdict of an instance also when it is the one that was assumed.
+	ReportFirst bool
+	// Deferred means that a failing verdict has no consequence yet: the probe goes on being asked, a period after the last time.
+	Deferred bool
 }
 
 // Report is what an attempt has brought that somebody may have to act on.
@@ -89,16 +89,16 @@ type Config struct {
 	Result func(spec.ProbeID, spec.Attempt)
 	// Last is the newest attempt that Result was told of; nil before the first. Without it nobody is told of any.
 	Last func(spec.ProbeID) *spec.Attempt
-	// Believe is told of every change of what is believed.
-	Believe func(spec.ProbeState)
+	// StateChanged is told of every change of what is believed.
+	StateChanged func(spec.ProbeState)
 	// Late says how late this process was while an attempt was under way, which it is told the beginning of; nil measures it.
 	Late func(began time.Time) time.Duration
 	// Overload is told when attempts have begun to be late, of the last seconds, and when they no longer are; it may be nil.
 	Overload func(spec.ProbeLateness)
-	// Forgotten is told of probes that are removed.
-	Forgotten func(spec.ObjectName, spec.ProbeID)
-	Metrics   Metrics
-	Log       *slog.Logger
+	// Removed is told of probes that are removed.
+	Removed func(spec.ObjectName, spec.ProbeID)
+	Metrics Metrics
+	Log     *slog.Logger
 }
 
 // Metrics counts runs, with the kubelet's meaning.
@@ -113,27 +113,27 @@ type Metrics interface {
 type row struct {
 	id  spec.ProbeID
 	pod spec.ObjectName
-	// question is what its attempts ask: another one when that changes, as an attempt may be under way.
-	question *probe.Question
-	tracker  health.Tracker
-	phase    time.Duration
+	// request is what its attempts ask: another one when that changes, as an attempt may be under way.
+	request *probe.Question
+	tracker health.Tracker
+	phase   time.Duration
 	// started is when the instance started, by a clock that nobody sets: what a Row says is by the wall's.
 	started time.Time
 	// at is the row's own time, from which its period counts. due is when it is to be asked for it: the end of a slot.
 	at, due moment
-	// doubted is when the first attempt was doubted since one was not; zero when the last was not.
-	doubted moment
-	errored string
+	// inconclusiveSince is when the first attempt was doubted since one was not; zero when the last was not.
+	inconclusiveSince moment
+	errored           string
 	// last is the outcome of the last attempt; zero before the first.
 	last spec.Outcome
-	// met is whether a threshold was met since the agent's start, for this instance.
-	met     bool
-	guarded bool
-	queued  bool
-	running bool
+	// thresholdMet is whether a threshold was met since the agent's start, for this instance.
+	thresholdMet bool
+	reportFirst  bool
+	queued       bool
+	running      bool
 	// again is set when a trigger has come, or a new instance, while an attempt was under way.
-	again bool
-	gone  bool
+	again   bool
+	removed bool
 }
 
 // Prober asks the probes of a node. Its methods may be called from any goroutine and never block.
@@ -144,15 +144,15 @@ type Prober struct {
 	slots chan struct{}
 	// runs hands runs to workers that have made one before: their stacks have grown already.
 	runs chan *run
-	// under are the workers and the runs that need none.
-	under sync.WaitGroup
+	// wg are the workers and the runs that need none.
+	wg sync.WaitGroup
 
-	monitor monitor
+	monitor stallMonitor
 
 	mu    sync.Mutex
 	rows  map[spec.ProbeID]*row
 	wheel wheel
-	// free are runs that are over: at most InFlight.
+	// free are runs that are over: at most MaxInFlight.
 	free []*run
 	// overload knows whether it keeps up.
 	overload overload
@@ -161,7 +161,7 @@ type Prober struct {
 // New builds a prober; nothing is asked before Run.
 func New(cfg Config) *Prober {
 	return &Prober{
-		cfg: cfg, clock: clock{time.Now()}, wake: make(chan struct{}, 1), slots: make(chan struct{}, InFlight), runs: make(chan *run),
+		cfg: cfg, clock: clock{time.Now()}, wake: make(chan struct{}, 1), slots: make(chan struct{}, MaxInFlight), runs: make(chan *run),
 		rows: map[spec.ProbeID]*row{},
 	}
 }
@@ -177,7 +177,7 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 
 // untilPhase is how long after at the row's phase comes, less than a period.
 func (w *row) untilPhase(at moment) time.Duration {
-	period := max(w.question.Probe.Period, 1)
+	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
 }
 
@@ -191,28 +191,28 @@ func (p *Prober) Set(r Row) {
 		w = &row{id: r.ID, tracker: health.New(r.ID.Kind, r.Probe), phase: phaseOf(r.ID, r.Probe.Period)}
 		p.rows[r.ID] = w
 	}
-	fresh := w.question == nil || r.Instance != w.question.Instance || w.tracker.Instance() == ""
-	if fresh || r.Probe != w.question.Probe || r.Address != w.question.Address || !slices.Equal(r.Ports, w.question.Ports) {
-		w.question = &probe.Question{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
+	fresh := w.request == nil || r.Instance != w.request.Instance || w.tracker.Instance() == ""
+	if fresh || r.Probe != w.request.Probe || r.Address != w.request.Address || !slices.Equal(r.Ports, w.request.Ports) {
+		w.request = &probe.Question{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
 	}
 	if fresh {
 		// Its first attempt has nothing to do with when the instance before it would have been asked next.
 		w.started, w.queued = at.Add(-max(0, at.Sub(r.StartedAt))), false
 	}
-	w.pod, w.guarded = r.Pod, r.Guarded
+	w.pod, w.reportFirst = r.Pod, r.ReportFirst
 	changed := w.tracker.See(health.Facts{
-		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Held: r.Held,
+		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Held: r.Deferred,
 	}, at)
 	if fresh {
-		w.met, w.errored, w.doubted, w.again = false, "", 0, w.running
+		w.thresholdMet, w.errored, w.inconclusiveSince, w.again = false, "", 0, w.running
 	}
 	if changed || fresh {
-		p.cfg.Believe(w.state(p.last(w)))
+		p.cfg.StateChanged(w.state(p.last(w)))
 	}
 	// The first attempt comes as soon as the gate opens, not up to a period later.
 	if w.tracker.Waiting() && !w.running && !w.queued {
 		now, next := p.clock.of(at), p.clock.of(w.tracker.OpensAt())
-		if r.Held {
+		if r.Deferred {
 			next = max(next, w.at.add(r.Probe.Period))
 		}
 		if next <= now {
@@ -230,9 +230,9 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if w := p.rows[id]; w != nil {
-		w.gone = true
+		w.removed = true
 		delete(p.rows, id)
-		p.cfg.Forgotten(w.pod, id)
+		p.cfg.Removed(w.pod, id)
 	}
 }
 
@@ -279,7 +279,7 @@ func (p *Prober) last(w *row) *spec.Attempt {
 }
 
 func (w *row) state(last *spec.Attempt) spec.ProbeState {
-	asked := w.question.Probe
+	asked := w.request.Probe
 	return spec.ProbeState{
 		ID: w.id, Pod: w.pod, Handler: asked.HandlerName(), Period: asked.Period, Verdict: w.tracker.Verdict(),
 		Since: w.tracker.Since(), RunLength: w.tracker.Run(), Last: last, ErroredReason: w.errored,
@@ -289,7 +289,7 @@ func (w *row) state(last *spec.Attempt) spec.ProbeState {
 // queue puts a row into the wheel for a moment, at its own time or after it, taking it from where it was.
 func (p *Prober) queue(w *row, at, when moment) {
 	w.at, w.queued = at, true
-	if p.wheel.add(w, when, Slot(w.question.Probe.Period)) {
+	if p.wheel.add(w, when, Slot(w.request.Probe.Period)) {
 		select {
 		case p.wake <- struct{}{}:
 		default:
@@ -299,7 +299,7 @@ func (p *Prober) queue(w *row, at, when moment) {
 
 // Run asks until ctx ends, and returns when no attempt is under way.
 func (p *Prober) Run(ctx context.Context) error {
-	defer p.under.Wait()
+	defer p.wg.Wait()
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	var waiting []*row
@@ -342,19 +342,19 @@ func (p *Prober) begin(ctx context.Context, w *row) bool {
 	}
 	r.ctx, r.began = ctx, now
 	if p.cfg.Begin != nil {
-		p.under.Add(1)
+		p.wg.Add(1)
 		r.watch()
-		switch answer, begun := p.cfg.Begin(ctx, r.question, r); begun {
+		switch res, begun := p.cfg.Begin(ctx, r.request, r); begun {
 		case probe.Over:
-			r.Done(answer)
+			r.Done(res)
 			return true
 		case probe.UnderWay:
 			return true
 		}
 		r.lateness() // its watch ends; the attempts to come have their own
-		p.under.Done()
+		p.wg.Done()
 	}
-	p.hand(r)
+	p.dispatch(r)
 	return true
 }
 
@@ -363,7 +363,7 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	lag := p.clock.of(now).sub(w.due)
-	if w.gone || w.running || !w.queued || lag < 0 {
+	if w.removed || w.running || !w.queued || lag < 0 {
 		return nil, true // it has been moved, or has gone
 	}
 	if !w.tracker.Open(now) {
@@ -386,19 +386,19 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	} else {
 		r = &run{p: p, watched: watch{m: &p.monitor}}
 	}
-	r.row, r.question, r.lag, r.made = w, w.question, lag, 0
-	if said, changed := p.overload.begin(now, lag, w.question.Probe.Period); changed && p.cfg.Overload != nil {
-		p.cfg.Overload(said)
+	r.row, r.request, r.lag, r.made = w, w.request, lag, 0
+	if stats, changed := p.overload.begin(now, lag, w.request.Probe.Period); changed && p.cfg.Overload != nil {
+		p.cfg.Overload(stats)
 	}
 	return r, true
 }
 
 // run is one run under way.
 type run struct {
-	p        *Prober
-	ctx      context.Context
-	row      *row
-	question *probe.Question
+	p       *Prober
+	ctx     context.Context
+	row     *row
+	request *probe.Question
 	// began is when it began, and lag how late that was; made is how many attempts have been made of it.
 	began time.Time
 	lag   time.Duration
@@ -410,7 +410,7 @@ type run struct {
 // watch has the lateness of this process measured from now on.
 func (r *run) watch() {
 	if r.p.cfg.Late == nil {
-		r.watched.begin(r.question.Probe.Timeout)
+		r.watched.begin(r.request.Probe.Timeout)
 	}
 }
 
@@ -423,29 +423,29 @@ func (r *run) lateness() time.Duration {
 }
 
 // Done takes the answer of an attempt that was begun by Config.Begin.
-func (r *run) Done(answer probe.Answer) {
+func (r *run) Done(res probe.Answer) {
 	p, lateness := r.p, r.lateness()
-	defer p.under.Done()
-	if r.made++; answer.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
-		p.hand(r)
+	defer p.wg.Done()
+	if r.made++; res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
+		p.dispatch(r)
 		return
 	}
-	r.end(&answer, lateness)
+	r.end(&res, lateness)
 }
 
-// hand has a worker make the attempts of a run that are left.
-func (p *Prober) hand(r *run) {
+// dispatch has a worker make the attempts of a run that are left.
+func (p *Prober) dispatch(r *run) {
 	select {
 	case p.runs <- r:
 	default:
-		p.under.Go(func() { p.work(r) })
+		p.wg.Go(func() { p.work(r) })
 	}
 }
 
-// work makes runs, one after the other, until their context ends. There are never more workers than InFlight.
+// work makes runs, one after the other, until their context ends. There are never more workers than MaxInFlight.
 func (p *Prober) work(r *run) {
 	for ctx := r.ctx; ; {
-		r.attempts()
+		r.runAttempts()
 		select {
 		case r = <-p.runs:
 		case <-ctx.Done():
@@ -454,101 +454,101 @@ func (p *Prober) work(r *run) {
 	}
 }
 
-// attempts makes the attempts of a run that are left, and ends it.
-func (r *run) attempts() {
+// runAttempts makes the attempts of a run that are left, and ends it.
+func (r *run) runAttempts() {
 	for {
 		r.began = time.Now()
 		r.watch()
-		answer := r.p.ask(r.ctx, r.question)
+		res := r.p.attempt(r.ctx, r.request)
 		lateness := r.lateness()
-		if r.made++; answer.Outcome != spec.OutcomeErrored || r.made >= attempts || r.ctx.Err() != nil {
-			r.end(&answer, lateness)
+		if r.made++; res.Outcome != spec.OutcomeErrored || r.made >= maxAttempts || r.ctx.Err() != nil {
+			r.end(&res, lateness)
 			return
 		}
 	}
 }
 
 // end takes the answer of the last attempt in, and frees the run's slot.
-func (r *run) end(answer *probe.Answer, lateness time.Duration) {
+func (r *run) end(res *probe.Answer, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
-	r.take(answer, lateness)
-	r.ctx, r.row, r.question = nil, nil, nil
+	r.applyResult(res, lateness)
+	r.ctx, r.row, r.request = nil, nil, nil
 	p.free = append(p.free, r)
 	p.mu.Unlock()
 	<-p.slots
 }
 
-// take folds an answer in, unless nobody waits for it any more.
-func (r *run) take(answer *probe.Answer, lateness time.Duration) {
+// applyResult folds an answer in, unless nobody waits for it any more.
+func (r *run) applyResult(res *probe.Answer, lateness time.Duration) {
 	p, w := r.p, r.row
 	took := time.Since(r.began)
 	w.running = false
-	if w.gone || r.ctx.Err() != nil {
+	if w.removed || r.ctx.Err() != nil {
 		return
 	}
-	if w.question.Instance == r.question.Instance {
-		if answer.Outcome == spec.OutcomeFailure && w.doubts(took, lateness, p.clock.of(r.began.Add(took))) {
-			answer.Outcome = spec.OutcomeInconclusive
-			answer.Output = fmt.Sprintf("the agent was %v late itself: %s", lateness.Round(time.Millisecond), answer.Output)
-		} else if answer.Outcome == spec.OutcomeSuccess || answer.Outcome == spec.OutcomeWarning {
-			w.doubted = 0
+	if w.request.Instance == r.request.Instance {
+		if res.Outcome == spec.OutcomeFailure && w.inconclusive(took, lateness, p.clock.of(r.began.Add(took))) {
+			res.Outcome = spec.OutcomeInconclusive
+			res.Output = fmt.Sprintf("the agent was %v late itself: %s", lateness.Round(time.Millisecond), res.Output)
+		} else if res.Outcome == spec.OutcomeSuccess || res.Outcome == spec.OutcomeWarning {
+			w.inconclusiveSince = 0
 		}
-		p.fold(w, answer, r.began, took, r.lag)
+		p.record(w, res, r.began, took, r.lag)
 	}
-	p.plan(w, w.due.add(r.lag))
+	p.scheduleNext(w, w.due.add(r.lag))
 }
 
-// ask makes an attempt. One that panics could not be made: a bug in one handler ends no agent (5.1.5).
-func (p *Prober) ask(ctx context.Context, q *probe.Question) (answer probe.Answer) {
+// attempt makes an attempt. One that panics could not be made: a bug in one handler ends no agent (5.1.5).
+func (p *Prober) attempt(ctx context.Context, q *probe.Question) (res probe.Answer) {
 	defer func() {
 		if r := recover(); r != nil {
 			p.cfg.Log.Error("an attempt panicked", "handler", q.Probe.HandlerName(), "panic", r, "stack", string(debug.Stack()))
-			answer = probe.Answer{Outcome: spec.OutcomeErrored, Output: fmt.Sprintf("a bug in muster: panic: %v", r), CPU: -1}
+			res = probe.Answer{Outcome: spec.OutcomeErrored, Output: fmt.Sprintf("a bug in muster: panic: %v", r), CPU: -1}
 		}
 	}()
 	return p.cfg.Attempt(ctx, q)
 }
 
-// fold takes an answer in.
-func (p *Prober) fold(w *row, answer *probe.Answer, start time.Time, took, lag time.Duration) {
+// record takes an answer in.
+func (p *Prober) record(w *row, res *probe.Answer, start time.Time, took, lag time.Duration) {
 	now := time.Now()
-	result := resultOf(answer.Outcome)
+	result := resultOf(res.Outcome)
 	a := spec.Attempt{
-		Start: start, Outcome: answer.Outcome, Result: result, Duration: took, CPU: answer.CPU, Lag: lag,
-		Instance: string(w.question.Instance), Output: text(answer.Output),
+		Start: start, Outcome: res.Outcome, Result: result, Duration: took, CPU: res.CPU, Lag: lag,
+		Instance: string(w.request.Instance), Output: sanitizeOutput(res.Output),
 	}
 	w.last = a.Outcome
 	p.cfg.Result(w.id, a)
 	p.cfg.Metrics.Lag(lag)
 	changed := w.tracker.Observe(result, now)
-	met := w.met
-	w.met = w.met || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
+	met := w.thresholdMet
+	w.thresholdMet = w.thresholdMet || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
 	recovered := false
 	switch {
-	case answer.Outcome == spec.OutcomeErrored && w.errored == "":
+	case res.Outcome == spec.OutcomeErrored && w.errored == "":
 		w.errored, changed = a.Output, true
-	case answer.Outcome != spec.OutcomeErrored && w.errored != "":
+	case res.Outcome != spec.OutcomeErrored && w.errored != "":
 		w.errored, changed, recovered = "", true, true
 	}
 	if changed {
 		last := a
-		p.cfg.Believe(w.state(&last))
+		p.cfg.StateChanged(w.state(&last))
 	}
 	if result != spec.ResultUnknown {
 		p.cfg.Metrics.Run(w.pod, w.id, result, took)
 	}
-	if changed || recovered || answer.Outcome != spec.OutcomeSuccess || w.guarded && !met && w.met {
+	if changed || recovered || res.Outcome != spec.OutcomeSuccess || w.reportFirst && !met && w.thresholdMet {
 		verdict := spec.ResultUnknown
-		if w.met {
+		if w.thresholdMet {
 			verdict = w.tracker.Verdict()
 		}
-		p.cfg.Report(Report{ID: w.id, Instance: w.question.Instance, Outcome: answer.Outcome, Output: a.Output, Verdict: verdict})
+		p.cfg.Report(Report{ID: w.id, Instance: w.request.Instance, Outcome: res.Outcome, Output: a.Output, Verdict: verdict})
 	}
 }
 
-// text cuts an output to maxOutput, at the end of a character, and puts U+FFFD in the place of what is no UTF-8.
-func text(output string) string {
+// sanitizeOutput cuts an output to maxOutput, at the end of a character, and puts U+FFFD in the place of what is no UTF-8.
+func sanitizeOutput(output string) string {
 	output = strings.ToValidUTF8(output[:min(len(output), maxOutput+utf8.UTFMax-1)], "\uFFFD")
 	for len(output) > maxOutput {
 		_, n := utf8.DecodeLastRuneInString(output)
@@ -568,27 +568,27 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// plan puts a row whose run began at that moment into the wheel again, at the next of its times: one a period after the
+// scheduleNext puts a row whose run began at that moment into the wheel again, at the next of its times: one a period after the
 // other. Times that had passed when the run began are over, so that a stall is followed by one attempt of each probe; those
 // that have passed since count as one (5.1.3). Pods that started together would be asked together for ever, so a row that
 // succeeds comes later by at most a tenth of its period until it has drifted to its phase.
-func (p *Prober) plan(w *row, began moment) {
+func (p *Prober) scheduleNext(w *row, began moment) {
 	again := w.again
 	w.again = false
 	if !w.tracker.Waiting() {
 		return // Set wakes it when its gate opens
 	}
-	now, period := p.clock.now(), w.question.Probe.Period
+	now, period := p.clock.now(), w.request.Probe.Period
 	if again {
 		p.queue(w, now, now)
 		return
 	}
 	passed := max(0, began.sub(w.at))/period + 1
-	if p.overload.over { // all take turns: whose time comes soon would be asked more often than others
+	if p.overload.active { // all take turns: whose time comes soon would be asked more often than others
 		passed = max(1, now.sub(w.at)/period)
 	}
 	next := w.at.add(passed * period)
-	if soon := began.add(retryDoubted); w.last == spec.OutcomeInconclusive && soon < next {
+	if soon := began.add(inconclusiveRetry); w.last == spec.OutcomeInconclusive && soon < next {
 		p.queue(w, w.at, max(soon, now)) // between its times, which stay
 		return
 	}

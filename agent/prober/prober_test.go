@@ -56,8 +56,8 @@ func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q 
 				defer r.mu.Unlock()
 				r.starts[id] = append(r.starts[id], a.Start.Sub(r.began))
 			},
-			Believe:   func(s spec.ProbeState) { r.mu.Lock(); defer r.mu.Unlock(); r.states = append(r.states, s) },
-			Forgotten: func(spec.ObjectName, spec.ProbeID) {}, Metrics: r, Log: slog.New(slog.DiscardHandler),
+			StateChanged: func(s spec.ProbeState) { r.mu.Lock(); defer r.mu.Unlock(); r.states = append(r.states, s) },
+			Removed:      func(spec.ObjectName, spec.ProbeID) {}, Metrics: r, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), d)
 		defer cancel()
@@ -181,13 +181,13 @@ func TestTheInitialDelayCountsFromTheStartAndNoFirstProbeComesAPeriodLate(t *tes
 
 // What is known of a start is a time of day: a clock that is set has it come later or earlier than it was, also of one instance.
 func TestAClockThatIsSetMovesNoInitialDelay(t *testing.T) {
-	for name, said := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
+	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
 		row := Row{}
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 			row = live("p", 30*time.Second)
 			row.Probe.InitialDelay = 7 * time.Second
 			started := time.Now().Round(0)
-			for _, by := range said {
+			for _, by := range stats {
 				row.StartedAt = started.Add(by)
 				r.Set(row)
 				r.Trigger(row.ID)
@@ -274,12 +274,12 @@ func TestAttemptsUnderWayAreBounded(t *testing.T) {
 		defer func() { mu.Lock(); under--; mu.Unlock() }()
 		return hanging(ctx, q)
 	}, func(r *recorder) {
-		for i := range 3 * InFlight {
+		for i := range 3 * MaxInFlight {
 			r.Set(live(fmt.Sprint(i), 10*time.Second))
 		}
 	})
-	if most != InFlight {
-		t.Errorf("%d attempts at once, want %d", most, InFlight)
+	if most != MaxInFlight {
+		t.Errorf("%d attempts at once, want %d", most, MaxInFlight)
 	}
 }
 
@@ -394,13 +394,13 @@ func TestAProbeThatWasHeldUpKeepsItsTimes(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				p := New(Config{Believe: func(spec.ProbeState) {}})
+				p := New(Config{StateChanged: func(spec.ProbeState) {}})
 				p.Set(live("p", time.Second))
 				w := p.rows[live("p", time.Second).ID]
 				due := w.at
-				w.phase, w.last, p.overload.over = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
+				w.phase, w.last, p.overload.active = time.Duration(due)%time.Second, spec.OutcomeSuccess, c.overloaded
 				time.Sleep(c.began + c.took)
-				p.plan(w, due.add(c.began))
+				p.scheduleNext(w, due.add(c.began))
 				if next := w.due.sub(due); next < c.next || next > c.next+Slot(time.Second) || w.at.sub(due) != c.then {
 					t.Errorf("it is asked again after %v, for its time at %v; want %v, %v", next, w.at.sub(due), c.next, c.then)
 				}
@@ -421,7 +421,7 @@ func TestAHeldLivenessIsAskedAPeriodAfterTheLastTimeAndOn(t *testing.T) {
 		row = live("p", 10*time.Second)
 		r.Set(row)
 		time.Sleep(20*time.Second + time.Millisecond)
-		row.Held = true
+		row.Deferred = true
 		r.Set(row)
 		time.Sleep(15 * time.Second)
 		well.Store(true)
@@ -438,7 +438,7 @@ func TestTheFirstSuccessOfAGuardedRowIsReportedAndOthersAreNot(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 			row := live("p", 10*time.Second)
-			row.Guarded = guarded
+			row.ReportFirst = guarded
 			r.Set(row)
 			time.Sleep(35 * time.Second)
 			row.Instance = "b"

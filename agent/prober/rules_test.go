@@ -35,12 +35,12 @@ func TestAnAttemptUnderWayIsNotCutShortByTheEndOfItsProbe(t *testing.T) {
 func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	n := 0
 	r := probing(t, 15*time.Second, func(context.Context, *probe.Question) probe.Answer {
-		if n++; n <= attempts {
+		if n++; n <= maxAttempts {
 			panic("a bug")
 		}
 		return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
-	if n != attempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[1].Outcome != spec.OutcomeSuccess {
+	if n != maxAttempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[1].Outcome != spec.OutcomeSuccess {
 		t.Errorf("%d attempts, reports %+v; want an errored run and the recovery", n, r.reports)
 	}
 }
@@ -104,17 +104,17 @@ func TestWhatIsBelievedIsToldWhenItChangesAndOnlyThen(t *testing.T) {
 		row.ID.Kind = spec.Readiness
 		r.Set(row)
 	})
-	var told []spec.Result
+	var unread []spec.Result
 	for _, s := range r.states {
-		told = append(told, s.Verdict)
+		unread = append(unread, s.Verdict)
 	}
 	want := []spec.Result{spec.ResultFailure, spec.ResultSuccess, spec.ResultFailure, spec.ResultSuccess}
-	if len(told) != len(want) {
-		t.Fatalf("told of %v, want %v: the initial value, and each change", told, want)
+	if len(unread) != len(want) {
+		t.Fatalf("told of %v, want %v: the initial value, and each change", unread, want)
 	}
 	for i := range want {
-		if told[i] != want[i] {
-			t.Errorf("told of %v, want %v", told, want)
+		if unread[i] != want[i] {
+			t.Errorf("told of %v, want %v", unread, want)
 		}
 	}
 }

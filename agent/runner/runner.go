@@ -460,7 +460,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: probe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started, Adopted: row.Adopted,
-			Guarded: row.ReportFirst, Held: row.Deferred})
+			ReportFirst: row.ReportFirst, Deferred: row.Deferred})
 	}
 	for id := range gone {
 		delete(pe.rows, id)
