@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Facts are where the probe's container stands.
-type Facts struct {
+// Container are where the probe's container stands.
+type Container struct {
 	// Instance is the newest instance's id; empty before the first.
 	Instance string
 	// StartedAt is by the clock of the times that the tracker is given.
@@ -21,23 +21,23 @@ type Facts struct {
 	Started bool
 	// Adopted means that the instance ran before this agent did.
 	Adopted bool
-	// Held means that a failing verdict of liveness has no consequence yet: the probe goes on being asked, and a success ends it.
-	Held bool
+	// Deferred means that a failing verdict of liveness has no consequence yet: the probe goes on being asked, and a success ends it.
+	Deferred bool
 }
 
 // Tracker is what is believed of one probe. The zero Tracker is no probe: use New.
 type Tracker struct {
-	facts    Facts
-	since    time.Time
-	delay    time.Duration
-	success  int32
-	failure  int32
-	run      int32
-	kind     spec.ProbeKind
-	last     spec.Result
-	verdict  spec.Result
-	held     bool
-	hasValue bool
+	container Container
+	since     time.Time
+	delay     time.Duration
+	success   int32
+	failure   int32
+	run       int32
+	kind      spec.ProbeKind
+	last      spec.Result
+	verdict   spec.Result
+	paused    bool
+	hasValue  bool
 }
 
 // New returns the tracker of a probe of which nothing is known.
@@ -45,13 +45,13 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 	return Tracker{kind: kind, success: max(1, p.SuccessThreshold), failure: max(1, p.FailureThreshold), delay: p.InitialDelay}
 }
 
-// See takes the container's facts and reports whether the verdict has changed. A new instance starts with the kind's
+// SetContainer takes the container's facts and reports whether the verdict has changed. A new instance starts with the kind's
 // initial value, a full run before it, and no hold (5.2.4, 5.3); one that ran before this agent has none (11.2). A
 // container that does not run is a failure (5.2.6).
-func (t *Tracker) See(f Facts, now time.Time) (changed bool) {
+func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
 	before := t.verdict
-	if f.Instance != t.facts.Instance {
-		t.last, t.run, t.held, t.hasValue = spec.ResultUnknown, 0, false, false
+	if f.Instance != t.container.Instance {
+		t.last, t.run, t.paused, t.hasValue = spec.ResultUnknown, 0, false, false
 		t.verdict = spec.ResultUnknown
 		if f.Instance != "" && !f.Adopted {
 			t.verdict = initial(t.kind)
@@ -59,11 +59,11 @@ func (t *Tracker) See(f Facts, now time.Time) (changed bool) {
 		}
 		t.since = now
 	}
-	if t.kind == spec.Liveness && t.verdict == spec.ResultFailure && f.Held != t.facts.Held {
-		t.held = !f.Held
+	if t.kind == spec.Liveness && t.verdict == spec.ResultFailure && f.Deferred != t.container.Deferred {
+		t.paused = !f.Deferred
 	}
-	t.facts = f
-	if f.Instance != "" && !f.Running && !t.held {
+	t.container = f
+	if f.Instance != "" && !f.Running && !t.paused {
 		t.set(spec.ResultFailure, now)
 	}
 	return t.verdict != before
@@ -89,25 +89,25 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 // Open tells whether an attempt may be made now: there is a running instance, its initial delay is over (5.2.8), it is
 // not on hold (5.2.5), and the startup gate is open for this kind (5.2.9).
 func (t *Tracker) Open(now time.Time) bool {
-	return t.Waiting() && now.Sub(t.facts.StartedAt) >= t.delay
+	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Waiting is Open but for the initial delay.
-func (t *Tracker) Waiting() bool {
-	if t.held || !t.facts.Running || t.facts.Instance == "" {
+// Enabled is Open but for the initial delay.
+func (t *Tracker) Enabled() bool {
+	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
 	}
-	return t.facts.Started != (t.kind == spec.Startup)
+	return t.container.Started != (t.kind == spec.Startup)
 }
 
 // OpensAt is when the initial delay is over.
-func (t *Tracker) OpensAt() time.Time { return t.facts.StartedAt.Add(t.delay) }
+func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
 
 // Observe folds in what a run counts as, and reports whether the verdict has changed. A verdict changes after an unbroken
 // run of its threshold (5.2.11 to 5.2.13). After a failing liveness verdict, and after any of startup, the probe is on
 // hold until there is a new instance.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
-	if r == spec.ResultUnknown || t.held {
+	if r == spec.ResultUnknown || t.paused {
 		return false // discarded (4.3)
 	}
 	if r != t.last {
@@ -123,8 +123,8 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	}
 	changed = t.verdict != r
 	t.set(r, now)
-	if t.kind == spec.Startup || t.kind == spec.Liveness && r == spec.ResultFailure && !t.facts.Held {
-		t.held, t.run = true, 0
+	if t.kind == spec.Startup || t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred {
+		t.paused, t.run = true, 0
 	}
 	return changed
 }
@@ -135,8 +135,8 @@ func (t *Tracker) Verdict() spec.Result { return t.verdict }
 // Since is when the verdict was reached.
 func (t *Tracker) Since() time.Time { return t.since }
 
-// Run is how many equal results there were in a row.
-func (t *Tracker) Run() int32 { return t.run }
+// RunLength is how many equal results there were in a row.
+func (t *Tracker) RunLength() int32 { return t.run }
 
 // Instance is the newest instance's id.
-func (t *Tracker) Instance() string { return t.facts.Instance }
+func (t *Tracker) Instance() string { return t.container.Instance }

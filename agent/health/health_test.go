@@ -11,8 +11,8 @@ import (
 
 var t0 = time.Unix(1000, 0)
 
-func running(id string) Facts {
-	return Facts{Instance: id, StartedAt: t0, Running: true, Started: true}
+func running(id string) Container {
+	return Container{Instance: id, StartedAt: t0, Running: true, Started: true}
 }
 
 func tracker(k spec.ProbeKind, success, failure int32) Tracker {
@@ -46,7 +46,7 @@ func TestRulesOfOneStep(t *testing.T) {
 			if tc.kind == spec.Liveness {
 				tr = tracker(tc.kind, 1, 3)
 			}
-			tr.See(running("a"), t0)
+			tr.SetContainer(running("a"), t0)
 			for _, r := range tc.observe {
 				tr.Observe(r, t0)
 			}
@@ -62,7 +62,7 @@ func TestStartupIsOnHoldAfterEitherVerdict(t *testing.T) {
 		tr := tracker(spec.Startup, 1, 1)
 		f := running("a")
 		f.Started = false
-		tr.See(f, t0)
+		tr.SetContainer(f, t0)
 		if tr.Verdict() != spec.ResultUnknown || !tr.Open(t0) {
 			t.Errorf("5.3: startup begins with %v, open %v; want unknown and open", tr.Verdict(), tr.Open(t0))
 		}
@@ -74,30 +74,30 @@ func TestStartupIsOnHoldAfterEitherVerdict(t *testing.T) {
 
 func TestGates(t *testing.T) {
 	delayed := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
-	delayed.See(running("a"), t0)
+	delayed.SetContainer(running("a"), t0)
 	if delayed.Open(t0.Add(4999*time.Millisecond)) || !delayed.Open(t0.Add(5*time.Second)) {
 		t.Error("5.2.8: the initial delay counts from the container's start")
 	}
 	slow := New(spec.Liveness, &spec.Probe{InitialDelay: 5 * time.Second, FailureThreshold: 1})
 	f := running("a")
 	f.Started = false
-	slow.See(f, t0)
+	slow.SetContainer(f, t0)
 	f.Started = true // long after its start
-	if slow.See(f, t0.Add(20*time.Second)); !slow.Open(t0.Add(20 * time.Second)) {
+	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.Open(t0.Add(20 * time.Second)) {
 		t.Error("5.3.1: the initial delay counts from the end of startup")
 	}
 	none := tracker(spec.Liveness, 1, 1)
 	if none.Open(t0) {
 		t.Error("5.2.1: asked before anything is known")
 	}
-	if none.See(Facts{Running: true, Started: true}, t0); none.Open(t0) {
+	if none.SetContainer(Container{Running: true, Started: true}, t0); none.Open(t0) {
 		t.Error("5.2.3: asked without an instance")
 	}
 	live, start := tracker(spec.Liveness, 1, 1), tracker(spec.Startup, 1, 1)
 	unstarted := running("a")
 	unstarted.Started = false
-	live.See(unstarted, t0)
-	start.See(running("a"), t0)
+	live.SetContainer(unstarted, t0)
+	start.SetContainer(running("a"), t0)
 	if live.Open(t0) || start.Open(t0) {
 		t.Error("5.2.9 startup gate: liveness asks before started, or startup after")
 	}
@@ -105,10 +105,10 @@ func TestGates(t *testing.T) {
 
 func TestANewInstanceStartsAfresh(t *testing.T) {
 	tr := tracker(spec.Liveness, 1, 3)
-	tr.See(running("a"), t0)
+	tr.SetContainer(running("a"), t0)
 	tr.Observe(spec.ResultFailure, t0)
 	tr.Observe(spec.ResultFailure, t0)
-	tr.See(running("b"), t0)
+	tr.SetContainer(running("b"), t0)
 	tr.Observe(spec.ResultFailure, t0)
 	if tr.Verdict() != spec.ResultSuccess {
 		t.Error("5.4.2, different on purpose: counters of the old instance count for the new one")
@@ -118,7 +118,7 @@ func TestANewInstanceStartsAfresh(t *testing.T) {
 	if tr.Open(t0) {
 		t.Fatal("not on hold")
 	}
-	if !tr.See(running("c"), t0) || tr.Verdict() != spec.ResultSuccess || !tr.Open(t0) {
+	if !tr.SetContainer(running("c"), t0) || tr.Verdict() != spec.ResultSuccess || !tr.Open(t0) {
 		t.Error("5.2.4: the hold or the verdict of the old instance stands for the new one")
 	}
 }
@@ -127,7 +127,7 @@ func TestAnInstanceFromBeforeTheAgentHasNoVerdictAtFirst(t *testing.T) {
 	tr := tracker(spec.Readiness, 1, 1)
 	f := running("a")
 	f.Adopted = true
-	tr.See(f, t0)
+	tr.SetContainer(f, t0)
 	if tr.Verdict() != spec.ResultUnknown {
 		t.Errorf("11.2: verdict %v, want none", tr.Verdict())
 	}
@@ -138,11 +138,11 @@ func TestAnInstanceFromBeforeTheAgentHasNoVerdictAtFirst(t *testing.T) {
 
 func TestAContainerThatHasEndedIsAFailure(t *testing.T) {
 	tr := tracker(spec.Readiness, 1, 1)
-	tr.See(running("a"), t0)
+	tr.SetContainer(running("a"), t0)
 	tr.Observe(spec.ResultSuccess, t0)
 	f := running("a")
 	f.Running = false
-	if !tr.See(f, t0) || tr.Verdict() != spec.ResultFailure || tr.Open(t0) {
+	if !tr.SetContainer(f, t0) || tr.Verdict() != spec.ResultFailure || tr.Open(t0) {
 		t.Errorf("5.2.6: verdict %v, open %v; want failure and shut", tr.Verdict(), tr.Open(t0))
 	}
 }
@@ -154,7 +154,7 @@ func TestNoVerdictFlipsWithoutAFullRun(t *testing.T) {
 		tr := tracker(kind, success, failure)
 		f := running("a")
 		f.Started = kind != spec.Startup
-		tr.See(f, t0)
+		tr.SetContainer(f, t0)
 		var counted []spec.Result
 		for range rapid.IntRange(0, 40).Draw(t, "steps") {
 			r := rapid.SampledFrom([]spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultUnknown}).Draw(t, "result")
@@ -188,12 +188,12 @@ func TestNoVerdictFlipsWithoutAFullRun(t *testing.T) {
 func TestAFailingVerdictThatIsHeldGoesOnBeingAskedAndASuccessEndsIt(t *testing.T) {
 	const s, f = spec.ResultSuccess, spec.ResultFailure
 	tr := tracker(spec.Liveness, 1, 2)
-	tr.See(running("a"), t0)
+	tr.SetContainer(running("a"), t0)
 	tr.Observe(f, t0)
 	tr.Observe(f, t0)
 	held := running("a")
-	held.Held = true
-	if tr.See(held, t0) || !tr.Open(t0) || tr.Verdict() != f {
+	held.Deferred = true
+	if tr.SetContainer(held, t0) || !tr.Open(t0) || tr.Verdict() != f {
 		t.Fatalf("held: open %v, verdict %v; want it asked, and failing", tr.Open(t0), tr.Verdict())
 	}
 	if tr.Observe(f, t0) || !tr.Open(t0) {
@@ -202,15 +202,15 @@ func TestAFailingVerdictThatIsHeldGoesOnBeingAskedAndASuccessEndsIt(t *testing.T
 	if !tr.Observe(s, t0) || tr.Verdict() != s {
 		t.Error("a success does not end the failing verdict")
 	}
-	tr.See(running("a"), t0)
+	tr.SetContainer(running("a"), t0)
 	if tr.Observe(f, t0) || tr.Verdict() != s || !tr.Observe(f, t0) || tr.Open(t0) {
 		t.Error("afterwards a verdict takes no full run, or does not end the asking")
 	}
-	tr.See(held, t0)
-	if tr.See(running("a"), t0); tr.Open(t0) || tr.Verdict() != f {
+	tr.SetContainer(held, t0)
+	if tr.SetContainer(running("a"), t0); tr.Open(t0) || tr.Verdict() != f {
 		t.Error("let go, it is asked on")
 	}
-	if tr.See(running("b"), t0); !tr.Open(t0) || tr.Verdict() != s {
+	if tr.SetContainer(running("b"), t0); !tr.Open(t0) || tr.Verdict() != s {
 		t.Error("a new instance does not begin anew")
 	}
 }

@@ -200,8 +200,8 @@ func (p *Prober) Set(r Row) {
 		w.started, w.queued = at.Add(-max(0, at.Sub(r.StartedAt))), false
 	}
 	w.pod, w.reportFirst = r.Pod, r.ReportFirst
-	changed := w.tracker.See(health.Facts{
-		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Held: r.Deferred,
+	changed := w.tracker.SetContainer(health.Container{
+		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Deferred: r.Deferred,
 	}, at)
 	if fresh {
 		w.thresholdMet, w.errored, w.inconclusiveSince, w.again = false, "", 0, w.running
@@ -210,7 +210,7 @@ func (p *Prober) Set(r Row) {
 		p.cfg.StateChanged(w.state(p.last(w)))
 	}
 	// The first attempt comes as soon as the gate opens, not up to a period later.
-	if w.tracker.Waiting() && !w.running && !w.queued {
+	if w.tracker.Enabled() && !w.running && !w.queued {
 		now, next := p.clock.of(at), p.clock.of(w.tracker.OpensAt())
 		if r.Deferred {
 			next = max(next, w.at.add(r.Probe.Period))
@@ -282,7 +282,7 @@ func (w *row) state(last *spec.Attempt) spec.ProbeState {
 	asked := w.request.Probe
 	return spec.ProbeState{
 		ID: w.id, Pod: w.pod, Handler: asked.HandlerName(), Period: asked.Period, Verdict: w.tracker.Verdict(),
-		Since: w.tracker.Since(), RunLength: w.tracker.Run(), Last: last, ErroredReason: w.errored,
+		Since: w.tracker.Since(), RunLength: w.tracker.RunLength(), Last: last, ErroredReason: w.errored,
 	}
 }
 
@@ -368,7 +368,7 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	}
 	if !w.tracker.Open(now) {
 		w.queued = false
-		if w.tracker.Waiting() {
+		if w.tracker.Enabled() {
 			opens := p.clock.of(w.tracker.OpensAt())
 			p.queue(w, opens, opens)
 		}
@@ -575,7 +575,7 @@ func resultOf(o spec.Outcome) spec.Result {
 func (p *Prober) scheduleNext(w *row, began moment) {
 	again := w.again
 	w.again = false
-	if !w.tracker.Waiting() {
+	if !w.tracker.Enabled() {
 		return // Set wakes it when its gate opens
 	}
 	now, period := p.clock.now(), w.request.Probe.Period
