@@ -136,9 +136,9 @@ func Engine(ctx context.Context, in io.Reader, out io.Writer) error {
 type engine struct {
 	job     *job
 	pods    *pods
-	attempt func(context.Context, *probe.Question) probe.Answer
+	attempt func(context.Context, *probe.Request) probe.Result
 	// begin may be nil.
-	begin func(context.Context, *probe.Question, probe.Done) (probe.Answer, probe.Begun)
+	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
 	tell  func(said) error
 }
 

@@ -25,11 +25,11 @@ func measure(t *testing.T, j job, attempt func(n int) time.Duration) (r *run, sa
 				samples = append(samples, *s.Sample)
 			}
 			return nil
-		}, attempt: func(context.Context, *probe.Question) probe.Answer {
+		}, attempt: func(context.Context, *probe.Request) probe.Result {
 			i := <-n
 			n <- i + 1
 			time.Sleep(attempt(i))
-			return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}}
 		if err := e.run(t.Context()); err != nil {
 			t.Error(err)
@@ -136,8 +136,8 @@ func TestAnEngineThatIsToldToEndTellsWhatItHas(t *testing.T) {
 				}
 				return nil
 			},
-			attempt: func(context.Context, *probe.Question) probe.Answer {
-				return probe.Answer{Outcome: spec.OutcomeFailure, CPU: -1}
+			attempt: func(context.Context, *probe.Request) probe.Result {
+				return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 			},
 		}
 		if err := e.run(ctx); err != nil {

@@ -28,7 +28,7 @@ const (
 // health asks a server for the health of a service, on a connection of its own (3.5). Everything but SERVING is a failure.
 // A connection that can not be made fails at once, unlike the kubelet's (3.5.1), which tries again until the time is over.
 // timeout is what ctx was given, for the texts.
-func (a *Attempter) health(ctx context.Context, address string, action *spec.GRPCAction, timeout time.Duration) Answer {
+func (a *Attempter) health(ctx context.Context, address string, action *spec.GRPCAction, timeout time.Duration) Result {
 	creds := insecure.NewCredentials()
 	if action.Mode == spec.ModeTLS {
 		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}) //nolint:gosec // as with HTTPS: whether it answers is the question
@@ -50,12 +50,12 @@ func (a *Attempter) health(ctx context.Context, address string, action *spec.GRP
 	if !connected(ctx, conn) {
 		return failed(fmt.Sprintf("timeout: failed to connect service %q within %v: %v", address, timeout, context.DeadlineExceeded))
 	}
-	answer, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{Service: action.Service})
+	result, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{Service: action.Service})
 	switch s := status.Convert(err); {
-	case err == nil && answer.GetStatus() == healthpb.HealthCheckResponse_SERVING:
-		return Answer{Outcome: spec.OutcomeSuccess, Output: "service healthy", CPU: -1}
+	case err == nil && result.GetStatus() == healthpb.HealthCheckResponse_SERVING:
+		return Result{Outcome: spec.OutcomeSuccess, Output: "service healthy", CPU: -1}
 	case err == nil:
-		return failed(fmt.Sprintf("service unhealthy (responded with %q)", answer.GetStatus()))
+		return failed(fmt.Sprintf("service unhealthy (responded with %q)", result.GetStatus()))
 	case s.Code() == codes.Unimplemented:
 		return failed("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): " + s.Message())
 	case s.Code() == codes.DeadlineExceeded:

@@ -60,8 +60,8 @@ func serveGRPC(t *testing.T, address string, s healthpb.HealthServer, opts ...gr
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-func check(address string, port int32, service string, timeout time.Duration) *Question {
-	return &Question{Address: address, Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{GRPC: &spec.GRPCAction{Port: port, Service: service}}}}
+func check(address string, port int32, service string, timeout time.Duration) *Request {
+	return &Request{Address: address, Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{GRPC: &spec.GRPCAction{Port: port, Service: service}}}}
 }
 
 func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
@@ -145,9 +145,9 @@ func closedPort(t *testing.T) int32 {
 }
 
 func TestNoConnectionIsAFailureInTheKubeletsWords(t *testing.T) {
-	notGRPC := func(answer string) func(*testing.T) int32 {
+	notGRPC := func(result string) func(*testing.T) int32 {
 		return func(t *testing.T) int32 {
-			return serve(t, func(c net.Conn, _ string) { fmt.Fprint(c, answer) })
+			return serve(t, func(c net.Conn, _ string) { fmt.Fprint(c, result) })
 		}
 	}
 	for name, tc := range map[string]struct {

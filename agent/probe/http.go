@@ -44,25 +44,25 @@ func newHTTPClient(d *net.Dialer) *httpClient {
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,
 		},
-		CheckRedirect: follow,
+		CheckRedirect: checkRedirect,
 	}
 	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: d.DialContext,
 		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
 	h2c.Protocols.SetUnencryptedHTTP2(true)
-	c.h2c = &http.Client{Transport: h2c, CheckRedirect: follow}
+	c.h2c = &http.Client{Transport: h2c, CheckRedirect: checkRedirect}
 	return c
 }
 
-// speaking is the client of an action's protocol.
-func (c *httpClient) speaking(a *spec.HTTPAction) *http.Client {
+// clientFor is the client of an action's protocol.
+func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	if a.Protocol == spec.ProtocolHTTP2 {
 		return c.h2c
 	}
 	return c.client
 }
 
-// follow follows a redirect to the same host name (3.3.6); another one is an answer in itself (3.3.7).
-func follow(req *http.Request, via []*http.Request) error {
+// checkRedirect follows a redirect to the same host name (3.3.6); another one is an answer in itself (3.3.7).
+func checkRedirect(req *http.Request, via []*http.Request) error {
 	if req.URL.Hostname() != via[0].URL.Hostname() {
 		return http.ErrUseLastResponse
 	}
@@ -85,8 +85,8 @@ func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	return u
 }
 
-// headers are what is sent besides what every request has (3.3.2).
-func headers(req *http.Request, given []spec.Header, agent string) {
+// setHeaders are what is sent besides what every request has (3.3.2).
+func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	hostSet := false
 	for _, h := range given {
 		if strings.EqualFold(h.Name, "Host") {
@@ -114,21 +114,21 @@ func request(ctx context.Context, a *spec.HTTPAction, host string, port int) (*h
 	if err != nil {
 		return nil, err
 	}
-	headers(req, a.Headers, UserAgent)
+	setHeaders(req, a.Headers, UserAgent)
 	return req, nil
 }
 
 // get makes an attempt through net/http alone.
-func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, port int) Answer {
+func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, port int) Result {
 	req, err := request(ctx, a, host, port)
 	if err != nil {
 		return errored(err)
 	}
-	return do(c.speaking(a), req)
+	return do(c.clientFor(a), req)
 }
 
 // do makes the GET through net/http.
-func do(client *http.Client, req *http.Request) Answer {
+func do(client *http.Client, req *http.Request) Result {
 	u := req.URL
 	resp, err := client.Do(req)
 	if err != nil {
@@ -146,17 +146,17 @@ func do(client *http.Client, req *http.Request) Answer {
 	case err != nil:
 		return failed(fmt.Sprintf("Get %q: reading the body: %v", u, err))
 	case resp.StatusCode >= 200 && resp.StatusCode < 300:
-		return Answer{Outcome: spec.OutcomeSuccess, Output: string(body), CPU: -1}
+		return Result{Outcome: spec.OutcomeSuccess, Output: string(body), CPU: -1}
 	case resp.StatusCode >= 300 && resp.StatusCode < 400:
-		return Answer{Outcome: spec.OutcomeWarning, Output: clip("Probe terminated redirects, Response body: " + string(body)), CPU: -1}
+		return Result{Outcome: spec.OutcomeWarning, Output: clip("Probe terminated redirects, Response body: " + string(body)), CPU: -1}
 	}
 	return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 }
 
-// Notify makes the GET of a container's hook at the pod's address: whatever is answered will do, only that nothing is is an
+// HTTPHook makes the GET of a container's hook at the pod's address: whatever is answered will do, only that nothing is is an
 // error. ports are the container's. It lasts as long as ctx at most.
-func (a *Attempter) Notify(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port) error {
-	port, err := resolve(action.Port, ports)
+func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port) error {
+	port, err := resolvePort(action.Port, ports)
 	if err != nil {
 		return err
 	}
@@ -165,8 +165,8 @@ func (a *Attempter) Notify(ctx context.Context, action *spec.HTTPAction, address
 	if err != nil {
 		return err
 	}
-	headers(req, action.Headers, HookUserAgent)
-	resp, err := a.http.speaking(action).Do(req)
+	setHeaders(req, action.Headers, HookUserAgent)
+	resp, err := a.http.clientFor(action).Do(req)
 	if err != nil {
 		return err
 	}

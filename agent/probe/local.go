@@ -40,7 +40,7 @@ func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.
 	if err != nil {
 		return container.ExecResult{}, fmt.Errorf("%s: %w: %w", name, container.ErrCannotStart, err)
 	}
-	stdout, stderr := &capture{most: cmd.OutputLimit}, &capture{most: cmd.OutputLimit}
+	stdout, stderr := &capture{limit: cmd.OutputLimit}, &capture{limit: cmd.OutputLimit}
 	c := exec.CommandContext(ctx, path, cmd.Argv[1:]...)
 	c.Args[0] = name
 	c.Env, c.Dir, c.Stdout, c.Stderr, c.WaitDelay = append(slices.Clone(l.Env), cmd.Env...), l.Dir, stdout, stderr, pipeDelay
@@ -96,10 +96,10 @@ func (l Local) find(name string) (string, error) {
 // capture keeps the first bytes that are written to it.
 type capture struct {
 	bytes.Buffer
-	most int
+	limit int
 }
 
 func (c *capture) Write(p []byte) (int, error) {
-	c.Buffer.Write(p[:min(len(p), max(0, c.most-c.Len()))])
+	c.Buffer.Write(p[:min(len(p), max(0, c.limit-c.Len()))])
 	return len(p), nil
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func command(timeout time.Duration, argv ...string) *Question {
-	return &Question{Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{Exec: &spec.ExecAction{Command: argv}}}}
+func command(timeout time.Duration, argv ...string) *Request {
+	return &Request{Probe: &spec.Probe{Timeout: timeout, Handler: spec.Handler{Exec: &spec.ExecAction{Command: argv}}}}
 }
 
 func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {

@@ -31,11 +31,11 @@ var (
 	errCanceled = errors.New("operation was canceled")
 )
 
-// closing is the header by which net/http asks for one answer only; it is the last one.
-const closing = "Connection: close\r\n\r\n"
+// connectionClose is the header by which net/http asks for one answer only; it is the last one.
+const connectionClose = "Connection: close\r\n\r\n"
 
-// written is the request as net/http sends it; false for one that it may send in another way.
-func written(req *http.Request) ([]byte, bool) {
+// serialize is the request as net/http sends it; false for one that it may send in another way.
+func serialize(req *http.Request) ([]byte, bool) {
 	for _, name := range []string{"Connection", "Upgrade", "Expect"} {
 		if _, given := req.Header[name]; given {
 			return nil, false
@@ -46,29 +46,29 @@ func written(req *http.Request) ([]byte, bool) {
 		return nil, false
 	}
 	b.Truncate(b.Len() - len("\r\n"))
-	b.WriteString(closing)
+	b.WriteString(connectionClose)
 	return b.Bytes(), true
 }
 
 // handOver has net/http go on with a connection on which so much of the request has been sent and some of the answer read. err is
 // what ended the reading or the writing, nil while nothing has.
-func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Answer {
-	conn := &halfway{file: file, to: to, sent: sent, read: read, err: err, asked: make(chan struct{}), closed: make(chan struct{})}
-	ctx := context.WithValue(req.Context(), halfwayKey{}, &handed{conn: conn})
+func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
+	conn := &resumedConn{file: file, to: to, sent: sent, read: read, err: err, requestSent: make(chan struct{}), closed: make(chan struct{})}
+	ctx := context.WithValue(req.Context(), handoverKey{}, &handover{conn: conn})
 	return do(c.client, req.WithContext(ctx))
 }
 
-type halfwayKey struct{}
+type handoverKey struct{}
 
-// handed is a connection that is given to the first dial of an attempt.
-type handed struct {
+// handover is a connection that is given to the first dial of an attempt.
+type handover struct {
 	once sync.Once
-	conn *halfway
+	conn *resumedConn
 }
 
 // dialContext is net.Dialer's, but for an attempt that has a connection already.
 func (c *httpClient) dialContext(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-	if h, ok := ctx.Value(halfwayKey{}).(*handed); ok {
+	if h, ok := ctx.Value(handoverKey{}).(*handover); ok {
 		h.once.Do(func() { conn = h.conn })
 		if conn != nil {
 			return conn, nil
@@ -77,25 +77,25 @@ func (c *httpClient) dialContext(ctx context.Context, network, addr string) (con
 	return c.dialer.DialContext(ctx, network, addr)
 }
 
-// halfway is a connection of which some has happened: what is written first has been sent, what is read first has come. Its
+// resumedConn is a connection of which some has happened: what is written first has been sent, what is read first has come. Its
 // errors are those of a net.TCPConn, in its words.
-type halfway struct {
+type resumedConn struct {
 	file *os.File // a socket that does not block
 	to   netip.AddrPort
 	sent int
 	read []byte
 	err  error // what ended the reading or the writing; nil while nothing has
 
-	// asked is closed once the request has been written: an answer that comes before would be taken for nobody's.
-	asked chan struct{}
+	// requestSent is closed once the request has been written: an answer that comes before would be taken for nobody's.
+	requestSent chan struct{}
 	// closed is closed by Close.
 	closed    chan struct{}
 	closeOnce sync.Once
 }
 
-func (h *halfway) Read(p []byte) (int, error) {
+func (h *resumedConn) Read(p []byte) (int, error) {
 	select {
-	case <-h.asked:
+	case <-h.requestSent:
 	case <-h.closed:
 		return 0, net.ErrClosed
 	}
@@ -106,19 +106,19 @@ func (h *halfway) Read(p []byte) (int, error) {
 	}
 	if err := h.err; err != nil {
 		h.err = nil // a socket tells its error once
-		return 0, h.wrong("read", err)
+		return 0, h.opError("read", err)
 	}
 	n, err := h.file.Read(p)
-	return n, h.wrong("read", err)
+	return n, h.opError("read", err)
 }
 
-func (h *halfway) Write(p []byte) (int, error) {
+func (h *resumedConn) Write(p []byte) (int, error) {
 	n := min(h.sent, len(p))
 	if h.sent -= n; h.sent == 0 {
 		select {
-		case <-h.asked:
+		case <-h.requestSent:
 		default:
-			close(h.asked)
+			close(h.requestSent)
 		}
 	}
 	if n == len(p) {
@@ -126,13 +126,13 @@ func (h *halfway) Write(p []byte) (int, error) {
 	}
 	if err := h.err; err != nil {
 		h.err = nil
-		return n, h.wrong("write", err)
+		return n, h.opError("write", err)
 	}
 	more, err := h.file.Write(p[n:])
-	return n + more, h.wrong("write", err)
+	return n + more, h.opError("write", err)
 }
 
-func (h *halfway) wrong(op string, err error) error {
+func (h *resumedConn) opError(op string, err error) error {
 	var errno syscall.Errno
 	switch {
 	case err == nil:
@@ -152,7 +152,7 @@ func (h *halfway) wrong(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: h.LocalAddr(), Addr: h.RemoteAddr(), Err: err}
 }
 
-func (h *halfway) LocalAddr() net.Addr {
+func (h *resumedConn) LocalAddr() net.Addr {
 	out := &net.TCPAddr{}
 	raw, err := h.file.SyscallConn()
 	if err != nil {
@@ -169,29 +169,29 @@ func (h *halfway) LocalAddr() net.Addr {
 	return out
 }
 
-func (h *halfway) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }
+func (h *resumedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }
 
 // Close leaves the socket to whoever opened it, who closes it when the attempt is over; what waits for it is let go.
-func (h *halfway) Close() error {
+func (h *resumedConn) Close() error {
 	h.closeOnce.Do(func() { close(h.closed) })
 	return h.file.SetDeadline(time.Unix(1, 0))
 }
 
 // The attempt's own deadline holds.
-func (h *halfway) SetDeadline(time.Time) error      { return nil }
-func (h *halfway) SetReadDeadline(time.Time) error  { return nil }
-func (h *halfway) SetWriteDeadline(time.Time) error { return nil }
+func (h *resumedConn) SetDeadline(time.Time) error      { return nil }
+func (h *resumedConn) SetReadDeadline(time.Time) error  { return nil }
+func (h *resumedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// parsed is how far the head of an answer was understood.
-type parsed uint8
+// parseState is how far the head of an answer was understood.
+type parseState uint8
 
 const (
 	// partial heads need more bytes.
-	partial parsed = iota
-	// whole heads are plain.
-	whole
-	// strange ones are for net/http to judge.
-	strange
+	partial parseState = iota
+	// complete heads are plain.
+	complete
+	// unsupported ones are for net/http to judge.
+	unsupported
 )
 
 // head is the head of a plain answer: a final status that is no redirect and has a body of a given length.
@@ -201,7 +201,7 @@ type head struct {
 
 // parse understands a head if it is plain, and nothing else. What is strange is found as soon as its line is there: net/http, which
 // reads line by line, may not need the rest.
-func (h *head) parse(b []byte) parsed {
+func (h *head) parse(b []byte) parseState {
 	*h = head{length: -1}
 	for at := 0; ; {
 		end := bytes.IndexByte(b[at:], '\n')
@@ -210,22 +210,22 @@ func (h *head) parse(b []byte) parsed {
 		}
 		line := b[at : at+end]
 		if len(line) == 0 || line[len(line)-1] != '\r' {
-			return strange
+			return unsupported
 		}
 		line = line[:len(line)-1]
 		switch {
 		case at == 0:
 			if !h.statusLine(line) {
-				return strange
+				return unsupported
 			}
 		case len(line) == 0:
 			if h.length < 0 {
-				return strange
+				return unsupported
 			}
 			h.size = at + end + 1
-			return whole
+			return complete
 		case !h.field(line):
-			return strange
+			return unsupported
 		}
 		at += end + 1
 	}
@@ -233,7 +233,7 @@ func (h *head) parse(b []byte) parsed {
 
 // statusLine understands "HTTP/1.1 200", and a reason if there is one.
 func (h *head) statusLine(line []byte) bool {
-	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' || len(line) > 12 && line[12] != ' ' || !plain(line) {
+	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' || len(line) > 12 && line[12] != ' ' || !printable(line) {
 		return false
 	}
 	for _, c := range line[9:12] {
@@ -248,7 +248,7 @@ func (h *head) statusLine(line []byte) bool {
 // field understands a header field.
 func (h *head) field(line []byte) bool {
 	name, value, ok := bytes.Cut(line, []byte(":"))
-	if !ok || len(name) == 0 || !token(name) || !plain(value) {
+	if !ok || len(name) == 0 || !token(name) || !printable(value) {
 		return false
 	}
 	switch {
@@ -270,8 +270,8 @@ func (h *head) field(line []byte) bool {
 	return true
 }
 
-// plain tells whether a line has nothing but printable ASCII and tabs.
-func plain(b []byte) bool {
+// printable tells whether a line has nothing but printable ASCII and tabs.
+func printable(b []byte) bool {
 	for _, c := range b {
 		if (c < ' ' || c > '~') && c != '\t' {
 			return false

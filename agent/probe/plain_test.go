@@ -86,11 +86,11 @@ var again = New(nil)
 
 // both makes an attempt in both ways and holds the quick one to the exact one. Where the time of one may have been over before
 // its answer came, both get more.
-func both(t testing.TB, q *Question) Answer {
+func both(t testing.TB, q *Request) Result {
 	t.Helper()
 	exact := New(nil)
-	exact.exact = true
-	attempt := func() (got, want Answer) {
+	exact.noFastPath = true
+	attempt := func() (got, want Result) {
 		got, want = again.Attempt(context.Background(), q), exact.Attempt(context.Background(), q)
 		got.Output, want.Output = ephemeral.ReplaceAllString(got.Output, "$1:0->"), ephemeral.ReplaceAllString(want.Output, "$1:0->")
 		return got, want
@@ -157,12 +157,12 @@ var answers = []string{
 }
 
 func TestBothWaysOfAnHTTPAttemptAgree(t *testing.T) {
-	for i, answer := range answers {
+	for i, result := range answers {
 		for ending := range endings {
 			for _, splits := range [][]byte{nil, {1, 7, 5, 1}, {16, 1, 1, 1}} {
 				t.Run(fmt.Sprintf("%d %d %v", i, ending, splits), func(t *testing.T) {
 					t.Parallel()
-					q := get(hostile(t, answer, splits, ending), nil)
+					q := get(hostile(t, result, splits, ending), nil)
 					if ending == hangs {
 						q.Probe.Timeout = 300 * time.Millisecond
 					}
@@ -175,14 +175,14 @@ func TestBothWaysOfAnHTTPAttemptAgree(t *testing.T) {
 
 // FuzzBothWaysOfAnHTTPAttemptAgree holds outcome, output and error of the quick way to those of net/http.
 func FuzzBothWaysOfAnHTTPAttemptAgree(f *testing.F) {
-	for i, answer := range answers {
-		f.Add(answer, []byte{byte(i), 3, 200}, uint8(i))
+	for i, result := range answers {
+		f.Add(result, []byte{byte(i), 3, 200}, uint8(i))
 	}
-	f.Fuzz(func(t *testing.T, answer string, splits []byte, ending uint8) {
+	f.Fuzz(func(t *testing.T, result string, splits []byte, ending uint8) {
 		if len(splits) > 16 {
 			return
 		}
-		q := get(hostile(t, answer, splits, int(ending)%2), nil) // what hangs takes too long to try by the thousand
+		q := get(hostile(t, result, splits, int(ending)%2), nil) // what hangs takes too long to try by the thousand
 		both(t, q)
 	})
 }
@@ -194,8 +194,8 @@ func TestBothWaysFailAlikeWhereNobodyAnswers(t *testing.T) {
 	}
 	refused := int32(l.Addr().(*net.TCPAddr).Port)
 	l.Close()
-	tcp := func(port int32, address string) *Question {
-		return &Question{Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address}
+	tcp := func(port int32, address string) *Request {
+		return &Request{Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}, Timeout: enough}, Address: address}
 	}
 	if a := both(t, tcp(refused, "127.0.0.1")); a.Outcome != spec.OutcomeFailure || a.Output != fmt.Sprintf("dial tcp 127.0.0.1:%d: connect: connection refused", refused) {
 		t.Errorf("TCP refused: %v", a)
@@ -283,7 +283,7 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	port := hostile(t, "", nil, hangs)
 	q := get(port, nil)
 	q.Probe.Timeout = 30 * time.Second
-	done := make(chan Answer)
+	done := make(chan Result)
 	go func() { done <- New(nil).Attempt(ctx, q) }()
 	<-time.After(20 * time.Millisecond)
 	cancel()
@@ -309,7 +309,7 @@ func BenchmarkHTTP(b *testing.B) {
 	for _, way := range []string{"quick", "exact"} {
 		b.Run(way, func(b *testing.B) {
 			a := New(nil)
-			a.exact = way == "exact"
+			a.noFastPath = way == "exact"
 			q := get(port, nil)
 			b.ReportAllocs()
 			for b.Loop() {

@@ -24,9 +24,9 @@ const UserAgent = "kube-probe/1.37"
 // HookUserAgent is what the GETs of hooks call themselves, as the kubelet's do.
 const HookUserAgent = "kube-lifecycle/1.37"
 
-// Question is what attempts ask. One that is asked again costs less: it keeps what is the same each time. So it must not change once
+// Request is what attempts ask. One that is asked again costs less: it keeps what is the same each time. So it must not change once
 // it was asked, nor be asked by two at once.
-type Question struct {
+type Request struct {
 	Probe *spec.Probe
 	// Address is the pod's; Ports resolve named ports.
 	Address string
@@ -34,13 +34,13 @@ type Question struct {
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
 
-	// request is what a quick GET sends, where that is not the usual one.
-	request string
-	manner  manner
+	// raw is what a quick GET sends, where that is not the usual one.
+	raw  string
+	path codePath
 }
 
-// Answer is what came of it.
-type Answer struct {
+// Result is what came of it.
+type Result struct {
 	// Outcome is never OutcomeInconclusive: only the prober knows whether the agent was late.
 	Outcome spec.Outcome
 	// Output is what was said, at most MaxOutput bytes; for OutcomeErrored, why the attempt could not be made.
@@ -59,38 +59,38 @@ type Attempter struct {
 	exec Execer
 	http *httpClient
 	dial *net.Dialer
-	// exact makes every attempt through net and net/http alone, which the quick ones are held to.
-	exact   bool
-	waiting waiting
+	// noFastPath makes every attempt through net and net/http alone, which the quick ones are held to.
+	noFastPath bool
+	poller     poller
 }
 
 // New returns an attempter that runs commands through e.
 func New(e Execer) *Attempter {
 	d := &net.Dialer{KeepAlive: -1}
 	client := newHTTPClient(d)
-	return &Attempter{exec: e, http: client, dial: d, waiting: waiting{client: client}}
+	return &Attempter{exec: e, http: client, dial: d, poller: poller{client: client}}
 }
 
-func errored(err error) Answer {
-	return Answer{Outcome: spec.OutcomeErrored, Output: err.Error(), CPU: -1}
+func errored(err error) Result {
+	return Result{Outcome: spec.OutcomeErrored, Output: err.Error(), CPU: -1}
 }
 
-func failed(output string) Answer {
-	return Answer{Outcome: spec.OutcomeFailure, Output: clip(output), CPU: -1}
+func failed(output string) Result {
+	return Result{Outcome: spec.OutcomeFailure, Output: clip(output), CPU: -1}
 }
 
 func clip(s string) string { return s[:min(len(s), MaxOutput)] }
 
 // Attempt makes one attempt, which takes at most the probe's timeout.
-func (a *Attempter) Attempt(ctx context.Context, q *Question) Answer {
-	if answer, ok := a.quickly(ctx, q); ok {
-		return answer
+func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
+	if result, ok := a.attemptFast(ctx, q); ok {
+		return result
 	}
 	switch {
 	case q.Probe.Exec != nil:
 		return a.execute(ctx, q)
 	case q.Probe.HTTP != nil:
-		port, err := resolve(q.Probe.HTTP.Port, q.Ports)
+		port, err := resolvePort(q.Probe.HTTP.Port, q.Ports)
 		if err != nil {
 			return errored(err)
 		}
@@ -98,7 +98,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Question) Answer {
 		defer cancel()
 		return a.http.get(ctx, q.Probe.HTTP, hostOf(q.Probe.HTTP.Host, q.Address), port)
 	case q.Probe.TCP != nil:
-		port, err := resolve(q.Probe.TCP.Port, q.Ports)
+		port, err := resolvePort(q.Probe.TCP.Port, q.Ports)
 		if err != nil {
 			return errored(err)
 		}
@@ -106,7 +106,7 @@ func (a *Attempter) Attempt(ctx context.Context, q *Question) Answer {
 		defer cancel()
 		return a.connect(ctx, net.JoinHostPort(hostOf(q.Probe.TCP.Host, q.Address), strconv.Itoa(port)))
 	case q.Probe.GRPC != nil:
-		port, err := resolve(spec.PortRef{Number: q.Probe.GRPC.Port}, nil)
+		port, err := resolvePort(spec.PortRef{Number: q.Probe.GRPC.Port}, nil)
 		if err != nil {
 			return errored(err)
 		}
@@ -124,8 +124,8 @@ func hostOf(given, pod string) string {
 	return pod
 }
 
-// resolve finds a port by number or name (3.1.3).
-func resolve(p spec.PortRef, ports []spec.Port) (int, error) {
+// resolvePort finds a port by number or name (3.1.3).
+func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	n := int(p.Number)
 	if p.Name != "" {
 		found := false
@@ -146,7 +146,7 @@ func resolve(p spec.PortRef, ports []spec.Port) (int, error) {
 }
 
 // execute runs a command (3.2).
-func (a *Attempter) execute(ctx context.Context, q *Question) Answer {
+func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	command := q.Probe.Exec.Command
 	res, err := a.exec.Exec(ctx, q.Instance, container.ExecConfig{Argv: command, Timeout: q.Probe.Timeout, OutputLimit: MaxOutput})
 	switch {
@@ -156,19 +156,19 @@ func (a *Attempter) execute(ctx context.Context, q *Question) Answer {
 	case err != nil:
 		return errored(err)
 	}
-	answer := Answer{Outcome: spec.OutcomeSuccess, Output: clip(string(res.Stdout) + string(res.Stderr)), CPU: res.CPU}
+	result := Result{Outcome: spec.OutcomeSuccess, Output: clip(string(res.Stdout) + string(res.Stderr)), CPU: res.CPU}
 	if res.ExitCode != 0 {
-		answer.Outcome = spec.OutcomeFailure
+		result.Outcome = spec.OutcomeFailure
 	}
-	return answer
+	return result
 }
 
 // connect opens a connection and closes it (3.4).
-func (a *Attempter) connect(ctx context.Context, address string) Answer {
+func (a *Attempter) connect(ctx context.Context, address string) Result {
 	conn, err := a.dial.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return failed(err.Error())
 	}
 	conn.Close()
-	return Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+	return Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 }

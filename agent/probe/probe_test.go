@@ -43,7 +43,7 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"cat", "/x"}}}, Timeout: time.Second}
-			got := New(&tc.exec).Attempt(t.Context(), &Question{Probe: p})
+			got := New(&tc.exec).Attempt(t.Context(), &Request{Probe: p})
 			if got.Outcome != tc.want || got.Output != tc.output {
 				t.Errorf("got %v %q, want %v %q", got.Outcome, got.Output, tc.want, tc.output)
 			}
@@ -55,7 +55,7 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 }
 
 // serve answers every connection with raw bytes, and returns its port.
-func serve(t *testing.T, answer func(c net.Conn, request string)) int32 {
+func serve(t *testing.T, result func(c net.Conn, request string)) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -82,7 +82,7 @@ func serve(t *testing.T, answer func(c net.Conn, request string)) int32 {
 						break
 					}
 				}
-				answer(c, head.String())
+				result(c, head.String())
 			}()
 		}
 	}()
@@ -90,17 +90,17 @@ func serve(t *testing.T, answer func(c net.Conn, request string)) int32 {
 }
 
 // get asks a port of loopback, with much time: whoever wants an attempt to run out of it says so.
-func get(port int32, change func(*spec.HTTPAction)) *Question {
+func get(port int32, change func(*spec.HTTPAction)) *Request {
 	a := &spec.HTTPAction{Scheme: "HTTP", Path: "/", Port: spec.PortRef{Number: port}}
 	if change != nil {
 		change(a)
 	}
-	return &Question{Probe: &spec.Probe{Handler: spec.Handler{HTTP: a}, Timeout: enough}, Address: "127.0.0.1"}
+	return &Request{Probe: &spec.Probe{Handler: spec.Handler{HTTP: a}, Timeout: enough}, Address: "127.0.0.1"}
 }
 
 func TestAnswersOfHTTPAreJudgedByTheirStatus(t *testing.T) {
 	for name, tc := range map[string]struct {
-		answer string
+		result string
 		want   spec.Outcome
 		output string
 	}{
@@ -116,7 +116,7 @@ func TestAnswersOfHTTPAreJudgedByTheirStatus(t *testing.T) {
 		"3.3.10 a body that is short": {"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhi", spec.OutcomeFailure, "reading the body"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, tc.answer) })
+			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, tc.result) })
 			got := New(nil).Attempt(t.Context(), get(port, nil))
 			if got.Outcome != tc.want || got.Output != tc.output && (tc.output == "" || !strings.Contains(got.Output, tc.output)) {
 				t.Errorf("got %v %.80q, want %v %.80q", got.Outcome, got.Output, tc.want, tc.output)
@@ -127,7 +127,7 @@ func TestAnswersOfHTTPAreJudgedByTheirStatus(t *testing.T) {
 
 // Rules 3.1.1, 3.3.10 and 3.3.11.
 func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
-	for name, answer := range map[string]string{
+	for name, result := range map[string]string{
 		"before the header":    "",
 		"3.3.10 in the body":   "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhi",
 		"3.3.10 in a chunk":    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nhi", // net/http's
@@ -135,7 +135,7 @@ func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			stop := make(chan struct{})
-			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, answer); <-stop })
+			port := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, result); <-stop })
 			defer close(stop)
 			q, start := get(port, nil), time.Now()
 			q.Probe.Timeout = 500 * time.Millisecond
@@ -246,7 +246,7 @@ func TestHTTP2WithoutTLSIsSpokenWhereItIsAskedFor(t *testing.T) {
 			t.Errorf("3.3.4 %s: %v %q, want %q", path, got.Outcome, got.Output, want)
 		}
 	}
-	if err := New(nil).Notify(t.Context(), get(port, asked).Probe.HTTP, "127.0.0.1", nil); err != nil {
+	if err := New(nil).HTTPHook(t.Context(), get(port, asked).Probe.HTTP, "127.0.0.1", nil); err != nil {
 		t.Errorf("a hook: %v", err)
 	}
 	if got := New(nil).Attempt(t.Context(), get(port, nil)); got.Outcome != spec.OutcomeFailure {
@@ -263,9 +263,9 @@ func TestAConnectionThatOpensIsEnough(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tcp := func() Answer {
+	tcp := func() Result {
 		p := &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Name: "db"}}}, Timeout: enough}
-		return New(nil).Attempt(t.Context(), &Question{Probe: p, Address: "127.0.0.1", Ports: []spec.Port{{Name: "db", Number: int32(l.Addr().(*net.TCPAddr).Port)}}})
+		return New(nil).Attempt(t.Context(), &Request{Probe: p, Address: "127.0.0.1", Ports: []spec.Port{{Name: "db", Number: int32(l.Addr().(*net.TCPAddr).Port)}}})
 	}
 	if got := tcp(); got.Outcome != spec.OutcomeSuccess {
 		t.Errorf("3.4.1: %v %q, want success", got.Outcome, got.Output)
@@ -298,17 +298,17 @@ func TestAHooksGETIsContentWithAnyAnswer(t *testing.T) {
 		_, _ = io.WriteString(c, "HTTP/1.1 503 X\r\nContent-Length: 2\r\n\r\nno")
 	})
 	a, action := New(nil), &spec.HTTPAction{Scheme: "HTTP", Path: "/bye", Port: spec.PortRef{Name: "web"}}
-	if err := a.Notify(t.Context(), action, "127.0.0.1", []spec.Port{{Name: "web", Number: port}}); err != nil {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", []spec.Port{{Name: "web", Number: port}}); err != nil {
 		t.Error(err)
 	}
 	if got := <-requests; !strings.HasPrefix(got, "GET /bye HTTP/1.1\r\n") || !strings.Contains(got, "User-Agent: kube-lifecycle/1.37\r\n") {
 		t.Errorf("sent %q", got)
 	}
-	if err := a.Notify(t.Context(), action, "127.0.0.1", nil); err == nil || err.Error() != `port "web" not found` {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil); err == nil || err.Error() != `port "web" not found` {
 		t.Errorf("a port that is not declared: %v", err)
 	}
 	action.Port = spec.PortRef{Number: closedPort(t)}
-	if err := a.Notify(t.Context(), action, "127.0.0.1", nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
+	if err := a.HTTPHook(t.Context(), action, "127.0.0.1", nil); err == nil || !strings.Contains(err.Error(), "connection refused") {
 		t.Errorf("no answer: %v", err)
 	}
 }

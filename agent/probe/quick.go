@@ -25,46 +25,46 @@ import (
 // goroutine serves all those that have to wait, and is there only while there are any.
 
 const (
-	// buffer is what an answer's head and the kept part of its body have to fit.
-	buffer = 16 << 10
-	// look is how often attempts that wait are looked at for the end of their context, or of their time where that comes sooner.
-	look = 50 * time.Millisecond
-	// batch is how many sockets are asked for at a time.
-	batch = 64
+	// bufferSize is what an answer's head and the kept part of its body have to fit.
+	bufferSize = 16 << 10
+	// sweepInterval is how often attempts that wait are looked at for the end of their context, or of their time where that comes sooner.
+	sweepInterval = 50 * time.Millisecond
+	// maxEvents is how many sockets are asked for at a time.
+	maxEvents = 64
 	// maxSpare is how many sockets are kept to be connected again.
 	maxSpare = 128
 )
 
-// Begun says how an attempt has begun.
-type Begun uint8
+// Progress says how an attempt has begun.
+type Progress uint8
 
 const (
-	// NotBegun attempts are for Attempt to make: nothing has been done.
-	NotBegun Begun = iota
-	// UnderWay attempts call Done once.
-	UnderWay
-	// Over are attempts whose answer is there; Done is not called.
-	Over
+	// NotStarted attempts are for Attempt to make: nothing has been done.
+	NotStarted Progress = iota
+	// Pending attempts call Done once.
+	Pending
+	// Finished are attempts whose answer is there; Done is not called.
+	Finished
 )
 
-// Done is told the answer of an attempt that was under way.
-type Done interface {
-	Done(a Answer)
+// Callback is told the answer of an attempt that was under way.
+type Callback interface {
+	Done(a Result)
 }
 
-// manner is how a question is asked.
-type manner uint8
+// codePath is how a question is asked.
+type codePath uint8
 
 const (
-	unjudged manner = iota
-	// exact is by net and net/http, quick by this file.
-	exact
-	quick
+	undecided codePath = iota
+	// standardPath is by net and net/http, quick by this file.
+	standardPath
+	fastPath
 )
 
 // target is where a question goes that can be asked quickly; false for others.
-func (q *Question) target() (netip.AddrPort, bool) {
-	if q.manner == exact {
+func (q *Request) target() (netip.AddrPort, bool) {
+	if q.path == standardPath {
 		return netip.AddrPort{}, false
 	}
 	var host string
@@ -77,36 +77,36 @@ func (q *Question) target() (netip.AddrPort, bool) {
 	default:
 		return netip.AddrPort{}, false
 	}
-	port, err := resolve(at, q.Ports)
+	port, err := resolvePort(at, q.Ports)
 	if err != nil {
 		return netip.AddrPort{}, false
 	}
 	to, ok := address(host, port)
-	if ok && q.manner == unjudged {
-		q.manner = q.judge(host, to)
+	if ok && q.path == undecided {
+		q.path = q.choosePath(host, to)
 	}
-	return to, ok && q.manner == quick
+	return to, ok && q.path == fastPath
 }
 
-// judge says how to ask, and keeps the request where it is not the usual one.
-func (q *Question) judge(host string, to netip.AddrPort) manner {
-	if q.Probe.HTTP == nil || usual(q.Probe.HTTP, host, to) {
-		return quick
+// choosePath says how to ask, and keeps the request where it is not the usual one.
+func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
+	if q.Probe.HTTP == nil || isSimpleGet(q.Probe.HTTP, host, to) {
+		return fastPath
 	}
 	req, err := request(context.Background(), q.Probe.HTTP, host, int(to.Port()))
 	if err != nil || req.URL.Scheme != "http" {
-		return exact
+		return standardPath
 	}
-	all, ok := written(req)
+	all, ok := serialize(req)
 	if !ok {
-		return exact
+		return standardPath
 	}
-	q.request = string(all)
-	return quick
+	q.raw = string(all)
+	return fastPath
 }
 
-// usual tells whether a GET is one that sends knows how to write, as most are.
-func usual(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
+// isSimpleGet tells whether a GET is one that sends knows how to write, as most are.
+func isSimpleGet(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
 	var text [64]byte
 	if !strings.EqualFold(a.Scheme, "http") || len(a.Headers) > 0 || string(to.Addr().AppendTo(text[:0])) != host ||
 		!strings.HasPrefix(a.Path, "/") || strings.HasPrefix(a.Path, "//") {
@@ -120,15 +120,15 @@ func usual(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
 	return true
 }
 
-// sends appends what is sent: the request that was kept, or the usual one, of which nothing has to be. Where a connection is all, it
+// appendRequest appends what is sent: the request that was kept, or the usual one, of which nothing has to be. Where a connection is all, it
 // is nothing.
-func (q *Question) sends(b []byte, to netip.AddrPort) []byte {
-	if q.Probe.HTTP == nil || q.request != "" {
-		return append(b, q.request...)
+func (q *Request) appendRequest(b []byte, to netip.AddrPort) []byte {
+	if q.Probe.HTTP == nil || q.raw != "" {
+		return append(b, q.raw...)
 	}
 	b = append(append(b, "GET "...), q.Probe.HTTP.Path...)
 	b = to.AppendTo(append(b, " HTTP/1.1\r\nHost: "...))
-	return append(b, "\r\nUser-Agent: "+UserAgent+"\r\nAccept: */*\r\n"+closing...)
+	return append(b, "\r\nUser-Agent: "+UserAgent+"\r\nAccept: */*\r\n"+connectionClose...)
 }
 
 // address is where an attempt goes, where no name has to be looked up for it.
@@ -142,53 +142,53 @@ func address(host string, port int) (netip.AddrPort, bool) {
 
 // Begin begins an attempt without waiting for anything, if it is of a common kind; done may be told of its end before Begin returns.
 // The attempt takes at most the probe's timeout; the end of ctx ends it within 50 ms.
-func (a *Attempter) Begin(ctx context.Context, q *Question, done Done) (Answer, Begun) {
+func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Result, Progress) {
 	to, ok := q.target()
-	if !ok || a.exact || ctx.Err() != nil {
-		return Answer{}, NotBegun
+	if !ok || a.noFastPath || ctx.Err() != nil {
+		return Result{}, NotStarted
 	}
 	c := conns.Get().(*conn)
 	c.q, c.to, c.ctx, c.done, c.deadline = q, to, ctx, done, time.Now().Add(q.Probe.Timeout)
-	c.socket = a.waiting.take(to)
-	switch c.safely(nil) {
-	case over:
-		answer := c.answer
-		a.waiting.keep(c)
+	c.socket = a.poller.takeSocket(to)
+	switch c.advance(nil) {
+	case finished:
+		result := c.result
+		a.poller.recycleSocket(c)
 		c.release()
-		return answer, Over
-	case odd:
+		return result, Finished
+	case fallBack:
 		c.release()
-		return Answer{}, NotBegun
+		return Result{}, NotStarted
 	}
-	if err := a.waiting.add(c); err != nil {
+	if err := a.poller.add(c); err != nil {
 		c.release()
-		return errored(err), Over
+		return errored(err), Finished
 	}
-	return Answer{}, UnderWay
+	return Result{}, Pending
 }
 
-// quickly makes an attempt by Begin, and waits for its end; false where it has to be made in another way.
-func (a *Attempter) quickly(ctx context.Context, q *Question) (Answer, bool) {
-	done := make(answered, 1)
-	switch answer, begun := a.Begin(ctx, q, done); begun {
-	case Over:
-		return answer, true
-	case UnderWay:
+// attemptFast makes an attempt by Begin, and waits for its end; false where it has to be made in another way.
+func (a *Attempter) attemptFast(ctx context.Context, q *Request) (Result, bool) {
+	done := make(resultChan, 1)
+	switch result, begun := a.Begin(ctx, q, done); begun {
+	case Finished:
+		return result, true
+	case Pending:
 		return <-done, true
 	}
-	return Answer{}, false
+	return Result{}, false
 }
 
-type answered chan Answer
+type resultChan chan Result
 
-func (c answered) Done(a Answer) { c <- a }
+func (c resultChan) Done(a Result) { c <- a }
 
 // conn is a quick attempt that has been begun.
 type conn struct {
-	q        *Question
+	q        *Request
 	to       netip.AddrPort
 	ctx      context.Context
-	done     Done
+	done     Callback
 	deadline time.Time
 
 	socket
@@ -203,12 +203,12 @@ type conn struct {
 	read []byte
 	// err is what has ended the writing or the reading.
 	err error
-	// answer is there once the attempt is over.
-	answer Answer
+	// result is there once the attempt is over.
+	result Result
 
-	// place is where it waits, and next what it needs; both are the serving goroutine's once it waits.
-	place int32
-	next  stage
+	// slot is where it waits, and next what it needs; both are the serving goroutine's once it waits.
+	slot int32
+	next stage
 }
 
 // socket is a TCP socket.
@@ -236,42 +236,42 @@ type stage uint8
 const (
 	// wait: it waits for the peer.
 	wait stage = iota
-	// over: it has its answer.
-	over
-	// odd: net/http has to go on with it.
-	odd
+	// finished: it has its answer.
+	finished
+	// fallBack: net/http has to go on with it.
+	fallBack
 )
 
-// safely begins, or goes on where there is room to read to. One that panics could not be made: a bug in reading an answer ends no
+// advance begins, or goes on where there is room to read to. One that panics could not be made: a bug in reading an answer ends no
 // agent (5.1.5).
-func (c *conn) safely(room []byte) (next stage) {
+func (c *conn) advance(buf []byte) (next stage) {
 	defer func() {
 		if r := recover(); r != nil {
-			c.answer = errored(fmt.Errorf("a bug in muster: panic: %v\n%s", r, debug.Stack()))
-			next = over
+			c.result = errored(fmt.Errorf("a bug in muster: panic: %v\n%s", r, debug.Stack()))
+			next = finished
 		}
 	}()
-	if room == nil {
+	if buf == nil {
 		return c.begin()
 	}
-	return c.step(room)
+	return c.step(buf)
 }
 
 // begin opens the connection and sends the request, as far as that goes without waiting.
 func (c *conn) begin() stage {
-	c.request = c.q.sends(c.request, c.to)
+	c.request = c.q.appendRequest(c.request, c.to)
 	if c.fd < 0 {
 		if err := c.open(); err != nil {
-			return c.unreached(err)
+			return c.dialFailed(err)
 		}
 	}
 	switch err := connect(c.fd, c.to); {
 	case err == nil, errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.EINTR):
-		return c.reach() // on this machine it stands by now
+		return c.finishConnect() // on this machine it stands by now
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		return odd // net tries again
+		return fallBack // net tries again
 	default:
-		return c.unreached(os.NewSyscallError("connect", err))
+		return c.dialFailed(os.NewSyscallError("connect", err))
 	}
 }
 
@@ -284,14 +284,14 @@ func (c *conn) open() (err error) {
 	return os.NewSyscallError("socket", err)
 }
 
-// unreached is what becomes of an attempt that has no connection, in net's words.
-func (c *conn) unreached(err error) stage {
+// dialFailed is what becomes of an attempt that has no connection, in net's words.
+func (c *conn) dialFailed(err error) stage {
 	err = &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(c.to), Err: err}
 	if c.q.Probe.HTTP != nil {
 		return c.getFailed(err)
 	}
-	c.answer = failed(err.Error())
-	return over
+	c.result = failed(err.Error())
+	return finished
 }
 
 // getFailed is what becomes of a GET that was not answered, in net/http's words.
@@ -303,8 +303,8 @@ func (c *conn) getFailed(err error) stage {
 			why = "the body stalled: "
 		}
 	}
-	c.answer = failed(fmt.Sprintf("Get %q: %s%v", target(c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port())), why, err))
-	return over
+	c.result = failed(fmt.Sprintf("Get %q: %s%v", target(c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port())), why, err))
+	return finished
 }
 
 // head is that of the answer, as far as it was understood: its size is 0 while it has not come whole.
@@ -313,30 +313,30 @@ func (c *conn) head() (h head) {
 	return h
 }
 
-// reach goes on as far as the connection stands.
-func (c *conn) reach() stage {
+// finishConnect goes on as far as the connection stands.
+func (c *conn) finishConnect() stage {
 	if len(c.request) > 0 {
 		return c.write()
 	}
-	events := reached(c.fd)
+	events := pollConnect(c.fd)
 	if events == 0 {
 		return wait
 	}
 	if events&(unix.POLLERR|unix.POLLHUP) != 0 {
 		if n, err := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR); err == nil && n != 0 {
-			return c.unreached(os.NewSyscallError("connect", syscall.Errno(n)))
+			return c.dialFailed(os.NewSyscallError("connect", syscall.Errno(n)))
 		}
 	}
-	if c.toItself() { // nobody listens
-		return c.unreached(os.NewSyscallError("connect", syscall.ECONNREFUSED))
+	if c.selfConnected() { // nobody listens
+		return c.dialFailed(os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
-	c.answer = Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
-	return over
+	c.result = Result{Outcome: spec.OutcomeSuccess, CPU: -1}
+	return finished
 }
 
-// toItself tells whether the socket is connected to itself: without anybody who listens, the port that was chosen for this end was
+// selfConnected tells whether the socket is connected to itself: without anybody who listens, the port that was chosen for this end was
 // the very one it connects to.
-func (c *conn) toItself() bool {
+func (c *conn) selfConnected() bool {
 	to := c.to
 	if to.Port() < 1024 { // never chosen
 		return false
@@ -362,10 +362,10 @@ func (c *conn) write() stage {
 		case errors.Is(err, unix.EAGAIN):
 			return wait
 		case err != nil && !c.connected:
-			return c.unreached(os.NewSyscallError("connect", err))
+			return c.dialFailed(os.NewSyscallError("connect", err))
 		case err != nil:
 			c.err = err
-			return odd
+			return fallBack
 		default:
 			c.connected = true
 			c.sent += n
@@ -375,25 +375,25 @@ func (c *conn) write() stage {
 }
 
 // step goes on with an attempt whose socket is ready; room is where it may read to.
-func (c *conn) step(room []byte) stage {
+func (c *conn) step(buf []byte) stage {
 	if len(c.request) == 0 || c.sent < len(c.request) {
-		if next := c.reach(); next != wait || c.sent < len(c.request) {
+		if next := c.finishConnect(); next != wait || c.sent < len(c.request) {
 			return next
 		}
 	}
-	return c.receive(room)
+	return c.receive(buf)
 }
 
 // receive reads the answer, until there is no more or it is judged.
-func (c *conn) receive(room []byte) stage {
-	n := copy(room, c.read)
+func (c *conn) receive(buf []byte) stage {
+	n := copy(buf, c.read)
 	for {
-		got, err := read(c.fd, room[n:])
+		got, err := read(c.fd, buf[n:])
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
 		case errors.Is(err, unix.EAGAIN):
-			c.read = append(c.read[:0], room[:n]...)
+			c.read = append(c.read[:0], buf[:n]...)
 			return wait
 		case err == nil && got == 0:
 			err = io.EOF
@@ -401,48 +401,48 @@ func (c *conn) receive(room []byte) stage {
 		n += max(0, got)
 		if err == nil {
 			var next stage
-			if next, c.answer = judge(room[:n], n == len(room)); next == wait {
+			if next, c.result = evaluate(buf[:n], n == len(buf)); next == wait {
 				continue
-			} else if next == over {
-				return over
+			} else if next == finished {
+				return finished
 			}
 		}
-		c.err, c.read = err, append(c.read[:0], room[:n]...)
-		return odd
+		c.err, c.read = err, append(c.read[:0], buf[:n]...)
+		return fallBack
 	}
 }
 
-// judge judges an answer as far as it has come; full means that there is no room for more of it.
-func judge(read []byte, full bool) (stage, Answer) {
+// evaluate judges an answer as far as it has come; full means that there is no room for more of it.
+func evaluate(read []byte, full bool) (stage, Result) {
 	var head head
 	switch state := head.parse(read); {
-	case state == strange, state == partial && full:
-		return odd, Answer{}
+	case state == unsupported, state == partial && full:
+		return fallBack, Result{}
 	case state == partial:
-		return wait, Answer{}
+		return wait, Result{}
 	}
 	switch want := min(head.length, MaxOutput); {
-	case head.size+want > buffer:
-		return odd, Answer{}
+	case head.size+want > bufferSize:
+		return fallBack, Result{}
 	case len(read) < head.size+want:
-		return wait, Answer{}
+		return wait, Result{}
 	case head.status >= 200 && head.status < 300:
-		return over, Answer{Outcome: spec.OutcomeSuccess, Output: string(read[head.size : head.size+want]), CPU: -1}
+		return finished, Result{Outcome: spec.OutcomeSuccess, Output: string(read[head.size : head.size+want]), CPU: -1}
 	}
-	return over, failed("HTTP probe failed with statuscode: " + strconv.Itoa(head.status))
+	return finished, failed("HTTP probe failed with statuscode: " + strconv.Itoa(head.status))
 }
 
-// ended is what becomes of an attempt whose time has come, or its context's end.
-func (c *conn) ended() stage {
+// expire is what becomes of an attempt whose time has come, or its context's end.
+func (c *conn) expire() stage {
 	switch err := c.ctx.Err(); {
 	case err != nil && c.q.Probe.HTTP != nil:
 		return c.getFailed(err)
 	case err != nil:
-		return c.unreached(errCanceled)
+		return c.dialFailed(errCanceled)
 	case c.connected:
 		return c.getFailed(errTimeout)
 	}
-	return c.unreached(errTimeout)
+	return c.dialFailed(errTimeout)
 }
 
 // handOver has net/http go on with a GET, and ends it. The conn is not given back: net/http may look at what was read for a moment
@@ -460,17 +460,17 @@ func (c *conn) handOver(client *httpClient) {
 	c.done.Done(client.handOver(req, file, c.to, c.sent, c.read, c.err))
 }
 
-// waiting are the quick attempts that wait for their peers.
-type waiting struct {
+// poller are the quick attempts that wait for their peers.
+type poller struct {
 	client *httpClient
 
 	mu sync.Mutex
 	// poll is an epoll instance, which the runtime's own poller watches; nil before the first attempt that waits.
-	poll   *os.File
-	epoll  int
-	places []place
-	free   []int32
-	count  int
+	poll  *os.File
+	epoll int
+	slots []slot
+	free  []int32
+	count int
 	// spare are sockets of IPv4 that are not connected: to connect one again costs a fifth less than to close it and open another.
 	spare []socket
 	// serving: there is a goroutine that serves them.
@@ -479,31 +479,31 @@ type waiting struct {
 	next time.Time
 
 	// What follows is the serving goroutine's: where answers are read to, what is ready, and what has ended.
-	room   [buffer]byte
-	events [batch]unix.EpollEvent
+	buf    [bufferSize]byte
+	events [maxEvents]unix.EpollEvent
 	ended  []*conn
 }
 
-// place is where an attempt waits; turn is how many have waited there before.
-type place struct {
-	conn *conn
-	turn int32
+// slot is where an attempt waits; turn is how many have waited there before.
+type slot struct {
+	conn       *conn
+	generation int32
 }
 
 // add takes in an attempt that has to wait.
-func (w *waiting) add(c *conn) error {
+func (w *poller) add(c *conn) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.openLocked(); err != nil {
 		return err
 	}
 	if len(w.free) == 0 {
-		w.free = append(w.free, int32(len(w.places)))
-		w.places = append(w.places, place{})
+		w.free = append(w.free, int32(len(w.slots)))
+		w.slots = append(w.slots, slot{})
 	}
-	c.place = w.free[len(w.free)-1]
-	p := &w.places[c.place]
-	if err := w.watch(c, p.turn); err != nil {
+	c.slot = w.free[len(w.free)-1]
+	p := &w.slots[c.slot]
+	if err := w.watch(c, p.generation); err != nil {
 		return err
 	}
 	w.free, p.conn = w.free[:len(w.free)-1], c
@@ -520,8 +520,8 @@ func (w *waiting) add(c *conn) error {
 }
 
 // watch has the epoll instance say once when an attempt can go on.
-func (w *waiting) watch(c *conn, turn int32) error {
-	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.place, Pad: turn}
+func (w *poller) watch(c *conn, turn int32) error {
+	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: turn}
 	if len(c.request) == 0 || c.sent < len(c.request) {
 		ev.Events |= unix.EPOLLOUT
 	}
@@ -533,8 +533,8 @@ func (w *waiting) watch(c *conn, turn int32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
 }
 
-// take is a socket to connect to there: a spare one, or none.
-func (w *waiting) take(to netip.AddrPort) (s socket) {
+// takeSocket is a socket to connect to there: a spare one, or none.
+func (w *poller) takeSocket(to netip.AddrPort) (s socket) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if last := len(w.spare) - 1; last >= 0 && to.Addr().Is4() {
@@ -544,9 +544,9 @@ func (w *waiting) take(to netip.AddrPort) (s socket) {
 	return socket{fd: -1}
 }
 
-// keep takes the socket of an attempt that succeeded, if the peer has closed its side. Other sockets are closed.
-func (w *waiting) keep(c *conn) {
-	if c.answer.Outcome != spec.OutcomeSuccess || !c.peerClosed || !c.to.Addr().Is4() || disconnect(c.fd) != nil {
+// recycleSocket takes the socket of an attempt that succeeded, if the peer has closed its side. Other sockets are closed.
+func (w *poller) recycleSocket(c *conn) {
+	if c.result.Outcome != spec.OutcomeSuccess || !c.peerClosed || !c.to.Addr().Is4() || disconnect(c.fd) != nil {
 		return
 	}
 	w.mu.Lock()
@@ -557,7 +557,7 @@ func (w *waiting) keep(c *conn) {
 	}
 }
 
-func (w *waiting) openLocked() error {
+func (w *poller) openLocked() error {
 	if w.poll != nil {
 		return nil
 	}
@@ -574,7 +574,7 @@ func (w *waiting) openLocked() error {
 }
 
 // serve goes on with those whose sockets are ready or whose time has come, until none waits.
-func (w *waiting) serve() {
+func (w *poller) serve() {
 	raw, err := w.poll.SyscallConn()
 	if err != nil {
 		panic(err) // only a file that is closed has none
@@ -584,21 +584,21 @@ func (w *waiting) serve() {
 		n = ready(int(fd), w.events[:])
 		return n > 0
 	}
-	var looked time.Time
-	for w.more(time.Now(), looked) {
+	var swept time.Time
+	for w.armTimer(time.Now(), swept) {
 		n = 0
 		_ = raw.Read(asked) // its only error is that it is time to look
-		w.ended = w.step(w.events[:n], w.room[:], w.ended[:0])
-		if now := time.Now(); n == 0 || now.Sub(looked) >= look {
-			w.ended, looked = w.look(now, w.ended), now
+		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
+		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
+			w.ended, swept = w.sweep(now, w.ended), now
 		}
-		w.end(w.ended)
+		w.finish(w.ended)
 		clear(w.ended)
 	}
 }
 
-// more tells whether any wait still, and sets when they are to be looked at next.
-func (w *waiting) more(now, looked time.Time) bool {
+// armTimer tells whether any wait still, and sets when they are to be looked at next.
+func (w *poller) armTimer(now, swept time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.count == 0 {
@@ -606,9 +606,9 @@ func (w *waiting) more(now, looked time.Time) bool {
 		_ = w.poll.SetReadDeadline(time.Time{}) // it would wake for nothing
 		return false
 	}
-	at := looked.Add(look)
+	at := swept.Add(sweepInterval)
 	if at.Before(now) {
-		at = now.Add(look)
+		at = now.Add(sweepInterval)
 	}
 	if w.next.Before(at) {
 		at = w.next
@@ -618,12 +618,12 @@ func (w *waiting) more(now, looked time.Time) bool {
 }
 
 // step goes on with those that are ready, and adds those that wait no more.
-func (w *waiting) step(events []unix.EpollEvent, room []byte, ended []*conn) []*conn {
-	var ready [batch]*conn
+func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
+	var ready [maxEvents]*conn
 	now := time.Now()
 	w.mu.Lock()
 	for i := range events {
-		if p := &w.places[events[i].Fd]; p.turn == events[i].Pad {
+		if p := &w.slots[events[i].Fd]; p.generation == events[i].Pad {
 			ready[i] = p.conn
 		}
 	}
@@ -633,14 +633,14 @@ func (w *waiting) step(events []unix.EpollEvent, room []byte, ended []*conn) []*
 		case c == nil:
 			continue
 		case c.deadline.Before(now):
-			c.next = c.ended() // what comes now comes too late
+			c.next = c.expire() // what comes now comes too late
 		default:
 			c.peerClosed = events[i].Events&unix.EPOLLRDHUP != 0
-			c.next = c.safely(room)
+			c.next = c.advance(buf)
 		}
 		if c.next == wait {
 			if err := w.watch(c, events[i].Pad); err != nil {
-				c.answer, c.next = errored(err), over
+				c.result, c.next = errored(err), finished
 			}
 		}
 		if c.next != wait {
@@ -650,13 +650,13 @@ func (w *waiting) step(events []unix.EpollEvent, room []byte, ended []*conn) []*
 	return ended
 }
 
-// look adds those whose time has come, or the end of their context.
-func (w *waiting) look(now time.Time, ended []*conn) []*conn {
+// sweep adds those whose time has come, or the end of their context.
+func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.next = now.Add(time.Hour)
-	for i := range w.places {
-		c := w.places[i].conn
+	for i := range w.slots {
+		c := w.slots[i].conn
 		if c == nil || c.next != wait {
 			continue
 		}
@@ -667,38 +667,38 @@ func (w *waiting) look(now time.Time, ended []*conn) []*conn {
 			}
 			continue
 		}
-		if c.next = c.ended(); c.next != wait {
+		if c.next = c.expire(); c.next != wait {
 			ended = append(ended, c)
 		}
 	}
 	return ended
 }
 
-// end gives their places back, and tells their answers or has net/http go on.
-func (w *waiting) end(ended []*conn) {
+// finish gives their places back, and tells their answers or has net/http go on.
+func (w *poller) finish(ended []*conn) {
 	if len(ended) == 0 {
 		return
 	}
 	w.mu.Lock()
 	for _, c := range ended {
-		p := &w.places[c.place]
+		p := &w.slots[c.slot]
 		p.conn = nil
-		p.turn++
-		w.free = append(w.free, c.place)
+		p.generation++
+		w.free = append(w.free, c.slot)
 		w.count--
-		if c.next == odd {
+		if c.next == fallBack {
 			_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, c.fd, nil) // it is there
 		}
 	}
 	w.mu.Unlock()
 	for _, c := range ended {
-		if c.next == odd {
+		if c.next == fallBack {
 			go c.handOver(w.client)
 			continue
 		}
-		done, answer := c.done, c.answer
-		w.keep(c)
+		done, result := c.done, c.result
+		w.recycleSocket(c)
 		c.release()
-		done.Done(answer)
+		done.Done(result)
 	}
 }

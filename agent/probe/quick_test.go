@@ -21,14 +21,14 @@ import (
 // told counts the answers of one attempt.
 type told struct {
 	mu      sync.Mutex
-	answers []Answer
+	answers []Result
 	at      time.Time
 	over    chan struct{}
 }
 
 func newTold() *told { return &told{over: make(chan struct{})} }
 
-func (d *told) Done(a Answer) {
+func (d *told) Done(a Result) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.answers, d.at = append(d.answers, a), time.Now()
@@ -37,7 +37,7 @@ func (d *told) Done(a Answer) {
 	}
 }
 
-func (d *told) wait(t *testing.T) Answer {
+func (d *told) wait(t *testing.T) Result {
 	t.Helper()
 	select {
 	case <-d.over:
@@ -52,15 +52,15 @@ func (d *told) wait(t *testing.T) Answer {
 func TestOnlyAddressesAreAskedQuickly(t *testing.T) {
 	a := New(nil)
 	port := port32(t)
-	quick := func(name string, q *Question, want Begun) {
+	quick := func(name string, q *Request, want Progress) {
 		t.Helper()
 		for end := time.Now().Add(enough); ; {
 			d := newTold()
 			_, got := a.Begin(t.Context(), q, d)
-			if got == UnderWay {
+			if got == Pending {
 				d.wait(t)
 			}
-			if got == UnderWay && want == Over && time.Now().Before(end) {
+			if got == Pending && want == Finished && time.Now().Before(end) {
 				continue // a busy kernel connects a moment later
 			}
 			if got != want {
@@ -69,17 +69,17 @@ func TestOnlyAddressesAreAskedQuickly(t *testing.T) {
 			return
 		}
 	}
-	quick("a GET", get(port, nil), UnderWay)
-	quick("a connection", &Question{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Over)
-	quick("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotBegun)
-	quick("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotBegun)
-	quick("a name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotBegun)
-	quick("a header of the connection's own", get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotBegun)
-	quick("a port that is not declared", get(port, func(h *spec.HTTPAction) { h.Port = spec.PortRef{Name: "none"} }), NotBegun)
-	quick("gRPC", check("127.0.0.1", port, "", time.Second), NotBegun)
+	quick("a GET", get(port, nil), Pending)
+	quick("a connection", &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}, Finished)
+	quick("TLS", get(port, func(h *spec.HTTPAction) { h.Scheme = "HTTPS" }), NotStarted)
+	quick("HTTP/2", get(port, func(h *spec.HTTPAction) { h.Protocol = spec.ProtocolHTTP2 }), NotStarted)
+	quick("a name", get(port, func(h *spec.HTTPAction) { h.Host = "localhost" }), NotStarted)
+	quick("a header of the connection's own", get(port, func(h *spec.HTTPAction) { h.Headers = []spec.Header{{Name: "Upgrade", Value: "x"}} }), NotStarted)
+	quick("a port that is not declared", get(port, func(h *spec.HTTPAction) { h.Port = spec.PortRef{Name: "none"} }), NotStarted)
+	quick("gRPC", check("127.0.0.1", port, "", time.Second), NotStarted)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, got := a.Begin(ended, get(port, nil), newTold()); got != NotBegun {
+	if _, got := a.Begin(ended, get(port, nil), newTold()); got != NotStarted {
 		t.Errorf("after the end: %v", got)
 	}
 }
@@ -103,8 +103,8 @@ func TestWhatIsSentQuicklyIsWhatNetHTTPSends(t *testing.T) {
 		if err != nil {
 			t.Fatalf("it can not be asked: %v", err)
 		}
-		if want, _ := written(req); string(q.sends(nil, to)) != string(want) {
-			t.Errorf("%q, want %q", q.sends(nil, to), want)
+		if want, _ := serialize(req); string(q.appendRequest(nil, to)) != string(want) {
+			t.Errorf("%q, want %q", q.appendRequest(nil, to), want)
 		}
 	})
 }
@@ -123,17 +123,17 @@ func TestManyAttemptsAtOnceEachHaveTheirOwnAnswerOnce(t *testing.T) {
 			}
 			d := newTold()
 			began = append(began, time.Now())
-			if answer, begun := a.Begin(t.Context(), q, d); begun == Over {
-				d.Done(answer)
-			} else if begun == NotBegun {
+			if result, begun := a.Begin(t.Context(), q, d); begun == Finished {
+				d.Done(result)
+			} else if begun == NotStarted {
 				t.Fatal("it was not begun")
 			}
 			dones = append(dones, d)
 		}
 		for i, d := range dones {
-			answer := d.wait(t)
-			if !strings.HasSuffix(answer.Output, want[i%len(want)]) {
-				t.Errorf("%d: %q, want %q", i, answer.Output, want[i%len(want)])
+			result := d.wait(t)
+			if !strings.HasSuffix(result.Output, want[i%len(want)]) {
+				t.Errorf("%d: %q, want %q", i, result.Output, want[i%len(want)])
 			}
 			took := d.at.Sub(began[i])
 			if hung := i%len(want) == 4; hung && took < 1990*time.Millisecond || took > 12*time.Second {
@@ -148,17 +148,17 @@ func TestManyAttemptsAtOnceEachHaveTheirOwnAnswerOnce(t *testing.T) {
 			d.mu.Unlock()
 		}
 	}
-	a.waiting.mu.Lock()
-	defer a.waiting.mu.Unlock()
-	if a.waiting.count != 0 || len(a.waiting.places) > 300 {
-		t.Errorf("%d wait, %d places", a.waiting.count, len(a.waiting.places))
+	a.poller.mu.Lock()
+	defer a.poller.mu.Unlock()
+	if a.poller.count != 0 || len(a.poller.slots) > 300 {
+		t.Errorf("%d wait, %d places", a.poller.count, len(a.poller.slots))
 	}
 }
 
 func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
 	a := New(nil)
 	// closing returns a server whose answer and end come in one packet.
-	closing := func(answer string) int32 {
+	closing := func(result string) int32 {
 		return serve(t, func(c net.Conn, _ string) {
 			raw, err := c.(*net.TCPConn).SyscallConn()
 			if err != nil {
@@ -169,13 +169,13 @@ func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			_, _ = io.WriteString(c, answer)
+			_, _ = io.WriteString(c, result)
 		})
 	}
 	good, bad, open := closing(answers[0]), closing(answers[3]), hostile(t, answers[0], nil, hangs)
-	tcp := &Question{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}}}
+	tcp := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}}}
 	for i, c := range []struct {
-		q     *Question
+		q     *Request
 		want  string
 		spare int
 	}{
@@ -183,8 +183,8 @@ func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
 		{get(good, nil), "ok", 1}, {get(bad, nil), "HTTP probe failed with statuscode: 503", 0},
 		{get(good, nil), "ok", 1}, {get(1, nil), `Get "http://127.0.0.1:1/": dial tcp 127.0.0.1:1: connect: connection refused`, 0},
 	} {
-		if got := a.Attempt(t.Context(), c.q); got.Output != c.want || len(a.waiting.spare) != c.spare {
-			t.Errorf("%d: %q and %d spare sockets, want %q and %d", i, got.Output, len(a.waiting.spare), c.want, c.spare)
+		if got := a.Attempt(t.Context(), c.q); got.Output != c.want || len(a.poller.spare) != c.spare {
+			t.Errorf("%d: %q and %d spare sockets, want %q and %d", i, got.Output, len(a.poller.spare), c.want, c.spare)
 		}
 	}
 }
@@ -217,16 +217,16 @@ func TestTheEndOfItsContextEndsAnAttemptThatWaits(t *testing.T) {
 	q := get(hostile(t, "", nil, hangs), nil)
 	q.Probe.Timeout = time.Hour
 	d := newTold()
-	if _, begun := a.Begin(ctx, q, d); begun != UnderWay {
+	if _, begun := a.Begin(ctx, q, d); begun != Pending {
 		t.Fatalf("%v", begun)
 	}
-	time.Sleep(3 * look)
+	time.Sleep(3 * sweepInterval)
 	cancel()
 	began := time.Now()
-	if answer := d.wait(t); answer.Outcome != spec.OutcomeFailure || !strings.HasSuffix(answer.Output, "context canceled") {
-		t.Errorf("%v", answer)
+	if result := d.wait(t); result.Outcome != spec.OutcomeFailure || !strings.HasSuffix(result.Output, "context canceled") {
+		t.Errorf("%v", result)
 	}
-	if took := time.Since(began); took > 5*look+5*time.Second {
+	if took := time.Since(began); took > 5*sweepInterval+5*time.Second {
 		t.Errorf("it took %v", took)
 	}
 }
@@ -248,23 +248,23 @@ func TestASocketThatIsConnectedToItselfIsNoConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	port := int32(own.(*unix.SockaddrInet4).Port)
-	q := &Question{Address: "127.0.0.1", Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
+	q := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
 	c := &conn{socket: socket{fd: fd}}
 	c.to, _ = q.target()
-	if !c.toItself() {
+	if !c.selfConnected() {
 		t.Error("it takes itself for its peer")
 	}
 	q.Address = "127.0.0.2"
 	c.to, _ = q.target()
-	if c.toItself() {
+	if c.selfConnected() {
 		t.Error("it takes another for itself")
 	}
 }
 
 func TestABugInAnAttemptEndsThatAttemptAlone(t *testing.T) {
 	c := &conn{} // there is no question
-	if next := c.safely(nil); next != over || c.answer.Outcome != spec.OutcomeErrored || !strings.HasPrefix(c.answer.Output, "a bug in muster: panic: ") {
-		t.Errorf("%v %+v", next, c.answer)
+	if next := c.advance(nil); next != finished || c.result.Outcome != spec.OutcomeErrored || !strings.HasPrefix(c.result.Output, "a bug in muster: panic: ") {
+		t.Errorf("%v %+v", next, c.result)
 	}
 }
 
@@ -281,12 +281,12 @@ func TestWithoutDescriptorsAnAttemptFailsAsNetsDoes(t *testing.T) {
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {
 		t.Fatal(err)
 	}
-	answer := a.Attempt(t.Context(), get(port, nil))
+	result := a.Attempt(t.Context(), get(port, nil))
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &was); err != nil {
 		t.Fatal(err)
 	}
-	if answer.Outcome != spec.OutcomeFailure || !strings.HasSuffix(answer.Output, "socket: too many open files") {
-		t.Errorf("%v", answer)
+	if result.Outcome != spec.OutcomeFailure || !strings.HasSuffix(result.Output, "socket: too many open files") {
+		t.Errorf("%v", result)
 	}
 	if a := a.Attempt(t.Context(), get(port, nil)); a.Outcome != spec.OutcomeSuccess {
 		t.Errorf("afterwards: %v", a)
@@ -299,21 +299,21 @@ func BenchmarkQuick(b *testing.B) {
 	tcp := &spec.Probe{Timeout: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}
 	for name, p := range map[string]*spec.Probe{"HTTP": get(port, nil).Probe, "TCP": tcp} {
 		b.Run(name, func(b *testing.B) {
-			a, room := New(nil), make(chan struct{}, 64)
+			a, buf := New(nil), make(chan struct{}, 64)
 			b.ReportAllocs()
-			questions := make([]Question, 64)
+			questions := make([]Request, 64)
 			for i := 0; b.Loop(); i++ {
-				room <- struct{}{}
+				buf <- struct{}{}
 				q := &questions[i%len(questions)]
-				*q = Question{Probe: p, Address: "127.0.0.1", request: q.request, manner: q.manner}
-				if answer, begun := a.Begin(context.Background(), q, release(room)); begun == Over {
-					release(room).Done(answer)
-				} else if begun == NotBegun {
+				*q = Request{Probe: p, Address: "127.0.0.1", raw: q.raw, path: q.path}
+				if result, begun := a.Begin(context.Background(), q, release(buf)); begun == Finished {
+					release(buf).Done(result)
+				} else if begun == NotStarted {
 					b.Fatal(errors.New("not begun"))
 				}
 			}
-			for range cap(room) {
-				room <- struct{}{}
+			for range cap(buf) {
+				buf <- struct{}{}
 			}
 			runtime.KeepAlive(a)
 		})
@@ -322,7 +322,7 @@ func BenchmarkQuick(b *testing.B) {
 
 type release chan struct{}
 
-func (r release) Done(a Answer) {
+func (r release) Done(a Result) {
 	if a.Outcome != spec.OutcomeSuccess {
 		panic(a.Output)
 	}

@@ -49,7 +49,7 @@ func TestAProbeAsksThePodUnlessItNamesAHost(t *testing.T) {
 		"3.1.2 grpc, the pod":   {spec.Handler{GRPC: &spec.GRPCAction{Port: port}}, "127.0.0.2"},
 		"3.1.2 http, by a name": {spec.Handler{HTTP: &spec.HTTPAction{Scheme: "HTTP", Path: "/", Port: ref, Host: "localhost"}}, "127.0.0.1"},
 	} {
-		New(nil).Attempt(t.Context(), &Question{Address: "127.0.0.2", Probe: &spec.Probe{Handler: tc.handler, Timeout: enough}})
+		New(nil).Attempt(t.Context(), &Request{Address: "127.0.0.2", Probe: &spec.Probe{Handler: tc.handler, Timeout: enough}})
 		if got := <-asked; got != tc.want {
 			t.Errorf("%s: %s was asked, want %s", name, got, tc.want)
 		}
@@ -67,9 +67,9 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 	}
 	defer l.Close()
 	port := int32(l.Addr().(*net.TCPAddr).Port)
-	tcp := &Question{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
+	tcp := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
 	for name, tc := range map[string]struct {
-		question *Question
+		question *Request
 		exact    bool
 		// halfClose makes the server close its side with its answer, and read on.
 		halfClose bool
@@ -80,9 +80,9 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 		"http, the quick way": {get(port, nil), false, false},
 		"http, net/http":      {get(port, nil), true, false},
 	} {
-		a, answer := New(nil), make(chan Answer, 1)
-		a.exact = tc.exact
-		go func() { answer <- a.Attempt(t.Context(), tc.question) }()
+		a, result := New(nil), make(chan Result, 1)
+		a.noFastPath = tc.exact
+		go func() { result <- a.Attempt(t.Context(), tc.question) }()
 		c, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)
@@ -101,7 +101,7 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 				_ = c.(*net.TCPConn).CloseWrite()
 			}
 		}
-		if got := <-answer; got.Outcome != spec.OutcomeSuccess {
+		if got := <-result; got.Outcome != spec.OutcomeSuccess {
 			t.Errorf("%s: %+v", name, got)
 		}
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -120,7 +120,7 @@ func TestNoProxyIsAsked(t *testing.T) {
 	// Nobody answers there; a proxy would. Loopback is never asked through one, so the name is another.
 	for name, exact := range map[string]bool{"3.3.5 the quick way": false, "3.3.5 net/http": true} {
 		a := New(nil)
-		a.exact = exact
+		a.noFastPath = exact
 		q := get(closedPort(t), func(a *spec.HTTPAction) { a.Host = "0.0.0.0" })
 		if got := a.Attempt(t.Context(), q); got.Outcome != spec.OutcomeFailure {
 			t.Errorf("%s: %v %q", name, got.Outcome, got.Output)

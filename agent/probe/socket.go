@@ -18,36 +18,36 @@ func connect(fd int, to netip.AddrPort) error {
 	binary.BigEndian.PutUint16(port[:], to.Port())
 	if ip := to.Addr(); ip.Is4() {
 		at := unix.RawSockaddrInet4{Family: unix.AF_INET, Port: binary.NativeEndian.Uint16(port[:]), Addr: ip.As4()}
-		return call(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+		return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 	}
 	at := unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: binary.NativeEndian.Uint16(port[:]), Addr: to.Addr().As16()}
-	return call(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
 // disconnect closes a connection in order, and leaves the socket as if it had just been opened. The peer must have closed its side:
 // otherwise it gets a reset.
 func disconnect(fd int) error {
-	if err := call(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
+	if err := errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
 		return err
 	}
 	at := unix.RawSockaddrInet4{Family: unix.AF_UNSPEC}
-	return call(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
+	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
 func read(fd int, b []byte) (int, error) {
 	n, _, err := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
-	return int(n), call(0, 0, err)
+	return int(n), errnoErr(0, 0, err)
 }
 
 func write(fd int, b []byte) (int, error) {
 	n, _, err := unix.RawSyscall(unix.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
-	return int(n), call(0, 0, err)
+	return int(n), errnoErr(0, 0, err)
 }
 
 func closeSocket(fd int) { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
 
-// reached is what there is to say of a connection that was begun; 0 while there is nothing.
-func reached(fd int) int16 {
+// pollConnect is what there is to say of a connection that was begun; 0 while there is nothing.
+func pollConnect(fd int) int16 {
 	var now unix.Timespec
 	at := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
 	if n, _, err := unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&at)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0); err != 0 || n == 0 {
@@ -65,8 +65,8 @@ func ready(epoll int, events []unix.EpollEvent) int {
 	return int(n)
 }
 
-// call is a system call's error.
-func call(_, _ uintptr, err syscall.Errno) error {
+// errnoErr is a system call's error.
+func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	if err != 0 {
 		return err
 	}

@@ -17,45 +17,45 @@ import (
 type beginner struct {
 	mu    sync.Mutex
 	asked map[string]int
-	begun map[*probe.Question]int
+	begun map[*probe.Request]int
 }
 
-func (b *beginner) begin(ctx context.Context, q *probe.Question, done probe.Done) (probe.Answer, probe.Begun) {
+func (b *beginner) begin(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.begun[q]++
-	success := probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+	success := probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	switch q.Address {
 	case "over":
-		return success, probe.Over
+		return success, probe.Finished
 	case "under way":
 		time.AfterFunc(300*time.Millisecond, func() { done.Done(success) })
-		return probe.Answer{}, probe.UnderWay
+		return probe.Result{}, probe.Pending
 	case "at once":
 		done.Done(success) // as by another goroutine that is faster
-		return probe.Answer{}, probe.UnderWay
+		return probe.Result{}, probe.Pending
 	case "errored":
-		return probe.Answer{Outcome: spec.OutcomeErrored, Output: "no"}, probe.Over
+		return probe.Result{Outcome: spec.OutcomeErrored, Output: "no"}, probe.Finished
 	case "never":
 		go func() {
 			<-ctx.Done()
 			time.Sleep(time.Second)
-			done.Done(probe.Answer{Outcome: spec.OutcomeFailure})
+			done.Done(probe.Result{Outcome: spec.OutcomeFailure})
 		}()
-		return probe.Answer{}, probe.UnderWay
+		return probe.Result{}, probe.Pending
 	}
-	return probe.Answer{}, probe.NotBegun
+	return probe.Result{}, probe.NotStarted
 }
 
-func (b *beginner) attempt(_ context.Context, q *probe.Question) probe.Answer {
+func (b *beginner) attempt(_ context.Context, q *probe.Request) probe.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.asked[q.Address]++
-	return probe.Answer{Outcome: spec.OutcomeSuccess, Output: "asked", CPU: -1}
+	return probe.Result{Outcome: spec.OutcomeSuccess, Output: "asked", CPU: -1}
 }
 
 func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
-	b := &beginner{asked: map[string]int{}, begun: map[*probe.Question]int{}}
+	b := &beginner{asked: map[string]int{}, begun: map[*probe.Request]int{}}
 	attempts := map[string][]spec.Attempt{}
 	var ended time.Duration
 	synctest.Test(t, func(t *testing.T) {
@@ -108,12 +108,12 @@ func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
 
 func TestAQuestionIsAnotherWhereItsRowHasChanged(t *testing.T) {
 	var mu sync.Mutex
-	var asked []probe.Question
-	begin := func(_ context.Context, q *probe.Question, _ probe.Done) (probe.Answer, probe.Begun) {
+	var asked []probe.Request
+	begin := func(_ context.Context, q *probe.Request, _ probe.Callback) (probe.Result, probe.Progress) {
 		mu.Lock()
 		defer mu.Unlock()
 		asked = append(asked, *q)
-		return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}, probe.Over
+		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}, probe.Finished
 	}
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{

@@ -13,7 +13,7 @@ import (
 )
 
 // doubting runs a prober for so long in a bubble, whose process is as late as late says, and returns what it reported and when.
-func doubting(t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Question) probe.Answer, late func(began time.Time) time.Duration) (reports []Report, at []time.Duration) {
+func doubting(t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result, late func(began time.Time) time.Duration) (reports []Report, at []time.Duration) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -66,9 +66,9 @@ func TestATimeOutOfALateAgentIsInconclusiveAndTheEndIsFoundInTwiceTheTimeAllTheS
 func TestAHealthyContainerOfALateAgentStaysSo(t *testing.T) {
 	n := 0
 	// Two of three attempts time out while the agent is late.
-	attempt := func(ctx context.Context, q *probe.Question) probe.Answer {
+	attempt := func(ctx context.Context, q *probe.Request) probe.Result {
 		if n++; n%3 == 0 {
-			return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}
 		return hanging(ctx, q)
 	}
@@ -86,11 +86,11 @@ func TestAHealthyContainerOfALateAgentStaysSo(t *testing.T) {
 }
 
 func TestOnlyATimeOutIsDoubtedAndOnlyWhileTheAgentIsLate(t *testing.T) {
-	refused := func(context.Context, *probe.Question) probe.Answer {
-		return probe.Answer{Outcome: spec.OutcomeFailure, Output: "refused", CPU: -1}
+	refused := func(context.Context, *probe.Request) probe.Result {
+		return probe.Result{Outcome: spec.OutcomeFailure, Output: "refused", CPU: -1}
 	}
 	for name, c := range map[string]struct {
-		attempt func(context.Context, *probe.Question) probe.Answer
+		attempt func(context.Context, *probe.Request) probe.Result
 		late    time.Duration
 	}{"refused": {refused, time.Second}, "in time": {hanging, 49 * time.Millisecond}} {
 		reports, _ := doubting(t, time.Minute, live("p", 10*time.Second), c.attempt, func(time.Time) time.Duration { return c.late })

@@ -19,8 +19,8 @@ func TestAnOutputIsTextHoweverItIsCut(t *testing.T) {
 		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é", "nothing but binary": strings.Repeat("\xffa", maxOutput),
 	} {
 		t.Run(name, func(t *testing.T) {
-			attempt := func(context.Context, *probe.Question) probe.Answer {
-				return probe.Answer{Outcome: spec.OutcomeErrored, Output: output, CPU: -1}
+			attempt := func(context.Context, *probe.Request) probe.Result {
+				return probe.Result{Outcome: spec.OutcomeErrored, Output: output, CPU: -1}
 			}
 			r := probing(t, time.Second, attempt, func(r *recorder) { r.Set(live("p", time.Second)) })
 			last := r.states[len(r.states)-1]

@@ -66,12 +66,12 @@ func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
 	var unread []spec.ProbeLateness
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Config{
-			Attempt: func(ctx context.Context, _ *probe.Question) probe.Answer {
+			Attempt: func(ctx context.Context, _ *probe.Request) probe.Result {
 				select {
 				case <-ctx.Done():
 				case <-time.After(400 * time.Millisecond):
 				}
-				return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+				return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 			},
 			Report: func(r Report) {
 				mu.Lock()

@@ -79,9 +79,9 @@ type Report struct {
 // Config is what a prober works with. None of the functions may block or call the prober back.
 type Config struct {
 	// Attempt makes one attempt; it may block for the probe's timeout.
-	Attempt func(ctx context.Context, q *probe.Question) probe.Answer
+	Attempt func(ctx context.Context, q *probe.Request) probe.Result
 	// Begin begins an attempt that needs nobody to wait for it, as probe.Attempter's does; nil: there are none.
-	Begin func(ctx context.Context, q *probe.Question, done probe.Done) (probe.Answer, probe.Begun)
+	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
 	// Report is told of every attempt that is no plain success, of every change of a verdict, of the first success after an
 	// attempt that could not be made, and of the first verdict of a guarded row.
 	Report func(Report)
@@ -114,7 +114,7 @@ type row struct {
 	id  spec.ProbeID
 	pod spec.ObjectName
 	// request is what its attempts ask: another one when that changes, as an attempt may be under way.
-	request *probe.Question
+	request *probe.Request
 	tracker health.Tracker
 	phase   time.Duration
 	// started is when the instance started, by a clock that nobody sets: what a Row says is by the wall's.
@@ -193,7 +193,7 @@ func (p *Prober) Set(r Row) {
 	}
 	fresh := w.request == nil || r.Instance != w.request.Instance || w.tracker.Instance() == ""
 	if fresh || r.Probe != w.request.Probe || r.Address != w.request.Address || !slices.Equal(r.Ports, w.request.Ports) {
-		w.request = &probe.Question{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
+		w.request = &probe.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
 	}
 	if fresh {
 		// Its first attempt has nothing to do with when the instance before it would have been asked next.
@@ -345,10 +345,10 @@ func (p *Prober) begin(ctx context.Context, w *row) bool {
 		p.wg.Add(1)
 		r.watch()
 		switch res, begun := p.cfg.Begin(ctx, r.request, r); begun {
-		case probe.Over:
+		case probe.Finished:
 			r.Done(res)
 			return true
-		case probe.UnderWay:
+		case probe.Pending:
 			return true
 		}
 		r.lateness() // its watch ends; the attempts to come have their own
@@ -398,7 +398,7 @@ type run struct {
 	p       *Prober
 	ctx     context.Context
 	row     *row
-	request *probe.Question
+	request *probe.Request
 	// began is when it began, and lag how late that was; made is how many attempts have been made of it.
 	began time.Time
 	lag   time.Duration
@@ -423,7 +423,7 @@ func (r *run) lateness() time.Duration {
 }
 
 // Done takes the answer of an attempt that was begun by Config.Begin.
-func (r *run) Done(res probe.Answer) {
+func (r *run) Done(res probe.Result) {
 	p, lateness := r.p, r.lateness()
 	defer p.wg.Done()
 	if r.made++; res.Outcome == spec.OutcomeErrored && r.ctx.Err() == nil {
@@ -469,7 +469,7 @@ func (r *run) runAttempts() {
 }
 
 // end takes the answer of the last attempt in, and frees the run's slot.
-func (r *run) end(res *probe.Answer, lateness time.Duration) {
+func (r *run) end(res *probe.Result, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
 	r.applyResult(res, lateness)
@@ -480,7 +480,7 @@ func (r *run) end(res *probe.Answer, lateness time.Duration) {
 }
 
 // applyResult folds an answer in, unless nobody waits for it any more.
-func (r *run) applyResult(res *probe.Answer, lateness time.Duration) {
+func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	p, w := r.p, r.row
 	took := time.Since(r.began)
 	w.running = false
@@ -500,18 +500,18 @@ func (r *run) applyResult(res *probe.Answer, lateness time.Duration) {
 }
 
 // attempt makes an attempt. One that panics could not be made: a bug in one handler ends no agent (5.1.5).
-func (p *Prober) attempt(ctx context.Context, q *probe.Question) (res probe.Answer) {
+func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Result) {
 	defer func() {
 		if r := recover(); r != nil {
 			p.cfg.Log.Error("an attempt panicked", "handler", q.Probe.HandlerName(), "panic", r, "stack", string(debug.Stack()))
-			res = probe.Answer{Outcome: spec.OutcomeErrored, Output: fmt.Sprintf("a bug in muster: panic: %v", r), CPU: -1}
+			res = probe.Result{Outcome: spec.OutcomeErrored, Output: fmt.Sprintf("a bug in muster: panic: %v", r), CPU: -1}
 		}
 	}()
 	return p.cfg.Attempt(ctx, q)
 }
 
 // record takes an answer in.
-func (p *Prober) record(w *row, res *probe.Answer, start time.Time, took, lag time.Duration) {
+func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag time.Duration) {
 	now := time.Now()
 	result := resultOf(res.Outcome)
 	a := spec.Attempt{

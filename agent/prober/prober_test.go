@@ -39,7 +39,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 func (r *recorder) Lag(time.Duration) {}
 
 // probing runs a prober for so long, in a bubble, after set has given it rows.
-func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Question) probe.Answer, set func(r *recorder)) *recorder {
+func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder)) *recorder {
 	t.Helper()
 	r := &recorder{starts: map[spec.ProbeID][]time.Duration{}}
 	synctest.Test(t, func(t *testing.T) {
@@ -70,16 +70,16 @@ func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q 
 	return r
 }
 
-func always(o spec.Outcome) func(context.Context, *probe.Question) probe.Answer {
-	return func(context.Context, *probe.Question) probe.Answer { return probe.Answer{Outcome: o, CPU: -1} }
+func always(o spec.Outcome) func(context.Context, *probe.Request) probe.Result {
+	return func(context.Context, *probe.Request) probe.Result { return probe.Result{Outcome: o, CPU: -1} }
 }
 
-func hanging(ctx context.Context, q *probe.Question) probe.Answer {
+func hanging(ctx context.Context, q *probe.Request) probe.Result {
 	select {
 	case <-ctx.Done():
 	case <-time.After(q.Probe.Timeout):
 	}
-	return probe.Answer{Outcome: spec.OutcomeFailure, CPU: -1}
+	return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 }
 
 func live(name string, period time.Duration) Row {
@@ -237,11 +237,11 @@ func TestANewInstanceWaitsForTheAttemptUnderWayAndNoLonger(t *testing.T) {
 func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 	most := 0
 	var mu sync.Mutex
-	r := probing(t, time.Minute, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, time.Minute, func(context.Context, *probe.Request) probe.Result {
 		mu.Lock()
 		defer mu.Unlock()
 		most = max(most, runtime.NumGoroutine())
-		return probe.Answer{Outcome: spec.OutcomeSuccess}
+		return probe.Result{Outcome: spec.OutcomeSuccess}
 	}, func(r *recorder) {
 		for i := range 1000 {
 			row := live(fmt.Sprint(i), 10*time.Second)
@@ -266,7 +266,7 @@ func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 func TestAttemptsUnderWayAreBounded(t *testing.T) {
 	under, most := 0, 0
 	var mu sync.Mutex
-	probing(t, 30*time.Second, func(ctx context.Context, q *probe.Question) probe.Answer {
+	probing(t, 30*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {
 		mu.Lock()
 		under++
 		most = max(most, under)
@@ -286,12 +286,12 @@ func TestAttemptsUnderWayAreBounded(t *testing.T) {
 // Rules 4.1, 4.2 and 4.3.
 func TestAnAttemptThatCannotBeMadeIsTriedThriceAndCountsForNothing(t *testing.T) {
 	n := 0 // of one probe, so one at a time
-	r := probing(t, 15*time.Second, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, 15*time.Second, func(context.Context, *probe.Request) probe.Result {
 		n++
 		if n > 3 {
-			return probe.Answer{Outcome: spec.OutcomeSuccess}
+			return probe.Result{Outcome: spec.OutcomeSuccess}
 		}
-		return probe.Answer{Outcome: spec.OutcomeErrored, Output: "no such file"}
+		return probe.Result{Outcome: spec.OutcomeErrored, Output: "no such file"}
 	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
 	if n != 4 {
 		t.Errorf("%d attempts, want 3 in the first run and 1 in the second", n)
@@ -355,11 +355,11 @@ func TestARemovedProbeIsAskedNoMore(t *testing.T) {
 // Rule 5.1.3, and section 6.
 func TestASlowProbeHoldsNoOther(t *testing.T) {
 	slow, quick := Row{}, Row{}
-	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *probe.Question) probe.Answer {
+	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *probe.Request) probe.Result {
 		if q.Probe.Timeout == 5*time.Second {
 			return hanging(ctx, q)
 		}
-		return probe.Answer{Outcome: spec.OutcomeSuccess}
+		return probe.Result{Outcome: spec.OutcomeSuccess}
 	}, func(r *recorder) {
 		slow, quick = live("slow", time.Second), live("quick", time.Second)
 		slow.Probe.Timeout = 5 * time.Second
@@ -412,11 +412,11 @@ func TestAProbeThatWasHeldUpKeepsItsTimes(t *testing.T) {
 func TestAHeldLivenessIsAskedAPeriodAfterTheLastTimeAndOn(t *testing.T) {
 	row := Row{}
 	var well atomic.Bool
-	r := probing(t, time.Minute, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, time.Minute, func(context.Context, *probe.Request) probe.Result {
 		if well.Load() {
-			return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+			return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 		}
-		return probe.Answer{Outcome: spec.OutcomeFailure, CPU: -1}
+		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
 		row = live("p", 10*time.Second)
 		r.Set(row)

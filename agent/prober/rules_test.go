@@ -12,14 +12,14 @@ import (
 // Rule 3.2.6.
 func TestAnAttemptUnderWayIsNotCutShortByTheEndOfItsProbe(t *testing.T) {
 	cut, over := false, false
-	r := probing(t, 5*time.Second, func(ctx context.Context, _ *probe.Question) probe.Answer {
+	r := probing(t, 5*time.Second, func(ctx context.Context, _ *probe.Request) probe.Result {
 		select {
 		case <-ctx.Done():
 			cut = true
 		case <-time.After(2 * time.Second):
 			over = true
 		}
-		return probe.Answer{Outcome: spec.OutcomeFailure, CPU: -1}
+		return probe.Result{Outcome: spec.OutcomeFailure, CPU: -1}
 	}, func(r *recorder) {
 		row := live("p", time.Second)
 		r.Set(row)
@@ -34,11 +34,11 @@ func TestAnAttemptUnderWayIsNotCutShortByTheEndOfItsProbe(t *testing.T) {
 // Rule 5.1.5.
 func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	n := 0
-	r := probing(t, 15*time.Second, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, 15*time.Second, func(context.Context, *probe.Request) probe.Result {
 		if n++; n <= maxAttempts {
 			panic("a bug")
 		}
-		return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
 	if n != maxAttempts+1 || len(r.reports) != 2 || r.reports[0].Outcome != spec.OutcomeErrored || r.reports[1].Outcome != spec.OutcomeSuccess {
 		t.Errorf("%d attempts, reports %+v; want an errored run and the recovery", n, r.reports)
@@ -53,10 +53,10 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 		spec.OutcomeErrored, spec.OutcomeFailure, // the second
 		spec.OutcomeWarning, spec.OutcomeSuccess, // two more
 	}
-	r := probing(t, 35*time.Second, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, 35*time.Second, func(context.Context, *probe.Request) probe.Result {
 		o := outcomes[min(n, len(outcomes)-1)]
 		n++
-		return probe.Answer{Outcome: o, CPU: -1}
+		return probe.Result{Outcome: o, CPU: -1}
 	}, func(r *recorder) { r.Set(live("p", 10*time.Second)) })
 	if want := (map[spec.Result]int{spec.ResultFailure: 1, spec.ResultSuccess: 2}); len(r.runs) != 2 || r.runs[spec.ResultFailure] != 1 || r.runs[spec.ResultSuccess] != 2 {
 		t.Errorf("runs %v, want %v", r.runs, want)
@@ -92,13 +92,13 @@ func TestATriggerOpensNoGate(t *testing.T) {
 // Rule 5.6.1.
 func TestWhatIsBelievedIsToldWhenItChangesAndOnlyThen(t *testing.T) {
 	n := 0
-	r := probing(t, 95*time.Second, func(context.Context, *probe.Question) probe.Answer {
+	r := probing(t, 95*time.Second, func(context.Context, *probe.Request) probe.Result {
 		n++
 		o := spec.OutcomeSuccess
 		if n > 3 && n <= 6 {
 			o = spec.OutcomeFailure
 		}
-		return probe.Answer{Outcome: o, CPU: -1}
+		return probe.Result{Outcome: o, CPU: -1}
 	}, func(r *recorder) {
 		row := live("p", 10*time.Second)
 		row.ID.Kind = spec.Readiness
@@ -136,12 +136,12 @@ func TestAnInitialDelayIsNotCutByTheFractionOfASecond(t *testing.T) {
 // Rule 5.1.3: what comes while a step is under way counts, once, and at its end.
 func TestATriggerDuringAnAttemptAsksOnceMoreAtItsEnd(t *testing.T) {
 	row := Row{}
-	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Question) probe.Answer {
+	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {
 		select {
 		case <-ctx.Done():
 		case <-time.After(3 * time.Second):
 		}
-		return probe.Answer{Outcome: spec.OutcomeSuccess, CPU: -1}
+		return probe.Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	}, func(r *recorder) {
 		row = live("p", 60*time.Second)
 		row.ID.Kind = spec.Readiness

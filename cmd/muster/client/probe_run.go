@@ -175,7 +175,7 @@ func (o *options) try(ctx context.Context, trials []trial, host string, here boo
 			local = o.local(t, host)
 		}
 		start := time.Now()
-		answer := probe.New(local).Attempt(ctx, &probe.Question{Probe: t.probe, Address: host, Ports: t.container.Ports})
+		answer := probe.New(local).Attempt(ctx, &probe.Request{Probe: t.probe, Address: host, Ports: t.container.Ports})
 		a := spec.Attempt{Start: start, Outcome: answer.Outcome, Duration: time.Since(start), CPU: answer.CPU, Lag: -1, Output: answer.Output}
 		if ctx.Err() != nil {
 			return tried, failed, ctx.Err()
