@@ -24,8 +24,8 @@ import (
 func (a *Agent) buildSession(context.Context) error {
 	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder, connected: a.followAddress}
 	cfg := session.Config{
-		Node: a.cfg.Node, Life: a.lease.Life(), Version: version.Version, Facts: a.nodeInfoFunc(), FactsChanged: a.infoChanged,
-		Moved: a.address.lost, Dial: a.dialSession, Welcomed: a.gossip.welcomed, Services: a.services.update,
+		Node: a.cfg.Node, Incarnation: a.lease.Life(), Version: version.Version, NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
+		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.gossip.welcomed, Services: a.services.update,
 	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
@@ -77,7 +77,7 @@ func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) {
 	to := d.join[int(d.next.Add(1)-1)%len(d.join)]
 	// The name by which coordinators know the agent changes with its certificate.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
-	opts := append(session.DialOptions(len(d.join)), session.Dialing(d.connected), grpc.WithTransportCredentials(creds))
+	opts := append(session.DialOptions(len(d.join)), session.WithDialer(d.connected), grpc.WithTransportCredentials(creds))
 	return grpc.NewClient("passthrough:///"+to, opts...)
 }
 

@@ -125,7 +125,7 @@ func newSimulated(node, run string, maxPods int, admitted bool, guard, server st
 	}
 	a.results = session.NewResults()
 	a.session = session.New(session.Config{
-		Node: node, Life: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, Facts: func() spec.NodeInfo {
+		Node: node, Incarnation: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			facts.MaxPods = a.room

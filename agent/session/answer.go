@@ -14,24 +14,24 @@ import (
 )
 
 // Bounds of one piece of an answer.
-const pieceBytes, pieceResults = 32 << 10, 1000
+const chunkBytes, chunkResults = 32 << 10, 1000
 
-// answerWriter sends what is written to it as pieces of an answer.
-type answerWriter struct {
+// responseWriter sends what is written to it as pieces of an answer.
+type responseWriter struct {
 	stream agentv1.AgentService_AnswerClient
 	id     uint64
-	over   chan struct{} // closed when the stream has ended
+	done   chan struct{} // closed when the stream has ended
 	began  bool
 }
 
-func (w *answerWriter) send(m *agentv1.AnswerRequest) error {
+func (w *responseWriter) send(m *agentv1.AnswerRequest) error {
 	m.Id, w.began = w.id, true
 	return w.stream.Send(m)
 }
 
-func (w *answerWriter) Write(p []byte) (int, error) {
+func (w *responseWriter) Write(p []byte) (int, error) {
 	for n := 0; n < len(p); {
-		end := min(n+pieceBytes, len(p))
+		end := min(n+chunkBytes, len(p))
 		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Data{Data: p[n:end]}}); err != nil {
 			return n, err
 		}
@@ -40,9 +40,9 @@ func (w *answerWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (w *answerWriter) results(all []*musterv1.ProbeAttempt) error {
+func (w *responseWriter) results(all []*musterv1.ProbeAttempt) error {
 	for len(all) > 0 {
-		n := min(pieceResults, len(all))
+		n := min(chunkResults, len(all))
 		piece := &agentv1.ProbeResults{Results: all[:n]}
 		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Results{Results: piece}}); err != nil {
 			return err
@@ -53,7 +53,7 @@ func (w *answerWriter) results(all []*musterv1.ProbeAttempt) error {
 }
 
 // followed sends results as they come.
-func (w *answerWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) error {
+func (w *responseWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) error {
 	piece := &agentv1.FollowedResults{Dropped: dropped}
 	for i := range attempts {
 		piece.Results = append(piece.Results, wire.ProbeAttemptToProto(attempts[i].ID, &attempts[i].Attempt))
@@ -61,8 +61,8 @@ func (w *answerWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) er
 	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Followed{Followed: piece}})
 }
 
-// answerError puts an error into words that travel.
-func answerError(err error) *agentv1.AnswerError {
+// errorToProto puts an error into words that travel.
+func errorToProto(err error) *agentv1.AnswerError {
 	why := reason.Internal
 	for _, known := range []struct {
 		err    error
@@ -81,12 +81,12 @@ func answerError(err error) *agentv1.AnswerError {
 }
 
 // end closes the answer, with the reason when it could not be given.
-func (w *answerWriter) end(err error) {
+func (w *responseWriter) end(err error) {
 	if err != nil && !errors.Is(err, context.Canceled) {
-		_ = w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Error{Error: answerError(err)}})
+		_ = w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Error{Error: errorToProto(err)}})
 	} else if !w.began {
 		_ = w.send(&agentv1.AnswerRequest{}) // names the question
 	}
 	_ = w.stream.CloseSend() // it ends either way
-	<-w.over
+	<-w.done
 }

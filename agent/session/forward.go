@@ -11,7 +11,7 @@ import (
 
 // exchange answers a question through an Interact stream of its own, with flow control in both directions. handle reads the caller's
 // input and writes the output. Its context ends with the stream, and its error is sent to the caller.
-func (o *open) exchange(ctx context.Context, id uint64, handle func(context.Context, *inbox, *interactWriter) error) {
+func (o *connection) exchange(ctx context.Context, id uint64, handle func(context.Context, *inbox, *interactWriter) error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := o.client.Interact(ctx)
@@ -19,7 +19,7 @@ func (o *open) exchange(ctx context.Context, id uint64, handle func(context.Cont
 		return // the session is over, and the question with it
 	}
 	w := &interactWriter{stream: stream, id: id}
-	in := &inbox{more: make(chan struct{}, 1), took: func(n int) {
+	in := &inbox{more: make(chan struct{}, 1), ack: func(n int) {
 		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Taken{Taken: uint32(n)}}) // Recv sees the end
 	}}
 	over := make(chan struct{})
@@ -44,14 +44,14 @@ func (o *open) exchange(ctx context.Context, id uint64, handle func(context.Cont
 	}()
 	_ = w.send(&agentv1.InteractRequest{}) // names the question
 	if err := handle(ctx, in, w); err != nil {
-		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: answerError(err)}})
+		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: errorToProto(err)}})
 	}
 	w.close()
 	<-over
 }
 
-// connect moves what comes and goes until both directions have ended, one has failed, or ctx has ended.
-func (o *open) connect(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
+// portForward moves what comes and goes until both directions have ended, one has failed, or ctx has ended.
+func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
 	conn, err := o.deps.Pods.Dial(ctx, q.GetUid(), int(q.GetPort()))
 	if err != nil {
 		in.close(io.ErrClosedPipe)

@@ -48,7 +48,7 @@ func TestAConnectionMovesWhatComesAndEachDirectionEndsForItself(t *testing.T) {
 			}
 			return lineTo(func(in io.Reader, out io.WriteCloser) {
 				text, _ := io.ReadAll(in) // to the end of that direction
-				_, _ = out.Write(append(text, make([]byte, pieceBytes)...))
+				_, _ = out.Write(append(text, make([]byte, chunkBytes)...))
 				out.Close()
 			}), nil
 		}
@@ -65,12 +65,12 @@ func TestAConnectionMovesWhatComesAndEachDirectionEndsForItself(t *testing.T) {
 		}
 		var text []byte
 		for _, m := range c {
-			if len(m.GetStdout()) > pieceBytes {
+			if len(m.GetStdout()) > chunkBytes {
 				t.Errorf("a piece of %d bytes", len(m.GetStdout()))
 			}
 			text = append(text, m.GetStdout()...)
 		}
-		if len(text) != pieceBytes+7 || string(text[:7]) != "one two" {
+		if len(text) != chunkBytes+7 || string(text[:7]) != "one two" {
 			t.Errorf("%d bytes came, %q first", len(text), text[:min(7, len(text))])
 		}
 		if c := w.commands[2]; len(c) != 1 || c[0].GetError().GetReason() != "NOT_FOUND" {
@@ -99,8 +99,8 @@ func TestAConnectionThatNobodyWantsIsClosedThoughThePodWritesOn(t *testing.T) {
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / pieceBytes { // as much as may be under way
-			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, pieceBytes)}})
+		for range maxInbox / chunkBytes { // as much as may be under way
+			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.dial = func(context.Context, int) (container.Conn, error) {
 			return lineTo(func(_ io.Reader, out io.WriteCloser) {

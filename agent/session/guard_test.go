@@ -13,14 +13,14 @@ import (
 )
 
 // restartsSaid has the words about restarts that came in the n-th session.
-func (w *world) restartsSaid(n int) (words []*agentv1.RestartWord) {
+func (w *world) restartsSaid(n int) (reports []*agentv1.RestartWord) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.links[n]
 	for _, m := range l.got {
-		words = append(words, m.GetRestarts().GetWords()...)
+		reports = append(reports, m.GetRestarts().GetWords()...)
 	}
-	return words
+	return reports
 }
 
 func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {

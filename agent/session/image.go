@@ -32,7 +32,7 @@ func (s *Session) setStandby(pb *agentv1.StandbyImages) {
 }
 
 // image answers an ImageAsk.
-func (o *open) image(ctx context.Context, q *agentv1.ImageAsk, archive io.Reader, w *interactWriter) error {
+func (o *connection) image(ctx context.Context, q *agentv1.ImageAsk, archive io.Reader, w *interactWriter) error {
 	images, err := imageOperation(ctx, o.deps.Images, q, archive)
 	if err != nil {
 		return w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: imageError(err)}})

@@ -15,7 +15,7 @@ const maxInbox = 64 << 10
 
 // interact runs one command on the streams of whoever has asked, through a stream of its own. What is not read or written by
 // one end holds up the other.
-func (o *open) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
+func (o *connection) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := o.client.Interact(ctx)
@@ -33,7 +33,7 @@ func (o *open) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
 			return &agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stderr{Stderr: p}}
 		}},
 	}
-	in := &inbox{more: make(chan struct{}, 1), took: func(n int) {
+	in := &inbox{more: make(chan struct{}, 1), ack: func(n int) {
 		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Taken{Taken: uint32(n)}}) // Recv sees the end
 	}}
 	if q.GetStdin() {
@@ -73,7 +73,7 @@ func (o *open) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
 	code, err := o.deps.Pods.Exec(ctx, q.GetUid(), q.GetContainer(), cmd)
 	last := &agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: code}}
 	if err != nil {
-		last.Output = &agentv1.InteractRequest_Error{Error: answerError(err)}
+		last.Output = &agentv1.InteractRequest_Error{Error: errorToProto(err)}
 	}
 	in.close(io.ErrClosedPipe) // nobody reads it any more
 	_ = w.send(last)
@@ -108,11 +108,11 @@ func (w *interactWriter) close() {
 // inbox is what is written to a command. One reads, others put.
 type inbox struct {
 	more chan struct{}
-	took func(n int)
+	ack  func(n int)
 
-	mu   sync.Mutex
-	kept []byte
-	err  error // why nothing more comes
+	mu  sync.Mutex
+	buf []byte
+	err error // why nothing more comes
 }
 
 func (b *inbox) signal() {
@@ -129,10 +129,10 @@ func (b *inbox) put(p []byte) bool {
 	if b.err != nil {
 		return true // it is not read any more
 	}
-	if len(b.kept)+len(p) > maxInbox {
+	if len(b.buf)+len(p) > maxInbox {
 		return false
 	}
-	b.kept = append(b.kept, p...)
+	b.buf = append(b.buf, p...)
 	b.signal()
 	return true
 }
@@ -151,12 +151,12 @@ func (b *inbox) close(err error) {
 func (b *inbox) Read(p []byte) (int, error) {
 	for {
 		b.mu.Lock()
-		n := copy(p, b.kept)
-		b.kept = b.kept[n:]
+		n := copy(p, b.buf)
+		b.buf = b.buf[n:]
 		err := b.err
 		b.mu.Unlock()
 		if n > 0 {
-			b.took(n)
+			b.ack(n)
 			return n, nil
 		}
 		if err != nil {
@@ -174,7 +174,7 @@ type outputWriter struct {
 
 func (w outputWriter) Write(p []byte) (int, error) {
 	for n := 0; n < len(p); {
-		end := min(n+pieceBytes, len(p))
+		end := min(n+chunkBytes, len(p))
 		if err := w.send(w.message(p[n:end])); err != nil {
 			return n, err
 		}

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxWaiting bounds the results that wait to be sent; beyond it the oldest are dropped and counted.
-	maxWaiting = 16384
+	// maxQueuedAttempts bounds the results that wait to be sent; beyond it the oldest are dropped and counted.
+	maxQueuedAttempts = 16384
 	// maxChanges bounds the verdicts of one message: each comes with up to 2 KiB of texts, and a coordinator takes 4 MiB.
 	maxChanges = 1000
 )
@@ -44,12 +44,12 @@ func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a.Output = "" // outputs stay with the agent, but for those that come with a verdict
-	if len(r.attempts) < maxWaiting {
+	if len(r.attempts) < maxQueuedAttempts {
 		r.attempts = append(r.attempts, observed{id, a})
 		return
 	}
 	r.attempts[r.head] = observed{id, a}
-	r.head = (r.head + 1) % maxWaiting
+	r.head = (r.head + 1) % maxQueuedAttempts
 	r.dropped++
 }
 
@@ -61,8 +61,8 @@ func (r *Results) SetState(s spec.ProbeState) {
 	r.signal()
 }
 
-// begin makes sure that a new session hears of every verdict.
-func (r *Results) begin(states func() []spec.ProbeState) {
+// resync makes sure that a new session hears of every verdict.
+func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	clear(r.verdicts)
 	r.mu.Unlock()
@@ -84,8 +84,8 @@ func (r *Results) signal() {
 	}
 }
 
-// waiting is how many attempts wait.
-func (r *Results) waiting() int {
+// queued is how many attempts wait.
+func (r *Results) queued() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.attempts)
@@ -94,10 +94,10 @@ func (r *Results) waiting() int {
 // batch takes the attempts that wait, and the verdicts if they are asked for, as far as this session has handles for
 // them; nil when there is nothing. A pod has its handles before it has probes: what is without one is of a pod that is to go, and
 // dropped.
-func (o *open) batch(verdicts bool) *agentv1.ResultBatch {
+func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.held {
+	if !o.synced {
 		return nil
 	}
 	r := o.deps.Results

@@ -44,15 +44,15 @@ const (
 	// minRetry and maxRetry bound the pause between attempts to open a session; after one that was steady the first comes
 	// at once.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
-	// steady is how long a session has to last for the next one not to be one more attempt: each costs a number on disk
+	// stableAfter is how long a session has to last for the next one not to be one more attempt: each costs a number on disk
 	// here and a write to the store there.
-	steady = 5 * time.Second
+	stableAfter = 5 * time.Second
 	// refusedRetry is the longest pause after a coordinator has refused a session for now.
 	refusedRetry = 500 * time.Millisecond
 	// restartTime is how soon a stopping agent promises to be back. The coordinator leaves its pods in place for that long.
 	restartTime = 30 * time.Second
-	// maxRiding bounds the results that ride on a renewal, which stays below 4 KiB: more go through the other stream.
-	maxRiding = 128
+	// maxRenewalResults bounds the results that ride on a renewal, which stays below 4 KiB: more go through the other stream.
+	maxRenewalResults = 128
 	// batchStatuses and batchEvents bound one message. A coordinator takes no more than 4 MiB: statuses, which may be long, end one
 	// at batchBytes, too.
 	batchStatuses, batchEvents, batchBytes = 200, 200, 1 << 20
@@ -130,13 +130,13 @@ type Welcome struct {
 // Config is who the agent is.
 type Config struct {
 	Node, Version string
-	Life          fence.Incarnation
-	// Facts returns what is true of the node now.
-	Facts func() spec.NodeInfo
-	// FactsChanged is signalled when Facts returns something else than before. May be nil.
-	FactsChanged <-chan struct{}
-	// Moved is signalled when the machine has another address: the session ends, and the next one begins there. May be nil.
-	Moved <-chan struct{}
+	Incarnation   fence.Incarnation
+	// NodeInfo returns what is true of the node now.
+	NodeInfo func() spec.NodeInfo
+	// NodeInfoChanged is signalled when Facts returns something else than before. May be nil.
+	NodeInfoChanged <-chan struct{}
+	// AddressLost is signalled when the machine has another address: the session ends, and the next one begins there. May be nil.
+	AddressLost <-chan struct{}
 	// Dial connects to a coordinator; it is called for each session.
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
 	// Welcomed is told at the start of each session. It must not block.
@@ -197,7 +197,7 @@ func (s *Session) Run(ctx context.Context) error {
 	var repeats telemetry.Repeats
 	for {
 		begun := time.Now()
-		opened, err := s.once(ctx)
+		opened, err := s.runOnce(ctx)
 		s.setUp(false, err)
 		if ctx.Err() != nil {
 			return nil
@@ -211,11 +211,11 @@ func (s *Session) Run(ctx context.Context) error {
 			}
 		}
 		bound := maxRetry
-		if refusedForNow(err) {
+		if temporaryRefusal(err) {
 			bound = refusedRetry
 		}
 		switch {
-		case opened && time.Since(begun) >= steady:
+		case opened && time.Since(begun) >= stableAfter:
 			pause = 0
 		case pause == 0:
 			pause = minRetry
@@ -230,8 +230,8 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 }
 
-// refusedForNow tells whether a coordinator that answers will let the agent in soon.
-func refusedForNow(err error) bool {
+// temporaryRefusal tells whether a coordinator that answers will let the agent in soon.
+func temporaryRefusal(err error) bool {
 	switch reason.Of(err) {
 	case reason.LeaseSealed, reason.NodeBarred, reason.NotLeader:
 		return true
@@ -241,12 +241,12 @@ func refusedForNow(err error) bool {
 
 // The reasons for which the agent ends a session.
 var (
-	errReopen = errors.New("a fenced pod can go on under a new session only")
-	errMoved  = errors.New("this machine has lost the address of its node")
+	errReopen      = errors.New("a fenced pod can go on under a new session only")
+	errAddressLost = errors.New("this machine has lost the address of its node")
 )
 
-// once holds one session from Hello to its end, and reports whether it was opened.
-func (s *Session) once(ctx context.Context) (opened bool, err error) {
+// runOnce holds one session from Hello to its end, and reports whether it was opened.
+func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
 	conn, err := s.cfg.Dial(ctx, lastErr)
 	if err != nil {
@@ -267,18 +267,18 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 		return false, err
 	}
 	stopOpening := context.AfterFunc(ctx, cancel)
-	facts := s.cfg.Facts()
+	info := s.cfg.NodeInfo()
 	s.mu.Lock()
 	generation := s.generation
 	s.mu.Unlock()
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
 		Node: s.cfg.Node, Session: number,
-		Instance: s.cfg.Life.Instance, BootId: s.cfg.Life.Boot, Directory: s.cfg.Life.Directory, Machine: s.cfg.Life.Machine,
-		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&facts), Generation: generation,
+		Instance: s.cfg.Incarnation.Instance, BootId: s.cfg.Incarnation.Boot, Directory: s.cfg.Incarnation.Directory, Machine: s.cfg.Incarnation.Machine,
+		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&info), Generation: generation,
 		SaysHoldings: true,
 	}
-	o := &open{Session: s, number: number, client: client, stream: stream, cancel: cancel, sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1)}
+	o := &connection{Session: s, number: number, client: client, stream: stream, cancel: cancel, sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1)}
 	if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: hello}}); err != nil {
 		return false, recvError(stream, err)
 	}
@@ -305,7 +305,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
 		// Looked up now, as Welcome is the word of a coordinator that certainly serves.
-		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: holdings(s.deps.Pods.LocalPods(ctx))}}); err != nil {
+		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: localPodsToProto(s.deps.Pods.LocalPods(ctx))}}); err != nil {
 			return false, recvError(stream, err)
 		}
 	}
@@ -318,7 +318,7 @@ func (s *Session) once(ctx context.Context) (opened bool, err error) {
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
-func holdings(all []spec.LocalPod) *agentv1.Holdings {
+func localPodsToProto(all []spec.LocalPod) *agentv1.Holdings {
 	pb := &agentv1.Holdings{}
 	for _, h := range all {
 		pb.All = append(pb.All, &agentv1.Holding{Uid: h.UID, Epoch: h.Epoch, Live: h.Live, Final: h.Final})
@@ -335,8 +335,8 @@ func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 	return err
 }
 
-// open is one open session.
-type open struct {
+// connection is one open session.
+type connection struct {
 	*Session
 	number int64
 	client agentv1.AgentServiceClient
@@ -350,18 +350,18 @@ type open struct {
 	assigned chan struct{}
 
 	mu      sync.Mutex
-	held    bool // the full set has come
+	synced  bool // the full set has come
 	handles map[spec.ProbeID]uint32
 }
 
-func (o *open) send(m *agentv1.ConnectRequest) error {
+func (o *connection) send(m *agentv1.ConnectRequest) error {
 	o.sending <- struct{}{}
 	defer func() { <-o.sending }()
 	return o.stream.Send(m)
 }
 
 // push sends while the session is held. When the stream is broken, receive is told why: only one may receive.
-func (o *open) push(ctx context.Context, m *agentv1.ConnectRequest) error {
+func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error {
 	if o.send(m) == nil {
 		return nil
 	}
@@ -370,7 +370,7 @@ func (o *open) push(ctx context.Context, m *agentv1.ConnectRequest) error {
 }
 
 // run holds the session until a part of it fails or ctx ends.
-func (o *open) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, watchdog *time.Timer) error {
+func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, watchdog *time.Timer) error {
 	defer watchdog.Stop()
 	o.handles = map[spec.ProbeID]uint32{}
 	held := make(chan struct{})
@@ -394,7 +394,7 @@ func (o *open) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, wat
 	})
 	g.Go(func() error { return o.reportEvents(gctx) })
 	if welcome.GetTakesFacts() { // else the next Hello has them
-		g.Go(func() error { return o.reportFacts(gctx) })
+		g.Go(func() error { return o.reportNodeInfo(gctx) })
 	}
 	g.Go(func() error {
 		select { // the full set lets pods go on that were fenced before
@@ -407,15 +407,15 @@ func (o *open) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, wat
 			return gctx.Err()
 		case <-o.deps.Pods.Reopen():
 			return errReopen
-		case <-o.cfg.Moved:
-			return errMoved
+		case <-o.cfg.AddressLost:
+			return errAddressLost
 		}
 	})
 	return g.Wait()
 }
 
 // bye tells the coordinator that the agent means to be back. It waits a moment for the message to leave.
-func (o *open) bye() {
+func (o *connection) bye() {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -439,7 +439,7 @@ func (o *open) bye() {
 }
 
 // receive takes in what the coordinator says.
-func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.Timer) error {
+func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *time.Timer) error {
 	var set runner.Assignments
 	var parts networkParts
 	var services servicesParts
@@ -461,7 +461,7 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 			if set.Full {
 				watchdog.Stop()
 				o.mu.Lock()
-				o.held = true
+				o.synced = true
 				o.mu.Unlock()
 				close(held)
 			}
@@ -487,22 +487,22 @@ func (o *open) receive(ctx context.Context, held chan struct{}, watchdog *time.T
 				o.deps.Pods.Configure(configs.take())
 			}
 		case *agentv1.ConnectResponse_RestartGuards:
-			guards, err := wire.RestartPermitsFromProto(m.RestartGuards)
+			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
 			if err != nil {
 				return fmt.Errorf("restart guards: %w", err)
 			}
-			o.deps.Pods.SetRestartPermits(guards)
+			o.deps.Pods.SetRestartPermits(permits)
 		case *agentv1.ConnectResponse_StandbyImages:
 			o.setStandby(m.StandbyImages)
 		case *agentv1.ConnectResponse_StatusAck:
-			o.deps.Pods.Acked(keys(m.StatusAck.GetCommitted()), keys(m.StatusAck.GetNotYours()))
+			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
-			go o.answer(ctx, m.Ask) // bounded by the coordinator, and ends with the session
+			go o.serveRequest(ctx, m.Ask) // bounded by the coordinator, and ends with the session
 		}
 	}
 }
 
-func keys(pbs []*agentv1.HeldKey) []container.PodRef {
+func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
 	out := make([]container.PodRef, len(pbs))
 	for i, pb := range pbs {
 		out[i] = container.PodRef{UID: pb.GetUid(), Epoch: pb.GetEpoch()}
@@ -511,14 +511,14 @@ func keys(pbs []*agentv1.HeldKey) []container.PodRef {
 }
 
 // gather adds one message to a set that comes in several.
-func (o *open) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
+func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if pb.GetFull() && o.held {
+	if pb.GetFull() && o.synced {
 		return errors.New("a second full set in one session")
 	}
 	set.Session, set.Full, set.SpareOthers = o.number, pb.GetFull(), pb.GetSpareOthers()
-	set.Removed = append(set.Removed, keys(pb.GetRemoved())...)
+	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
 	for _, gone := range pb.GetRemoved() {
 		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
 	}
@@ -546,14 +546,14 @@ func (o *open) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	return nil
 }
 
-func (o *open) isHeld() bool {
+func (o *connection) isSynced() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.held
+	return o.synced
 }
 
 // renew sends one renewal every so often, with the results of the meantime.
-func (o *open) renew(ctx, streamCtx context.Context, every time.Duration) error {
+func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) error {
 	if every <= 0 {
 		return errors.New("welcome.renew_every is not positive")
 	}
@@ -576,10 +576,10 @@ func (o *open) renew(ctx, streamCtx context.Context, every time.Duration) error 
 		defer tick.Stop()
 		for n := uint64(1); ; n++ {
 			m := &agentv1.RenewRequest{
-				Session: o.number, Number: n, Held: o.isHeld(), Longest: durationpb.New(o.deps.Lease.Longest()),
+				Session: o.number, Number: n, Held: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
 			// A renewal waits for nothing: what is too much for it is the reporter's to send.
-			if o.deps.Results.waiting() <= maxRiding {
+			if o.deps.Results.queued() <= maxRenewalResults {
 				m.Results = o.batch(false)
 			} else {
 				o.deps.Results.signal()
@@ -601,12 +601,12 @@ func (o *open) renew(ctx, streamCtx context.Context, every time.Duration) error 
 }
 
 // report says everything that is held, then what changes.
-func (o *open) report(ctx context.Context) error {
+func (o *connection) report(ctx context.Context) error {
 	statuses, complete := o.deps.Pods.All(ctx)
 	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
 		return err
 	}
-	o.deps.Results.begin(o.deps.Probes.States)
+	o.deps.Results.resync(o.deps.Probes.States)
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return o.reportUsage(ctx) })
 	g.Go(func() error { return o.reportRestarts(ctx) })
@@ -639,7 +639,7 @@ func (o *open) report(ctx context.Context) error {
 	return g.Wait()
 }
 
-func (o *open) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
+func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
 	for first := true; first || len(statuses) > 0; first = false {
 		batch := &agentv1.StatusBatch{}
 		for size := 0; len(statuses) > 0 && len(batch.GetStatuses()) < batchStatuses && size < batchBytes; statuses = statuses[1:] {
@@ -655,13 +655,13 @@ func (o *open) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus,
 }
 
 // reportRestarts says how every guarded pod stands, then what changes.
-func (o *open) reportRestarts(ctx context.Context) error {
+func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
-		words, err := o.deps.Pods.NextRestarts(ctx, all)
+		reports, err := o.deps.Pods.NextRestarts(ctx, all)
 		if err != nil {
 			return err
 		}
-		for part := range slices.Chunk(words, wire.MaxRestartBatch) {
+		for part := range slices.Chunk(reports, wire.MaxRestartBatch) {
 			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: wire.RestartReportsToProto(part)}}); err != nil {
 				return err
 			}
@@ -669,22 +669,22 @@ func (o *open) reportRestarts(ctx context.Context) error {
 	}
 }
 
-// reportFacts sends the node's facts when they have changed since Hello.
-func (o *open) reportFacts(ctx context.Context) error {
+// reportNodeInfo sends the node's facts when they have changed since Hello.
+func (o *connection) reportNodeInfo(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-o.cfg.FactsChanged:
+		case <-o.cfg.NodeInfoChanged:
 		}
-		facts := o.cfg.Facts()
-		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&facts)}}); err != nil {
+		info := o.cfg.NodeInfo()
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&info)}}); err != nil {
 			return err
 		}
 	}
 }
 
-func (o *open) reportEvents(ctx context.Context) error {
+func (o *connection) reportEvents(ctx context.Context) error {
 	for {
 		events, err := o.deps.Events.Next(ctx, batchEvents)
 		if err != nil {
@@ -700,8 +700,8 @@ func (o *open) reportEvents(ctx context.Context) error {
 	}
 }
 
-// answer answers one question through a stream of its own.
-func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
+// serveRequest answers one question through a stream of its own.
+func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	if q := ask.GetExec(); q != nil {
 		o.interact(ctx, ask.GetId(), q)
 		return
@@ -711,7 +711,7 @@ func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
 		return
 	}
 	if q := ask.GetForward(); q != nil {
-		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.connect(ctx, q, in, w) })
+		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.portForward(ctx, q, in, w) })
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -720,11 +720,11 @@ func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
 	if err != nil {
 		return // the session is over, and the question with it
 	}
-	w := &answerWriter{stream: stream, id: ask.GetId(), over: make(chan struct{})}
+	w := &responseWriter{stream: stream, id: ask.GetId(), done: make(chan struct{})}
 	go func() {
 		// The coordinator ends the stream when it has it all, or when whoever asked has gone: a log that is followed may
 		// have nothing to say for long.
-		defer close(w.over)
+		defer close(w.done)
 		defer cancel()
 		_ = stream.RecvMsg(&agentv1.AnswerResponse{})
 	}()
@@ -739,19 +739,19 @@ func (o *open) answer(ctx context.Context, ask *agentv1.Ask) {
 		}
 		err = o.deps.Pods.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, w)
 	case *agentv1.Ask_Results:
-		err = w.results(o.lookUp(q.Results))
+		err = w.results(o.probeHistory(q.Results))
 	case *agentv1.Ask_Evidence:
-		err = o.evidence(ctx, w, q.Evidence)
+		err = o.sendHistory(ctx, w, q.Evidence)
 	case *agentv1.Ask_Follow:
-		err = o.deps.Probes.Follow(ctx, asked(q.Follow), w.followed)
+		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
 	default:
 		err = fmt.Errorf("question %T: not built yet", q)
 	}
 	w.end(err)
 }
 
-// asked tells which probes a question is about.
-func asked(q interface {
+// probeFilter tells which probes a question is about.
+func probeFilter(q interface {
 	GetUid() string
 	GetContainer() string
 	GetKind() musterv1.ProbeKind
@@ -762,10 +762,10 @@ func asked(q interface {
 	}
 }
 
-func (o *open) lookUp(q *agentv1.ResultsAsk) []*musterv1.ProbeAttempt {
+func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttempt {
 	var out []*musterv1.ProbeAttempt
 	limit := max(0, int(q.GetLimit()))
-	match := asked(q)
+	match := probeFilter(q)
 	for _, st := range o.deps.Probes.States() {
 		if !match(st.ID) {
 			continue
@@ -778,11 +778,11 @@ func (o *open) lookUp(q *agentv1.ResultsAsk) []*musterv1.ProbeAttempt {
 	return out[max(0, len(out)-limit):]
 }
 
-// evidenceResults is how many results of each probe come with what is kept of its container.
-const evidenceResults = 8
+// historyAttempts is how many results of each probe come with what is kept of its container.
+const historyAttempts = 8
 
-// evidence says what is kept of a pod's containers, each in a piece of its own.
-func (o *open) evidence(ctx context.Context, w *answerWriter, q *agentv1.EvidenceAsk) error {
+// sendHistory says what is kept of a pod's containers, each in a piece of its own.
+func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.EvidenceAsk) error {
 	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {
 		return err
@@ -790,7 +790,7 @@ func (o *open) evidence(ctx context.Context, w *answerWriter, q *agentv1.Evidenc
 	for i := range all {
 		for _, kind := range spec.ProbeKinds {
 			id := spec.ProbeID{PodUID: q.GetUid(), Container: all[i].Container, Kind: kind}
-			for _, a := range o.deps.Probes.Last(id, evidenceResults) {
+			for _, a := range o.deps.Probes.Last(id, historyAttempts) {
 				all[i].Results = append(all[i].Results, spec.ProbeAttempt{ID: id, Attempt: a})
 			}
 		}

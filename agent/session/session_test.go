@@ -256,13 +256,13 @@ func bubble(t *testing.T, prepare, f func(w *world)) {
 		agentv1.RegisterAgentServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
 		w.s = New(Config{
-			Node: "node-1", Life: fence.Incarnation{Instance: "i", Boot: "b"}, Version: "1.2.3",
-			Facts: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
+			Node: "node-1", Incarnation: fence.Incarnation{Instance: "i", Boot: "b"}, Version: "1.2.3",
+			NodeInfo: func() spec.NodeInfo { return spec.NodeInfo{Address: "192.0.2.1"} },
 			Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 				return grpc.NewClient("passthrough:///bufconn", grpc.WithTransportCredentials(insecure.NewCredentials()),
 					grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 			},
-			Network: w.network, Moved: w.moved, FactsChanged: w.changed,
+			Network: w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{Results: NewResults(), Lease: lease{w}, Pods: w, Probes: w, Events: eventQueue(w.events), Usage: w.usage, Log: slog.New(slog.DiscardHandler)})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -761,7 +761,7 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 			return nil
 		}
 	}, func(w *world) {
-		for i := range maxWaiting + 10 {
+		for i := range maxQueuedAttempts + 10 {
 			w.s.deps.Results.AddAttempt(liveness(p), attempt(int64(i)))
 		}
 		time.Sleep(3 * time.Second)
@@ -783,15 +783,15 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 				dropped += got.Dropped
 			}
 		}
-		if results != maxWaiting || dropped != 10 || base.Unix() != 10 {
+		if results != maxQueuedAttempts || dropped != 10 || base.Unix() != 10 {
 			t.Errorf("%d results from %v on, %d dropped", results, base.Unix(), dropped)
 		}
 	})
 }
 
 func TestTheCountOfDroppedResultsWaitsForABatch(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1}}
-	for range maxWaiting + 3 {
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1}}
+	for range maxQueuedAttempts + 3 {
 		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "gone"}, attempt(1))
 	}
 	if b := o.batch(true); b != nil {
@@ -839,9 +839,9 @@ func TestVerdictsGoOutAtOnceAndAgainInTheNextSession(t *testing.T) {
 
 func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	p := pod("a")
-	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
 	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // before the session
-	o.deps.Results.begin(func() []spec.ProbeState {
+	o.deps.Results.resync(func() []spec.ProbeState {
 		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // by an attempt that waited for the states
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
 	})
@@ -851,7 +851,7 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 }
 
 func TestNothingIsKeptOfAPodThatHasLeftTheNode(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true}
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true}
 	o.deps.Results.SetState(spec.ProbeState{ID: spec.ProbeID{PodUID: "moved"}, Verdict: spec.ResultFailure})
 	if b := o.batch(true); b != nil || len(o.deps.Results.verdicts) != 0 {
 		t.Errorf("said %v, %d verdicts wait on", b, len(o.deps.Results.verdicts))
@@ -905,7 +905,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
 		n := len(w.renewals)
 		for range 10 {
-			for range maxWaiting {
+			for range maxQueuedAttempts {
 				w.s.deps.Results.AddAttempt(liveness(p), attempt(1<<30))
 			}
 			time.Sleep(renewEvery)
@@ -918,7 +918,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 }
 
 func TestWhatIsTakenAwayLeavesNothingBehind(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), handles: map[spec.ProbeID]uint32{}}
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), handles: map[spec.ProbeID]uint32{}}
 	set := runner.Assignments{}
 	for i := range int64(3) {
 		if err := o.gather(&set, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(pod("a"), i, 1), assignment(pod("b"), i, 4)}}); err != nil {
@@ -1005,7 +1005,7 @@ func TestQuestionsAreAnsweredInPieces(t *testing.T) {
 			if o.Tail != -1 || !o.Follow || !o.Since.IsZero() {
 				t.Errorf("asked with %+v", o)
 			}
-			_, err := out.Write(make([]byte, pieceBytes+1))
+			_, err := out.Write(make([]byte, chunkBytes+1))
 			return err
 		}
 	}, func(w *world) {
@@ -1032,7 +1032,7 @@ func TestQuestionsAreAnsweredInPieces(t *testing.T) {
 			a[0].GetEvidence().GetBackoff().AsDuration() != 10*time.Second || a[1].GetEvidence().GetContainer() != "d" {
 			t.Errorf("what is kept of containers: %v", a)
 		}
-		if a := w.answers[1]; len(a) != 2 || len(a[0].GetData()) != pieceBytes || len(a[1].GetData()) != 1 {
+		if a := w.answers[1]; len(a) != 2 || len(a[0].GetData()) != chunkBytes || len(a[1].GetData()) != 1 {
 			t.Errorf("%d pieces of a log", len(a))
 		}
 		if a := w.answers[2]; len(a) != 1 || a[0].GetError().GetReason() != "NOT_FOUND" || !strings.Contains(a[0].GetError().GetMessage(), "u9") {
@@ -1081,8 +1081,8 @@ func TestAnAnswerThatNobodyWantsEndsWithoutAnotherLine(t *testing.T) {
 }
 
 func TestARenewalWithAllThatMayRideStaysSmall(t *testing.T) {
-	o := &open{Session: New(Config{}, Deps{Results: NewResults()}), held: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
-	for i := range maxRiding {
+	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
+	for i := range maxRenewalResults {
 		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "a"}, spec.Attempt{
 			Start: time.Unix(int64(i)*100, 0), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess,
 			Duration: time.Hour, CPU: time.Hour, Lag: time.Hour,
@@ -1123,7 +1123,7 @@ func TestACommandHearsWhatIsSaidAndItsOutputComesInPieces(t *testing.T) {
 			if last := <-cmd.Sizes; last.Columns != 65535 || last.Rows != 30 {
 				t.Errorf("at last %+v: the newest counts", last)
 			}
-			_, _ = cmd.Stdout.Write(make([]byte, pieceBytes+1))
+			_, _ = cmd.Stdout.Write(make([]byte, chunkBytes+1))
 			_, _ = cmd.Stderr.Write([]byte("err"))
 			return 7, nil
 		}
@@ -1135,7 +1135,7 @@ func TestACommandHearsWhatIsSaidAndItsOutputComesInPieces(t *testing.T) {
 		synctest.Wait()
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if c := w.commands[1]; len(c) != 4 || len(c[0].GetStdout()) != pieceBytes || len(c[1].GetStdout()) != 1 || string(c[2].GetStderr()) != "err" || c[3].GetExitCode() != 7 {
+		if c := w.commands[1]; len(c) != 4 || len(c[0].GetStdout()) != chunkBytes || len(c[1].GetStdout()) != 1 || string(c[2].GetStderr()) != "err" || c[3].GetExitCode() != 7 {
 			t.Errorf("got %d messages: %v", len(c), c[max(0, len(c)-2):])
 		}
 		if c := w.commands[2]; len(c) != 1 || c[0].GetError().GetReason() != "NOT_FOUND" {
@@ -1151,8 +1151,8 @@ func TestACommandThatNobodyWantsIsEndedThoughItNeitherReadsNorWrites(t *testing.
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / pieceBytes { // as much as may be under way
-			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, pieceBytes)}})
+		for range maxInbox / chunkBytes { // as much as may be under way
+			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.command = func(ctx context.Context, _ container.Interaction) (int32, error) {
 			<-ctx.Done()

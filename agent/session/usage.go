@@ -17,7 +17,7 @@ type Usage interface {
 }
 
 // reportUsage says what the node uses, each time it was measured. A new session hears the newest measurement at once.
-func (o *open) reportUsage(ctx context.Context) error {
+func (o *connection) reportUsage(ctx context.Context) error {
 	if o.deps.Usage == nil {
 		return nil
 	}
@@ -27,15 +27,15 @@ func (o *open) reportUsage(ctx context.Context) error {
 			return err
 		}
 		last = number
-		batch := wire.UsageBatchToProto(&u, time.Since(u.At), o.handled(u.Containers))
+		batch := wire.UsageBatchToProto(&u, time.Since(u.At), o.withHandles(u.Containers))
 		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Usage{Usage: batch}}); err != nil {
 			return err
 		}
 	}
 }
 
-// handled puts handles to the containers that this session has any for: others are of pods that are not assigned.
-func (o *open) handled(containers []spec.ContainerUsage) []wire.HandleUsage {
+// withHandles puts handles to the containers that this session has any for: others are of pods that are not assigned.
+func (o *connection) withHandles(containers []spec.ContainerUsage) []wire.HandleUsage {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var out []wire.HandleUsage
