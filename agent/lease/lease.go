@@ -57,7 +57,7 @@ type Config struct {
 	Now func() time.Duration
 }
 
-type held struct {
+type fencedPod struct {
 	slot int
 	// page is where the slot was given to the binding.
 	page Page
@@ -67,19 +67,19 @@ type held struct {
 type Lease struct {
 	cfg Config
 
-	mu      sync.Mutex
-	holder  *fence.Holder
-	session int64
-	life    fence.Incarnation
-	moved   bool
-	slots   map[fence.Binding]*held
-	taken   [MaxSlots + 1]bool
+	mu          sync.Mutex
+	holder      *fence.Holder
+	session     int64
+	incarnation fence.Incarnation
+	moved       bool
+	slots       map[fence.Binding]*fencedPod
+	taken       [MaxSlots + 1]bool
 	// acked is closed at the next acknowledgement.
 	acked chan struct{}
 }
 
-// identity is the file that numbers the sessions. It says where the directory was then; older agents left that out.
-type identity struct {
+// sessionRecord is the file that numbers the sessions. It says where the directory was then; older agents left that out.
+type sessionRecord struct {
 	Instance  string `json:"instance"`
 	Session   int64  `json:"session"`
 	Boot      string `json:"boot,omitempty"`
@@ -87,14 +87,14 @@ type identity struct {
 	Machine   string `json:"machine,omitempty"`
 }
 
-const identityFile = "session.json"
+const sessionFile = "session.json"
 
-func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, identityFile) }
+func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, sessionFile) }
 
 // Instance returns the instance that last used a data directory.
 func Instance(dir string) (string, error) {
-	var id identity
-	b, err := os.ReadFile(filepath.Join(dir, identityFile))
+	var id sessionRecord
+	b, err := os.ReadFile(filepath.Join(dir, sessionFile))
 	if err == nil {
 		err = json.Unmarshal(b, &id)
 	}
@@ -104,12 +104,12 @@ func Instance(dir string) (string, error) {
 // New reads the last session's number. newInstance makes the id of a data directory that is new, or that has been copied or moved: the
 // agent of the original may still live, and its session numbers are not to be used twice.
 func New(cfg Config, newInstance func() string) (*Lease, error) {
-	l := &Lease{cfg: cfg, life: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*held{}, acked: make(chan struct{})}
+	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	var id identity
+	var id sessionRecord
 	if err == nil {
 		if err := json.Unmarshal(b, &id); err != nil || id.Instance == "" || id.Session < 0 {
 			return nil, fmt.Errorf("%s is damaged: a session number that may have been used must not be used again; remove the data directory to start over", l.path())
@@ -117,25 +117,25 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 		l.moved = cfg.Here.DifferentDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}
 	if err != nil || l.moved {
-		l.life.Instance = newInstance()
+		l.incarnation.Instance = newInstance()
 		// Two instances of a node must not have a session of the same number.
 		l.session = rand.Int64N(1 << 40)
 		return l, l.save(l.session)
 	}
-	l.life.Instance, l.session = id.Instance, id.Session
+	l.incarnation.Instance, l.session = id.Instance, id.Session
 	return l, nil
 }
 
-// Life is the instance, which was made with the data directory where it is now, in this boot.
-func (l *Lease) Life() fence.Incarnation { return l.life }
+// Incarnation is the instance, which was made with the data directory where it is now, in this boot.
+func (l *Lease) Incarnation() fence.Incarnation { return l.incarnation }
 
 // Moved reports whether the data directory was elsewhere when it was last used.
 func (l *Lease) Moved() bool { return l.moved }
 
 // save writes the file so that it is there, whole, after a power loss. On a full disk it still can: the room of the version before the last is used again.
 func (l *Lease) save(session int64) error {
-	b, err := json.Marshal(identity{
-		Instance: l.life.Instance, Session: session, Boot: l.life.Boot, Directory: l.life.Directory, Machine: l.life.Machine,
+	b, err := json.Marshal(sessionRecord{
+		Instance: l.incarnation.Instance, Session: session, Boot: l.incarnation.Boot, Directory: l.incarnation.Directory, Machine: l.incarnation.Machine,
 	})
 	if err != nil {
 		return err
@@ -180,7 +180,7 @@ func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 
 // putLocked writes a binding's deadline onto the page, if it has one. A page that is new since the slot was given out
 // knows nothing of it: no supervisor lived when it was made.
-func (l *Lease) putLocked(b fence.Binding, h *held) {
+func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	page := l.cfg.Page()
 	if page != h.page {
 		page.Assign(h.slot, b.Epoch)
@@ -256,7 +256,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 			continue
 		}
 		page.Assign(i, b.Epoch)
-		h := &held{slot: i, page: page}
+		h := &fencedPod{slot: i, page: page}
 		l.taken[i], l.slots[b] = true, h
 		l.putLocked(b, h)
 		return i, nil, nil
@@ -273,7 +273,7 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 		return
 	}
 	page := l.cfg.Page()
-	h := &held{slot: slot, page: page}
+	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
 		h.page = nil // the page is newer than the pod, or never gave it time: it is to hear of the epoch first
 	}

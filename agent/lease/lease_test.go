@@ -103,8 +103,8 @@ func TestSessionNumbersRiseAcrossRestartsAndTheInstanceStays(t *testing.T) {
 			last = n
 		}
 		b.restart()
-		if b.Life().Instance != "made" {
-			t.Fatalf("instance %q", b.Life().Instance)
+		if b.Incarnation().Instance != "made" {
+			t.Fatalf("instance %q", b.Incarnation().Instance)
 		}
 	}
 }
@@ -138,8 +138,8 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 				t.Fatal(err)
 			}
 			next := life(c.now, "second")
-			if moved := next.Life().Instance == "second"; moved != c.moved || next.Moved() != c.moved {
-				t.Errorf("instance %+v, moved %v", next.Life(), next.Moved())
+			if moved := next.Incarnation().Instance == "second"; moved != c.moved || next.Moved() != c.moved {
+				t.Errorf("instance %+v, moved %v", next.Incarnation(), next.Moved())
 			}
 			if m, err := next.Hello(); err != nil || (m == n+1) == c.moved {
 				t.Errorf("session %d after %d, %v", m, n, err)
