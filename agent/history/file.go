@@ -31,8 +31,8 @@ const (
 	blockHead = 16
 	// maxTexts bounds what outputs take of a block: a quarter, so that what is said does not crowd out when.
 	maxTexts = blockBytes / 4
-	// extend is by how much the file grows at a time.
-	extend = 4 << 20
+	// growBytes is by how much the file grows at a time.
+	growBytes = 4 << 20
 	// MinFile and MaxFile bound a file's size.
 	MinFile, MaxFile = 4 << 20, 4 << 30
 )
@@ -68,8 +68,8 @@ type File struct {
 	// data is the whole file, mapped; only the first ready blocks of it may be touched. Nil once closed.
 	data         []byte
 	blocks       int
-	ready        int
-	stuck        bool
+	allocated    int
+	growFailed   bool
 	current      int
 	number       uint64 // of the current block
 	used         int
@@ -118,9 +118,9 @@ var (
 	errFault   = errors.New("the disk does not give or take what is in the file")
 )
 
-// touch runs f, which reads or writes what is mapped. The kernel has no error for it but a signal, which ends the process, unless the
+// catchFault runs f, which reads or writes what is mapped. The kernel has no error for it but a signal, which ends the process, unless the
 // goroutine has asked for a panic.
-func touch(f func()) (err error) {
+func catchFault(f func()) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		switch r := recover().(type) {
@@ -155,7 +155,7 @@ func create(path string, blocks int, log *slog.Logger) (*File, error) {
 		f.Close()
 		return nil, err
 	}
-	return mapped(f, path, blocks, log)
+	return mapFile(f, path, blocks, log)
 }
 
 func open(path string, log *slog.Logger) (*File, error) {
@@ -178,11 +178,11 @@ func open(path string, log *slog.Logger) (*File, error) {
 		f.Close()
 		return nil, fmt.Errorf("%s %w", path, errDamaged)
 	}
-	return mapped(f, path, int(blocks), log)
+	return mapFile(f, path, int(blocks), log)
 }
 
-// mapped maps a file with a whole header and looks through its blocks.
-func mapped(f *os.File, path string, blocks int, log *slog.Logger) (*File, error) {
+// mapFile maps a file with a whole header and looks through its blocks.
+func mapFile(f *os.File, path string, blocks int, log *slog.Logger) (*File, error) {
 	info, err := f.Stat()
 	if err != nil {
 		f.Close()
@@ -194,9 +194,9 @@ func mapped(f *os.File, path string, blocks int, log *slog.Logger) (*File, error
 		return nil, fmt.Errorf("map %s: %w", path, err)
 	}
 	h := &File{path: path, log: log, f: f, data: data, blocks: blocks, texts: map[string]uint32{}, probes: map[spec.ProbeID]uint32{}}
-	h.ready = min(blocks, max(0, int((info.Size()-pageBytes)/blockBytes)))
+	h.allocated = min(blocks, max(0, int((info.Size()-pageBytes)/blockBytes)))
 	room := false
-	if err := touch(func() { room = h.begin() }); err != nil {
+	if err := catchFault(func() { room = h.scan() }); err != nil {
 		h.Close()
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
@@ -207,17 +207,17 @@ func mapped(f *os.File, path string, blocks int, log *slog.Logger) (*File, error
 	return h, nil
 }
 
-// begin looks through the blocks and begins one; false when there is none.
-func (h *File) begin() bool {
+// scan looks through the blocks and begins one; false when there is none.
+func (h *File) scan() bool {
 	damaged := 0
 	h.current = -1
-	for i := range h.ready {
+	for i := range h.allocated {
 		b := h.block(i)
 		n := binary.LittleEndian.Uint64(b)
 		if n == 0 || binary.LittleEndian.Uint64(b[8:]) == 0 { // never begun, or killed while it was
 			continue
 		}
-		if _, ok := whole(b); !ok {
+		if _, ok := verifyBlock(b); !ok {
 			damaged++
 			clear(b[:blockHead])
 			continue
@@ -227,17 +227,17 @@ func (h *File) begin() bool {
 		}
 	}
 	if damaged > 0 {
-		h.log.Warn("blocks of the history of probes are damaged and left out", "path", h.path, "damaged", damaged, "blocks", h.ready)
+		h.log.Warn("blocks of the history of probes are damaged and left out", "path", h.path, "damaged", damaged, "blocks", h.allocated)
 	}
-	return h.turn()
+	return h.nextBlock()
 }
 
 func (h *File) block(i int) []byte {
 	return h.data[pageBytes+i*blockBytes : pageBytes+(i+1)*blockBytes]
 }
 
-// whole returns the records of a block if they are what was written.
-func whole(b []byte) (records []byte, ok bool) {
+// verifyBlock returns the records of a block if they are what was written.
+func verifyBlock(b []byte) (records []byte, ok bool) {
 	word := atomic.LoadUint64((*uint64)(unsafe.Pointer(&b[8])))
 	used := int(uint32(word))
 	if used > blockBytes-blockHead {
@@ -247,21 +247,21 @@ func whole(b []byte) (records []byte, ok bool) {
 	return b[blockHead : blockHead+used], sum == uint32(word>>32)
 }
 
-// turn begins the next block; false when there is none.
-func (h *File) turn() bool {
+// nextBlock begins the next block; false when there is none.
+func (h *File) nextBlock() bool {
 	next := (h.current + 1) % h.blocks
-	if next >= h.ready {
+	if next >= h.allocated {
 		if err := h.grow(); err != nil {
-			if !h.stuck {
-				h.stuck = true
-				h.log.Warn("history of probes does not grow: what is oldest in it is overwritten", "path", h.path, "blocks", h.ready, "err", err)
+			if !h.growFailed {
+				h.growFailed = true
+				h.log.Warn("history of probes does not grow: what is oldest in it is overwritten", "path", h.path, "blocks", h.allocated, "err", err)
 			}
-			if h.ready == 0 {
+			if h.allocated == 0 {
 				return false
 			}
 			next = 0
 		} else {
-			h.stuck = false
+			h.growFailed = false
 		}
 	}
 	b := h.block(next)
@@ -278,8 +278,8 @@ func (h *File) turn() bool {
 
 // grow has the disk set room aside: what is written to memory later cannot fail for want of it.
 func (h *File) grow() error {
-	from := int64(pageBytes + h.ready*blockBytes)
-	more := min(h.blocks-h.ready, extend/blockBytes)
+	from := int64(pageBytes + h.allocated*blockBytes)
+	more := min(h.blocks-h.allocated, growBytes/blockBytes)
 	if err := unix.Fallocate(int(h.f.Fd()), 0, from, int64(more*blockBytes)); err != nil {
 		if !errors.Is(err, unix.EOPNOTSUPP) {
 			return err
@@ -291,7 +291,7 @@ func (h *File) grow() error {
 			}
 		}
 	}
-	h.ready += more
+	h.allocated += more
 	return nil
 }
 
@@ -314,13 +314,13 @@ func (h *File) Add(id spec.ProbeID, a *spec.Attempt) {
 	if h.data == nil {
 		return
 	}
-	if err := touch(func() { h.addLocked(id, a) }); err != nil {
-		h.giveUpLocked(err)
+	if err := catchFault(func() { h.addLocked(id, a) }); err != nil {
+		h.disableLocked(err)
 	}
 }
 
-// giveUpLocked lets go of a file that fails: what is in memory goes on.
-func (h *File) giveUpLocked(err error) {
+// disableLocked lets go of a file that fails: what is in memory goes on.
+func (h *File) disableLocked(err error) {
 	h.log.Warn("results of probes are kept in memory only", "path", h.path, "err", err)
 	h.closeLocked()
 }
@@ -329,7 +329,7 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 	uid, container, instance, output := bounded(id.PodUID), bounded(id.Container), bounded(a.Instance), bounded(a.Output)
 	worst := 4*3 + len(uid) + len(container) + len(instance) + len(output) + probeBytes + attemptBytes
 	if h.used+worst > blockBytes-blockHead {
-		h.turn()
+		h.nextBlock()
 	}
 	b := h.block(h.current)
 	key := spec.ProbeID{PodUID: uid, Container: container, Kind: id.Kind}
@@ -414,15 +414,15 @@ func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number
 	if h.data == nil {
 		return nil, 0
 	}
-	if err := touch(func() { out, number = h.olderLocked(below, id) }); err != nil {
-		h.giveUpLocked(err)
+	if err := catchFault(func() { out, number = h.olderLocked(below, id) }); err != nil {
+		h.disableLocked(err)
 	}
 	return out, number
 }
 
 func (h *File) olderLocked(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	var newest []byte
-	for i := range h.ready {
+	for i := range h.allocated {
 		b := h.block(i)
 		if n := binary.LittleEndian.Uint64(b); n > number && (below == 0 || n < below) {
 			newest, number = b, n
@@ -431,7 +431,7 @@ func (h *File) olderLocked(below uint64, id *spec.ProbeID) (out []spec.Attempt, 
 	if number == 0 {
 		return nil, 0
 	}
-	if records, ok := whole(newest); ok {
+	if records, ok := verifyBlock(newest); ok {
 		read(records, func(p *blockProbe, a func() spec.Attempt) {
 			if string(p.uid) == id.PodUID && string(p.container) == id.Container && p.kind == id.Kind {
 				out = append(out, a())
@@ -485,25 +485,25 @@ func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 // resize takes what a file has over into one of that many blocks, which takes its place.
 func (h *File) resize(blocks int) (*File, error) {
 	defer h.Close()
-	made, err := create(h.path+".new", blocks, h.log)
+	dst, err := create(h.path+".new", blocks, h.log)
 	if err != nil {
 		return nil, err
 	}
-	if err := touch(func() { h.copyTo(made) }); err != nil {
-		made.Close()
+	if err := catchFault(func() { h.copyTo(dst) }); err != nil {
+		dst.Close()
 		return nil, fmt.Errorf("%s: %w", h.path, err)
 	}
 	if err := os.Rename(h.path+".new", h.path); err != nil {
-		made.Close()
+		dst.Close()
 		return nil, err
 	}
-	made.path = h.path
+	dst.path = h.path
 	h.log.Info("history of probes has another size", "path", h.path, "bytes", pageBytes+blocks*blockBytes)
-	return made, nil
+	return dst, nil
 }
 
 // copyTo adds all attempts to another file, oldest first. Nobody else has either of them yet.
-func (h *File) copyTo(made *File) {
+func (h *File) copyTo(dst *File) {
 	numbers := []uint64{}
 	for before := uint64(0); ; {
 		_, n := h.olderLocked(before, &spec.ProbeID{})
@@ -513,15 +513,15 @@ func (h *File) copyTo(made *File) {
 		numbers, before = append(numbers, n), n
 	}
 	for _, number := range slices.Backward(numbers) {
-		for at := range h.ready {
+		for at := range h.allocated {
 			b := h.block(at)
 			if binary.LittleEndian.Uint64(b) != number {
 				continue
 			}
-			records, _ := whole(b)
+			records, _ := verifyBlock(b)
 			read(records, func(p *blockProbe, a func() spec.Attempt) {
 				attempt := a()
-				made.addLocked(spec.ProbeID{PodUID: string(p.uid), Container: string(p.container), Kind: p.kind}, &attempt)
+				dst.addLocked(spec.ProbeID{PodUID: string(p.uid), Container: string(p.container), Kind: p.kind}, &attempt)
 			})
 		}
 	}

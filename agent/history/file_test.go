@@ -285,12 +285,12 @@ func TestOnAFullDiskTheFileStaysAsItIsAndTheOldestIsOverwritten(t *testing.T) {
 	}
 	defer f.Close()
 	f.f.Close() // no room is given from here on
-	const total = 3 * extend / attemptBytes
+	const total = 3 * growBytes / attemptBytes
 	for i := range total {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0)})
 	}
 	got := f.Last(id, total)
-	if n := len(got); n < extend/attemptBytes/2 || n > extend/attemptBytes || got[n-1].Start.Unix() != total-1 {
+	if n := len(got); n < growBytes/attemptBytes/2 || n > growBytes/attemptBytes || got[n-1].Start.Unix() != total-1 {
 		t.Errorf("%d are told", n)
 	}
 	if n := strings.Count(log.String(), "does not grow"); n != 1 {

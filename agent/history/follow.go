@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Queue is how many attempts wait for one that follows; one more, and the oldest of them is dropped.
-const Queue = 256
+// QueueSize is how many attempts wait for one that follows; one more, and the oldest of them is dropped.
+const QueueSize = 256
 
 // follower is somebody who is told of attempts. Under History.mu, but for match and more.
 type follower struct {
@@ -47,13 +47,13 @@ func (h *History) Follow(ctx context.Context, match func(spec.ProbeID) bool, tak
 	}
 }
 
-// tellLocked puts an attempt in line for those that follow its probe.
-func (h *History) tellLocked(id spec.ProbeID, a *spec.Attempt) {
+// notifyFollowersLocked puts an attempt in line for those that follow its probe.
+func (h *History) notifyFollowersLocked(id spec.ProbeID, a *spec.Attempt) {
 	for f := range h.followers {
 		if !f.match(id) {
 			continue
 		}
-		if len(f.waiting) == Queue {
+		if len(f.waiting) == QueueSize {
 			f.waiting = f.waiting[1:]
 			f.dropped++
 		}

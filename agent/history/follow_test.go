@@ -73,7 +73,7 @@ func TestWhoIsTooSlowLosesTheOldestAndIsToldHowMany(t *testing.T) {
 	calls, _ := followed(t, func(h *History, gate chan struct{}) {
 		h.Add(id, at(0)) // the one that holds it up
 		synctest.Wait()
-		for i := range Queue + 7 {
+		for i := range QueueSize + 7 {
 			h.Add(id, at(1+i))
 		}
 		close(gate)
@@ -82,7 +82,7 @@ func TestWhoIsTooSlowLosesTheOldestAndIsToldHowMany(t *testing.T) {
 		t.Fatalf("%d calls", len(calls))
 	}
 	last := calls[2]
-	if last.dropped != 7 || len(last.attempts) != Queue || last.attempts[0].Start.Unix() != 8 || last.attempts[Queue-1].Start.Unix() != Queue+7 {
+	if last.dropped != 7 || len(last.attempts) != QueueSize || last.attempts[0].Start.Unix() != 8 || last.attempts[QueueSize-1].Start.Unix() != QueueSize+7 {
 		t.Errorf("%d dropped, then %d from %v", last.dropped, len(last.attempts), last.attempts[0].Start.Unix())
 	}
 }

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// Keep is how many attempts of a probe are kept.
-	Keep = 32
+	// RingSize is how many attempts of a probe are kept.
+	RingSize = 32
 	// MaxOutput bounds what is kept of an attempt's output, MaxOutputs all that is kept of outputs, each different one counted
 	// once; both in bytes.
 	MaxOutput, MaxOutputs = 1 << 10, 16 << 20
@@ -46,11 +46,11 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag), outcome: a.Outcome, result: a.Result}
 	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the common case, without a look-up
 		e.output = last.output
-		h.outputs.again(e.output)
+		h.outputs.retain(e.output)
 	} else {
-		e.output = h.outputs.keep(a.Output)
+		e.output = h.outputs.intern(a.Output)
 	}
-	h.outputs.drop(r.add(e, a.Instance))
+	h.outputs.release(r.add(e, a.Instance))
 	if a.CPU >= 0 {
 		r.cpu += a.CPU
 		r.measured++
@@ -58,12 +58,12 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	if h.file != nil {
 		h.file.Add(id, &a)
 	}
-	h.tellLocked(id, &a)
+	h.notifyFollowersLocked(id, &a)
 }
 
-// Spent returns the processor time of a probe's attempts, those no longer kept included, and how many they were: attempts
+// Usage returns the processor time of a probe's attempts, those no longer kept included, and how many they were: attempts
 // of which it was not measured do not count.
-func (h *History) Spent(id spec.ProbeID) (cpu time.Duration, attempts int) {
+func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if r := h.rings[id]; r != nil {
@@ -121,7 +121,7 @@ func (h *History) Forget(id spec.ProbeID) {
 		return
 	}
 	for i := range r.entries {
-		h.outputs.drop(r.entries[i].output)
+		h.outputs.release(r.entries[i].output)
 	}
 	delete(h.rings, id)
 }

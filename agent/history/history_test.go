@@ -35,10 +35,10 @@ func TestTheNewestAttemptsAreKeptOldestFirst(t *testing.T) {
 			t.Errorf("last %d: %q, want %q", n, got, want)
 		}
 	}
-	for i := range 3 * Keep {
+	for i := range 3 * RingSize {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(i), 0)})
 	}
-	if got := h.Last(id, 10*Keep); len(got) != Keep || got[0].Start.Unix() != 2*Keep || got[Keep-1].Start.Unix() != 3*Keep-1 {
+	if got := h.Last(id, 10*RingSize); len(got) != RingSize || got[0].Start.Unix() != 2*RingSize || got[RingSize-1].Start.Unix() != 3*RingSize-1 {
 		t.Errorf("%d kept: %s", len(got), starts(got))
 	}
 }
@@ -68,7 +68,7 @@ func TestWhatWasReadIsNotOverwritten(t *testing.T) {
 	h := New(nil)
 	h.Add(id, spec.Attempt{Start: time.Unix(1, 0)})
 	got := h.Last(id, 1)
-	for i := range Keep {
+	for i := range RingSize {
 		h.Add(id, spec.Attempt{Start: time.Unix(int64(100+i), 0)})
 	}
 	if got[0].Start.Unix() != 1 {
@@ -78,15 +78,15 @@ func TestWhatWasReadIsNotOverwritten(t *testing.T) {
 
 func TestWhatAttemptsHaveCostIsKeptLongerThanTheyAre(t *testing.T) {
 	h := New(nil)
-	for range 10 * Keep {
+	for range 10 * RingSize {
 		h.Add(id, spec.Attempt{CPU: time.Millisecond})
 		h.Add(id, spec.Attempt{CPU: -1})
 	}
-	if cpu, n := h.Spent(id); cpu != 10*Keep*time.Millisecond || n != 10*Keep {
-		t.Errorf("%v in %d attempts, want %v in %d", cpu, n, 10*Keep*time.Millisecond, 10*Keep)
+	if cpu, n := h.Usage(id); cpu != 10*RingSize*time.Millisecond || n != 10*RingSize {
+		t.Errorf("%v in %d attempts, want %v in %d", cpu, n, 10*RingSize*time.Millisecond, 10*RingSize)
 	}
 	h.Forget(id)
-	if cpu, n := h.Spent(id); cpu != 0 || n != 0 {
+	if cpu, n := h.Usage(id); cpu != 0 || n != 0 {
 		t.Errorf("of a probe that is forgotten: %v in %d attempts", cpu, n)
 	}
 }
@@ -122,7 +122,7 @@ func TestWhatIsToldIsWhatWasAdded(t *testing.T) {
 		}
 		texts := map[string]bool{}
 		for _, id := range ids {
-			want := added[id][max(0, len(added[id])-Keep):]
+			want := added[id][max(0, len(added[id])-RingSize):]
 			for _, a := range want {
 				if a.Output != "" {
 					texts[a.Output] = true
@@ -141,7 +141,7 @@ func TestWhatIsToldIsWhatWasAdded(t *testing.T) {
 func TestOutputsOfANodeAreBounded(t *testing.T) {
 	h := New(nil)
 	long := strings.Repeat("x", MaxOutput-8)
-	probe := func(i int) spec.ProbeID { return spec.ProbeID{PodUID: fmt.Sprint(i / Keep)} }
+	probe := func(i int) spec.ProbeID { return spec.ProbeID{PodUID: fmt.Sprint(i / RingSize)} }
 	for i := range MaxOutputs/MaxOutput + 100 {
 		h.Add(probe(i), spec.Attempt{Output: fmt.Sprintf("%08d", i) + long})
 	}

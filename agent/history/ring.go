@@ -63,15 +63,15 @@ func (r *ring) add(e entry, instance string) (gone uint32) {
 		r.instances = append(r.instances, instance)
 	}
 	e.instance = uint8(len(r.instances) - 1)
-	if len(r.entries) < Keep {
+	if len(r.entries) < RingSize {
 		if len(r.entries) == cap(r.entries) { // by doubling: a probe that has just begun takes little
-			r.entries = append(make([]entry, 0, min(max(2*cap(r.entries), 4), Keep)), r.entries...)
+			r.entries = append(make([]entry, 0, min(max(2*cap(r.entries), 4), RingSize)), r.entries...)
 		}
 		r.entries = append(r.entries, e)
 	} else {
 		gone = r.entries[r.next].output
 		r.entries[r.next] = e
-		r.next = (r.next + 1) % Keep
+		r.next = (r.next + 1) % RingSize
 	}
 	r.trim()
 	return gone
@@ -111,7 +111,7 @@ const (
 // LostOutput is in the place of an output when the different outputs of a node take MaxOutputs already.
 const LostOutput = "(not kept: the outputs of this node's probes take all the room that there is for them)"
 
-func (o *outputs) keep(text string) uint32 {
+func (o *outputs) intern(text string) uint32 {
 	if text == "" {
 		return noOutput
 	}
@@ -135,14 +135,14 @@ func (o *outputs) keep(text string) uint32 {
 	return n
 }
 
-// again is keep for the output of an attempt that is kept.
-func (o *outputs) again(n uint32) {
+// retain is keep for the output of an attempt that is kept.
+func (o *outputs) retain(n uint32) {
 	if n >= firstSlot {
 		o.slots[n-firstSlot].uses++
 	}
 }
 
-func (o *outputs) drop(n uint32) {
+func (o *outputs) release(n uint32) {
 	if n < firstSlot {
 		return
 	}
