@@ -17,16 +17,16 @@ const clockTick = 10 * time.Millisecond
 func Machine() Reading {
 	r := Reading{-1, -1}
 	if text, err := os.ReadFile("/proc/stat"); err == nil {
-		r.CPU = busy(text)
+		r.CPU = busyTime(text)
 	}
 	if text, err := os.ReadFile("/proc/meminfo"); err == nil {
-		r.MemoryBytes = taken(text)
+		r.MemoryBytes = usedMemory(text)
 	}
 	return r
 }
 
-// busy adds up user, nice, system, irq and softirq of all cores.
-func busy(stat []byte) time.Duration {
+// busyTime adds up user, nice, system, irq and softirq of all cores.
+func busyTime(stat []byte) time.Duration {
 	line, _, _ := bytes.Cut(stat, []byte("\n"))
 	f := bytes.Fields(line)
 	if len(f) < 8 || string(f[0]) != "cpu" {
@@ -43,8 +43,8 @@ func busy(stat []byte) time.Duration {
 	return time.Duration(total) * clockTick
 }
 
-// taken is MemTotal without MemAvailable.
-func taken(meminfo []byte) int64 {
+// usedMemory is MemTotal without MemAvailable.
+func usedMemory(meminfo []byte) int64 {
 	total, free := int64(-1), int64(-1)
 	for line := range bytes.Lines(meminfo) {
 		f := bytes.Fields(line)

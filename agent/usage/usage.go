@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Every is from one measurement to the next.
-const Every = 15 * time.Second
+// Interval is from one measurement to the next.
+const Interval = 15 * time.Second
 
 // Runtime is what is measured; container.Runtime is one.
 type Runtime interface {
@@ -50,13 +50,13 @@ type Meter struct {
 	runtime Runtime
 	log     *slog.Logger
 
-	// before is owned by Run.
-	before readings
+	// previous is owned by Run.
+	previous readings
 
-	mu     sync.Mutex
-	newest spec.NodeUsage
-	number uint64
-	news   chan struct{} // closed at the next measurement
+	mu       sync.Mutex
+	newest   spec.NodeUsage
+	number   uint64
+	measured chan struct{} // closed at the next measurement
 }
 
 // readings are those of one measurement.
@@ -68,7 +68,7 @@ type readings struct {
 
 // New builds a meter; nothing is measured before Run.
 func New(cfg Config, r Runtime, log *slog.Logger) *Meter {
-	return &Meter{cfg: cfg, runtime: r, log: log, news: make(chan struct{})}
+	return &Meter{cfg: cfg, runtime: r, log: log, measured: make(chan struct{})}
 }
 
 // Run measures at once, and then every 15 seconds, until ctx ends.
@@ -98,10 +98,10 @@ func (m *Meter) Run(ctx context.Context) error {
 func (m *Meter) pause(now time.Time) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(m.cfg.Node))
-	phase := time.Duration(h.Sum64() % uint64(Every))
-	next := (phase - time.Duration(now.UnixNano()%int64(Every)) + Every) % Every
-	if next < Every/2 {
-		next += Every
+	phase := time.Duration(h.Sum64() % uint64(Interval))
+	next := (phase - time.Duration(now.UnixNano()%int64(Interval)) + Interval) % Interval
+	if next < Interval/2 {
+		next += Interval
 	}
 	return next
 }
@@ -111,7 +111,7 @@ func (m *Meter) pause(now time.Time) time.Duration {
 func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error) {
 	for {
 		m.mu.Lock()
-		u, n, news := m.newest, m.number, m.news
+		u, n, measured := m.newest, m.number, m.measured
 		m.mu.Unlock()
 		if n > after {
 			return u, n, nil
@@ -119,7 +119,7 @@ func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64,
 		select {
 		case <-ctx.Done():
 			return spec.NodeUsage{}, 0, ctx.Err()
-		case <-news:
+		case <-measured:
 		}
 	}
 }
@@ -150,17 +150,17 @@ func (m *Meter) measure(ctx context.Context) error {
 	if m.cfg.Probes != nil {
 		u.Probes = m.cfg.Probes()
 	}
-	if !m.before.at.IsZero() {
-		u.Window = now.at.Sub(m.before.at)
+	if !m.previous.at.IsZero() {
+		u.Window = now.at.Sub(m.previous.at)
 	}
-	u.Machine, u.Agent = rate(m.before.machine, now.machine, u.Window), rate(m.before.self, now.self, u.Window)
-	u.Supervisors = rate(m.before.supervisors, now.supervisors, u.Window)
+	u.Machine, u.Agent = rate(m.previous.machine, now.machine, u.Window), rate(m.previous.self, now.self, u.Window)
+	u.Supervisors = rate(m.previous.supervisors, now.supervisors, u.Window)
 	for _, p := range list.Pods {
 		for _, c := range p.Containers {
 			if !c.Running {
 				continue
 			}
-			is, uerr := m.runtime.Usage(ctx, c.ID)
+			cur, uerr := m.runtime.Usage(ctx, c.ID)
 			if errors.Is(uerr, container.ErrNotFound) || errors.Is(uerr, container.ErrNotRunning) {
 				continue // it has ended meanwhile
 			}
@@ -168,10 +168,10 @@ func (m *Meter) measure(ctx context.Context) error {
 				err = cmp.Or(err, uerr) // the others will be like the first
 				continue
 			}
-			now.containers[c.ID] = is
-			of := spec.Usage{MicroCPU: -1, MemoryBytes: is.MemoryBytes}
-			if was, ok := m.before.containers[c.ID]; ok {
-				of = rate(Reading{was.CPU, was.MemoryBytes}, Reading{is.CPU, is.MemoryBytes}, is.At.Sub(was.At))
+			now.containers[c.ID] = cur
+			of := spec.Usage{MicroCPU: -1, MemoryBytes: cur.MemoryBytes}
+			if prev, ok := m.previous.containers[c.ID]; ok {
+				of = rate(Reading{prev.CPU, prev.MemoryBytes}, Reading{cur.CPU, cur.MemoryBytes}, cur.At.Sub(prev.At))
 			}
 			u.Containers = append(u.Containers, spec.ContainerUsage{PodUID: p.UID, Container: c.Name, Usage: of})
 		}
@@ -179,22 +179,22 @@ func (m *Meter) measure(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	m.before = now
+	m.previous = now
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.newest = u
 	m.number++
-	close(m.news)
-	m.news = make(chan struct{})
+	close(m.measured)
+	m.measured = make(chan struct{})
 	return err
 }
 
 // rate is what was used between two readings, on average, and the memory of the second. Readings that add up what many
 // processes say may go back a little when one has just ended: then nothing was used.
-func rate(was, is Reading, window time.Duration) spec.Usage {
-	u := spec.Usage{MicroCPU: -1, MemoryBytes: is.MemoryBytes}
-	if window > 0 && was.CPU >= 0 && is.CPU >= 0 {
-		u.MicroCPU = int64(math.Round(float64(max(is.CPU-was.CPU, 0)) / float64(window) * 1e6))
+func rate(prev, cur Reading, window time.Duration) spec.Usage {
+	u := spec.Usage{MicroCPU: -1, MemoryBytes: cur.MemoryBytes}
+	if window > 0 && prev.CPU >= 0 && cur.CPU >= 0 {
+		u.MicroCPU = int64(math.Round(float64(max(cur.CPU-prev.CPU, 0)) / float64(window) * 1e6))
 	}
 	return u
 }

@@ -88,11 +88,11 @@ func TestTheFirstMeasurementKnowsMemoryAndTheSecondProcessorTime(t *testing.T) {
 			second.Supervisors != (spec.Usage{MicroCPU: 0, MemoryBytes: -1}) {
 			t.Errorf("machine %+v, agent %+v, supervisors %+v", second.Machine, second.Agent, second.Supervisors)
 		}
-		if second.Window < Every/2 || second.Window >= Every+Every/2 || second.At.Sub(first.At) != second.Window {
+		if second.Window < Interval/2 || second.Window >= Interval+Interval/2 || second.At.Sub(first.At) != second.Window {
 			t.Errorf("the window is %v", second.Window)
 		}
-		if third := next(t, m, &number); third.Window != Every {
-			t.Errorf("the window is %v, want %v", third.Window, Every)
+		if third := next(t, m, &number); third.Window != Interval {
+			t.Errorf("the window is %v, want %v", third.Window, Interval)
 		}
 	})
 }
@@ -143,7 +143,7 @@ func TestWhoAsksLateGetsTheNewestAtOnceAndOnlyThat(t *testing.T) {
 	bubble(t, func(t *testing.T, m *Meter, _ *containertest.Fake) {
 		time.Sleep(time.Minute)
 		u, number, err := m.Next(t.Context(), 0)
-		if age := time.Since(u.At); err != nil || number < 5 || age > Every {
+		if age := time.Since(u.At); err != nil || number < 5 || age > Interval {
 			t.Errorf("measurement %d of %v ago, %v", number, age, err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
@@ -161,11 +161,11 @@ func TestNodesMeasureAtDifferentMoments(t *testing.T) {
 	for i := range nodes {
 		m := New(Config{Node: fmt.Sprintf("node-%d", i)}, nil, nil)
 		pause := m.pause(at)
-		if pause < Every/2 || pause >= Every+Every/2 {
+		if pause < Interval/2 || pause >= Interval+Interval/2 {
 			t.Fatalf("node-%d waits %v", i, pause)
 		}
-		if again := m.pause(at.Add(pause)); again != Every {
-			t.Fatalf("node-%d then waits %v, want %v", i, again, Every)
+		if again := m.pause(at.Add(pause)); again != Interval {
+			t.Fatalf("node-%d then waits %v, want %v", i, again, Interval)
 		}
 		second[int(pause/time.Second)%15]++
 	}
@@ -178,19 +178,19 @@ func TestNodesMeasureAtDifferentMoments(t *testing.T) {
 
 func TestTheMachineIsReadFromItsFiles(t *testing.T) {
 	const stat = "cpu  100 20 300 100000 4000 5 60 7000 50 8\ncpu0 1 2 3 4 5 6 7 8 9 10\n"
-	if got, want := busy([]byte(stat)), (100+20+300+5+60)*10*time.Millisecond; got != want {
+	if got, want := busyTime([]byte(stat)), (100+20+300+5+60)*10*time.Millisecond; got != want {
 		t.Errorf("busy for %v, want %v", got, want)
 	}
 	const meminfo = "MemTotal:       1000 kB\nMemFree:         100 kB\nMemAvailable:    400 kB\n"
-	if got := taken([]byte(meminfo)); got != 600<<10 {
+	if got := usedMemory([]byte(meminfo)); got != 600<<10 {
 		t.Errorf("%d bytes are taken, want %d", got, 600<<10)
 	}
 	for _, text := range []string{"", "cpu  1 2", "intr 1 2 3 4 5 6 7 8", "cpu a b c d e f g h"} {
-		if got := busy([]byte(text)); got != -1 {
+		if got := busyTime([]byte(text)); got != -1 {
 			t.Errorf("%q is busy for %v, want -1", text, got)
 		}
 	}
-	if got := taken([]byte("MemTotal: 5 kB\n")); got != -1 {
+	if got := usedMemory([]byte("MemTotal: 5 kB\n")); got != -1 {
 		t.Errorf("without MemAvailable %d bytes are taken, want -1", got)
 	}
 	if r := Machine(); r.CPU <= 0 || r.MemoryBytes <= 0 {
