@@ -63,35 +63,35 @@ func withPort(listen, used string) string {
 // loopback is advertised where the machine has no address of its own that could be.
 var loopback = netip.MustParseAddr("127.0.0.1")
 
-// errMoved ends a run whose address is no longer this machine's.
-var errMoved = errors.New("this machine has another address")
+// errAddressChanged ends a run whose address is no longer this machine's.
+var errAddressChanged = errors.New("this machine has another address")
 
-// lookEvery is how often the coordinator checks that the machine still has its address.
-const lookEvery = 2 * time.Second
+// addressCheckInterval is how often the coordinator checks that the machine still has its address.
+const addressCheckInterval = 2 * time.Second
 
 // follow fails when others reach this machine at another address than was.
-func watchAddress(ctx context.Context, was netip.Addr) error {
+func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
-	if ip, err := localaddr.Routed(); err == nil && ip == was {
+	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
 		find = localaddr.Routed // while its network is away, the only address of a machine may be that of a bridge for containers
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(lookEvery):
+		case <-time.After(addressCheckInterval):
 		}
-		if there, _ := localaddr.Find(was); there && was != loopback {
+		if present, _ := localaddr.Find(advertised); present && advertised != loopback {
 			continue
 		}
-		if now, err := find(); err == nil && now != was {
-			return fmt.Errorf("%w: %s, not %s", errMoved, now, was)
+		if now, err := find(); err == nil && now != advertised {
+			return fmt.Errorf("%w: %s, not %s", errAddressChanged, now, advertised)
 		}
 	}
 }
 
-// addressesFor is how long the addresses of this machine are believed.
-const addressesFor = 10 * time.Second
+// localAddressTTL is how long the addresses of this machine are believed.
+const localAddressTTL = 10 * time.Second
 
 // localAddresses returns a function that reports whether HOST:PORT is on this machine.
 func localAddresses() func(address string) bool {
@@ -101,7 +101,7 @@ func localAddresses() func(address string) bool {
 	return func(address string) bool {
 		mu.Lock()
 		defer mu.Unlock()
-		if time.Since(read) > addressesFor {
+		if time.Since(read) > localAddressTTL {
 			addrs, err := net.InterfaceAddrs()
 			if err == nil {
 				clear(own)

@@ -101,7 +101,7 @@ func (r *run) buildLeader() error {
 	cfg := leader.Config{AgentGrace: r.cfg.AgentGrace, LeaseTTL: r.cfg.LeaseTTL, PodCIDR: r.cfg.PodCIDR, Now: r.now}
 	r.leader = leader.New(cfg, leader.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Leases: r.leases, Restored: r.restore, Suffix: podNameSuffix,
-		Guards: askGuard, Witnesses: witnesses(r.gossip, isLocal), Members: members(r.gossip), Rejoin: r.gossip.Rejoin,
+		Guards: askGuard, Witnesses: askWitnesses(r.gossip, isLocal), Members: memberStates(r.gossip), Rejoin: r.gossip.Rejoin,
 		Local: isLocal, Wakeup: wakeup, Held: r.restarts.Why, StandbyChanged: r.registry.Wake,
 		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
 	})
@@ -130,7 +130,7 @@ func (r *run) buildAPI() error {
 		Validation: spec.Options{AllowProbeHosts: r.cfg.AllowProbeHosts},
 	}, api.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
-		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokens{r.authority},
+		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
 		Members: r.gossip.Members, Waits: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
 	})
 	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {

@@ -109,9 +109,9 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	for {
 		err := c.run(ctx, dir)
 		if errors.Is(err, store.ErrDamaged) {
-			return restoreSnapshot(err, c.cfg.Etcd != nil)
+			return withRestoreHint(err, c.cfg.Etcd != nil)
 		}
-		if !errors.Is(err, serving.ErrLost) && !errors.Is(err, errMoved) || ctx.Err() != nil {
+		if !errors.Is(err, serving.ErrLost) && !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
 			return err
 		}
 		c.cfg.Log.Error("the coordinator stops serving and starts again", "err", err)

@@ -90,7 +90,7 @@ func TestACoordinatorWithoutItsNetworkDoesNotTakeTheAddressOfABridge(t *testing.
 		defer cancel()
 		start := time.Now()
 		err = watchAddress(ctx, netip.MustParseAddr(before))
-		if took := time.Since(start); !errors.Is(err, errMoved) || !strings.Contains(err.Error(), after) || took < time.Minute {
+		if took := time.Since(start); !errors.Is(err, errAddressChanged) || !strings.Contains(err.Error(), after) || took < time.Minute {
 			t.Errorf("after %v: %v, want %s after a minute", took, err, after)
 		}
 	})
@@ -117,8 +117,8 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 			t.Error("a fresh certificate was replaced")
 		}
 		// The bubble's clock cannot be set: other certificates stand for what it would make of this one.
-		for name, ahead := range map[string]time.Duration{"forward": -80 * 24 * time.Hour, "back": 24 * time.Hour} {
-			begin := time.Now().Add(ahead)
+		for name, distance := range map[string]time.Duration{"forward": -80 * 24 * time.Hour, "back": 24 * time.Hour} {
+			begin := time.Now().Add(distance)
 			h.Set(&tls.Certificate{Leaf: &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour)}})
 			time.Sleep(time.Minute)
 			if synctest.Wait(); len(h.Get().Certificate) == 0 {

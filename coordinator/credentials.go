@@ -69,19 +69,19 @@ func (r *run) writeClientFiles() error {
 	return r.dir.WriteAddresses(r.addresses)
 }
 
-// tokens speaks of tokens as the API does.
-type tokens struct{ *trust.Authority }
+// tokenAdapter speaks of tokens as the API does.
+type tokenAdapter struct{ *trust.Authority }
 
 var roles = map[musterv1.Role]identity.Role{
 	musterv1.Role_ROLE_NODE: identity.RoleNode, musterv1.Role_ROLE_VIEWER: identity.RoleViewer,
 	musterv1.Role_ROLE_EDITOR: identity.RoleEditor, musterv1.Role_ROLE_ADMIN: identity.RoleAdmin,
 }
 
-func (t tokens) Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
+func (t tokenAdapter) Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
 	return t.Authority.Create(ctx, roles[role], ttl, uses)
 }
 
-func (t tokens) List(ctx context.Context) ([]*musterv1.Token, error) {
+func (t tokenAdapter) List(ctx context.Context) ([]*musterv1.Token, error) {
 	all, err := t.Authority.List(ctx)
 	if err != nil {
 		return nil, err

@@ -24,9 +24,9 @@ func (e *RepairError) Error() string { return e.Err.Error() + ": " + e.Hint }
 // Unwrap returns the cause.
 func (e *RepairError) Unwrap() error { return e.Err }
 
-// restoreSnapshot adds the next step to the error of a damaged store.
-func restoreSnapshot(err error, ownEtcd bool) error {
-	if ownEtcd {
+// withRestoreHint adds the next step to the error of a damaged store.
+func withRestoreHint(err error, external bool) error {
+	if external {
 		return &RepairError{err, "restore a snapshot of this etcd, or delete the record with etcdctl if it is only a Service or a PodDisruptionBudget"}
 	}
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}

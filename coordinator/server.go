@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	// stopLimit bounds how long calls in flight may take at a stop.
-	stopLimit = time.Second
-	// window is how many bytes a client may send ahead of who reads them, on one stream and on all of its connection.
-	window = 1 << 20
+	// stopTimeout bounds how long calls in flight may take at a stop.
+	stopTimeout = time.Second
+	// flowControlWindow is how many bytes a client may send ahead of who reads them, on one stream and on all of its connection.
+	flowControlWindow = 1 << 20
 )
 
 // server serves the API and the sessions. Callers without a client certificate have a gRPC server of their own with small limits: gRPC
 // reads a message before the interceptors check the caller's rights.
 type server struct {
-	handshakes       *dispatch.Handshakes
-	known, strangers *grpc.Server
+	handshakes                     *dispatch.Handshakes
+	authenticated, unauthenticated *grpc.Server
 }
 
 // newServer builds both servers; register adds the services to each.
@@ -47,19 +47,19 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 		register(server)
 		return server
 	}
-	s.known = build(
+	s.authenticated = build(
 		grpc.Creds(s.handshakes),
 		grpc.MaxRecvMsgSize(4<<20), grpc.MaxHeaderListSize(64<<10),
 		// A watch and a forwarded connection take a stream each.
 		grpc.MaxConcurrentStreams(1000),
 		// gRPC measures a connection with a ping for each message it receives, to make its windows larger: for a renewal that is more than the
 		// renewal costs. These do for any answer of an agent's, and bound what waits unread.
-		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(window),
+		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
 	// Such callers join or log in: one call with less than 2 KiB.
-	s.strangers = build(
+	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
 		// The connection ends in order before dispatch cuts it off.
@@ -71,7 +71,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 // serve serves until ctx ends.
 func (s *server) serve(ctx context.Context, l net.Listener) error {
 	g, ctx := errgroup.WithContext(ctx)
-	for server, from := range map[*grpc.Server]net.Listener{s.known: l, s.strangers: s.handshakes.Strangers()} {
+	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Strangers()} {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
 			return server.Serve(from)
@@ -82,7 +82,7 @@ func (s *server) serve(ctx context.Context, l net.Listener) error {
 
 // stop gives calls in flight a moment: streams end with their sessions, or here.
 func (s *server) stop(one *grpc.Server) {
-	hard := time.AfterFunc(stopLimit, func() {
+	hard := time.AfterFunc(stopTimeout, func() {
 		s.handshakes.Stop()
 		one.Stop()
 	})

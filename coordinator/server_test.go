@@ -120,12 +120,12 @@ func TestUnfinishedMessagesOfStrangersTakeLittleMemory(t *testing.T) {
 			}
 		})
 	}
-	most := uint64(0)
+	limit := uint64(0)
 	for range 20 {
 		time.Sleep(50 * time.Millisecond)
-		most = max(most, inUse())
+		limit = max(limit, inUse())
 	}
-	if took := int64(most) - int64(before); took > 8<<20 {
+	if took := int64(limit) - int64(before); took > 8<<20 {
 		t.Errorf("%d unfinished calls take %d KiB", calls, took>>10)
 	}
 

@@ -211,8 +211,8 @@ func boottime() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// homeFile has an id of the data directory.
-const homeFile = "directory.id"
+// directoryIDFile has an id of the data directory.
+const directoryIDFile = "directory.id"
 
 // home identifies a data directory where it is now: by the id in it, the machine's boot and its place, since its lock says nothing
 // about a copy.
@@ -225,13 +225,13 @@ func directoryIdentity(dir, bootFile string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	id, err := homeID(dir)
+	id, err := directoryID(dir)
 	return fmt.Sprintf("%s %s %s", id, strings.TrimSpace(string(boot)), at.Directory), err
 }
 
-// homeID is the id of a data directory, made where there is none.
-func homeID(dir string) (string, error) {
-	path := filepath.Join(dir, homeFile)
+// directoryID is the id of a data directory, made where there is none.
+func directoryID(dir string) (string, error) {
+	path := filepath.Join(dir, directoryIDFile)
 	text, err := os.ReadFile(path)
 	if err == nil && len(text) > 0 {
 		return strings.TrimSpace(string(text)), nil

@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/membership"
 )
 
-// guardOf is what a guard's answer means for the verdict on its node.
-func guardOf(s membership.GuardSign) failover.Guard {
+// guardResult is what a guard's answer means for the verdict on its node.
+func guardResult(s membership.GuardSign) failover.Guard {
 	switch s.State {
 	case membership.GuardRefused:
 		return failover.GuardRefused
@@ -35,11 +35,11 @@ func guardOf(s membership.GuardSign) failover.Guard {
 }
 
 func askGuard(ctx context.Context, address string) failover.Guard {
-	return guardOf(membership.AskGuard(ctx, address))
+	return guardResult(membership.AskGuard(ctx, address))
 }
 
-// members is the gossip's word on each member.
-func members(m *membership.Membership) func() map[string]string {
+// memberStates is the gossip's word on each member.
+func memberStates(m *membership.Membership) func() map[string]string {
 	return func() map[string]string {
 		all := m.Members()
 		out := make(map[string]string, len(all))
@@ -50,80 +50,80 @@ func members(m *membership.Membership) func() map[string]string {
 	}
 }
 
-// circle is where names are on the circle from which witnesses are chosen.
-var circle = maphash.MakeSeed()
+// ringSeed is where names are on the circle from which witnesses are chosen.
+var ringSeed = maphash.MakeSeed()
 
-// witnessesOf are the members to ask about a node in a turn, at most so many: agents that are alive, those of other zones first. They are the
+// chooseWitnesses are the members to ask about a node in a turn, at most so many: agents that are alive, those of other zones first. They are the
 // next ones on the circle from where the node and the turn are: not the same few for all of a large loss, and the same ones while
 // other members come and go.
-func witnessesOf(node, zone string, turn int, members []membership.Member, most int) []membership.Member {
+func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
-		near   bool
-		ahead  uint64
-		member *membership.Member
+		sameZone bool
+		distance uint64
+		member   *membership.Member
 	}
 	order := func(a, b candidate) int {
 		switch {
-		case a.near == b.near:
-			return cmp.Compare(a.ahead, b.ahead)
-		case a.near:
+		case a.sameZone == b.sameZone:
+			return cmp.Compare(a.distance, b.distance)
+		case a.sameZone:
 			return 1
 		}
 		return -1
 	}
-	start := maphash.String(circle, node+"/"+strconv.Itoa(turn))
+	start := maphash.String(ringSeed, node+"/"+strconv.Itoa(round))
 	var chosen []candidate
 	for i := range members {
 		m := &members[i]
 		if m.Name == node || m.State != membership.Alive || m.Meta.Role != membership.Agent {
 			continue
 		}
-		c := candidate{m.Meta.Zone == zone, maphash.String(circle, m.Name) - start, m}
-		if at, _ := slices.BinarySearchFunc(chosen, c, order); at < most {
+		c := candidate{m.Meta.Zone == zone, maphash.String(ringSeed, m.Name) - start, m}
+		if at, _ := slices.BinarySearchFunc(chosen, c, order); at < limit {
 			chosen = slices.Insert(chosen, at, c)
-			chosen = chosen[:min(most, len(chosen))]
+			chosen = chosen[:min(limit, len(chosen))]
 		}
 	}
-	able := make([]membership.Member, len(chosen))
+	witnesses := make([]membership.Member, len(chosen))
 	for i, c := range chosen {
-		able[i] = *c.member
+		witnesses[i] = *c.member
 	}
-	return able
+	return witnesses
 }
 
-// independent leaves out the members on this machine, unless the guard is here, too: they reach other machines through the same network as the
+// independentMembers leaves out the members on this machine, unless the guard is here, too: they reach other machines through the same network as the
 // coordinator. It changes members.
-func independent(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
+func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members
 	}
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return local(m.Address) })
 }
 
-// witnesses asks them.
-func witnesses(m *membership.Membership, local func(address string) bool) leader.Witnesses {
-	return func(ctx context.Context, q leader.Inquiry, heard func(failover.Witness)) int {
+// askWitnesses asks them.
+func askWitnesses(m *membership.Membership, local func(address string) bool) leader.Witnesses {
+	return func(ctx context.Context, q leader.Inquiry, report func(failover.Witness)) int {
 		ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 		defer cancel()
 		var wg sync.WaitGroup
 		var answered atomic.Int32
 		n := q.Node
-		all := independent(m.Members(), n.Info.GuardAddress, local)
-		for _, member := range witnessesOf(n.Name, n.Label("topology.kubernetes.io/zone"), q.Turn, all, q.Most) {
+		all := independentMembers(m.Members(), n.Info.GuardAddress, local)
+		for _, member := range chooseWitnesses(n.Name, n.Label("topology.kubernetes.io/zone"), q.Turn, all, q.Most) {
 			if q.Known[member.Name] {
 				answered.Add(1)
 				continue
 			}
 			wg.Go(func() {
-				sight, err := m.Ask(ctx, member.Name, membership.Request{
+				result, err := m.Ask(ctx, member.Name, membership.Request{
 					Node: n.Name, Gossip: n.Info.GossipAddress, Guard: n.Info.GuardAddress,
 				})
 				if err != nil {
 					return // a witness that does not answer says nothing
 				}
 				answered.Add(1)
-				heard(failover.Witness{
-					Member: member.Name, Domain: member.Meta.Zone, Guard: guardOf(sight.Guard), AgentAnswered: sight.Agent,
+				report(failover.Witness{
+					Member: member.Name, Domain: member.Meta.Zone, Guard: guardResult(result.Guard), AgentAnswered: result.Agent,
 				})
 			})
 		}

@@ -22,7 +22,7 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 	asked, same := map[string]int{}, 0
 	for i := 0; i < 300; i += 3 { // all of zone0
 		node := fmt.Sprint("n", i)
-		chosen := witnessesOf(node, "zone0", 0, members, 15)
+		chosen := chooseWitnesses(node, "zone0", 0, members, 15)
 		if len(chosen) != 15 {
 			t.Fatalf("%d are asked", len(chosen))
 		}
@@ -31,10 +31,10 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 				t.Errorf("%s is asked about %s", m.Name, node)
 			}
 		}
-		if after := witnessesOf(node, "zone0", 0, slices.Delete(slices.Clone(members), 200, 201), 15); chosen[13].Name != "n200" && slices.Index(after, chosen[13]) < 12 {
+		if after := chooseWitnesses(node, "zone0", 0, slices.Delete(slices.Clone(members), 200, 201), 15); chosen[13].Name != "n200" && slices.Index(after, chosen[13]) < 12 {
 			t.Errorf("one member has left, and others are asked about %s", node)
 		}
-		if next := witnessesOf(node, "zone0", 1, members, 15); slices.Equal(next, chosen) {
+		if next := chooseWitnesses(node, "zone0", 1, members, 15); slices.Equal(next, chosen) {
 			same++
 		}
 	}
@@ -46,7 +46,7 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 			t.Errorf("%s is asked about %d of 100", name, n)
 		}
 	}
-	if all := witnessesOf("n0", "zone0", 0, members, 1000); len(all) != 298 {
+	if all := chooseWitnesses("n0", "zone0", 0, members, 1000); len(all) != 298 {
 		t.Errorf("%d of 298 are asked", len(all))
 	}
 }
@@ -55,7 +55,7 @@ func TestAMemberBesideTheCoordinatorIsNoWitnessForOtherMachines(t *testing.T) {
 	local := func(address string) bool { return strings.HasPrefix(address, "10.9.0.1:") }
 	for guard, want := range map[string]int{"10.9.0.2:7704": 2, "10.9.0.1:7704": 3} {
 		members := []membership.Member{{Address: "10.9.0.1:7705"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
-		if got := independent(members, guard, local); len(got) != want {
+		if got := independentMembers(members, guard, local); len(got) != want {
 			t.Errorf("about %s %d members are asked, want %d", guard, len(got), want)
 		}
 	}
@@ -79,7 +79,7 @@ func TestOnlyAnAnswerOrARefusalSaysAnythingAboutANode(t *testing.T) {
 		{"the agent is stopped, without pods", answer(fence.AgentStopped, 0), failover.GuardNothingLeft},
 		{"the agent is dead, without pods", answer(fence.AgentDead, 0), failover.GuardNothingLeft},
 	} {
-		if got := guardOf(c.sign); got != c.want {
+		if got := guardResult(c.sign); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}
