@@ -24,7 +24,7 @@ func TestAFailoverIsOneTraceWhosePhasesAreAsItsRecordHasThem(t *testing.T) {
 	const sec = time.Second
 	m := &failover.Move{
 		ID: "web-n1-7", Cause: "Lost", Class: spec.Fast, Pod: spec.ObjectName{Namespace: "shop", Name: "web"}, From: "n1", To: "n2",
-		Heard: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Free: 103 * sec, Bound: 110 * sec, Delivered: 111 * sec, Running: 113 * sec, Ready: 116 * sec,
+		LastSeen: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Fenced: 103 * sec, Bound: 110 * sec, Delivered: 111 * sec, Running: 113 * sec, Ready: 116 * sec,
 	}
 	before := time.Now()
 	spans := traced(m, 120*sec, leader.OutcomeReady)
@@ -70,7 +70,7 @@ func TestAFailoverIsOneTraceWhosePhasesAreAsItsRecordHasThem(t *testing.T) {
 func TestAFailoverThatWasGivenUpEndsInThePhaseThatItWasIn(t *testing.T) {
 	const sec = time.Second
 	// One that a person asked for: nothing was detected.
-	m := &failover.Move{ID: "db-n1-9", Cause: "move", Judged: 10 * sec, Free: 10 * sec, Bound: 11 * sec, Delivered: 12 * sec}
+	m := &failover.Move{ID: "db-n1-9", Cause: "move", Judged: 10 * sec, Fenced: 10 * sec, Bound: 11 * sec, Delivered: 12 * sec}
 	spans := traced(m, 20*sec, leader.OutcomeSuperseded)
 	var names []string
 	for _, s := range spans {

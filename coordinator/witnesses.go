@@ -17,7 +17,7 @@ import (
 )
 
 // guardResult is what a guard's answer means for the verdict on its node.
-func guardResult(s membership.GuardSign) failover.Guard {
+func guardResult(s membership.GuardSign) failover.GuardResult {
 	switch s.State {
 	case membership.GuardRefused:
 		return failover.GuardRefused
@@ -34,7 +34,7 @@ func guardResult(s membership.GuardSign) failover.Guard {
 	return failover.GuardSilent
 }
 
-func askGuard(ctx context.Context, address string) failover.Guard {
+func askGuard(ctx context.Context, address string) failover.GuardResult {
 	return guardResult(membership.AskGuard(ctx, address))
 }
 

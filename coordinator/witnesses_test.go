@@ -68,7 +68,7 @@ func TestOnlyAnAnswerOrARefusalSaysAnythingAboutANode(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		sign membership.GuardSign
-		want failover.Guard
+		want failover.GuardResult
 	}{
 		{"silence", membership.GuardSign{State: membership.GuardSilent}, failover.GuardSilent},
 		{"nothing", membership.GuardSign{}, failover.GuardSilent},

@@ -11,24 +11,24 @@ func TestVerdictsAtTheirEdges(t *testing.T) {
 	silent := Witness{Member: "w0", Guard: GuardSilent}
 	for _, c := range []struct {
 		name  string
-		signs func(*Signs)
+		signs func(*Signals)
 		want  spec.Verdict
 	}{
-		{"a witness heard from the guard that nothing is left", func(s *Signs) {
-			s.Up, s.Guard, s.Witnesses = false, GuardSilent, []Witness{silent, {Member: "w1", Guard: GuardNothingLeft}}
+		{"a witness heard from the guard that nothing is left", func(s *Signals) {
+			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{silent, {Member: "w1", Guard: GuardNothingLeft}}
 		}, spec.VerdictLost},
-		{"silent to one of the two that answered", func(s *Signs) {
-			s.Up, s.Guard, s.Asked, s.Witnesses = false, GuardSilent, 2, []Witness{silent}
+		{"silent to one of the two that answered", func(s *Signals) {
+			s.Connected, s.Guard, s.Responded, s.Witnesses = false, GuardSilent, 2, []Witness{silent}
 		}, spec.VerdictUnreachable},
-		{"a witness finds the port refused, others nothing", func(s *Signs) {
-			s.Up, s.Guard, s.Witnesses = false, GuardSilent, []Witness{{Member: "w1", Guard: GuardRefused}}
+		{"a witness finds the port refused, others nothing", func(s *Signals) {
+			s.Connected, s.Guard, s.Witnesses = false, GuardSilent, []Witness{{Member: "w1", Guard: GuardRefused}}
 		}, spec.VerdictUnreachable},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(4, 1)
 			f.silent["n1"] = true
 			c.signs(f.node("n1"))
-			f.look(Late + 100*ms)
+			f.look(MaxRenewalAge + 100*ms)
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s", got, c.want)
 			}
@@ -38,8 +38,8 @@ func TestVerdictsAtTheirEdges(t *testing.T) {
 
 func TestALittleLatenessForgivesNothing(t *testing.T) {
 	f := newFleet(3, 1)
-	f.late, f.silent["n1"] = MaxLateness, true
-	if f.pass(Late + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	f.late, f.silent["n1"] = MaxLoopLag, true
+	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
 }
@@ -49,7 +49,7 @@ func TestGreatLatenessForgivesNothingThatIsToCome(t *testing.T) {
 	f.late = time.Hour
 	f.look(time.Hour)
 	f.late, f.silent["n1"] = 0, true
-	if f.pass(Late + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s: an hour's sleep is no hour's grace", f.node("n1").Stored)
 	}
 }
@@ -62,7 +62,7 @@ func TestAFlappingNodeIsKeptOutForHalfAnHourAtMost(t *testing.T) {
 		f.back("n1")
 		f.look(sec)
 	}
-	if f.pass(flapMost - sec); !f.plan.Flapping["n1"] {
+	if f.pass(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("let in too early")
 	}
 	if f.pass(2 * sec); f.plan.Flapping["n1"] {
@@ -71,14 +71,14 @@ func TestAFlappingNodeIsKeptOutForHalfAnHourAtMost(t *testing.T) {
 }
 
 func TestAMachinesOwnWordConfirmsItsLoss(t *testing.T) {
-	for _, g := range []Guard{GuardRefused, GuardNothingLeft} {
+	for _, g := range []GuardResult{GuardRefused, GuardNothingLeft} {
 		f := newFleet(9, 1)
 		f.pass(sec)
 		for i := range 4 {
 			f.cut(f.nodes[i].Node, g)
 		}
-		if p := f.look(500 * ms); p.Frozen != "" || len(p.Leave) != 4 || p.PerSecond == 0 {
-			t.Errorf("guard %d: frozen %q, leave %v, %d a second", g, p.Frozen, p.Leave, p.PerSecond)
+		if p := f.look(500 * ms); p.Frozen != "" || len(p.Evacuate) != 4 || p.MovesPerSecond == 0 {
+			t.Errorf("guard %d: frozen %q, leave %v, %d a second", g, p.Frozen, p.Evacuate, p.MovesPerSecond)
 		}
 	}
 }
@@ -87,8 +87,8 @@ func TestAFreezeThawsWhenALostNodesMachineAnswers(t *testing.T) {
 	f := freeze(t)
 	f.pass(2 * time.Minute)
 	f.node("n1").Guard = GuardAgentRuns // cut off from us, yet alive
-	if p := f.look(100 * ms); p.Frozen != "" || len(p.Leave) != 3 || p.Leave["n1"] != "" {
-		t.Errorf("frozen %q, leave %v", p.Frozen, p.Leave)
+	if p := f.look(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
+		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
 	}
 }
 
@@ -99,8 +99,8 @@ func TestWhoResumesHasAMinute(t *testing.T) {
 	for i := 4; i < 8; i++ {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if p := f.look(500 * ms); p.Frozen != "" || len(p.Leave) != 8 {
-		t.Errorf("frozen %q, leave %v", p.Frozen, p.Leave)
+	if p := f.look(500 * ms); p.Frozen != "" || len(p.Evacuate) != 8 {
+		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
 	}
 }
 
@@ -113,11 +113,11 @@ func TestARestartedCoordinatorLeavesANodeThatIsCutOffOnceItsLeaseIsOver(t *testi
 	f.back("n3")
 	s := f.node("n1")
 	s.Guard = GuardAgentRuns
-	if f.pass(lease + returnSlack); s.Stored != spec.VerdictUnreachable || len(f.plan.Leave) != 0 {
-		t.Errorf("%s, leave %v: its lease may live", s.Stored, f.plan.Leave)
+	if f.pass(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
+		t.Errorf("%s, leave %v: its lease may live", s.Stored, f.plan.Evacuate)
 	}
-	s.LeaseOver = true
-	if f.look(100 * ms); s.Stored != spec.VerdictLost || f.plan.Leave["n1"] == "" {
-		t.Errorf("%s, leave %v", s.Stored, f.plan.Leave)
+	s.LeaseExpired = true
+	if f.look(100 * ms); s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
+		t.Errorf("%s, leave %v", s.Stored, f.plan.Evacuate)
 	}
 }

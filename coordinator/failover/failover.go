@@ -31,40 +31,40 @@ import (
 
 // The times of the rules.
 const (
-	// Late is how old a renewal may be.
-	Late = 1600 * time.Millisecond
+	// MaxRenewalAge is how old a renewal may be.
+	MaxRenewalAge = 1600 * time.Millisecond
 	// NotReadyAfter is how long a node is unreachable before its pods show it.
 	NotReadyAfter = 3 * time.Second
-	// MaxLateness is how late the loop of this coordinator may be before it doubts itself.
-	MaxLateness = 250 * time.Millisecond
-	// TestEvery is how often a node that is in doubt is tested.
-	TestEvery = 500 * time.Millisecond
-	// returnSlack is how long a coordinator that has just begun to lead gives the agents to come back, while their guards
+	// MaxLoopLag is how late the loop of this coordinator may be before it doubts itself.
+	MaxLoopLag = 250 * time.Millisecond
+	// CheckInterval is how often a node that is in doubt is tested.
+	CheckInterval = 500 * time.Millisecond
+	// reconnectWait is how long a coordinator that has just begun to lead gives the agents to come back, while their guards
 	// say that they run: they retry within 5 s. A large fleet takes longer: each that comes gives the others as long again, up to
-	// returnMost, and as all shake hands at once the first comes the later, the more there are: returnEach for each that is away.
-	returnSlack, returnEach, returnMost = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
-	// mostPatience bounds what patience there is with those who are heard late meanwhile.
-	mostPatience = 10 * time.Second
-	// mostAsked bounds how many members are asked to confirm a loss at a time. AnswerStands is for how long one that hears nothing need
+	// maxReconnectWait, and as all shake hands at once the first comes the later, the more there are: reconnectWaitPerNode for each that is away.
+	reconnectWait, reconnectWaitPerNode, maxReconnectWait = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
+	// maxGrace bounds what patience there is with those who are heard late meanwhile.
+	maxGrace = 10 * time.Second
+	// maxWitnesses bounds how many members are asked to confirm a loss at a time. AnswerTTL is for how long one that hears nothing need
 	// not be asked again; what was said half as long again ago counts no more.
-	mostAsked    = 15
-	AnswerStands = 10 * time.Second
-	// window is what the brake counts over.
-	window = time.Minute
-	// A node lost flapCount times within flapWindow is the last choice for new pods for flapFirst, doubling to flapMost.
-	flapCount  = 3
-	flapWindow = 10 * time.Minute
-	flapFirst  = 2 * time.Minute
-	flapMost   = 30 * time.Minute
+	maxWitnesses = 15
+	AnswerTTL    = 10 * time.Second
+	// breakerWindow is what the brake counts over.
+	breakerWindow = time.Minute
+	// A node lost flapCount times within flapWindow is the last choice for new pods for minFlapPenalty, doubling to maxFlapPenalty.
+	flapCount      = 3
+	flapWindow     = 10 * time.Minute
+	minFlapPenalty = 2 * time.Minute
+	maxFlapPenalty = 30 * time.Minute
 )
 
-// Guard is what came of asking a node's guard.
-type Guard uint8
+// GuardResult is what came of asking a node's guard.
+type GuardResult uint8
 
 // The answers of a guard.
 const (
 	// GuardUnknown means that it was not asked yet.
-	GuardUnknown Guard = iota
+	GuardUnknown GuardResult = iota
 	// GuardSilent means that nothing came in time, or nothing of sense.
 	GuardSilent
 	// GuardRefused means that the machine's kernel refused twice: nothing of muster is left there.
@@ -78,50 +78,50 @@ const (
 )
 
 // answered tells whether the machine itself has spoken.
-func (g Guard) answered() bool { return g >= GuardAgentRuns }
+func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 
 // Witness is what another member says of a node that it was asked about.
 type Witness struct {
 	Member, Domain string
 	// Guard is what it heard of the guard; AgentAnswered whether one of its pings was answered.
-	Guard         Guard
+	Guard         GuardResult
 	AgentAnswered bool
 	// At is when it said so.
 	At time.Duration
 }
 
-// Stands tells whether the witness need not be asked again yet: it hears nothing, and has just said so.
-func (w *Witness) Stands(now time.Duration) bool { return w.Silent() && now-w.At < AnswerStands }
+// Reusable tells whether the witness need not be asked again yet: it hears nothing, and has just said so.
+func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AnswerTTL }
 
-// Outdated tells whether the witness has not been asked for long: others have their say.
-func (w *Witness) Outdated(now time.Duration) bool { return now-w.At >= AnswerStands*3/2 }
+// Expired tells whether the witness has not been asked for long: others have their say.
+func (w *Witness) Expired(now time.Duration) bool { return now-w.At >= AnswerTTL*3/2 }
 
 // Silent reports whether the witness has heard nothing at all.
 func (w *Witness) Silent() bool { return !w.AgentAnswered && !w.Guard.answered() }
 
-// Signs are what is known of one node now.
-type Signs struct {
+// Signals are what is known of one node now.
+type Signals struct {
 	Node, Domain string
 	// Local is whether the node is on this coordinator's own machine. A network fault can't explain its silence.
 	Local bool
-	// Up is whether its session is open. Heard is when the last sign of life came; zero when none did in this run.
-	Up    bool
-	Heard time.Duration
-	// Comeback is how long the agent has still announced to be away.
-	Comeback time.Duration
+	// Connected is whether its session is open. Heard is when the last sign of life came; zero when none did in this run.
+	Connected bool
+	LastSeen  time.Duration
+	// RestartGrace is how long the agent has still announced to be away.
+	RestartGrace time.Duration
 	// Member is the gossip's word: alive, dead, left; empty when it knows nothing.
 	Member string
 	// Guard is what our own test has brought; GuardUnknown before the first one since the node was last Ready.
-	Guard Guard
+	Guard GuardResult
 	// Witnesses are the answers since the node was last Ready, the newest of each member.
 	Witnesses []Witness
-	// Asked is how many members have answered of those who were asked; -1 while not all have had their time. Who does not
+	// Responded is how many members have answered of those who were asked; -1 while not all have had their time. Who does not
 	// answer says nothing.
-	Asked int
-	// Holds is whether any pod is bound to it that has not finished. It may be left out of a node that is InTime.
-	Holds bool
-	// LeaseOver is whether its lease is over by itself: its last acknowledgement, T and M have passed.
-	LeaseOver bool
+	Responded int
+	// HasPods is whether any pod is bound to it that has not finished. It may be left out of a node that is OnTime.
+	HasPods bool
+	// LeaseExpired is whether its lease is over by itself: its last acknowledgement, T and M have passed.
+	LeaseExpired bool
 	// Stored is the verdict that is stored, StoredCause why it is so, StoredNotReady whether the node's pods are shown as not ready, and StoredFrozen
 	// whether failover was frozen for its loss.
 	Stored                       spec.Verdict
@@ -129,67 +129,69 @@ type Signs struct {
 	StoredNotReady, StoredFrozen bool
 }
 
-// InTime tells whether the node is Ready whatever else is known of it.
-func (s *Signs) InTime(now time.Duration) bool { return s.Up && s.Heard > 0 && now-s.Heard <= Late }
+// OnTime tells whether the node is Ready whatever else is known of it.
+func (s *Signals) OnTime(now time.Duration) bool {
+	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= MaxRenewalAge
+}
 
 // Input is one look at the fleet.
 type Input struct {
 	Now time.Duration
 	// Wall is the time to show.
 	Wall time.Time
-	// Lateness is how late this look comes.
-	Lateness time.Duration
+	// LoopLag is how late this look comes.
+	LoopLag time.Duration
 	// AgentGrace is how long pods of a node whose agent is down may stay, LeaseTTL how long a lease lasts.
 	AgentGrace, LeaseTTL time.Duration
-	Nodes                []Signs
+	Nodes                []Signals
 	// FreePods is how many more pods the Ready nodes could take.
 	FreePods int
 
-	// up is how many of Nodes have a session.
-	up int
+	// connected is how many of Nodes have a session.
+	connected int
 	// machines counts the nodes on other machines, without those lost earlier. heard counts those of them that are in time, or whose machine
 	// explains why they are not.
-	machines, heard int
+	machines, reachable int
 	// isolatedAt is the Tracker's.
 	isolatedAt time.Duration
-	// returned is when a node was heard for the first time under this leader last, zero for never.
-	returned time.Duration
+	// lastReconnect is when a node was heard for the first time under this leader last, zero for never.
+	lastReconnect time.Duration
 }
 
 // Plan is what follows.
 type Plan struct {
 	// Status has what to store of each node of which it is something else.
 	Status map[string]spec.NodeStatus
-	// Test has the nodes to test, with how many witnesses to ask.
-	Test map[string]int
-	// Leave has the nodes that pods may leave, with the cause.
-	Leave map[string]string
+	// Check has the nodes to test, with how many witnesses to ask.
+	Check map[string]int
+	// Evacuate has the nodes that pods may leave, with the cause.
+	Evacuate map[string]string
 	// Flapping has the nodes that are the last choice for new pods for a while.
 	Flapping map[string]bool
 	// Frozen says why nothing may leave; empty when the brake is off.
 	Frozen string
 	// Reconnected is whether an isolated coordinator hears a node again.
 	Reconnected bool
-	// PerSecond bounds the moves a second after a mass loss; 0 means no bound.
-	PerSecond int
+	// MovesPerSecond bounds the moves a second after a mass loss; 0 means no bound.
+	MovesPerSecond int
 	// Recheck is when to look again at the latest.
 	Recheck time.Duration
 }
 
 // Tracker remembers what Decide has to know from one look to the next. The zero Tracker has seen nothing.
 type Tracker struct {
-	nodes map[string]*node
-	begun bool
+	nodes   map[string]*node
+	started bool
 	// isolatedAt is when this coordinator last was isolated, or began. Silence from before proves nothing.
 	isolatedAt time.Duration
 	isolated   bool
-	// returned is when a node was heard for the first time last.
-	returned time.Duration
-	frozen   string
-	// held are the nodes whose loss froze failover, out of the number that was Ready.
-	held    map[string]bool
-	of      int
-	resumed time.Duration // the brake stays off until then, and what was lost by then does not count after it
+	// lastReconnect is when a node was heard for the first time last.
+	lastReconnect time.Duration
+	frozen        string
+	// frozenFor are the nodes whose loss froze failover, out of the number that was Ready.
+	frozenFor     map[string]bool
+	readyAtFreeze int
+	resumedUntil  time.Duration // the brake stays off until then, and what was lost by then does not count after it
 }
 
 type node struct {
@@ -197,36 +199,36 @@ type node struct {
 	since   time.Duration
 	// wall is since, as shown.
 	wall     time.Time
-	heard    time.Duration // with what self-doubt has added
+	lastSeen time.Duration // with what self-doubt has added
 	cause    string
 	notReady bool
 	member   string
 	// inherited is set while the verdict is that of the leader before: nothing leaves for that.
 	inherited bool
-	// graced is set on a node that is lost because its agent was down for too long.
-	graced bool
-	// ran is when others last found its agent running though it was not heard here.
-	ran   time.Duration
-	first time.Duration // when this tracker began to wait for it
-	// returned is whether it was heard since.
-	returned bool
-	// unreachable is when it stopped being Ready.
-	unreachable time.Duration
-	lost        []time.Duration // times of losses with pods, within flapWindow
-	counted     bool            // this absence is in lost
-	flapUntil   time.Duration
-	flapFor     time.Duration
-	wasReady    time.Duration // when it was Ready last; negative for never
-	confirmed   bool          // its loss was confirmed, and nobody has heard it since
+	// graceExpired is set on a node that is lost because its agent was down for too long.
+	graceExpired bool
+	// lastSeenRunning is when others last found its agent running though it was not heard here.
+	lastSeenRunning time.Duration
+	waitStart       time.Duration // when this tracker began to wait for it
+	// reconnected is whether it was heard since.
+	reconnected bool
+	// unreachableSince is when it stopped being Ready.
+	unreachableSince time.Duration
+	losses           []time.Duration // times of losses with pods, within flapWindow
+	counted          bool            // this absence is in lost
+	flapUntil        time.Duration
+	flapPenalty      time.Duration
+	lastReady        time.Duration // when it was Ready last; negative for never
+	confirmed        bool          // its loss was confirmed, and nobody has heard it since
 }
 
 // Timing is when a node that is not Ready was last heard, first suspected and judged, for the record of its failovers.
-func (t *Tracker) Timing(name string) (heard, suspected, judged time.Duration, ok bool) {
+func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration, ok bool) {
 	n := t.nodes[name]
 	if n == nil || n.verdict == spec.VerdictReady {
 		return 0, 0, 0, false
 	}
-	return n.heard, n.unreachable, n.since, true
+	return n.lastSeen, n.unreachableSince, n.since, true
 }
 
 // Resume lets a frozen failover go on: the brake stays off for a minute, and what is lost now does not count later. False
@@ -235,38 +237,38 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	if t.frozen == "" {
 		return false
 	}
-	t.frozen, t.held, t.resumed, t.isolated, t.isolatedAt = "", nil, now+window, false, 0
+	t.frozen, t.frozenFor, t.resumedUntil, t.isolated, t.isolatedAt = "", nil, now+breakerWindow, false, 0
 	return true
 }
 
 // Decide looks at the fleet.
 func (t *Tracker) Decide(in Input) Plan {
 	p := Plan{
-		Status: map[string]spec.NodeStatus{}, Test: map[string]int{}, Leave: map[string]string{}, Flapping: map[string]bool{},
+		Status: map[string]spec.NodeStatus{}, Check: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
 		Recheck: in.Now + time.Second,
 	}
-	if !t.begun {
-		t.begun, t.isolatedAt, t.nodes = true, in.Now, map[string]*node{}
+	if !t.started {
+		t.started, t.isolatedAt, t.nodes = true, in.Now, map[string]*node{}
 	}
-	p.Reconnected = t.hear(&in)
+	p.Reconnected = t.observeFleet(&in)
 	lost := map[string]string{}
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
 		verdict, cause := n.judge(s, &in)
-		changed := n.set(verdict, cause, s, &in)
+		changed := n.setVerdict(verdict, cause, s, &in)
 		n.notReady = n.notReadyNow(in.Now)
 		// A write before may not have come to be.
-		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || outdated(verdict, s.StoredCause, cause) {
+		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || causeNeedsWrite(verdict, s.StoredCause, cause) {
 			p.Status[s.Node] = n.status()
 		}
-		if verdict != spec.VerdictReady || !n.returned {
-			p.Test[s.Node] = 3
-			p.Recheck = min(p.Recheck, in.Now+TestEvery)
+		if verdict != spec.VerdictReady || !n.reconnected {
+			p.Check[s.Node] = 3
+			p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		} else {
-			p.Recheck = min(p.Recheck, max(n.heard+Late, in.Now+time.Millisecond))
+			p.Recheck = min(p.Recheck, max(n.lastSeen+MaxRenewalAge, in.Now+time.Millisecond))
 		}
-		if why := n.leave(s, &in); why != "" {
+		if why := n.evacuationCause(s, &in); why != "" {
 			lost[s.Node] = why
 		}
 		if in.Now < n.flapUntil {
@@ -281,137 +283,137 @@ func (t *Tracker) Decide(in Input) Plan {
 		}
 		maps.DeleteFunc(t.nodes, func(name string, _ *node) bool { return !present[name] })
 	}
-	t.brake(&p, &in, lost)
+	t.applyBreaker(&p, &in, lost)
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
-		held := t.held[s.Node]
-		if _, writes := p.Status[s.Node]; writes || held != s.StoredFrozen {
+		frozen := t.frozenFor[s.Node]
+		if _, writes := p.Status[s.Node]; writes || frozen != s.StoredFrozen {
 			status := t.nodes[s.Node].status()
-			status.Frozen = held
+			status.Frozen = frozen
 			p.Status[s.Node] = status
 		}
 	}
 	return p
 }
 
-// hear takes the signs in and finds out whether this coordinator is isolated. It reports whether an isolated one hears a node again.
-func (t *Tracker) hear(in *Input) (reconnected bool) {
-	wasIsolated, quiet := t.isolated, in.Now-t.returned >= returnSlack
+// observeFleet takes the signs in and finds out whether this coordinator is isolated. It reports whether an isolated one hears a node again.
+func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
+	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
-		n := t.see(s, in)
-		if s.Up {
-			in.up++
+		n := t.observeNode(s, in)
+		if s.Connected {
+			in.connected++
 		}
-		inTime := s.InTime(in.Now)
+		inTime := s.OnTime(in.Now)
 		reconnected = reconnected || wasIsolated && inTime && n.verdict == spec.VerdictUnreachable
 		switch {
 		case s.Local:
 		case inTime, s.Guard == GuardRefused, s.Guard == GuardAgentDown, s.Guard == GuardNothingLeft:
 			in.machines++
-			in.heard++
-		case n.wasReady >= 0 && (n.verdict != spec.VerdictLost || t.lately(s.Node, n, in.Now)):
+			in.reachable++
+		case n.lastReady >= 0 && (n.verdict != spec.VerdictLost || t.countsAsRecent(s.Node, n, in.Now)):
 			in.machines++
 		}
 	}
-	t.isolated = in.Now >= t.resumed && 2*in.heard < in.machines
-	if t.isolated || in.Lateness > Late { // one that was suspended heard nobody either
+	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
+	if t.isolated || in.LoopLag > MaxRenewalAge { // one that was suspended heard nobody either
 		t.isolatedAt = in.Now
 	}
 	if reconnected && quiet {
-		t.returned = in.Now
+		t.lastReconnect = in.Now
 		for i := range in.Nodes {
-			if s := &in.Nodes[i]; !s.InTime(in.Now) {
-				t.nodes[s.Node].await(in)
+			if s := &in.Nodes[i]; !s.OnTime(in.Now) {
+				t.nodes[s.Node].awaitReconnect(in)
 			}
 		}
 	}
-	in.returned, in.isolatedAt = t.returned, t.isolatedAt
+	in.lastReconnect, in.isolatedAt = t.lastReconnect, t.isolatedAt
 	return reconnected
 }
 
-// lately reports whether the brake counts the node if it is lost: the loss is recent, or failover is frozen for it.
-func (t *Tracker) lately(name string, n *node, now time.Duration) bool {
-	return t.held[name] || n.since >= now-window && n.since > t.resumed
+// countsAsRecent reports whether the brake counts the node if it is lost: the loss is recent, or failover is frozen for it.
+func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
+	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// await gives a node the time to come back that it has after a coordinator's start. Until then it is Ready if it was before.
-func (n *node) await(in *Input) {
-	n.first, n.heard, n.returned, n.inherited = in.Now, in.Now, false, true
+// awaitReconnect gives a node the time to come back that it has after a coordinator's start. Until then it is Ready if it was before.
+func (n *node) awaitReconnect(in *Input) {
+	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
 		n.verdict, n.cause, n.notReady, n.since, n.wall = spec.VerdictReady, "", false, in.Now, in.Wall
 	}
 }
 
-// see folds the signs in and doubts this coordinator first: nobody is late because we slept.
-func (t *Tracker) see(s *Signs, in *Input) *node {
+// observeNode folds the signs in and doubts this coordinator first: nobody is late because we slept.
+func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
 		// Nobody is late because we have just begun to look.
 		n = &node{
-			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall, unreachable: in.Now, wasReady: -1,
-			first: in.Now, heard: in.Now, inherited: true,
+			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall, unreachableSince: in.Now, lastReady: -1,
+			waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.wasReady = in.Now // as the leader before said, or so lately that it had not decided, or when it froze failover
+			n.lastReady = in.Now // as the leader before said, or so lately that it had not decided, or when it froze failover
 		}
 		if s.StoredFrozen {
-			if t.held == nil {
-				t.held = map[string]bool{}
+			if t.frozenFor == nil {
+				t.frozenFor = map[string]bool{}
 			}
-			t.held[s.Node] = true
+			t.frozenFor[s.Node] = true
 		}
 		t.nodes[s.Node] = n
 	}
-	if s.Heard >= n.first && !n.returned {
-		n.returned, t.returned = true, in.Now
+	if s.LastSeen >= n.waitStart && !n.reconnected {
+		n.reconnected, t.lastReconnect = true, in.Now
 	}
-	n.heard = max(n.heard, s.Heard)
-	if in.Lateness > MaxLateness {
-		n.heard = min(in.Now, n.heard+in.Lateness)
+	n.lastSeen = max(n.lastSeen, s.LastSeen)
+	if in.LoopLag > MaxLoopLag {
+		n.lastSeen = min(in.Now, n.lastSeen+in.LoopLag)
 	}
 	n.member = s.Member
 	return n
 }
 
-// patience is how much later than else a renewal may be, and a guard's answer be missing, while others come back: we are busy with them,
+// reconnectGrace is how much later than else a renewal may be, and a guard's answer be missing, while others come back: we are busy with them,
 // and may not have heard what was said in time. There is none with a node that is dead to the gossip.
-func (n *node) patience(s *Signs, in *Input) time.Duration {
-	most := min(mostPatience, time.Duration(len(in.Nodes))*returnEach)
-	if s.Member == "dead" || !n.othersCome(in, most) {
+func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
+	grace := min(maxGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
+	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
 		return 0
 	}
-	return most
+	return grace
 }
 
-// othersCome tells whether a new leader still sees nodes come back: the last one came, or it began, no longer ago than pause.
-func (n *node) othersCome(in *Input, pause time.Duration) bool {
-	return in.Now-n.first < returnMost && in.Now-max(n.first, in.returned) < pause
+// othersReconnecting tells whether a new leader still sees nodes come back: the last one came, or it began, no longer ago than pause.
+func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
+	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }
 
 // judge applies the table of verdicts.
-func (n *node) judge(s *Signs, in *Input) (spec.Verdict, string) {
-	ago := in.Now - n.heard
-	awaited := n.othersCome(in, returnSlack+time.Duration(len(in.Nodes)-in.up)*returnEach)
-	patience := n.patience(s, in)
-	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && patience > 0 // as far as its guard says
-	coming := ago <= Late || !n.returned && awaited && mayRun
+func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
+	ago := in.Now - n.lastSeen
+	awaited := n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
+	grace := n.reconnectGrace(s, in)
+	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // as far as its guard says
+	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
 	switch {
-	case s.Up && ago <= Late+patience:
+	case s.Connected && ago <= MaxRenewalAge+grace:
 		n.inherited = false
 		if s.Member == "dead" {
 			return spec.VerdictReady, "the gossip calls it dead: is UDP blocked?"
 		}
 		return spec.VerdictReady, ""
-	case n.inherited && n.verdict == spec.VerdictReady && coming:
+	case n.inherited && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // as it was
 	case n.inherited && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
 		return n.verdict, n.cause // nobody has been asked yet
 	}
-	verdict, cause, known := n.absent(s, in)
+	verdict, cause, known := n.judgeAbsent(s, in)
 	n.inherited = n.inherited && !known
-	n.graced = verdict == spec.VerdictAgentDown && in.Now-max(n.heard, n.ran, in.isolatedAt) >= in.AgentGrace && s.Comeback == 0
-	if n.graced {
+	n.graceExpired = verdict == spec.VerdictAgentDown && in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
+	if n.graceExpired {
 		return spec.VerdictLost, cause + " for longer than its grace"
 	}
 	return verdict, cause
@@ -425,10 +427,10 @@ func Silent(s *spec.NodeStatus) bool {
 	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
 }
 
-// absent applies it to a node that is not heard. known is false for a verdict that stands for want of news.
-func (n *node) absent(s *Signs, in *Input) (v spec.Verdict, cause string, known bool) {
+// judgeAbsent applies it to a node that is not heard. known is false for a verdict that stands for want of news.
+func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	why := "session down"
-	if s.Up {
+	if s.Connected {
 		why = causeLate
 	}
 	silent, domains := 0, map[string]bool{}
@@ -452,16 +454,16 @@ func (n *node) absent(s *Signs, in *Input) (v spec.Verdict, cause string, known 
 		return spec.VerdictLost, why + ", the guard says that nothing is left", true
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", its machine answers but nothing of muster does", true
-	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Asked > 0 && silent >= s.Asked):
+	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
 		return spec.VerdictLost, fmt.Sprintf("%s, silent to us and to %d witnesses", why, silent), true
-	case s.LeaseOver && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+returnSlack:
+	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
 		return spec.VerdictLost, why + ", not heard for longer than its lease", true
 	case cutOff:
-		n.ran = in.Now
+		n.lastSeenRunning = in.Now
 		return spec.VerdictUnreachable, why + ", cut off from us", true
 	}
 	switch { // no news is no reason to think better of it
-	case n.graced:
+	case n.graceExpired:
 		return spec.VerdictAgentDown, why + ", the guard said that the agent is down", true
 	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
 		return n.verdict, n.cause, false
@@ -469,17 +471,17 @@ func (n *node) absent(s *Signs, in *Input) (v spec.Verdict, cause string, known 
 	return spec.VerdictUnreachable, why, true
 }
 
-// outdated tells whether a cause that is stored is to be replaced though the verdict stands: most changes of it are not worth a write.
-func outdated(v spec.Verdict, stored, now string) bool {
+// causeNeedsWrite tells whether a cause that is stored is to be replaced though the verdict stands: most changes of it are not worth a write.
+func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || strings.Contains(stored, "cut off") != strings.Contains(now, "cut off")
 }
 
-// set takes a verdict and reports whether it has changed.
-func (n *node) set(v spec.Verdict, cause string, s *Signs, in *Input) bool {
+// setVerdict takes a verdict and reports whether it has changed.
+func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
-		n.wasReady = in.Now
-		if n.counted && len(n.lost) >= flapCount {
-			n.flapUntil = in.Now + n.flapFor
+		n.lastReady = in.Now
+		if n.counted && len(n.losses) >= flapCount {
+			n.flapUntil = in.Now + n.flapPenalty
 		}
 		n.counted = false
 	}
@@ -489,16 +491,16 @@ func (n *node) set(v spec.Verdict, cause string, s *Signs, in *Input) bool {
 		return false
 	}
 	if n.verdict == spec.VerdictReady || n.verdict == "" {
-		n.unreachable = in.Now
+		n.unreachableSince = in.Now
 	}
-	if v == spec.VerdictLost && s.Holds && !n.counted {
+	if v == spec.VerdictLost && s.HasPods && !n.counted {
 		n.counted = true
-		n.lost = append(slices.DeleteFunc(n.lost, func(at time.Duration) bool { return in.Now-at > flapWindow }), in.Now)
-		if len(n.lost) < flapCount {
-			n.flapFor = 0
+		n.losses = append(slices.DeleteFunc(n.losses, func(at time.Duration) bool { return in.Now-at > flapWindow }), in.Now)
+		if len(n.losses) < flapCount {
+			n.flapPenalty = 0
 		} else {
-			n.flapFor = min(max(flapFirst, 2*n.flapFor), flapMost)
-			n.flapUntil = in.Now + n.flapFor
+			n.flapPenalty = min(max(minFlapPenalty, 2*n.flapPenalty), maxFlapPenalty)
+			n.flapUntil = in.Now + n.flapPenalty
 		}
 	}
 	n.verdict, n.cause, n.since, n.wall = v, cause, in.Now, in.Wall
@@ -510,7 +512,7 @@ func (n *node) notReadyNow(now time.Duration) bool {
 	case spec.VerdictLost:
 		return true
 	case spec.VerdictUnreachable:
-		return n.notReady || now-n.unreachable >= NotReadyAfter
+		return n.notReady || now-n.unreachableSince >= NotReadyAfter
 	}
 	return false
 }
@@ -519,82 +521,82 @@ func (n *node) status() spec.NodeStatus {
 	return spec.NodeStatus{Verdict: n.verdict, Since: n.wall, Cause: n.cause, PodsNotReady: n.notReady, Member: n.member}
 }
 
-// leave says why pods may leave the node, empty when they may not.
-func (n *node) leave(s *Signs, in *Input) string {
+// evacuationCause says why pods may leave the node, empty when they may not.
+func (n *node) evacuationCause(s *Signals, in *Input) string {
 	switch {
-	case !s.Holds || n.inherited || n.verdict != spec.VerdictLost:
+	case !s.HasPods || n.inherited || n.verdict != spec.VerdictLost:
 		return ""
-	case n.graced:
+	case n.graceExpired:
 		return string(spec.VerdictAgentDown)
 	}
 	return string(spec.VerdictLost)
 }
 
-// brake guards against our own error, not against large outages. Once it holds it does so until enough of the nodes
+// applyBreaker guards against our own error, not against large outages. Once it holds it does so until enough of the nodes
 // answer, until the loss is confirmed, or until somebody resumes: not until the window has passed, nor with the leader.
-func (t *Tracker) brake(p *Plan, in *Input, lost map[string]string) {
+func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 	ready, up := 0, 0
-	recent := map[string]bool{}    // also those without pods, which may have moved already
-	holds, waiting := false, false // whether pods are on lost nodes, and on those that an isolated coordinator can't judge
+	recent := map[string]bool{}      // also those without pods, which may have moved already
+	hasPods, waiting := false, false // whether pods are on lost nodes, and on those that an isolated coordinator can't judge
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
 		if n.verdict == spec.VerdictReady {
 			up++
 		}
-		waiting = waiting || s.Holds && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
-		gone := n.verdict == spec.VerdictLost && !n.inherited || n.inherited && t.held[s.Node]
+		waiting = waiting || s.HasPods && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
+		gone := n.verdict == spec.VerdictLost && !n.inherited || n.inherited && t.frozenFor[s.Node]
 		switch {
-		case gone && n.wasReady >= 0 && t.lately(s.Node, n, in.Now):
+		case gone && n.lastReady >= 0 && t.countsAsRecent(s.Node, n, in.Now):
 			recent[s.Node] = true
-			holds = holds || s.Holds
+			hasPods = hasPods || s.HasPods
 			ready++
-		case n.wasReady >= 0 && n.wasReady >= in.Now-window:
+		case n.lastReady >= 0 && n.lastReady >= in.Now-breakerWindow:
 			ready++
 		}
 	}
-	if t.held != nil {
-		ready = max(ready, t.of)
+	if t.frozenFor != nil {
+		ready = max(ready, t.readyAtFreeze)
 	}
-	mass := holds && len(recent) > 2 && 3*len(recent) > ready
+	massLoss := hasPods && len(recent) > 2 && 3*len(recent) > ready
 	confirmed := true
-	if mass {
+	if massLoss {
 		for i := range in.Nodes {
 			switch s := &in.Nodes[i]; {
 			case !recent[s.Node]:
 			case t.confirmed(s, in):
-				p.Test[s.Node] = min(p.Test[s.Node], 1) // the others need the answers
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // the others need the answers
 			default:
 				confirmed = false
-				p.Test[s.Node] = max(p.Test[s.Node], min(up, mostAsked))
+				p.Check[s.Node] = max(p.Check[s.Node], min(up, maxWitnesses))
 			}
 		}
 	}
 	t.frozen = ""
 	switch {
-	case in.Now < t.resumed:
-	case mass && 2*up < ready:
+	case in.Now < t.resumedUntil:
+	case massLoss && 2*up < ready:
 		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: the fault may be ours", len(recent), ready, up)
-	case mass && !confirmed:
+	case massLoss && !confirmed:
 		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), ready)
-	case t.isolated && (waiting || in.heard == 0 && len(lost) > 0):
-		t.frozen = fmt.Sprintf("this coordinator hears %d of %d other machines: the fault may be ours", in.heard, in.machines)
+	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
+		t.frozen = fmt.Sprintf("this coordinator hears %d of %d other machines: the fault may be ours", in.reachable, in.machines)
 	}
 	if t.frozen != "" {
-		t.held, t.of = recent, ready
+		t.frozenFor, t.readyAtFreeze = recent, ready
 		p.Frozen = t.frozen
-		p.Recheck = min(p.Recheck, in.Now+TestEvery)
+		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
 		return
 	}
-	t.held = nil
-	if mass || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also when it was frozen for long, or was another leader's
-		p.PerSecond = max(1, in.FreePods/5)
+	t.frozenFor = nil
+	if massLoss || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also when it was frozen for long, or was another leader's
+		p.MovesPerSecond = max(1, in.FreePods/5)
 	}
-	p.Leave = lost
+	p.Evacuate = lost
 }
 
 // confirmed tells whether a loss is corroborated, or was before and nobody has heard the node since: each time a few others are asked.
-func (t *Tracker) confirmed(s *Signs, in *Input) bool {
+func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
@@ -602,7 +604,7 @@ func (t *Tracker) confirmed(s *Signs, in *Input) bool {
 
 // corroborated tells whether at least half of the live members of other domains (of all, where there is one domain), or of as
 // many as are asked and have answered, confirm that a node is silent, or whether its own machine has said so.
-func (t *Tracker) corroborated(s *Signs, in *Input) bool {
+func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
 	}
@@ -617,10 +619,10 @@ func (t *Tracker) corroborated(s *Signs, in *Input) bool {
 			others++
 		}
 	}
-	confirm, said := 0, 0
+	confirm, responded := 0, 0
 	for i := range s.Witnesses {
 		if w := &s.Witnesses[i]; others == 0 || w.Domain != s.Domain {
-			said++
+			responded++
 			if w.Silent() {
 				confirm++
 			}
@@ -629,5 +631,5 @@ func (t *Tracker) corroborated(s *Signs, in *Input) bool {
 	if others > 0 {
 		all = others
 	}
-	return all > 0 && 2*confirm >= max(min(all, mostAsked), said)
+	return all > 0 && 2*confirm >= max(min(all, maxWitnesses), responded)
 }

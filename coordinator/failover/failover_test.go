@@ -24,7 +24,7 @@ const (
 type fleet struct {
 	Tracker
 	now    time.Duration
-	nodes  []Signs
+	nodes  []Signals
 	silent map[string]bool // nodes that say nothing from now on
 	late   time.Duration
 	free   int
@@ -34,22 +34,22 @@ type fleet struct {
 
 // newFleet has n Ready nodes with a pod each on machines of their own, spread over so many domains. Its coordinator has heard them for a while.
 func newFleet(n, domains int) *fleet {
-	f := &fleet{now: 1000*sec - 2*returnSlack, silent: map[string]bool{}, free: 100}
+	f := &fleet{now: 1000*sec - 2*reconnectWait, silent: map[string]bool{}, free: 100}
 	for i := range n {
 		domain := ""
 		if domains > 1 {
 			domain = fmt.Sprint("zone", i%domains)
 		}
-		f.nodes = append(f.nodes, Signs{
-			Node: fmt.Sprint("n", i+1), Domain: domain, Up: true, Heard: f.now, Member: "alive", Asked: -1, Holds: true, Stored: spec.VerdictReady,
+		f.nodes = append(f.nodes, Signals{
+			Node: fmt.Sprint("n", i+1), Domain: domain, Connected: true, LastSeen: f.now, Member: "alive", Responded: -1, HasPods: true, Stored: spec.VerdictReady,
 		})
 	}
 	f.look(0)
-	f.look(2 * returnSlack)
+	f.look(2 * reconnectWait)
 	return f
 }
 
-func (f *fleet) node(name string) *Signs {
+func (f *fleet) node(name string) *Signals {
 	for i := range f.nodes {
 		if f.nodes[i].Node == name {
 			return &f.nodes[i]
@@ -62,11 +62,11 @@ func (f *fleet) node(name string) *Signs {
 func (f *fleet) look(d time.Duration) Plan {
 	f.now += d
 	for i := range f.nodes {
-		if s := &f.nodes[i]; s.Up && !f.silent[s.Node] {
-			s.Heard = f.now
+		if s := &f.nodes[i]; s.Connected && !f.silent[s.Node] {
+			s.LastSeen = f.now
 		}
 	}
-	f.plan = f.Decide(Input{Now: f.now, Wall: time.Unix(0, 0).Add(f.now), Lateness: f.late, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free})
+	f.plan = f.Decide(Input{Now: f.now, Wall: time.Unix(0, 0).Add(f.now), LoopLag: f.late, AgentGrace: grace, LeaseTTL: lease, Nodes: f.nodes, FreePods: f.free})
 	for name, st := range f.plan.Status {
 		s := f.node(name)
 		s.Stored, s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Verdict, st.Cause, st.PodsNotReady, st.Frozen
@@ -84,10 +84,10 @@ func (f *fleet) pass(d time.Duration) Plan {
 }
 
 // cut breaks a node's session and silences it; its guard says g, and so many witnesses of these domains hear nothing.
-func (f *fleet) cut(name string, g Guard, witnesses ...string) {
+func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
-	f.silent[name], s.Up, s.Guard, s.Member = true, false, g, "dead"
-	s.Witnesses, s.Asked = nil, len(witnesses)
+	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
+	s.Witnesses, s.Responded = nil, len(witnesses)
 	for i, d := range witnesses {
 		s.Witnesses = append(s.Witnesses, Witness{Member: fmt.Sprint("w", i), Domain: d, Guard: GuardSilent})
 	}
@@ -97,14 +97,14 @@ func (f *fleet) cut(name string, g Guard, witnesses ...string) {
 func (f *fleet) back(name string) {
 	s := f.node(name)
 	delete(f.silent, name)
-	s.Up, s.Heard, s.Guard, s.Witnesses, s.Asked, s.Member = true, f.now, GuardUnknown, nil, -1, "alive"
+	s.Connected, s.LastSeen, s.Guard, s.Witnesses, s.Responded, s.Member = true, f.now, GuardUnknown, nil, -1, "alive"
 }
 
 func TestVerdicts(t *testing.T) {
-	down := func(s *Signs) { s.Up = false }
-	silentTo := func(domains ...string) func(*Signs) {
-		return func(s *Signs) {
-			s.Up, s.Guard, s.Asked = false, GuardSilent, len(domains)
+	down := func(s *Signals) { s.Connected = false }
+	silentTo := func(domains ...string) func(*Signals) {
+		return func(s *Signals) {
+			s.Connected, s.Guard, s.Responded = false, GuardSilent, len(domains)
 			for i, d := range domains {
 				s.Witnesses = append(s.Witnesses, Witness{Member: fmt.Sprint("w", i), Domain: d, Guard: GuardSilent})
 			}
@@ -112,39 +112,39 @@ func TestVerdicts(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name   string
-		signs  func(*Signs)
+		signs  func(*Signals)
 		after  time.Duration
 		want   spec.Verdict
 		leaves string
 	}{
-		{"in time", func(*Signs) {}, 1500 * ms, spec.VerdictReady, ""},
-		{"in time, though dead to the gossip", func(s *Signs) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
-		{"late", func(*Signs) {}, 1700 * ms, spec.VerdictUnreachable, ""},
+		{"in time", func(*Signals) {}, 1500 * ms, spec.VerdictReady, ""},
+		{"in time, though dead to the gossip", func(s *Signals) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
+		{"late", func(*Signals) {}, 1700 * ms, spec.VerdictUnreachable, ""},
 		{"session down", down, 100 * ms, spec.VerdictUnreachable, ""},
-		{"session down, and nobody has answered yet", func(s *Signs) { s.Up, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
-		{"the guard says that the agent runs", func(s *Signs) { s.Up, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
-		{"so for longer than its lease", func(s *Signs) { s.Up, s.Guard, s.LeaseOver = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
-		{"a witness hears the agent", func(s *Signs) {
+		{"session down, and nobody has answered yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
+		{"the guard says that the agent runs", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
+		{"so for longer than its lease", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
+		{"a witness hears the agent", func(s *Signals) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", AgentAnswered: true})
 		}, 5 * sec, spec.VerdictUnreachable, ""},
-		{"the guard names a supervisor", func(s *Signs) { s.Up, s.Guard = false, GuardAgentDown }, 9 * sec, spec.VerdictAgentDown, ""},
-		{"a witness heard it from the guard", func(s *Signs) {
+		{"the guard names a supervisor", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, 9 * sec, spec.VerdictAgentDown, ""},
+		{"a witness heard it from the guard", func(s *Signals) {
 			silentTo("a", "b")(s)
 			s.Witnesses = append(s.Witnesses, Witness{Member: "w9", Guard: GuardAgentDown})
 		}, 9 * sec, spec.VerdictAgentDown, ""},
-		{"for longer than the grace", func(s *Signs) { s.Up, s.Guard = false, GuardAgentDown }, grace, spec.VerdictLost, "AgentDown"},
-		{"but it has announced to be back", func(s *Signs) { s.Up, s.Guard, s.Comeback = false, GuardAgentDown, sec }, grace, spec.VerdictAgentDown, ""},
-		{"the guard says that nothing is left", func(s *Signs) { s.Up, s.Guard = false, GuardNothingLeft }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"the kernel refuses", func(s *Signs) { s.Up, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"silent to two domains", func(s *Signs) { silentTo("a", "b")(s); s.Asked = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
-		{"silent to two of one domain, a third not heard yet", func(s *Signs) { silentTo("a", "a")(s); s.Asked = -1 }, 500 * ms, spec.VerdictUnreachable, ""},
+		{"for longer than the grace", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentDown }, grace, spec.VerdictLost, "AgentDown"},
+		{"but it has announced to be back", func(s *Signals) { s.Connected, s.Guard, s.RestartGrace = false, GuardAgentDown, sec }, grace, spec.VerdictAgentDown, ""},
+		{"the guard says that nothing is left", func(s *Signals) { s.Connected, s.Guard = false, GuardNothingLeft }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"the kernel refuses", func(s *Signals) { s.Connected, s.Guard = false, GuardRefused }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"silent to two domains", func(s *Signals) { silentTo("a", "b")(s); s.Responded = -1 }, 500 * ms, spec.VerdictLost, "Lost"},
+		{"silent to two of one domain, a third not heard yet", func(s *Signals) { silentTo("a", "a")(s); s.Responded = -1 }, 500 * ms, spec.VerdictUnreachable, ""},
 		{"silent to all there are", silentTo("a", "a"), 500 * ms, spec.VerdictLost, "Lost"},
 		{"silent to us, and no witness answers", silentTo(), 500 * ms, spec.VerdictUnreachable, ""},
-		{"silent to witnesses, but our own test is not done", func(s *Signs) { silentTo("a", "b")(s); s.Guard = GuardUnknown }, 500 * ms, spec.VerdictUnreachable, ""},
-		{"dead to the gossip, and no witness answers", func(s *Signs) { s.Up, s.Member, s.Guard = false, "dead", GuardSilent }, 5 * sec, spec.VerdictUnreachable, ""},
-		{"so for longer than its lease", func(s *Signs) {
-			s.Up, s.Member, s.Guard, s.LeaseOver = false, "dead", GuardSilent, true
+		{"silent to witnesses, but our own test is not done", func(s *Signals) { silentTo("a", "b")(s); s.Guard = GuardUnknown }, 500 * ms, spec.VerdictUnreachable, ""},
+		{"dead to the gossip, and no witness answers", func(s *Signals) { s.Connected, s.Member, s.Guard = false, "dead", GuardSilent }, 5 * sec, spec.VerdictUnreachable, ""},
+		{"so for longer than its lease", func(s *Signals) {
+			s.Connected, s.Member, s.Guard, s.LeaseExpired = false, "dead", GuardSilent, true
 		}, 13 * sec, spec.VerdictLost, "Lost"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -155,11 +155,11 @@ func TestVerdicts(t *testing.T) {
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s: %+v", got, c.want, p.Status["n1"])
 			}
-			if got := p.Leave["n1"]; got != c.leaves {
+			if got := p.Evacuate["n1"]; got != c.leaves {
 				t.Errorf("leaves for %q, want %q", got, c.leaves)
 			}
-			if (p.Test["n1"] > 0) != (c.want != spec.VerdictReady) {
-				t.Errorf("tests asked: %v", p.Test)
+			if (p.Check["n1"] > 0) != (c.want != spec.VerdictReady) {
+				t.Errorf("tests asked: %v", p.Check)
 			}
 			if p.Recheck <= f.now || p.Recheck > f.now+sec {
 				t.Errorf("looks again after %v", p.Recheck-f.now)
@@ -170,7 +170,7 @@ func TestVerdicts(t *testing.T) {
 
 func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 	for _, c := range []struct {
-		guard Guard
+		guard GuardResult
 		after time.Duration
 		want  bool
 	}{
@@ -198,10 +198,10 @@ func TestTheGraceOfAnAgentThatWasOnlyCutOffBeginsWhenItStops(t *testing.T) {
 	f.cut("n1", GuardAgentRuns)
 	f.pass(3 * grace) // under a long lease
 	f.node("n1").Guard = GuardAgentDown
-	if f.pass(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Leave) > 0 {
-		t.Errorf("within the grace: %s, pods leave %v", f.node("n1").Stored, f.plan.Leave)
+	if f.pass(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
+		t.Errorf("within the grace: %s, pods leave %v", f.node("n1").Stored, f.plan.Evacuate)
 	}
-	if f.pass(300 * ms); f.plan.Leave["n1"] == "" {
+	if f.pass(300 * ms); f.plan.Evacuate["n1"] == "" {
 		t.Errorf("after the grace: %s, and its pods stay", f.node("n1").Stored)
 	}
 }
@@ -233,9 +233,9 @@ func TestACauseIsWrittenUntilItIsStored(t *testing.T) {
 	if f.look(100 * ms); s.StoredCause != "" {
 		t.Errorf("it still says %q after a restart", s.StoredCause)
 	}
-	s.Up, s.Guard = false, GuardAgentRuns
+	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
-	f.pass(Late + 500*ms)
+	f.pass(MaxRenewalAge + 500*ms)
 	s.StoredCause = "session down" // as before it was known to be cut off
 	if f.look(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
@@ -264,7 +264,7 @@ func TestNobodyIsLateBecauseThisCoordinatorWas(t *testing.T) {
 		t.Errorf("after a sleep of its own: %+v", f.plan.Status)
 	}
 	f.late = 0
-	if f.pass(Late + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
+	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Error("self-doubt has no end")
 	}
 }
@@ -274,7 +274,7 @@ func (f *fleet) restart() {
 	f.Tracker = Tracker{}
 	for i := range f.nodes {
 		s := &f.nodes[i]
-		s.Up, s.Heard, s.Guard, s.Witnesses, s.Asked = false, 0, GuardUnknown, nil, -1
+		s.Connected, s.LastSeen, s.Guard, s.Witnesses, s.Responded = false, 0, GuardUnknown, nil, -1
 		f.silent[s.Node] = true
 	}
 }
@@ -284,7 +284,7 @@ func TestARestartedCoordinatorFlipsNoVerdictOfAgentsThatComeBack(t *testing.T) {
 	f.restart()
 	f.writes = 0
 	f.look(0)
-	if f.plan.Test["n1"] == 0 {
+	if f.plan.Check["n1"] == 0 {
 		t.Error("its guard isn't asked meanwhile")
 	}
 	f.node("n1").Guard, f.node("n2").Guard, f.node("n3").Guard = GuardAgentRuns, GuardAgentRuns, GuardAgentRuns
@@ -305,10 +305,10 @@ func TestALargeFleetHasTheTimeItTakesToComeBackButNotForEver(t *testing.T) {
 		unreachable time.Duration // after the restart, 0 for never
 	}{
 		"all come back one by one":                     {7, 7, 4 * sec, 0},
-		"one does not, and the others have":            {11, 10, 800 * ms, 8*sec + returnSlack},
-		"there is too long a pause":                    {10, 10, returnSlack + 200*ms, returnSlack},
-		"there is no end of those who still come":      {40, 40, 4 * sec, returnMost},
-		"nobody comes, though the guards say they run": {3, 0, sec, returnSlack},
+		"one does not, and the others have":            {11, 10, 800 * ms, 8*sec + reconnectWait},
+		"there is too long a pause":                    {10, 10, reconnectWait + 200*ms, reconnectWait},
+		"there is no end of those who still come":      {40, 40, 4 * sec, maxReconnectWait},
+		"nobody comes, though the guards say they run": {3, 0, sec, reconnectWait},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -318,7 +318,7 @@ func TestALargeFleetHasTheTimeItTakesToComeBackButNotForEver(t *testing.T) {
 			f.nodes[i].Guard = GuardAgentRuns
 		}
 		begun, back, fell := f.now, 0, time.Duration(0)
-		for f.now-begun < returnMost+15*sec && fell == 0 {
+		for f.now-begun < maxReconnectWait+15*sec && fell == 0 {
 			if f.now-begun >= time.Duration(back+1)*c.every && back < c.back {
 				back++
 				f.back(fmt.Sprint("n", back))
@@ -342,7 +342,7 @@ func TestTheFirstOfThousandsHasLongerToComeBack(t *testing.T) {
 	for i := range f.nodes {
 		f.nodes[i].Guard = GuardAgentRuns
 	}
-	most := returnSlack + nodes*returnEach
+	most := reconnectWait + nodes*reconnectWaitPerNode
 	if f.pass(most - 200*ms); f.writes != 0 {
 		t.Errorf("%d verdicts written within %v", f.writes, most)
 	}
@@ -353,33 +353,33 @@ func TestTheFirstOfThousandsHasLongerToComeBack(t *testing.T) {
 
 func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	for name, c := range map[string]struct {
-		nodes   int
-		coming  bool // one more comes back at each look
-		member  string
-		patient time.Duration
+		nodes    int
+		expected bool // one more comes back at each look
+		member   string
+		patient  time.Duration
 	}{
-		"others come":                      {2000, true, "alive", Late + mostPatience},
-		"they are few":                     {200, true, "alive", Late + 200*returnEach},
-		"nobody comes any more":            {2000, false, "alive", Late},
-		"the gossip knows that it is dead": {2000, true, "dead", Late},
+		"others come":                      {2000, true, "alive", MaxRenewalAge + maxGrace},
+		"they are few":                     {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
+		"nobody comes any more":            {2000, false, "alive", MaxRenewalAge},
+		"the gossip knows that it is dead": {2000, true, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
 		f.look(0)
 		f.back("n1")
 		f.look(100 * ms)
-		if !c.coming {
+		if !c.expected {
 			for i := 2; i <= c.nodes; i++ {
 				f.back(fmt.Sprint("n", i))
 			}
 			f.look(100 * ms)
-			f.pass(mostPatience)
+			f.pass(maxGrace)
 		}
 		s := f.node("n1")
 		s.Member, f.silent["n1"] = c.member, true
 		heard := f.now
 		for i := 2; s.Stored == spec.VerdictReady && f.now-heard < time.Minute; i++ {
-			if c.coming && i <= c.nodes {
+			if c.expected && i <= c.nodes {
 				f.back(fmt.Sprint("n", i))
 			}
 			f.look(100 * ms)
@@ -396,9 +396,9 @@ func TestASilentGuardIsNoSignWhileThousandsComeBack(t *testing.T) {
 		member string
 		after  time.Duration // the restart
 	}{
-		"one of thousands":                 {2000, "alive", 4*sec + returnSlack}, // the others come for 4 s
-		"one of a few":                     {20, "alive", Late},
-		"the gossip knows that it is dead": {2000, "dead", Late},
+		"one of thousands":                 {2000, "alive", 4*sec + reconnectWait}, // the others come for 4 s
+		"one of a few":                     {20, "alive", MaxRenewalAge},
+		"the gossip knows that it is dead": {2000, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
@@ -424,8 +424,8 @@ func TestARestartedCoordinatorStillFindsWhoDiedMeanwhile(t *testing.T) {
 	f.back("n2")
 	f.back("n3")
 	f.cut("n1", GuardSilent, "", "")
-	f.pass(Late + 200*ms)
-	if f.node("n1").Stored != spec.VerdictLost || f.plan.Leave["n1"] == "" {
+	f.pass(MaxRenewalAge + 200*ms)
+	if f.node("n1").Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
 		t.Errorf("verdict %s", f.node("n1").Stored)
 	}
 }
@@ -440,24 +440,24 @@ func TestAnInheritedVerdictStandsButMovesNothingUntilSomebodyWasAsked(t *testing
 		f.back(n)
 	}
 	s := f.node("n1")
-	for _, g := range []Guard{GuardUnknown, GuardSilent} { // the witnesses have not answered
+	for _, g := range []GuardResult{GuardUnknown, GuardSilent} { // the witnesses have not answered
 		s.Guard, s.Member = g, "alive"
-		if f.pass(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Leave) != 0 {
-			t.Errorf("guard %d: %s, not ready %v, leave %v", g, s.Stored, s.StoredNotReady, f.plan.Leave)
+		if f.pass(300 * ms); s.Stored != spec.VerdictLost || !s.StoredNotReady || len(f.plan.Evacuate) != 0 {
+			t.Errorf("guard %d: %s, not ready %v, leave %v", g, s.Stored, s.StoredNotReady, f.plan.Evacuate)
 		}
 	}
 	f.cut("n1", GuardSilent, "", "")
-	if f.look(100 * ms); f.plan.Leave["n1"] == "" {
+	if f.look(100 * ms); f.plan.Evacuate["n1"] == "" {
 		t.Error("confirmed, and nothing may leave")
 	}
 }
 
 func TestANodeWithoutPodsIsLeftByNobody(t *testing.T) {
 	f := newFleet(3, 1)
-	f.node("n1").Holds = false
+	f.node("n1").HasPods = false
 	f.cut("n1", GuardRefused)
-	if f.pass(sec); len(f.plan.Leave) != 0 || len(f.Tracker.nodes["n1"].lost) != 0 {
-		t.Errorf("leave %v, counted %v", f.plan.Leave, f.Tracker.nodes["n1"].lost)
+	if f.pass(sec); len(f.plan.Evacuate) != 0 || len(f.Tracker.nodes["n1"].losses) != 0 {
+		t.Errorf("leave %v, counted %v", f.plan.Evacuate, f.Tracker.nodes["n1"].losses)
 	}
 }
 
@@ -498,7 +498,7 @@ func TestANodeLostThreeTimesGetsNoPodsForAWhileAndThenTwiceAsLong(t *testing.T) 
 	}
 	lose()
 	lose()
-	if got := flaps(); got > flapFirst+2*sec {
+	if got := flaps(); got > minFlapPenalty+2*sec {
 		t.Errorf("kept out for %v: it was calm before", got)
 	}
 }
@@ -511,7 +511,7 @@ func TestAFlappingNodeIsKeptOutFromWhenItIsBack(t *testing.T) {
 		f.back("n1")
 		f.look(100 * ms)
 	}
-	if f.pass(flapFirst - sec); !f.plan.Flapping["n1"] {
+	if f.pass(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("let in too early")
 	}
 	if f.pass(2 * sec); f.plan.Flapping["n1"] {
@@ -577,14 +577,14 @@ func TestTheBrake(t *testing.T) {
 			if (p.Frozen != "") != c.frozen {
 				t.Fatalf("frozen %q", p.Frozen)
 			}
-			if c.frozen && (len(p.Leave) != 0 || !strings.Contains(p.Frozen, why)) {
-				t.Errorf("leave %v, because %q", p.Leave, p.Frozen)
+			if c.frozen && (len(p.Evacuate) != 0 || !strings.Contains(p.Frozen, why)) {
+				t.Errorf("leave %v, because %q", p.Evacuate, p.Frozen)
 			}
-			if !c.frozen && len(p.Leave) != c.lost {
-				t.Errorf("leave %v", p.Leave)
+			if !c.frozen && len(p.Evacuate) != c.lost {
+				t.Errorf("leave %v", p.Evacuate)
 			}
-			if want := map[bool]int{true: f.free / 5}[c.paced]; p.PerSecond != want {
-				t.Errorf("%d a second, want %d", p.PerSecond, want)
+			if want := map[bool]int{true: f.free / 5}[c.paced]; p.MovesPerSecond != want {
+				t.Errorf("%d a second, want %d", p.MovesPerSecond, want)
 			}
 		})
 	}
@@ -648,8 +648,8 @@ func TestAFewOfManyConfirmALoss(t *testing.T) {
 			for i := range 110 {
 				f.cut(f.nodes[i].Node, GuardSilent, w...)
 			}
-			if p := f.look(500 * ms); (p.Frozen != "") != frozen || p.Test["n1"] > 15 {
-				t.Errorf("%d domains, %d confirm: frozen %q, %d are asked", domains, confirm, p.Frozen, p.Test["n1"])
+			if p := f.look(500 * ms); (p.Frozen != "") != frozen || p.Check["n1"] > 15 {
+				t.Errorf("%d domains, %d confirm: frozen %q, %d are asked", domains, confirm, p.Frozen, p.Check["n1"])
 			}
 		}
 	}
@@ -671,11 +671,11 @@ func freeze(t *testing.T) *fleet {
 
 func TestAFreezeOutlastsItsWindow(t *testing.T) {
 	f := freeze(t)
-	if f.pass(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Leave) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(10 * time.Minute); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
-	if f.plan.Test["n1"] < 5 {
-		t.Errorf("%d are asked to confirm, want everybody", f.plan.Test["n1"])
+	if f.plan.Check["n1"] < 5 {
+		t.Errorf("%d are asked to confirm, want everybody", f.plan.Check["n1"])
 	}
 }
 
@@ -683,8 +683,8 @@ func TestAFreezeThawsWhenEnoughAnswer(t *testing.T) {
 	f := freeze(t)
 	f.pass(2 * time.Minute)
 	f.back("n1")
-	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Leave) != 3 || f.plan.Leave["n1"] != "" {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -693,8 +693,8 @@ func TestAFreezeThawsWhenTheLossIsConfirmed(t *testing.T) {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "", "")
 	}
-	if f.look(100 * ms); f.plan.Frozen != "" || len(f.plan.Leave) != 4 || f.plan.PerSecond == 0 {
-		t.Errorf("frozen %q, leave %v, %d a second", f.plan.Frozen, f.plan.Leave, f.plan.PerSecond)
+	if f.look(100 * ms); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
+		t.Errorf("frozen %q, leave %v, %d a second", f.plan.Frozen, f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
@@ -703,8 +703,8 @@ func TestAFreezeThawsWhenSomebodyResumes(t *testing.T) {
 	if !f.Resume(f.now) {
 		t.Fatal("there was nothing to resume")
 	}
-	if f.pass(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Leave) != 4 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(5 * time.Minute); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	if f.Resume(f.now) {
 		t.Error("resumed what was not frozen")
@@ -726,13 +726,13 @@ func TestAFreezeAndItsEndOutlastTheLeader(t *testing.T) {
 		}
 		f.pass(2 * time.Minute)
 	}
-	if again(); f.plan.Frozen == "" || len(f.plan.Leave) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if again(); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.Resume(f.now)
 	f.look(100 * ms)
-	if again(); f.plan.Frozen != "" || len(f.plan.Leave) != 4 {
-		t.Errorf("resumed, then frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if again(); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
+		t.Errorf("resumed, then frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -742,7 +742,7 @@ func TestAFreezeOutlastsARestartAfterWhichItsNodesAnswerOthersForAWhile(t *testi
 	cut := func(leaseOver bool) {
 		for i := range 6 {
 			f.cut(f.nodes[i].Node, GuardAgentRuns) // to us alone
-			f.nodes[i].LeaseOver = leaseOver
+			f.nodes[i].LeaseExpired = leaseOver
 		}
 	}
 	cut(true)
@@ -757,8 +757,8 @@ func TestAFreezeOutlastsARestartAfterWhichItsNodesAnswerOthersForAWhile(t *testi
 	cut(false) // a coordinator that has just begun knows of no lease that it is over
 	f.pass(12 * sec)
 	cut(true)
-	if f.pass(sec); f.plan.Frozen == "" || len(f.plan.Leave) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -771,8 +771,8 @@ func TestALargeLossMovesAtItsPaceHoweverOldItIs(t *testing.T) {
 	f := freeze(t)
 	f.pass(2 * time.Minute)
 	confirm(f)
-	if f.pass(5 * sec); len(f.plan.Leave) != 4 || f.plan.PerSecond != f.free/5 {
-		t.Errorf("after a long freeze %v leave, %d a second", f.plan.Leave, f.plan.PerSecond)
+	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+		t.Errorf("after a long freeze %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.restart()
 	f.look(0)
@@ -780,12 +780,12 @@ func TestALargeLossMovesAtItsPaceHoweverOldItIs(t *testing.T) {
 	for i := 4; i < 9; i++ {
 		f.back(f.nodes[i].Node)
 	}
-	if f.pass(5 * sec); len(f.plan.Leave) != 4 || f.plan.PerSecond != f.free/5 {
-		t.Errorf("under another leader %v leave, %d a second", f.plan.Leave, f.plan.PerSecond)
+	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
+		t.Errorf("under another leader %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
-	f.node("n1").Holds, f.node("n2").Holds = false, false
-	if f.pass(sec); len(f.plan.Leave) != 2 || f.plan.PerSecond != 0 {
-		t.Errorf("in the end %v leave, %d a second", f.plan.Leave, f.plan.PerSecond)
+	f.node("n1").HasPods, f.node("n2").HasPods = false, false
+	if f.pass(sec); len(f.plan.Evacuate) != 2 || f.plan.MovesPerSecond != 0 {
+		t.Errorf("in the end %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
@@ -793,7 +793,7 @@ func TestWhatAWitnessHeardLongAgoCountsNoMore(t *testing.T) {
 	heard, silent := Witness{At: 100 * sec, AgentAnswered: true}, Witness{At: 100 * sec, Guard: GuardSilent}
 	for after, want := range map[time.Duration][4]bool{9 * sec: {false, false, false, true}, 14 * sec: {}, 15 * sec: {true, false, true, false}} {
 		now := 100*sec + after
-		if got := [4]bool{heard.Outdated(now), heard.Stands(now), silent.Outdated(now), silent.Stands(now)}; got != want {
+		if got := [4]bool{heard.Expired(now), heard.Reusable(now), silent.Expired(now), silent.Reusable(now)}; got != want {
 			t.Errorf("after %v: %v, want %v", after, got, want)
 		}
 	}
@@ -826,10 +826,10 @@ func TestAFreezeGoesByWhatAFewOthersSayEachTurn(t *testing.T) {
 					}
 				}
 				f.cut(f.nodes[i].Node, GuardSilent)
-				f.nodes[i].Witnesses, f.nodes[i].Asked, f.nodes[i].LeaseOver = w, len(w), true
+				f.nodes[i].Witnesses, f.nodes[i].Responded, f.nodes[i].LeaseExpired = w, len(w), true
 			}
 			f.look(10 * sec)
-			thawed = thawed || f.plan.Frozen == "" && len(f.plan.Leave) > 0
+			thawed = thawed || f.plan.Frozen == "" && len(f.plan.Evacuate) > 0
 		}
 		if thawed != c.thaws {
 			t.Errorf("%s: thawed %v", c.name, thawed)
@@ -849,8 +849,8 @@ func TestNodesThatAnEarlierLeaderWasInDoubtAboutCountForTheBrake(t *testing.T) {
 	for i := range 5 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if f.pass(5 * sec); f.plan.Frozen == "" || len(f.plan.Leave) != 0 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(5 * sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
@@ -860,12 +860,12 @@ func TestNodesLostEarlierAndDeletedOnesDoNotCountForTheBrake(t *testing.T) {
 	f.cut("n2", GuardRefused)
 	f.pass(2 * time.Minute)
 	f.cut("n3", GuardSilent, "", "", "")
-	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Leave) != 3 {
-		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Leave)
+	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 {
+		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.nodes = f.nodes[2:]
-	if f.look(100 * ms); len(f.plan.Leave) != 1 || f.Tracker.nodes["n1"] != nil {
-		t.Errorf("deleted nodes are remembered: %v", f.plan.Leave)
+	if f.look(100 * ms); len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
+		t.Errorf("deleted nodes are remembered: %v", f.plan.Evacuate)
 	}
 }
 
@@ -903,40 +903,40 @@ func TestNothingLeavesWithoutReason(t *testing.T) {
 					for range rapid.IntRange(0, 3).Draw(t, "witnesses") {
 						w = append(w, rapid.SampledFrom([]string{"", "zone0", "zone1"}).Draw(t, "domain"))
 					}
-					f.cut(s.Node, rapid.SampledFrom([]Guard{
+					f.cut(s.Node, rapid.SampledFrom([]GuardResult{
 						GuardUnknown, GuardSilent, GuardRefused, GuardAgentRuns, GuardAgentDown, GuardNothingLeft,
 					}).Draw(t, "guard"), w...)
 				case 2:
-					s.Holds = rapid.Bool().Draw(t, "holds")
+					s.HasPods = rapid.Bool().Draw(t, "holds")
 				case 3:
-					s.LeaseOver = rapid.Bool().Draw(t, "over")
+					s.LeaseExpired = rapid.Bool().Draw(t, "over")
 				}
 			}
 			p := f.look(time.Duration(rapid.IntRange(1, 4000).Draw(t, "ms")) * ms)
-			if p.Frozen != "" && len(p.Leave) > 0 {
-				t.Fatalf("%v leave while frozen", p.Leave)
+			if p.Frozen != "" && len(p.Evacuate) > 0 {
+				t.Fatalf("%v leave while frozen", p.Evacuate)
 			}
-			for name := range p.Leave {
+			for name := range p.Evacuate {
 				s := f.node(name)
-				heard := f.now - s.Heard
+				heard := f.now - s.LastSeen
 				switch {
-				case !s.Holds, s.Up && heard <= Late:
+				case !s.HasPods, s.Connected && heard <= MaxRenewalAge:
 					t.Fatalf("%s is left: %+v", name, s)
 				case s.Guard == GuardAgentDown && len(s.Witnesses) == 0 && heard < grace:
 					t.Fatalf("%s is left within its grace: %+v", name, s)
-				case s.Guard == GuardAgentRuns && !s.LeaseOver:
+				case s.Guard == GuardAgentRuns && !s.LeaseExpired:
 					t.Fatalf("%s is left though its agent runs under its lease: %+v", name, s)
 				case s.Guard == GuardUnknown && s.Stored != spec.VerdictLost:
 					t.Fatalf("%s is left untested: %+v", name, s)
 				}
 			}
 			for i := range f.nodes {
-				if s := &f.nodes[i]; s.InTime(f.now) {
-					s.Holds = !s.Holds // nobody asks
+				if s := &f.nodes[i]; s.OnTime(f.now) {
+					s.HasPods = !s.HasPods // nobody asks
 				}
 			}
 			again := f.look(0)
-			if len(again.Status) != 0 || !maps.Equal(again.Leave, p.Leave) || again.Frozen != p.Frozen {
+			if len(again.Status) != 0 || !maps.Equal(again.Evacuate, p.Evacuate) || again.Frozen != p.Frozen {
 				t.Fatalf("a second look changes: %+v, then %+v", p, again)
 			}
 			if again.Recheck <= f.now {
@@ -954,8 +954,8 @@ func TestADeadMachineIsLeftSoon(t *testing.T) {
 		f.pass(time.Duration(rapid.IntRange(0, 20).Draw(t, "calm")) * 100 * ms)
 		name := f.nodes[rapid.IntRange(0, n-1).Draw(t, "which")].Node
 		f.silent[name] = true // its connection is not reset
-		f.pass(Late + 100*ms)
-		if f.plan.Test[name] == 0 {
+		f.pass(MaxRenewalAge + 100*ms)
+		if f.plan.Check[name] == 0 {
 			t.Fatal("not tested")
 		}
 		var w []string
@@ -963,10 +963,10 @@ func TestADeadMachineIsLeftSoon(t *testing.T) {
 			w = append(w, fmt.Sprint("zone", i%2))
 		}
 		s := f.node(name)
-		up := s.Up
+		up := s.Connected
 		f.cut(name, GuardSilent, w...)
-		s.Up, s.Member = up, "suspect"
-		if f.look(800 * ms); f.plan.Leave[name] == "" {
+		s.Connected, s.Member = up, "suspect"
+		if f.look(800 * ms); f.plan.Evacuate[name] == "" {
 			t.Fatalf("not left: %+v", s)
 		}
 	})

@@ -35,7 +35,7 @@ type path struct {
 	gossip time.Duration
 	// tested is when the test under way ends, and found what it finds.
 	tested time.Duration
-	found  Guard
+	found  GuardResult
 }
 
 const never = time.Duration(1<<63 - 1)
@@ -82,7 +82,7 @@ func (w *network) step(d time.Duration) {
 	for i := range w.paths {
 		switch s := &w.nodes[i]; {
 		case s.Local:
-		case s.InTime(w.now):
+		case s.OnTime(w.now):
 			heard++
 		default:
 			silent++
@@ -100,15 +100,15 @@ func (w *network) step(d time.Duration) {
 		}
 		switch {
 		case p.tcp && now >= p.back:
-			s.Up, p.breaks = true, never
-			if now%sec < 100*ms || s.Heard+sec < now {
-				s.Heard = now
+			s.Connected, p.breaks = true, never
+			if now%sec < 100*ms || s.LastSeen+sec < now {
+				s.LastSeen = now
 			}
 		case now >= p.breaks:
-			s.Up = false
+			s.Connected = false
 		}
 		w.silent[s.Node] = true // Heard is set here
-		s.LeaseOver = now-max(s.Heard, w.began) >= lease+margin
+		s.LeaseExpired = now-max(s.LastSeen, w.began) >= lease+margin
 		w.chat(i, now)
 		w.test(i, now)
 	}
@@ -128,8 +128,8 @@ func (w *network) chat(i int, now time.Duration) {
 			alive = alive || w.paths[j].udp && !w.nodes[j].Local
 		}
 	}
-	switch said := s.Member == "alive"; {
-	case said == alive:
+	switch responded := s.Member == "alive"; {
+	case responded == alive:
 		p.gossip = never
 	case p.gossip == never && alive:
 		p.gossip = now + w.random(30*sec)
@@ -143,11 +143,11 @@ func (w *network) chat(i int, now time.Duration) {
 // test asks guard and witnesses as coordinator/leader does.
 func (w *network) test(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
-	if w.plan.Test[s.Node] == 0 {
-		s.Guard, s.Witnesses, s.Asked, p.tested = GuardUnknown, nil, -1, never
+	if w.plan.Check[s.Node] == 0 {
+		s.Guard, s.Witnesses, s.Responded, p.tested = GuardUnknown, nil, -1, never
 		return
 	}
-	s.Witnesses = slices.DeleteFunc(s.Witnesses, func(w Witness) bool { return w.Outdated(now) })
+	s.Witnesses = slices.DeleteFunc(s.Witnesses, func(w Witness) bool { return w.Expired(now) })
 	if p.tested == never {
 		p.tested, p.found = now+w.random(1500*ms), GuardSilent
 		if p.guard {
@@ -158,10 +158,10 @@ func (w *network) test(i int, now time.Duration) {
 	if now < p.tested {
 		return
 	}
-	s.Guard, s.Asked, p.tested = p.found, 0, never
+	s.Guard, s.Responded, p.tested = p.found, 0, never
 	for j := range w.nodes {
-		if o := &w.nodes[j]; j != i && s.Asked < 3 && o.Member == "alive" && (!o.Local || s.Local) && w.paths[j].udp && !w.paths[j].dead {
-			s.Asked++
+		if o := &w.nodes[j]; j != i && s.Responded < 3 && o.Member == "alive" && (!o.Local || s.Local) && w.paths[j].udp && !w.paths[j].dead {
+			s.Responded++
 			s.Witnesses = slices.DeleteFunc(s.Witnesses, func(w Witness) bool { return w.Member == o.Node })
 			answer := Witness{Member: o.Node, Domain: o.Domain, Guard: GuardAgentRuns, AgentAnswered: true, At: now}
 			if p.dead {
@@ -243,8 +243,8 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 			return time.Duration(r.IntN(int(most/(100*ms)+1))) * 100 * ms
 		})
 		check := func() {
-			if len(w.plan.Leave)+len(w.plan.Flapping) > 0 {
-				t.Fatalf("at %v pods leave %v, flapping %v: %+v", w.now, w.plan.Leave, w.plan.Flapping, w.nodes)
+			if len(w.plan.Evacuate)+len(w.plan.Flapping) > 0 {
+				t.Fatalf("at %v pods leave %v, flapping %v: %+v", w.now, w.plan.Evacuate, w.plan.Flapping, w.nodes)
 			}
 			for i := range w.nodes {
 				if s := &w.nodes[i]; s.Stored == spec.VerdictLost {
@@ -298,8 +298,8 @@ func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
 				sign(f, name)
 			}
 			p := f.pass(time.Minute)
-			if len(p.Leave) != c.leave || !strings.Contains(p.Frozen, c.why) || (p.Frozen == "") != (c.why == "") {
-				t.Errorf("pods leave %v, frozen %q; want %d and %q", p.Leave, p.Frozen, c.leave, c.why)
+			if len(p.Evacuate) != c.leave || !strings.Contains(p.Frozen, c.why) || (p.Frozen == "") != (c.why == "") {
+				t.Errorf("pods leave %v, frozen %q; want %d and %q", p.Evacuate, p.Frozen, c.leave, c.why)
 			}
 			if c.why == "" {
 				return
@@ -307,8 +307,8 @@ func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
 			if !f.Resume(f.now) {
 				t.Fatal("there is nothing to resume")
 			}
-			if p = f.pass(2 * time.Minute); len(p.Leave) != len(c.signs) || p.Frozen != "" {
-				t.Errorf("after somebody resumed pods leave %v, frozen %q", p.Leave, p.Frozen)
+			if p = f.pass(2 * time.Minute); len(p.Evacuate) != len(c.signs) || p.Frozen != "" {
+				t.Errorf("after somebody resumed pods leave %v, frozen %q", p.Evacuate, p.Frozen)
 			}
 		})
 	}
@@ -322,10 +322,10 @@ func away(sign func(f *fleet, n string), nodes ...string) map[string]func(f *fle
 	return all
 }
 
-func silent(f *fleet, n string)    { f.cut(n, GuardSilent); f.node(n).LeaseOver = true }
+func silent(f *fleet, n string)    { f.cut(n, GuardSilent); f.node(n).LeaseExpired = true }
 func refused(f *fleet, n string)   { f.cut(n, GuardRefused) }
 func empty(f *fleet, n string)     { f.cut(n, GuardNothingLeft) }
-func unheard(f *fleet, n string)   { f.cut(n, GuardAgentRuns); f.node(n).LeaseOver = true }
+func unheard(f *fleet, n string)   { f.cut(n, GuardAgentRuns); f.node(n).LeaseExpired = true }
 func confirmed(f *fleet, n string) { f.cut(n, GuardSilent, "") }
 
 func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
@@ -349,19 +349,19 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 				w.run(4 * sec)
 			}
 		}, 2500 * ms},
-		{"it dies during one", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) }, returnSlack},
-		{"it dies with the network", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, returnSlack},
+		{"it dies during one", func(w *network) { all(w, false); w.run(10 * sec); w.kill(4); w.run(20 * sec); all(w, true) }, reconnectWait},
+		{"it dies with the network", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
 	} {
 		for _, local := range []int{0, 1} {
 			w := newNetwork(6, local, 1, func(most time.Duration) time.Duration { return most / 10 / (100 * ms) * 100 * ms })
 			c.before(w)
 			w.kill(4)
 			begun := w.now
-			for w.plan.Leave["n5"] == "" && w.now-begun < time.Minute {
+			for w.plan.Evacuate["n5"] == "" && w.now-begun < time.Minute {
 				w.step(100 * ms)
 			}
-			if took := w.now - begun; took > c.within || len(w.plan.Leave) != 1 {
-				t.Errorf("%s: found after %v, want %v; pods leave %v", c.name, took, c.within, w.plan.Leave)
+			if took := w.now - begun; took > c.within || len(w.plan.Evacuate) != 1 {
+				t.Errorf("%s: found after %v, want %v; pods leave %v", c.name, took, c.within, w.plan.Evacuate)
 			}
 		}
 	}

@@ -17,10 +17,10 @@ type Move struct {
 	Epoch    int64
 	// Wall is the time to show: when the node was last heard.
 	Wall time.Time
-	// Heard is when the node was last heard, Suspected when it stopped being Ready, Judged when its pods could leave as
+	// LastSeen is when the node was last heard, Suspected when it stopped being Ready, Judged when its pods could leave as
 	// far as the verdict goes, Free when the old instance was certainly dead, Bound when the new binding was written,
 	// Delivered when the new node's agent was sent it, Running when its containers ran, Ready when it was ready.
-	Heard, Suspected, Judged, Free, Bound, Delivered, Running, Ready time.Duration
+	LastSeen, Suspected, Judged, Fenced, Bound, Delivered, Running, Ready time.Duration
 }
 
 // Record is what is stored of a move.
@@ -34,8 +34,8 @@ func (m *Move) Record() *spec.Failover {
 	return &spec.Failover{
 		ID: m.ID, Cause: m.Cause, Class: m.Class, Pod: m.Pod, PodUID: m.UID, From: m.From, To: m.To, Time: m.Wall, Epoch: m.Epoch,
 		Phases: spec.FailoverPhases{
-			Detect: phase(m.Heard, m.Suspected), Confirm: phase(m.Suspected, m.Judged), Fence: phase(m.Judged, m.Free),
-			Place: phase(m.Free, m.Bound), Deliver: phase(m.Bound, m.Delivered), Start: phase(m.Delivered, m.Running),
+			Detect: phase(m.LastSeen, m.Suspected), Confirm: phase(m.Suspected, m.Judged), Fence: phase(m.Judged, m.Fenced),
+			Place: phase(m.Fenced, m.Bound), Deliver: phase(m.Bound, m.Delivered), Start: phase(m.Delivered, m.Running),
 			Ready: phase(m.Running, m.Ready),
 		},
 	}
@@ -54,7 +54,7 @@ type Span struct {
 // is when the move ended: one that did not get ready was given up then, in the phase that followed the last moment known.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
-	moments := [...]time.Duration{m.Heard, m.Suspected, m.Judged, m.Free, m.Bound, m.Delivered, m.Running, m.Ready}
+	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}
 	last := 0
 	for i, moment := range moments {
 		if moment != 0 {
@@ -77,18 +77,18 @@ func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 
 // Observe takes what is seen of the moved pod under its new epoch, and reports whether a phase has ended. A pod that is
 // seen ready was running before that.
-func (m *Move) Observe(now time.Duration, held *spec.ReportedStatus) bool {
-	if held == nil || held.Epoch != m.Epoch || held.UID != m.UID {
+func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
+	if reported == nil || reported.Epoch != m.Epoch || reported.UID != m.UID {
 		return false
 	}
 	changed := false
-	if m.Running == 0 && running(&held.Status) {
+	if m.Running == 0 && running(&reported.Status) {
 		m.Running, changed = now, true
 		if m.Delivered == 0 {
 			m.Delivered = now
 		}
 	}
-	if m.Ready == 0 && m.Running != 0 && held.Status.Ready() {
+	if m.Ready == 0 && m.Running != 0 && reported.Status.Ready() {
 		m.Ready, changed = now, true
 	}
 	return changed

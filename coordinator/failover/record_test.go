@@ -25,7 +25,7 @@ func TestAMoveIsRecordedByPhase(t *testing.T) {
 	h := readyStatus()
 	m := &Move{
 		ID: "web-n1-5", Cause: "Lost", Class: spec.Fenced, UID: "u", From: "n1", To: "n2", Epoch: 7, Wall: wall,
-		Heard: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Free: 109 * sec, Bound: 110 * sec,
+		LastSeen: 100 * sec, Suspected: 102 * sec, Judged: 103 * sec, Fenced: 109 * sec, Bound: 110 * sec,
 	}
 	if got, want := m.Record().Phases, (spec.FailoverPhases{
 		Detect: 2 * sec, Confirm: sec, Fence: 6 * sec, Place: sec, Deliver: -1, Start: -1, Ready: -1,
@@ -70,7 +70,7 @@ func TestTheSpansOfAMoveAreThePhasesThatItsRecordHas(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &Move{}
 		at := time.Duration(0)
-		for i, moment := range []*time.Duration{&m.Heard, &m.Suspected, &m.Judged, &m.Free, &m.Bound, &m.Delivered, &m.Running, &m.Ready} {
+		for i, moment := range []*time.Duration{&m.LastSeen, &m.Suspected, &m.Judged, &m.Fenced, &m.Bound, &m.Delivered, &m.Running, &m.Ready} {
 			at += time.Duration(rapid.IntRange(0, 5).Draw(t, "after")) * sec
 			if rapid.Bool().Draw(t, fmt.Sprint("known ", i)) {
 				*moment = at + sec

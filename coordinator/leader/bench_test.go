@@ -21,7 +21,7 @@ import (
 func BenchmarkPass(b *testing.B) {
 	const nodes, pods, deployments = 5000, 150_000, 500
 	log := slog.New(slog.DiscardHandler)
-	w := &world{store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.Guard{}}
+	w := &world{store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.GuardResult{}}
 	defer w.store.Close()
 	w.cache = store.NewCache(w.store, log)
 	ctx, cancel := context.WithCancel(b.Context())

@@ -62,7 +62,7 @@ type Leases interface {
 }
 
 // Guards asks a node's guard whether machine and agent live; it is given 400 ms.
-type Guards func(ctx context.Context, address string) failover.Guard
+type Guards func(ctx context.Context, address string) failover.GuardResult
 
 // Witnesses asks live members, of other failure domains first, what they hear of a node, and reports each answer to heard as it comes.
 // It returns how many have answered. A member on this machine is asked only about nodes on this machine: it uses the same network.

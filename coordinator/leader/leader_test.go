@@ -36,7 +36,7 @@ type world struct {
 
 	mu    sync.Mutex
 	dead  map[string]time.Duration // since when nothing is heard
-	guard map[string]failover.Guard
+	guard map[string]failover.GuardResult
 	// witnesses are members that are asked about every node and hear nothing; witnessAsked counts by member and node.
 	witnesses    []string
 	witnessAsked map[string]int
@@ -182,7 +182,7 @@ func lead(t *testing.T, nodes int, test func(w *world)) { leadLate(t, nodes, 0, 
 // leadLate is lead with a leader that sees what happens only so much later.
 func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.Guard{}, guardAsked: map[string]int{}, witnessAsked: map[string]int{}}
+		w := &world{t: t, store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.GuardResult{}, guardAsked: map[string]int{}, witnessAsked: map[string]int{}}
 		defer w.store.Close()
 		log := slog.New(slog.DiscardHandler)
 		w.cache = store.NewCache(lagging{w.store, lag}, log)
@@ -193,7 +193,7 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
 			Store: led{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-			Guards: func(_ context.Context, address string) failover.Guard {
+			Guards: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				w.guardAsked[address]++

@@ -31,7 +31,7 @@ type terms struct {
 	spent   []time.Duration // when pods were moved in the last second
 	testing tests
 	plan    failover.Plan
-	signs   []failover.Signs   // the last look's, for their room
+	signs   []failover.Signals // the last look's, for their room
 	given   map[string]network // what nodes were given in this term, by name
 	refused string             // what was said of those that get none
 	tested  int                // which node the next look tests first
@@ -67,7 +67,7 @@ type tests struct {
 type test struct {
 	running   bool
 	last      time.Duration
-	guard     failover.Guard
+	guard     failover.GuardResult
 	witnesses map[string]failover.Witness
 	// asked is as in failover.Signs.
 	asked int
@@ -96,7 +96,7 @@ func (t *terms) pass(woke, late time.Duration, poked bool) time.Duration {
 	if t.plan.Frozen != wasFrozen {
 		t.frozenChanged()
 	}
-	calm := len(t.plan.Status)+len(t.plan.Test)+len(t.plan.Leave)+len(t.moves) == 0
+	calm := len(t.plan.Status)+len(t.plan.Check)+len(t.plan.Evacuate)+len(t.moves) == 0
 	if calm && !poked && v == t.acted && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
@@ -148,29 +148,29 @@ func (t *terms) frozenChanged() {
 // look gathers the signs.
 func (t *terms) look(now, late time.Duration) failover.Input {
 	nodes, perNode := t.sight.Nodes, t.sight.ByNode
-	in := failover.Input{Now: now, Wall: time.Now(), Lateness: late, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signs[:0]}
+	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: late, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signs[:0]}
 	members := t.deps.Members()
 	for _, n := range nodes {
 		sign := t.deps.Leases.Sign(n.Name)
-		s := failover.Signs{
-			Asked: -1, Node: n.Name, Domain: n.Label(labelZone), Up: sign.Up, Comeback: sign.Comeback, Member: members[n.Name],
+		s := failover.Signals{
+			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: sign.Up, RestartGrace: sign.Comeback, Member: members[n.Name],
 			Local: n.Info != nil && t.deps.Local(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
 		if sign.Heard {
-			s.Heard = t.cfg.Now() - sign.Ago // Ago counts back from when Sign was asked, which is later than now
+			s.LastSeen = t.cfg.Now() - sign.Ago // Ago counts back from when Sign was asked, which is later than now
 		}
-		if !s.InTime(now) { // looking at the pods of all nodes takes longer than all the rest
-			s.Holds = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !final(p) })
+		if !s.OnTime(now) { // looking at the pods of all nodes takes longer than all the rest
+			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !final(p) })
 		}
-		s.LeaseOver = sign.Expired
+		s.LeaseExpired = sign.Expired
 		t.mu.Lock()
 		if ts := t.tests[n.Name]; ts != nil {
-			s.Guard, s.Asked = ts.guard, ts.asked
+			s.Guard, s.Responded = ts.guard, ts.asked
 			for member, w := range ts.witnesses {
-				if w.Outdated(now) {
+				if w.Expired(now) {
 					delete(ts.witnesses, member)
 					continue
 				}
@@ -254,7 +254,7 @@ func (t *terms) testAll(now time.Duration, nodes []*fleet.Node) {
 	for i := range nodes {
 		at := (first + i) % len(nodes)
 		n := nodes[at]
-		if witnesses := t.plan.Test[n.Name]; witnesses > 0 {
+		if witnesses := t.plan.Check[n.Name]; witnesses > 0 {
 			if t.test(now, n, witnesses) {
 				t.tested = at + 1
 			}
@@ -277,10 +277,10 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 	t.mu.Lock()
 	ts := t.tests[n.Name]
 	if ts == nil {
-		ts = &test{witnesses: map[string]failover.Witness{}, asked: -1, last: now - failover.TestEvery}
+		ts = &test{witnesses: map[string]failover.Witness{}, asked: -1, last: now - failover.CheckInterval}
 		t.tests[n.Name] = ts
 	}
-	if ts.running || now-ts.last < failover.TestEvery || n.Info == nil || !t.testing.rate.AllowN(time.Time{}.Add(now), 1) {
+	if ts.running || now-ts.last < failover.CheckInterval || n.Info == nil || !t.testing.rate.AllowN(time.Time{}.Add(now), 1) {
 		t.mu.Unlock()
 		return false
 	}
@@ -289,9 +289,9 @@ func (t *terms) test(now time.Duration, n *fleet.Node, witnesses int) bool {
 	q := Inquiry{Node: &node, Most: witnesses, Known: map[string]bool{}}
 	frozen := t.plan.Frozen != ""
 	if frozen { // many are asked about many: first who has not said yet
-		q.Turn = int(now / failover.AnswerStands)
+		q.Turn = int(now / failover.AnswerTTL)
 		for member, w := range ts.witnesses {
-			q.Known[member] = w.Stands(now)
+			q.Known[member] = w.Reusable(now)
 		}
 	}
 	t.mu.Unlock()
@@ -341,7 +341,7 @@ func (t *terms) seal(now time.Duration, nodes []*fleet.Node, perNode map[string]
 		if left, ok := sealer.Remaining(now); ok {
 			recheck = min(recheck, now+left)
 		}
-		if t.restoring || t.plan.Leave[n.Name] == "" || !t.hasFenced(perNode[n.Name]) {
+		if t.restoring || t.plan.Evacuate[n.Name] == "" || !t.hasFenced(perNode[n.Name]) {
 			continue
 		}
 		rec, revision, ok := sealer.Seal(now)

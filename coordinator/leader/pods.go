@@ -30,7 +30,7 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 	var wanted []candidate
 	var over []*fleet.Pod
 	var ends []store.Txn
-	for _, p := range t.sight.Unsettled(t.plan.Leave) {
+	for _, p := range t.sight.Unsettled(t.plan.Evacuate) {
 		if txn := ended(p); txn != nil {
 			if fleet.Orphaned(v, p) {
 				txn.Then = append(txn.Then, keepOld(p)...)
@@ -57,7 +57,7 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
-			wanted = append(wanted, candidate{pod: p, with: with, cause: t.plan.Leave[p.Node()], from: p.Node()})
+			wanted = append(wanted, candidate{pod: p, with: with, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
 		}
 	}
 	for i, w := range t.commitAll(ends) {
@@ -96,7 +96,7 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 	if p.Binding == nil {
 		return with, true
 	}
-	if t.plan.Leave[p.Node()] == "" || final(p) {
+	if t.plan.Evacuate[p.Node()] == "" || final(p) {
 		return with, false
 	}
 	t.mu.Lock()
@@ -126,7 +126,7 @@ func (t *terms) freed(now time.Duration, p *fleet.Pod) {
 		return
 	}
 	t.leaving[p.Key()] = &failover.Move{
-		Cause: p.Stop.Reason, Class: p.Binding.Class, Pod: p.Key(), UID: p.UID, From: p.Node(), Wall: time.Now(), Judged: now, Free: now,
+		Cause: p.Stop.Reason, Class: p.Binding.Class, Pod: p.Key(), UID: p.UID, From: p.Node(), Wall: time.Now(), Judged: now, Fenced: now,
 	}
 }
 
@@ -137,7 +137,7 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 	if len(wanted) == 0 {
 		return recheck
 	}
-	room, paced := len(wanted), t.plan.PerSecond > 0
+	room, paced := len(wanted), t.plan.MovesPerSecond > 0
 	if paced {
 		room, recheck = t.pace(now, v, wanted), now+100*time.Millisecond
 	}
@@ -268,13 +268,13 @@ func (t *terms) moveOf(now time.Duration, c candidate, to string) *failover.Move
 	t.mu.Unlock()
 	m := &failover.Move{
 		ID: moveID(c.pod, c.from), Cause: c.cause, Class: c.pod.Binding.Class, Pod: c.pod.Key(), UID: c.pod.UID,
-		From: c.from, To: to, Wall: time.Now(), Free: now,
+		From: c.from, To: to, Wall: time.Now(), Fenced: now,
 	}
 	if ok {
-		m.Heard, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
+		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
-		m.Free = m.Judged // nothing was waited for
+		m.Fenced = m.Judged // nothing was waited for
 	}
 	return m
 }
@@ -364,5 +364,5 @@ func (t *terms) pace(now time.Duration, v *store.View, wanted []candidate) int {
 	for len(t.spent) > 0 && now-t.spent[0] >= time.Second {
 		t.spent = t.spent[1:]
 	}
-	return max(0, t.plan.PerSecond-len(t.spent))
+	return max(0, t.plan.MovesPerSecond-len(t.spent))
 }
