@@ -30,7 +30,7 @@ import (
 )
 
 func (r *run) buildLeases() (err error) {
-	cfg := lease.Config{Owner: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
+	cfg := lease.Config{Grantor: r.id, TTL: r.cfg.LeaseTTL, Now: r.now}
 	if r.claim != nil { // with the embedded etcd, the directory lock already excludes other coordinators
 		cfg.Certain = r.claim.Valid
 	}

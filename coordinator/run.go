@@ -243,7 +243,7 @@ func (r *run) awaitShutdown(ctx context.Context) error {
 	case <-r.work.Done():
 	case <-ctx.Done():
 		extending, cancel := context.WithTimeout(r.work, extendTimeout)
-		r.log.Info("coordinator is stopping", "extended_leases", r.leases.Hold(extending))
+		r.log.Info("coordinator is stopping", "extended_leases", r.leases.ExtendForShutdown(extending))
 		cancel()
 	}
 	err := r.stopAndWait()

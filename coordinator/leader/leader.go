@@ -58,7 +58,7 @@ const (
 
 // Leases is what the leader needs of coordinator/lease.
 type Leases interface {
-	Sign(node string) lease.Sign
+	Activity(node string) lease.Activity
 }
 
 // Guards asks a node's guard whether machine and agent live; it is given 400 ms.

@@ -51,13 +51,13 @@ type world struct {
 
 func (w *world) now() time.Duration { return time.Since(w.start) + time.Second }
 
-func (w *world) Sign(node string) lease.Sign {
+func (w *world) Activity(node string) lease.Activity {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if since, ok := w.dead[node]; ok {
-		return lease.Sign{Heard: true, Ago: w.now() - since}
+		return lease.Activity{Seen: true, Ago: w.now() - since}
 	}
-	return lease.Sign{Heard: true, Up: true}
+	return lease.Activity{Seen: true, Connected: true}
 }
 
 func (w *world) Record(_ spec.ObjectRef, _, reason, message string) {

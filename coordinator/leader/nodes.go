@@ -151,15 +151,15 @@ func (t *terms) look(now, late time.Duration) failover.Input {
 	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: late, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signs[:0]}
 	members := t.deps.Members()
 	for _, n := range nodes {
-		sign := t.deps.Leases.Sign(n.Name)
+		sign := t.deps.Leases.Activity(n.Name)
 		s := failover.Signals{
-			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: sign.Up, RestartGrace: sign.Comeback, Member: members[n.Name],
+			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: sign.Connected, RestartGrace: sign.RestartGrace, Member: members[n.Name],
 			Local: n.Info != nil && t.deps.Local(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
-		if sign.Heard {
+		if sign.Seen {
 			s.LastSeen = t.cfg.Now() - sign.Ago // Ago counts back from when Sign was asked, which is later than now
 		}
 		if !s.OnTime(now) { // looking at the pods of all nodes takes longer than all the rest

@@ -16,7 +16,7 @@ func (b *bench) holding() <-chan int {
 	go func() {
 		ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
 		defer cancel()
-		n <- b.Hold(ctx)
+		n <- b.ExtendForShutdown(ctx)
 	}()
 	synctest.Wait()
 	return n
@@ -105,10 +105,10 @@ func TestAnOlderSessionsGoodbyeIsNotThisOnes(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.open(hello(2))
-		if b.Bye("n1", 1, time.Minute); b.Sign("n1").Comeback != 0 {
+		if b.Bye("n1", 1, time.Minute); b.Activity("n1").RestartGrace != 0 {
 			t.Error("an older session's goodbye counts")
 		}
-		if b.Bye("n1", 2, time.Minute); b.Sign("n1").Comeback != time.Minute {
+		if b.Bye("n1", 2, time.Minute); b.Activity("n1").RestartGrace != time.Minute {
 			t.Error("this session's does not")
 		}
 	})

@@ -23,16 +23,16 @@ import (
 var (
 	ErrNodeNameTaken = fence.ErrNameTaken
 	ErrSessionStale  = fence.ErrStale
-	ErrBarred        = fence.ErrQuarantined
+	ErrQuarantined   = fence.ErrQuarantined
 	ErrSealed        = fence.ErrNotOpen
-	// ErrSeveral means that a lease was written by one of several coordinators, which count how certain they are.
-	ErrSeveral = errors.New("lease of a cluster with several coordinators: not built yet")
+	// ErrMultipleCoordinators means that a lease was written by one of several coordinators, which count how certain they are.
+	ErrMultipleCoordinators = errors.New("lease of a cluster with several coordinators: not built yet")
 )
 
 // Config is this run of the coordinator.
 type Config struct {
-	// Owner is this run's id, never the coordinator's name.
-	Owner string
+	// Grantor is this run's id, never the coordinator's name.
+	Grantor string
 	// TTL is T; 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a clock that only goes forward; the readings are this run's.
@@ -61,33 +61,33 @@ type Opened struct {
 // Ack is the answer to a renewal.
 type Ack struct{ TTL time.Duration }
 
-// Sign is when a node was last heard, for the leader.
-type Sign struct {
+// Activity is when a node was last heard, for the leader.
+type Activity struct {
 	// Ago is how long ago the last sign of life came in this run; Heard is false when none did.
-	Ago   time.Duration
-	Heard bool
-	// Up is whether a session is open.
-	Up bool
+	Ago  time.Duration
+	Seen bool
+	// Connected is whether a session is open.
+	Connected bool
 	// Expired is whether its lease is over by itself: the last acknowledgement of this run, or of an earlier one, has run
 	// out by every clock.
 	Expired bool
-	// Comeback is how long the agent has still announced to be away; 0 when it has not, or the time is over.
-	Comeback time.Duration
+	// RestartGrace is how long the agent has still announced to be away; 0 when it has not, or the time is over.
+	RestartGrace time.Duration
 }
 
 // slot is one node. Its mutex is the critical section of the protocol: nothing in it waits.
 type slot struct {
-	mu       sync.Mutex
-	owner    *fence.Grantor
-	up       int64 // the session that is up; 0 for none
-	heard    time.Duration
-	known    bool
-	comeback time.Duration
-	lower    *lowered // waits to be written
+	mu              sync.Mutex
+	grantor         *fence.Grantor
+	session         int64 // the session that is up; 0 for none
+	lastSeen        time.Duration
+	seen            bool
+	restartDeadline time.Duration
+	lower           *pendingWrite // waits to be written
 }
 
-// lowered is a record that takes a hold back, in place of the one at revision.
-type lowered struct {
+// pendingWrite is a record that takes a hold back, in place of the one at revision.
+type pendingWrite struct {
 	rec      fence.Record
 	revision int64
 }
@@ -101,9 +101,9 @@ type Leases struct {
 	start time.Duration
 	wake  chan struct{}
 
-	mu      sync.Mutex
-	slots   map[string]*slot
-	holding bool // Hold has begun: what opens now is held, too
+	mu        sync.Mutex
+	slots     map[string]*slot
+	extending bool // Hold has begun: what opens now is held, too
 }
 
 // New begins a run: nothing has been acknowledged by it. The cache must have been filled.
@@ -150,19 +150,19 @@ func (l *Leases) slot(node string) *slot {
 	s := l.slots[node]
 	if s == nil {
 		rec, revision, _ := store.Get[*spec.NodeLease](l.cache.View(), key(node))
-		s = &slot{owner: fence.NewGrantor(l.cfg.Owner, l.cfg.TTL, Record(rec), revision, l.start, l.cfg.Now())}
+		s = &slot{grantor: fence.NewGrantor(l.cfg.Grantor, l.cfg.TTL, Record(rec), revision, l.start, l.cfg.Now())}
 		l.slots[node] = s
 	}
 	return s
 }
 
-// read brings the slot up to what is stored.
-func (l *Leases) read(ctx context.Context, node string, s *slot) error {
+// reload brings the slot up to what is stored.
+func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	rec, err := l.store.Get(ctx, key(node))
 	if errors.Is(err, store.ErrNotFound) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.owner.Missing()
+		s.grantor.Missing()
 		return nil
 	}
 	if err != nil {
@@ -170,28 +170,28 @@ func (l *Leases) read(ctx context.Context, node string, s *slot) error {
 	}
 	stored := rec.Value.(*spec.NodeLease)
 	if stored.Certainty != 0 {
-		return fmt.Errorf("node %s: %w", node, ErrSeveral)
+		return fmt.Errorf("node %s: %w", node, ErrMultipleCoordinators)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.owner.Observe(l.cfg.Now(), Record(stored), rec.Revision)
+	s.grantor.Observe(l.cfg.Now(), Record(stored), rec.Revision)
 	return nil
 }
 
 // Open opens a session's lease, or says why not. Hello counts as a renewal received.
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
-	heard := l.cfg.Now()
+	received := l.cfg.Now()
 	s := l.slot(h.Node)
 	for {
 		if !l.cfg.Certain() {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, ErrUncertain)
 		}
-		if err := l.read(ctx, h.Node, s); err != nil {
+		if err := l.reload(ctx, h.Node, s); err != nil {
 			return Opened{}, err
 		}
 		s.mu.Lock()
-		rec, err := s.owner.Admit(l.cfg.Now(), h.Hello)
-		_, revision := s.owner.Record()
+		rec, err := s.grantor.Admit(l.cfg.Now(), h.Hello)
+		_, revision := s.grantor.Record()
 		s.mu.Unlock()
 		if err != nil {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, err)
@@ -203,27 +203,27 @@ func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 		if err != nil {
 			return Opened{}, fmt.Errorf("open lease of node %s: %w", h.Node, err)
 		}
-		if err := l.up(ctx, h, s, heard, rec, opened); err != nil {
+		if err := l.markOpen(ctx, h, s, received, rec, opened); err != nil {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, err)
 		}
 		return Opened{Revision: opened, TTL: rec.TTL, RenewEvery: fence.RenewInterval(l.cfg.TTL)}, nil
 	}
 }
 
-// up notes that a session is open, unless a newer record has been seen.
-func (l *Leases) up(ctx context.Context, h Hello, s *slot, heard time.Duration, rec fence.Record, revision int64) error {
+// markOpen notes that a session is open, unless a newer record has been seen.
+func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.Duration, rec fence.Record, revision int64) error {
 	s.mu.Lock()
-	if !s.owner.Opened(heard, rec, revision) {
+	if !s.grantor.Opened(received, rec, revision) {
 		s.mu.Unlock()
 		return ErrSealed
 	}
-	s.up, s.heard, s.known, s.comeback = h.Session, heard, true, 0
+	s.session, s.lastSeen, s.seen, s.restartDeadline = h.Session, received, true, 0
 	s.mu.Unlock()
 	l.mu.Lock()
-	holding := l.holding
+	extending := l.extending
 	l.mu.Unlock()
-	if holding {
-		l.holdOne(ctx, h.Node, s)
+	if extending {
+		l.extendOne(ctx, h.Node, s)
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 }
 
 // Renew acknowledges a renewal, or says why the session is over. It touches the node's slot only and never waits.
-func (l *Leases) Renew(node string, session int64, _ uint64, held bool, longest time.Duration) (Ack, error) {
+func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,17 +253,17 @@ func (l *Leases) Renew(node string, session int64, _ uint64, held bool, longest 
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, ErrUncertain)
 	}
 	now := l.cfg.Now()
-	ttl, err := s.owner.Renew(now, session)
+	ttl, err := s.grantor.Renew(now, session)
 	if err != nil {
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, err)
 	}
 	// Without the full set a renewal is no sign of life: the agent can do nothing yet.
-	if held {
-		s.heard, s.known = now, true
+	if synced {
+		s.lastSeen, s.seen = now, true
 	}
-	if rec, ok := s.owner.LowerTTL(longest); ok && s.lower == nil {
-		_, revision := s.owner.Record()
-		s.lower = &lowered{rec, revision}
+	if rec, ok := s.grantor.LowerTTL(maxRemaining); ok && s.lower == nil {
+		_, revision := s.grantor.Record()
+		s.lower = &pendingWrite{rec, revision}
 		l.signal()
 	}
 	return Ack{TTL: ttl}, nil
@@ -275,7 +275,7 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.owner.Revision(session)
+	return s.grantor.Revision(session)
 }
 
 func (l *Leases) signal() {
@@ -290,8 +290,8 @@ func (l *Leases) Closed(node string, session int64) {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.up == session {
-		s.up = 0
+	if s.session == session {
+		s.session = 0
 	}
 }
 
@@ -300,22 +300,22 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.up == session {
-		s.comeback = l.cfg.Now() + restart
+	if s.session == session {
+		s.restartDeadline = l.cfg.Now() + restart
 	}
 }
 
-// Sign is what is known of a node's life.
-func (l *Leases) Sign(node string) Sign {
+// Activity is what is known of a node's life.
+func (l *Leases) Activity(node string) Activity {
 	s := l.slot(node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := l.cfg.Now()
-	sign := Sign{Up: s.up != 0, Heard: s.known, Expired: s.owner.Expired(now), Comeback: max(0, s.comeback-now)}
-	if s.known {
-		sign.Ago = now - s.heard
+	a := Activity{Connected: s.session != 0, Seen: s.seen, Expired: s.grantor.Expired(now), RestartGrace: max(0, s.restartDeadline-now)}
+	if s.seen {
+		a.Ago = now - s.lastSeen
 	}
-	return sign
+	return a
 }
 
 // Run follows the stored leases until ctx ends: it answers seals and lowers a hold that is over.
@@ -323,7 +323,7 @@ func (l *Leases) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v, sub := l.cache.Subscribe(4096)
 		for rec := range v.All(store.NodeLeases) {
-			l.see(ctx, rec)
+			l.observe(ctx, rec)
 		}
 		l.follow(ctx, sub)
 		sub.Close()
@@ -337,7 +337,7 @@ func (l *Leases) follow(ctx context.Context, sub *store.Subscription) {
 		for changes := range sub.C(ctx) {
 			for _, c := range changes.Changes {
 				if c.Key.Family == store.NodeLeases && c.Record != nil {
-					l.see(ctx, c.Record)
+					l.observe(ctx, c.Record)
 				}
 			}
 		}
@@ -356,16 +356,16 @@ func (l *Leases) follow(ctx context.Context, sub *store.Subscription) {
 	_ = g.Wait() // Run subscribes again
 }
 
-// see takes a stored lease, and answers it when it asks for an end. This run answers for earlier ones on its data
+// observe takes a stored lease, and answers it when it asks for an end. This run answers for earlier ones on its data
 // directory as well.
-func (l *Leases) see(ctx context.Context, r *store.Record) {
+func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		s.owner.Observe(l.cfg.Now(), Record(r.Value.(*spec.NodeLease)), r.Revision)
-		rec, ok := s.owner.Seal(l.cfg.Now())
-		_, revision := s.owner.Record()
+		s.grantor.Observe(l.cfg.Now(), Record(r.Value.(*spec.NodeLease)), r.Revision)
+		rec, ok := s.grantor.Seal(l.cfg.Now())
+		_, revision := s.grantor.Record()
 		s.mu.Unlock()
 		if !ok {
 			return
@@ -374,7 +374,7 @@ func (l *Leases) see(ctx context.Context, r *store.Record) {
 		switch {
 		case err == nil:
 			s.mu.Lock()
-			s.owner.Written(l.cfg.Now(), rec, rev)
+			s.grantor.Written(l.cfg.Now(), rec, rev)
 			s.mu.Unlock()
 			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Quarantined)
 			return
@@ -413,16 +413,16 @@ func (l *Leases) lowerAll(ctx context.Context) {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.owner.Written(l.cfg.Now(), low.rec, rev)
+		s.grantor.Written(l.cfg.Now(), low.rec, rev)
 	})
 }
 
-// Hold leaves a long T behind before an orderly stop, and waits until every node that is up has been acknowledged with
+// ExtendForShutdown leaves a long T behind before an orderly stop, and waits until every node that is up has been acknowledged with
 // it, or ctx ends. It returns how many nodes have it. Renewals must go on until then. A node whose session ends before it was
 // acknowledged keeps its former T: its agent may be stopping, too, and nobody has to wait for what it never had.
-func (l *Leases) Hold(ctx context.Context) int {
+func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	l.mu.Lock()
-	l.holding = true
+	l.extending = true
 	l.mu.Unlock()
 	waiting := map[string]*slot{}
 	var mu sync.Mutex
@@ -430,7 +430,7 @@ func (l *Leases) Hold(ctx context.Context) int {
 	g.SetLimit(32)
 	l.each(func(node string, s *slot) {
 		g.Go(func() error {
-			if l.holdOne(ctx, node, s) {
+			if l.extendOne(ctx, node, s) {
 				mu.Lock()
 				defer mu.Unlock()
 				waiting[node] = s
@@ -442,11 +442,11 @@ func (l *Leases) Hold(ctx context.Context) int {
 	n := 0
 	for {
 		for node, s := range waiting {
-			switch stands, over := l.settled(ctx, node, s); {
-			case stands:
+			switch acked, closed := l.checkExtension(ctx, node, s); {
+			case acked:
 				n++
 				fallthrough
-			case over:
+			case closed:
 				delete(waiting, node)
 			}
 		}
@@ -461,13 +461,13 @@ func (l *Leases) Hold(ctx context.Context) int {
 	}
 }
 
-// holdOne writes the hold of one node, and reports whether its next renewal is acknowledged with it. A node without a session gets none.
-func (l *Leases) holdOne(ctx context.Context, node string, s *slot) bool {
+// extendOne writes the hold of one node, and reports whether its next renewal is acknowledged with it. A node without a session gets none.
+func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
-		rec, ok := s.owner.Extend()
-		_, revision := s.owner.Record()
-		ok = ok && s.up != 0
+		rec, ok := s.grantor.Extend()
+		_, revision := s.grantor.Record()
+		ok = ok && s.session != 0
 		s.mu.Unlock()
 		if !ok {
 			return false
@@ -476,11 +476,11 @@ func (l *Leases) holdOne(ctx context.Context, node string, s *slot) bool {
 		if err == nil {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			s.owner.Written(l.cfg.Now(), rec, rev)
+			s.grantor.Written(l.cfg.Now(), rec, rev)
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {
-			err = l.read(ctx, node, s) // it was sealed, opened anew, or lowered
+			err = l.reload(ctx, node, s) // it was sealed, opened anew, or lowered
 		}
 		if err != nil {
 			l.log.Warn("hold not written", "node", node, "err", err)
@@ -489,22 +489,22 @@ func (l *Leases) holdOne(ctx context.Context, node string, s *slot) bool {
 	}
 }
 
-// settled reports whether a node's hold has been acknowledged, and whether its session is over. A hold that was not acknowledged by then
+// checkExtension reports whether a node's hold has been acknowledged, and whether its session is over. A hold that was not acknowledged by then
 // is taken back.
-func (l *Leases) settled(ctx context.Context, node string, s *slot) (stands, over bool) {
+func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
-	stands, over = s.owner.ExtensionAcked(), s.up == 0
-	_, revision := s.owner.Record()
+	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
+	_, revision := s.grantor.Record()
 	var rec fence.Record
-	var unhold bool
-	if over {
-		rec, unhold = s.owner.CancelExtension()
+	var revert bool
+	if closed {
+		rec, revert = s.grantor.CancelExtension()
 	}
 	s.mu.Unlock()
-	if unhold {
+	if revert {
 		if _, err := l.write(ctx, node, rec, revision); err != nil && !errors.Is(err, store.ErrConflict) {
 			l.log.Warn("hold not taken back", "node", node, "err", err)
 		}
 	}
-	return stands, over
+	return acked, closed
 }

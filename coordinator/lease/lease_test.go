@@ -78,7 +78,7 @@ func (b *bench) restart() {
 		go func() { defer close(ended); cache.Run(ctx) }()
 		<-cache.Ready()
 		b.Leases, err = New(Config{
-			Owner: string(rune('A' + b.runs)), TTL: ttl, Now: func() time.Duration { return time.Since(b.begun) + time.Second },
+			Grantor: string(rune('A' + b.runs)), TTL: ttl, Now: func() time.Duration { return time.Since(b.begun) + time.Second },
 		}, b.store, cache, slog.New(slog.DiscardHandler))
 		close(ready)
 		b.Run(ctx)
@@ -257,7 +257,7 @@ func TestAnUnansweredOpenThatWasNotWrittenIsRefused(t *testing.T) {
 		if _, err := b.Open(b.ctx, hello(1)); !errors.Is(err, store.ErrUnknown) {
 			t.Errorf("%v", err)
 		}
-		if b.Sign("n1").Up {
+		if b.Activity("n1").Connected {
 			t.Error("up")
 		}
 		b.open(hello(2))
@@ -274,7 +274,7 @@ func TestAnOpenThatIsSealedBeforeItsAnswerIsNotUp(t *testing.T) {
 		if _, err := b.Open(b.ctx, hello(1)); !errors.Is(err, ErrSealed) {
 			t.Errorf("%v", err)
 		}
-		if b.Sign("n1").Up {
+		if b.Activity("n1").Connected {
 			t.Error("up")
 		}
 	})
@@ -304,7 +304,7 @@ func (b *bench) hold(session int64) (nodes int, last time.Duration) {
 	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Second)
 	defer cancel()
 	done := make(chan struct{})
-	go func() { defer close(done); nodes = b.Hold(ctx) }()
+	go func() { defer close(done); nodes = b.ExtendForShutdown(ctx) }()
 	for {
 		synctest.Wait()
 		select {
@@ -356,14 +356,14 @@ func TestALoweringThatWaitsDoesNotUndoAHold(t *testing.T) {
 		// The renewal asks for it while its writer is busy; the hold is written first.
 		s := b.slot("n1")
 		s.mu.Lock()
-		rec, ok := s.owner.LowerTTL(0)
-		_, revision := s.owner.Record()
-		s.lower = &lowered{rec, revision}
+		rec, ok := s.grantor.LowerTTL(0)
+		_, revision := s.grantor.Record()
+		s.lower = &pendingWrite{rec, revision}
 		s.mu.Unlock()
 		if !ok {
 			t.Fatal("nothing to lower")
 		}
-		if !b.holdOne(b.ctx, "n1", s) {
+		if !b.extendOne(b.ctx, "n1", s) {
 			t.Fatal("not held")
 		}
 		b.lowerAll(b.ctx)
@@ -406,7 +406,7 @@ func TestANodeThatIsGoneDoesNotKeepTheStopWaiting(t *testing.T) {
 		b.open(hello(1))
 		b.Closed("n1", 1)
 		begin := time.Now()
-		if n := b.Hold(b.ctx); n != 0 || time.Since(begin) > time.Second {
+		if n := b.ExtendForShutdown(b.ctx); n != 0 || time.Since(begin) > time.Second {
 			t.Errorf("%d nodes after %v", n, time.Since(begin))
 		}
 	})
@@ -414,42 +414,42 @@ func TestANodeThatIsGoneDoesNotKeepTheStopWaiting(t *testing.T) {
 
 func TestSignsOfLife(t *testing.T) {
 	bubble(t, func(b *bench) {
-		if s := b.Sign("n1"); s != (Sign{Expired: true}) {
+		if s := b.Activity("n1"); s != (Activity{Expired: true}) {
 			t.Errorf("before anything %+v", s)
 		}
 		b.open(hello(1))
 		time.Sleep(2 * time.Second)
-		if s := b.Sign("n1"); s != (Sign{Ago: 2 * time.Second, Heard: true, Up: true}) {
+		if s := b.Activity("n1"); s != (Activity{Ago: 2 * time.Second, Seen: true, Connected: true}) {
 			t.Errorf("Hello counts as one: %+v", s)
 		}
 		if _, err := b.Renew("n1", 1, 1, false, 0); err != nil {
 			t.Fatal(err)
 		}
-		if s := b.Sign("n1"); s.Ago != 2*time.Second {
+		if s := b.Activity("n1"); s.Ago != 2*time.Second {
 			t.Errorf("a renewal without the full set is none: %+v", s)
 		}
 		b.renew(1, 0)
 		b.Bye("n1", 1, 30*time.Second)
 		b.Closed("n1", 1)
 		time.Sleep(time.Second)
-		if s := b.Sign("n1"); s != (Sign{Ago: time.Second, Heard: true, Comeback: 29 * time.Second}) {
+		if s := b.Activity("n1"); s != (Activity{Ago: time.Second, Seen: true, RestartGrace: 29 * time.Second}) {
 			t.Errorf("after Bye %+v", s)
 		}
 		b.open(hello(2))
 		b.Closed("n1", 1)
-		if s := b.Sign("n1"); !s.Up || s.Comeback != 0 {
+		if s := b.Activity("n1"); !s.Connected || s.RestartGrace != 0 {
 			t.Errorf("back, with an old stream's end: %+v", s)
 		}
 		time.Sleep(ttl + fence.Margin(ttl) - 1)
-		if s := b.Sign("n1"); s.Expired {
+		if s := b.Activity("n1"); s.Expired {
 			t.Error("expired too early")
 		}
 		b.restart()
-		if s := b.Sign("n1"); s.Expired {
+		if s := b.Activity("n1"); s.Expired {
 			t.Error("the next run believes that it expired before it began")
 		}
 		time.Sleep(ttl + fence.Margin(ttl))
-		if s := b.Sign("n1"); !s.Expired || s.Heard {
+		if s := b.Activity("n1"); !s.Expired || s.Seen {
 			t.Errorf("never heard by this run: %+v", s)
 		}
 	})
@@ -462,7 +462,7 @@ func TestALeaseOfSeveralCoordinatorsIsRefusedByName(t *testing.T) {
 		}}}}); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := b.Open(b.ctx, hello(2)); !errors.Is(err, ErrSeveral) {
+		if _, err := b.Open(b.ctx, hello(2)); !errors.Is(err, ErrMultipleCoordinators) {
 			t.Errorf("%v", err)
 		}
 	})
