@@ -101,8 +101,8 @@ func (r *run) buildLeader() error {
 	cfg := leader.Config{AgentGrace: r.cfg.AgentGrace, LeaseTTL: r.cfg.LeaseTTL, PodCIDR: r.cfg.PodCIDR, Now: r.now}
 	r.leader = leader.New(cfg, leader.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Leases: r.leases, Restored: r.restore, Suffix: podNameSuffix,
-		Guards: askGuard, Witnesses: askWitnesses(r.gossip, isLocal), Members: memberStates(r.gossip), Rejoin: r.gossip.Rejoin,
-		Local: isLocal, Wakeup: wakeup, Held: r.restarts.Why, StandbyChanged: r.registry.Wake,
+		CheckGuard: askGuard, AskWitnesses: askWitnesses(r.gossip, isLocal), Members: memberStates(r.gossip), Rejoin: r.gossip.Rejoin,
+		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.Why, StandbyChanged: r.registry.Wake,
 		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
 	})
 	return errors.Join(guardMetrics(r.meters, r.restarts), watchBrake(r.meters, r.leader.Frozen))

@@ -101,16 +101,16 @@ func independentMembers(members []membership.Member, guard string, local func(ad
 }
 
 // askWitnesses asks them.
-func askWitnesses(m *membership.Membership, local func(address string) bool) leader.Witnesses {
-	return func(ctx context.Context, q leader.Inquiry, report func(failover.Witness)) int {
+func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessChecker {
+	return func(ctx context.Context, q leader.WitnessRequest, report func(failover.Witness)) int {
 		ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 		defer cancel()
 		var wg sync.WaitGroup
 		var answered atomic.Int32
 		n := q.Node
 		all := independentMembers(m.Members(), n.Info.GuardAddress, local)
-		for _, member := range chooseWitnesses(n.Name, n.Label("topology.kubernetes.io/zone"), q.Turn, all, q.Most) {
-			if q.Known[member.Name] {
+		for _, member := range chooseWitnesses(n.Name, n.Label("topology.kubernetes.io/zone"), q.Round, all, q.Max) {
+			if q.Answered[member.Name] {
 				answered.Add(1)
 				continue
 			}

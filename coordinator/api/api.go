@@ -70,14 +70,14 @@ type Leader interface {
 	Move(ctx context.Context, pod spec.ObjectName, acceptRisk bool) error
 	// Forget ends a deleted pod's binding without waiting for its fence.
 	Forget(ctx context.Context, pod spec.ObjectName) error
-	// Elsewhere says why a pod fits on no node but the one it is on; empty when it does.
-	Elsewhere(pod *fleet.Pod) string
+	// ExplainMove says why a pod fits on no node but the one it is on; empty when it does.
+	ExplainMove(pod *fleet.Pod) string
 	// Evict moves a bare pod, in one transaction with guard.
 	Evict(ctx context.Context, pod *fleet.Pod, guard store.Txn) error
 	// Explain says why a pod fits nowhere; empty when it fits.
 	Explain(pod *spec.Pod) string
-	// Where says to which node a pod that is not stored would go now, or why to none.
-	Where(pod *spec.Pod) (node, why string)
+	// DryRun says to which node a pod that is not stored would go now, or why to none.
+	DryRun(pod *spec.Pod) (node, why string)
 	// ExplainNodes says of each node why a pod does not fit it.
 	ExplainNodes(pod *spec.Pod) []placement.Refusal
 }

@@ -128,7 +128,7 @@ func (w *world) Forget(_ context.Context, n spec.ObjectName) error {
 	return nil
 }
 
-func (w *world) Elsewhere(*fleet.Pod) string { return w.nowhere }
+func (w *world) ExplainMove(*fleet.Pod) string { return w.nowhere }
 
 func (w *world) Evict(ctx context.Context, p *fleet.Pod, guard store.Txn) error {
 	guard.If = append(guard.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})
@@ -145,7 +145,7 @@ func (w *world) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return []placement.Refusal{{Node: "n1", Why: w.explain + " of " + p.Name}, {Node: "n2"}}
 }
 
-func (w *world) Where(*spec.Pod) (node, why string) {
+func (w *world) DryRun(*spec.Pod) (node, why string) {
 	if w.explain != "" {
 		return "", w.explain
 	}

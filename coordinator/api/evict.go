@@ -122,7 +122,7 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 	case p.RunsOnce() && p.Started(): // it fails, and needs no other node
 		return false, nil
 	}
-	if why := s.deps.Leader.Elsewhere(p); why != "" {
+	if why := s.deps.Leader.ExplainMove(p); why != "" {
 		return false, fmt.Errorf("pod %s %w: %s", p.Key(), leader.ErrNowhere, why)
 	}
 	return false, nil

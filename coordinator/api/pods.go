@@ -200,7 +200,7 @@ func (s *podService) create(ctx context.Context, pod *spec.Pod, validateOnly boo
 // tryOut is a new pod that is not stored, with the node that it would go to, or a warning that says why to none.
 func (s *podService) tryOut(pod *spec.Pod) (pb *musterv1.Pod, warnings []string) {
 	pb = wire.PodToProto(pod)
-	node, why := s.deps.Leader.Where(pod)
+	node, why := s.deps.Leader.DryRun(pod)
 	if pb.Node = node; why != "" {
 		warnings = append(warnings, why)
 	}

@@ -77,7 +77,7 @@ func BenchmarkPass(b *testing.B) {
 		name := spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}
 		put(store.StatusKey(name), &spec.ReportedStatus{UID: rec.Value.(*spec.Binding).UID, Epoch: rec.Revision, Status: status})
 	}
-	for t.acted == nil || t.acted != w.cache.View() {
+	for t.reconciled == nil || t.reconciled != w.cache.View() {
 		put(store.Key{Family: store.Nodes, Name: "n2"}, &spec.Node{Meta: spec.Meta{Name: "n2"}})
 		settle()
 		t.pass(w.now(), 0, true)
@@ -85,14 +85,14 @@ func BenchmarkPass(b *testing.B) {
 	}
 	b.Run("calm", func(b *testing.B) {
 		for b.Loop() {
-			t.acted, t.due = w.cache.View(), w.now()+time.Hour
+			t.reconciled, t.due = w.cache.View(), w.now()+time.Hour
 			t.pass(w.now(), 0, false)
 		}
 	})
 	b.Run("change", func(b *testing.B) {
-		h := t.sight.Pods[7].Reported
+		h := t.index.Pods[7].Reported
 		for b.Loop() {
-			put(store.StatusKey(t.sight.Pods[7].Key()), h)
+			put(store.StatusKey(t.index.Pods[7].Key()), h)
 			settle()
 			t.pass(w.now(), 0, true)
 		}

@@ -24,9 +24,9 @@ const (
 	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
-// ended returns what to write for a pod whose binding is over, or whose deletion can be finished: nil when there is
+// cleanupTxn returns what to write for a pod whose binding is over, or whose deletion can be finished: nil when there is
 // nothing. A binding ends only by its holder's Stopped; a lost node's is replaced by a move instead.
-func ended(p *fleet.Pod) *store.Txn {
+func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
 	case p.Deleting() && (p.Binding == nil || p.Stopped()):
@@ -45,13 +45,13 @@ func ended(p *fleet.Pod) *store.Txn {
 			t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})
 		}
 		return t
-	case p.Binding != nil && p.Stopped() && final(p): // it finished before it was stopped, and would run anew elsewhere
+	case p.Binding != nil && p.Stopped() && finished(p): // it finished before it was stopped, and would run anew elsewhere
 		if p.Stop == nil {
 			return nil
 		}
 		return &store.Txn{If: []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}}, Then: []store.Write{{Key: store.StopKey(name)}}}
 	case p.Stopped() && p.RunsOnce() && p.Started(): // agents of older versions don't report Failed
-		return new(fail(p, "Evicted", "The pod had to leave its node"))
+		return new(failTxn(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
 		// What was seen stays: restart counts go on where the pod runs next.
 		return &store.Txn{
@@ -65,8 +65,8 @@ func ended(p *fleet.Pod) *store.Txn {
 	return nil
 }
 
-// stop asks the holder of a pod's binding to end it.
-func stop(p *fleet.Pod, reason string) store.Txn {
+// stopTxn asks the holder of a pod's binding to end it.
+func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	name := p.Key()
 	return store.Txn{
 		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}},
@@ -74,25 +74,25 @@ func stop(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// fail marks a pod as Failed in its holder's place. Its processes must have ended. The binding stays, as for every finished pod, and
+// failTxn marks a pod as Failed in its holder's place. Its processes must have ended. The binding stays, as for every finished pod, and
 // Stopped keeps it out of the node's assignments.
-func fail(p *fleet.Pod, reason, cause string) store.Txn {
+func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
-	held := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.FailedStatus(last, time.Now(), reason, cause+neverAgain)}
+	status := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.FailedStatus(last, time.Now(), reason, cause+neverAgain)}
 	return store.Txn{
 		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.ReportedRevision}},
-		Then: []store.Write{{Key: store.StatusKey(name), Value: held}, {Key: store.StopKey(name)}},
+		Then: []store.Write{{Key: store.StatusKey(name), Value: status}, {Key: store.StopKey(name)}},
 	}
 }
 
-// keepOld keeps the record of a binding that ends though its processes may still run.
-func keepOld(p *fleet.Pod) []store.Write {
+// keepOldBinding keeps the record of a binding that ends though its processes may still run.
+func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }
 
-// forget takes a pod away with its binding, whatever its holder does.
-func forget(p *fleet.Pod) store.Txn {
+// removeTxn takes a pod away with its binding, whatever its holder does.
+func removeTxn(p *fleet.Pod) store.Txn {
 	name := p.Key()
 	return store.Txn{
 		If: []store.Cond{

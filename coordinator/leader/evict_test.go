@@ -14,7 +14,7 @@ func TestAnEvictedPodIsStoppedInOneTransactionWithItsBudgetAndStartsElsewhere(t 
 		w.pod("web", spec.Fenced)
 		w.say("web", false)
 		p := w.look("web")
-		if why := w.leader.Elsewhere(p); why != "" {
+		if why := w.leader.ExplainMove(p); why != "" {
 			t.Fatalf("fits nowhere else: %s", why)
 		}
 		key := store.Key{Family: store.BudgetStates, Namespace: "default", Name: "b"}
@@ -41,7 +41,7 @@ func TestAnEvictedPodIsStoppedInOneTransactionWithItsBudgetAndStartsElsewhere(t 
 func TestAPodWithoutAnotherPlaceIsToldSo(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.pod("web", spec.Fast)
-		if why := w.leader.Elsewhere(w.look("web")); why == "" {
+		if why := w.leader.ExplainMove(w.look("web")); why == "" {
 			t.Error("there is one node, and a place on another")
 		}
 	})

@@ -43,17 +43,17 @@ const (
 	// minPause is the least time between two passes that nobody waits for: changes come in bursts. Any pause is as long as the pass before
 	// it was, so that a burst leaves half a processor to others.
 	minPause = 20 * time.Millisecond
-	// atLeast is how often everything is looked at, though nothing has changed.
-	atLeast = 10 * time.Second
-	// writesAtOnce bounds the transactions of the leader that are under way.
-	writesAtOnce = 64
-	// testsPerSecond bounds how many nodes are tested in a second, testsAtOnce how many of them at a moment: one that has just
+	// resyncInterval is how often everything is looked at, though nothing has changed.
+	resyncInterval = 10 * time.Second
+	// maxConcurrentWrites bounds the transactions of the leader that are under way.
+	maxConcurrentWrites = 64
+	// checksPerSecond bounds how many nodes are tested in a second, checkBurst how many of them at a moment: one that has just
 	// begun to lead has all of its fleet to ask about, while all of it comes back.
-	testsPerSecond, testsAtOnce = 1000, 500
+	checksPerSecond, checkBurst = 1000, 500
 	// avoidFor is how long a pod that was moved by hand keeps off the node it left.
 	avoidFor = 30 * time.Second
-	// keepFailovers bounds the records of failovers.
-	keepFailovers = 1000
+	// maxFailoverRecords bounds the records of failovers.
+	maxFailoverRecords = 1000
 )
 
 // Leases is what the leader needs of coordinator/lease.
@@ -61,20 +61,20 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// Guards asks a node's guard whether machine and agent live; it is given 400 ms.
-type Guards func(ctx context.Context, address string) failover.GuardResult
+// GuardChecker asks a node's guard whether machine and agent live; it is given 400 ms.
+type GuardChecker func(ctx context.Context, address string) failover.GuardResult
 
-// Witnesses asks live members, of other failure domains first, what they hear of a node, and reports each answer to heard as it comes.
+// WitnessChecker asks live members, of other failure domains first, what they hear of a node, and reports each answer to heard as it comes.
 // It returns how many have answered. A member on this machine is asked only about nodes on this machine: it uses the same network.
-type Witnesses func(ctx context.Context, q Inquiry, heard func(failover.Witness)) (answered int)
+type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
 
-// Inquiry is what members are asked.
-type Inquiry struct {
+// WitnessRequest is what members are asked.
+type WitnessRequest struct {
 	Node *fleet.Node
-	// Most are asked, and others in another Turn: some may never answer.
-	Most, Turn int
-	// Known have answered already, and count as if they did now.
-	Known map[string]bool
+	// Max are asked, and others in another Turn: some may never answer.
+	Max, Round int
+	// Answered have answered already, and count as if they did now.
+	Answered map[string]bool
 }
 
 // Events takes the coordinator's events; internal/event's Recorder does.
@@ -97,22 +97,22 @@ type Deps struct {
 	Store store.Store
 	Cache *store.Cache
 	// Fleet is for questions between the passes.
-	Fleet     *fleet.SharedIndex
-	Leases    Leases
-	Guards    Guards
-	Witnesses Witnesses
+	Fleet        *fleet.SharedIndex
+	Leases       Leases
+	CheckGuard   GuardChecker
+	AskWitnesses WitnessChecker
 	// Members returns the gossip's word on each member.
 	Members func() map[string]string
 	// Rejoin has the gossip look for its members again, after an outage of this machine's network.
 	Rejoin func()
-	// Local reports whether HOST:PORT is on this machine.
-	Local  func(address string) bool
-	Events Events
+	// IsLocal reports whether HOST:PORT is on this machine.
+	IsLocal func(address string) bool
+	Events  Events
 	// Wakeup lets other components trigger a pass. It may be nil.
 	Wakeup Wakeup
-	// Held says why restarts of a Deployment are held, by its uid, empty when they are not; or that this is not known yet. It
+	// RestartsDeferred says why restarts of a Deployment are held, by its uid, empty when they are not; or that this is not known yet. It
 	// may be nil.
-	Held func(uid string) (why string, known bool)
+	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
 	// Restored may be nil: then no store comes from a snapshot.
@@ -138,29 +138,29 @@ const (
 	OutcomeReady = "ready"
 	// OutcomeSuperseded is that of a pod that was bound anew, or deleted, before it was ready.
 	OutcomeSuperseded = "superseded"
-	// OutcomeUnled is that of a move that the leader did not see the end of: it leads no more.
-	OutcomeUnled = "unled"
+	// OutcomeLeadershipLost is that of a move that the leader did not see the end of: it leads no more.
+	OutcomeLeadershipLost = "unled"
 )
 
 // Leader leads, term after term. Its methods may be called from any goroutine, also while it does not lead.
 type Leader struct {
-	cfg     Config
-	deps    Deps
-	wake    Wakeup
-	outlook outlook
-	// wrote is the newest revision of what this leader has written.
-	wrote atomic.Int64
+	cfg    Config
+	deps   Deps
+	wake   Wakeup
+	dryRun dryRunner
+	// lastWrite is the newest revision of what this leader has written.
+	lastWrite atomic.Int64
 
-	mu        sync.Mutex
-	term      election.Term
-	leading   bool
-	tracker   *failover.Tracker
-	frozen    string
-	delivered map[int64]time.Duration // by epoch
-	accepted  map[int64]bool          // epochs whose second instance somebody has accepted
-	avoid     map[spec.ObjectName]avoided
-	tests     map[string]*test
-	standby   map[string][]spec.StandbyImage // by node
+	mu           sync.Mutex
+	term         election.Term
+	leading      bool
+	tracker      *failover.Tracker
+	frozen       string
+	delivered    map[int64]time.Duration // by epoch
+	riskAccepted map[int64]bool          // epochs whose second instance somebody has accepted
+	avoid        map[spec.ObjectName]avoided
+	checks       map[string]*nodeCheck
+	standby      map[string][]spec.StandbyImage // by node
 }
 
 type avoided struct {
@@ -172,8 +172,8 @@ type avoided struct {
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
-		delivered: map[int64]time.Duration{}, accepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		tests: map[string]*test{}, outlook: outlook{fleet: deps.Fleet, now: cfg.Now},
+		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
+		checks: map[string]*nodeCheck{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now},
 	}
 }
 
@@ -219,8 +219,8 @@ func (l *Leader) Delivered(_ string, epoch int64) {
 	}
 }
 
-// lead returns the condition of this term's writes.
-func (l *Leader) lead() (store.Cond, error) {
+// leadershipCond returns the condition of this term's writes.
+func (l *Leader) leadershipCond() (store.Cond, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.leading {
@@ -231,28 +231,28 @@ func (l *Leader) lead() (store.Cond, error) {
 
 // commit writes t while this term lasts.
 func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
-	cond, err := l.lead()
+	cond, err := l.leadershipCond()
 	if err != nil {
 		return 0, err
 	}
 	t.If = append([]store.Cond{cond}, t.If...)
 	rev, err := l.deps.Store.Commit(ctx, t)
-	for was := l.wrote.Load(); err == nil && rev > was && !l.wrote.CompareAndSwap(was, rev); was = l.wrote.Load() {
+	for was := l.lastWrite.Load(); err == nil && rev > was && !l.lastWrite.CompareAndSwap(was, rev); was = l.lastWrite.Load() {
 	}
 	return rev, err
 }
 
-// written is what a write has come to.
-type written struct {
+// writeResult is what a write has come to.
+type writeResult struct {
 	revision int64
 	err      error
 }
 
 // commitAll writes transactions that do not depend on each other, many at a time: the store syncs them to disk together.
-func (t *terms) commitAll(txns []store.Txn) []written {
-	all := make([]written, len(txns))
+func (t *termState) commitAll(txns []store.Txn) []writeResult {
+	all := make([]writeResult, len(txns))
 	var g errgroup.Group
-	g.SetLimit(writesAtOnce)
+	g.SetLimit(maxConcurrentWrites)
 	for i := range txns {
 		g.Go(func() error {
 			all[i].revision, all[i].err = t.commit(t.ctx, txns[i])
@@ -271,25 +271,25 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	switch {
 	case !ok:
 		return fmt.Errorf("pod %s: %w", name, store.ErrNotFound)
-	case p.Binding == nil && l.waits(p.Pod) == "":
+	case p.Binding == nil && l.waitReason(p.Pod) == "":
 		return fmt.Errorf("pod %s %w", name, ErrNotBound)
 	case p.Binding == nil && !acceptRisk:
 		return fmt.Errorf("pod %s: %w", name, ErrRisk)
 	case p.Binding == nil:
-		return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
-	case final(&p):
+		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
+	case finished(&p):
 		return fmt.Errorf("pod %s %w", name, ErrFinished)
 	case p.RunsOnce() && fleet.Orphaned(v, &p):
 		if !acceptRisk {
 			return fmt.Errorf("pod %s: %w", name, ErrRisk)
 		}
-		_, err := l.commit(ctx, fail(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
+		_, err := l.commit(ctx, failTxn(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
 	if n.Verdict() == spec.VerdictLost {
 		stays := p.StayReason() != ""
-		if !stays && l.waits(p.Pod) == "" {
+		if !stays && l.waitReason(p.Pod) == "" {
 			return nil // it moves by itself as soon as that is safe
 		}
 		if !acceptRisk {
@@ -297,11 +297,11 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		}
 		if stays {
 			l.mu.Lock()
-			l.accepted[p.Epoch] = true
+			l.riskAccepted[p.Epoch] = true
 			l.mu.Unlock()
 			l.wake.Notify()
 		}
-		return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
+		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
 	}
 	if p.RunsOnce() && p.Started() {
 		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
@@ -312,12 +312,12 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	if p.Stop != nil {
 		return nil
 	}
-	_, err := l.commit(ctx, stop(&p, stopMove))
+	_, err := l.commit(ctx, stopTxn(&p, stopMove))
 	return err
 }
 
-// waits says why a pod waits for the end of an earlier instance; empty if it does not.
-func (l *Leader) waits(p *spec.Pod) (why string) {
+// waitReason says why a pod waits for the end of an earlier instance; empty if it does not.
+func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	if p.FailoverClass() != spec.Fenced {
 		return ""
 	}
@@ -325,8 +325,8 @@ func (l *Leader) waits(p *spec.Pod) (why string) {
 	return why
 }
 
-// giveUp forgets earlier instances of a pod, because a person has accepted that they may still run.
-func (l *Leader) giveUp(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
+// dropOldBindings forgets earlier instances of a pod, because a person has accepted that they may still run.
+func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
 	var gone []store.Write
 	l.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, o := range which(f) {
@@ -345,7 +345,7 @@ func (l *Leader) giveUp(ctx context.Context, name spec.ObjectName, which func(*f
 // Forget frees the name of a deleted pod though its processes may still run on a lost node. If the node is not lost, its holder ends the
 // pod.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
-	if err := l.deps.Cache.Wait(ctx, l.wrote.Load()); err != nil { // the loop may have taken the pod away already
+	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have taken the pod away already
 		return err
 	}
 	v := l.deps.Cache.View()
@@ -354,7 +354,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 			return nil
 		}
 		l.deps.Log.Warn("pod given up without its fence: a second copy may run", "pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
-		rev, err := l.commit(ctx, forget(&p))
+		rev, err := l.commit(ctx, removeTxn(&p))
 		if err != nil {
 			return fmt.Errorf("forget pod %s: %w", name, err)
 		}
@@ -362,7 +362,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 			return err
 		}
 	}
-	return l.giveUp(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.OldBindings[name] })
+	return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.OldBindings[name] })
 }
 
 // Run leads until ctx, which ends with the term.
@@ -370,7 +370,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	l.mu.Lock()
 	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
 	clear(l.delivered)
-	clear(l.tests)
+	clear(l.checks)
 	l.mu.Unlock()
 	defer func() {
 		l.mu.Lock()
@@ -384,20 +384,20 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	defer standby.Wait()
 	standby.Go(func() { l.runStandby(ctx) })
 	t := l.newTerm(ctx)
-	defer t.testing.Wait()
+	defer t.checking.Wait()
 	defer func() {
 		for _, m := range t.moves {
-			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeUnled)
+			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
 		}
 	}()
-	due, poked := l.cfg.Now(), true
+	due, notified := l.cfg.Now(), true
 	for {
 		changed := l.deps.Cache.Changed()
 		now := l.cfg.Now()
-		recheck := t.pass(now, max(0, now-due), poked)
+		recheck := t.pass(now, max(0, now-due), notified)
 		took := l.cfg.Now() - now
 		pause := max(minPause, took)
-		due, poked = min(recheck, now+time.Second), false
+		due, notified = min(recheck, now+time.Second), false
 		wait := time.NewTimer(max(pause, due-l.cfg.Now()))
 		select {
 		case <-ctx.Done():
@@ -405,7 +405,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-changed:
 			due = l.cfg.Now() + pause
 		case <-l.wake: // somebody waits, or a guard has answered: at once, if that was a short pass
-			due, poked = max(l.cfg.Now(), now+2*took), true
+			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
 		wait.Stop()
 		if ctx.Err() != nil {

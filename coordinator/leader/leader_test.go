@@ -96,11 +96,11 @@ func (w *world) asked() (n int) {
 	return n
 }
 
-func (w *world) witness(_ context.Context, q Inquiry, heard func(failover.Witness)) int {
+func (w *world) witness(_ context.Context, q WitnessRequest, heard func(failover.Witness)) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, member := range w.witnesses {
-		if !q.Known[member] {
+		if !q.Answered[member] {
 			w.witnessAsked[member+" about "+q.Node.Name]++
 			heard(failover.Witness{Member: member, Guard: failover.GuardSilent, AgentAnswered: member == w.hearing})
 		}
@@ -193,19 +193,19 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
 			Store: led{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-			Guards: func(_ context.Context, address string) failover.GuardResult {
+			CheckGuard: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
 				defer w.mu.Unlock()
 				w.guardAsked[address]++
 				return w.guard[address]
 			},
-			Witnesses: w.witness,
-			Members:   func() map[string]string { return nil },
-			Local:     func(string) bool { return false },
-			Rejoin:    func() {},
-			Held:      func(string) (string, bool) { w.looks.Add(1); return "", true },
-			Restored:  w.window,
-			Suffix:    func() string { n++; return fmt.Sprintf("%05d", n) },
+			AskWitnesses:     w.witness,
+			Members:          func() map[string]string { return nil },
+			IsLocal:          func(string) bool { return false },
+			Rejoin:           func() {},
+			RestartsDeferred: func(string) (string, bool) { w.looks.Add(1); return "", true },
+			Restored:         w.window,
+			Suffix:           func() string { n++; return fmt.Sprintf("%05d", n) },
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -635,7 +635,7 @@ func TestManyNodesInDoubtAreTestedInTurnAndNoMoreASecondThanMayBe(t *testing.T) 
 				before = 0
 			}
 			time.Sleep(time.Second)
-			if n := w.asked() - before; n > testsPerSecond+testsAtOnce || second > 0 && n > testsPerSecond+100 || n < testsPerSecond-100 {
+			if n := w.asked() - before; n > checksPerSecond+checkBurst || second > 0 && n > checksPerSecond+100 || n < checksPerSecond-100 {
 				t.Errorf("%d tests in second %d", n, second)
 			}
 		}
@@ -655,16 +655,16 @@ func TestManyNodesInDoubtAreTestedInTurnAndNoMoreASecondThanMayBe(t *testing.T) 
 func TestTheOldestRecordsOfFailoversMakeRoomForNewOnes(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		key := func(name string) store.Key { return store.Key{Family: store.Failovers, Name: name} }
-		for i := range keepFailovers {
+		for i := range maxFailoverRecords {
 			w.put(key(fmt.Sprint("old-", i)), &spec.Failover{ID: fmt.Sprint("old-", i)})
 		}
 		time.Sleep(100 * time.Millisecond)
 		term := w.leader.newTerm(w.t.Context())
 		// The first is the oldest, and changes; two are new.
-		term.record([]*failover.Move{{ID: "old-0"}, {ID: "new-0"}, {ID: "new-1"}})
+		term.writeMoves([]*failover.Move{{ID: "old-0"}, {ID: "new-0"}, {ID: "new-1"}})
 		time.Sleep(100 * time.Millisecond)
 		v := w.cache.View()
-		if n := v.Len(store.Failovers); n != keepFailovers {
+		if n := v.Len(store.Failovers); n != maxFailoverRecords {
 			t.Errorf("%d records", n)
 		}
 		for name, want := range map[string]bool{"old-0": true, "old-1": false, "old-2": false, "old-3": true, "new-0": true, "new-1": true} {

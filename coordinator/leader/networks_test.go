@@ -187,7 +187,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			return true, false, nil
 		}}
-		var term *terms
+		var term *termState
 		lead := func() {
 			rec, err := db.Get(ctx, election.Key)
 			if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -229,14 +229,14 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 				}
 			default:
 				at = rapid.IntRange(at, len(views)-1).Draw(rt, "view")
-				term.networks(views[at], seen(views[at]).Nodes)
+				term.allocatePodCIDRs(views[at], seen(views[at]).Nodes)
 			}
 			see()
 		}
 		// When all is well again every node has one.
 		faults = false
 		for range 3 {
-			term.networks(cache.View(), seen(cache.View()).Nodes)
+			term.allocatePodCIDRs(cache.View(), seen(cache.View()).Nodes)
 			see()
 		}
 		for rec := range cache.View().All(store.NodeFacts) {
@@ -245,7 +245,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 		}
 		before := cache.View().Revision()
-		term.networks(cache.View(), seen(cache.View()).Nodes)
+		term.allocatePodCIDRs(cache.View(), seen(cache.View()).Nodes)
 		if see(); cache.View().Revision() != before {
 			rt.Fatal("a steady fleet writes")
 		}

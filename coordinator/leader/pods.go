@@ -25,26 +25,26 @@ type candidate struct {
 	from  string
 }
 
-// pods ends what is over, and binds what needs a place.
-func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
-	var wanted []candidate
+// reconcilePods ends what is over, and binds what needs a place.
+func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duration {
+	var candidates []candidate
 	var over []*fleet.Pod
 	var ends []store.Txn
-	for _, p := range t.sight.Unsettled(t.plan.Evacuate) {
-		if txn := ended(p); txn != nil {
+	for _, p := range t.index.Unsettled(t.plan.Evacuate) {
+		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
-				txn.Then = append(txn.Then, keepOld(p)...)
+				txn.Then = append(txn.Then, keepOldBinding(p)...)
 			}
 			over, ends = append(over, p), append(ends, *txn)
 			continue
 		}
 		with, ok := t.mayLeave(now, p)
 		switch {
-		case p.Deleting() && final(p) && onLost(v, p): // nobody is there to say Stopped, and nothing to wait for
-			over, ends = append(over, p), append(ends, forget(p))
+		case p.Deleting() && finished(p) && onLostNode(v, p): // nobody is there to say Stopped, and nothing to wait for
+			over, ends = append(over, p), append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
-			over, ends = append(over, p), append(ends, join(forget(p), with))
+			over, ends = append(over, p), append(ends, mergeTxns(removeTxn(p), with))
 		case p.RunsOnce() && p.Binding != nil: // it may have started since its last status
 			if !t.restoring {
 				t.failLost(p, with)
@@ -53,54 +53,54 @@ func (t *terms) pods(now time.Duration, v *store.View) time.Duration {
 			if t.restoring && p.FailoverClass() != spec.Fast {
 				continue
 			}
-			if why := t.sight.WaitReason(p.Pod); why != "" {
+			if why := t.index.WaitReason(p.Pod); why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
-			wanted = append(wanted, candidate{pod: p, with: with, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
+			candidates = append(candidates, candidate{pod: p, with: with, cause: t.plan.Evacuate[p.Node()], from: p.Node()})
 		}
 	}
 	for i, w := range t.commitAll(ends) {
-		if !t.lost(w.err, "end the binding of pod "+over[i].Key().String()) {
-			t.freed(now, over[i])
+		if !t.writeFailed(w.err, "end the binding of pod "+over[i].Key().String()) {
+			t.beginVoluntaryMove(now, over[i])
 		}
 	}
-	return t.bind(now, v, wanted)
+	return t.bind(now, v, candidates)
 }
 
 // failLost marks a pod on a lost node as Failed, under the conditions in with.
-func (t *terms) failLost(p *fleet.Pod, with store.Txn) {
+func (t *termState) failLost(p *fleet.Pod, with store.Txn) {
 	cause := "Node " + p.Node() + " was lost"
-	if _, err := t.commit(t.ctx, join(fail(p, reasonNodeLost, cause), with)); t.lost(err, "fail pod "+p.Key().String()) {
+	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), with)); t.writeFailed(err, "fail pod "+p.Key().String()) {
 		return
 	}
 	t.mu.Lock()
-	delete(t.accepted, p.Epoch)
+	delete(t.riskAccepted, p.Epoch)
 	t.mu.Unlock()
 	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, reasonNodeLost, cause+neverAgain)
 }
 
-// onLost tells whether a pod is bound to a node that is lost.
-func onLost(v *store.View, p *fleet.Pod) bool {
+// onLostNode tells whether a pod is bound to a node that is lost.
+func onLostNode(v *store.View, p *fleet.Pod) bool {
 	n, _ := fleet.LookupNode(v, p.Node())
 	return n.Verdict() == spec.VerdictLost
 }
 
-// join is one transaction of two.
-func join(a, b store.Txn) store.Txn {
+// mergeTxns is one transaction of two.
+func mergeTxns(a, b store.Txn) store.Txn {
 	return store.Txn{If: append(a.If, b.If...), Then: append(a.Then, b.Then...)}
 }
 
 // mayLeave reports whether a pod may be bound, or be forgotten, now. with belongs to the transaction that does so.
-func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bool) {
+func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bool) {
 	if p.Binding == nil {
 		return with, true
 	}
-	if t.plan.Evacuate[p.Node()] == "" || final(p) {
+	if t.plan.Evacuate[p.Node()] == "" || finished(p) {
 		return with, false
 	}
 	t.mu.Lock()
-	accepted := t.accepted[p.Epoch]
+	accepted := t.riskAccepted[p.Epoch]
 	t.mu.Unlock()
 	why := p.StayReason()
 	switch is := p.Binding.Class; {
@@ -111,7 +111,7 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 	case accepted:
 		return with, true
 	case why == "" || is == spec.Fast && p.Deleting():
-		with.Then = keepOld(p)
+		with.Then = keepOldBinding(p)
 		return with, true
 	}
 	if !p.Deleting() {
@@ -120,9 +120,9 @@ func (t *terms) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bo
 	return with, false
 }
 
-// freed notes that a pod which was asked to leave has ended, and so needs another place.
-func (t *terms) freed(now time.Duration, p *fleet.Pod) {
-	if p.Deleting() || p.Stop == nil || final(p) || p.RunsOnce() && p.Started() {
+// beginVoluntaryMove notes that a pod which was asked to leave has ended, and so needs another place.
+func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
+	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return
 	}
 	t.leaving[p.Key()] = &failover.Move{
@@ -132,19 +132,19 @@ func (t *terms) freed(now time.Duration, p *fleet.Pod) {
 
 // bind places the candidates and writes their bindings. After a mass loss it keeps the pace, those first whose owner has
 // no ready pod left.
-func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.Duration {
-	recheck := now + atLeast
-	if len(wanted) == 0 {
+func (t *termState) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
+	recheck := now + resyncInterval
+	if len(candidates) == 0 {
 		return recheck
 	}
-	room, paced := len(wanted), t.plan.MovesPerSecond > 0
+	budget, paced := len(candidates), t.plan.MovesPerSecond > 0
 	if paced {
-		room, recheck = t.pace(now, v, wanted), now+100*time.Millisecond
+		budget, recheck = t.pace(now, v, candidates), now+100*time.Millisecond
 	}
 	var names []spec.ObjectName
-	var ask []placement.Pod
+	var request []placement.Pod
 	t.mu.Lock()
-	for _, c := range wanted {
+	for _, c := range candidates {
 		names = append(names, c.pod.Key())
 		p := placement.PodOf(c.pod.Pod)
 		p.Not, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
@@ -154,13 +154,13 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 		} else {
 			delete(t.avoid, p.Name)
 		}
-		ask = append(ask, p)
+		request = append(request, p)
 	}
 	t.mu.Unlock()
 	// What a pod held where it comes from is nothing that it, or another, has to keep away from or be near to.
-	places := t.scene.nodes(&t.sight, names)
-	for i := range places {
-		n := &places[i]
+	nodes := t.nodeCache.nodes(&t.index, names)
+	for i := range nodes {
+		n := &nodes[i]
 		if st, ok := t.plan.Status[n.Name]; ok {
 			n.Ready = st.Verdict == spec.VerdictReady
 		}
@@ -168,35 +168,35 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 	}
 	var chosen []choice
 	var txns []store.Txn
-	round := placement.NewRound(places, ask)
-	for i, c := range wanted {
-		if c.from != "" && room == 0 {
+	round := placement.NewRound(nodes, request)
+	for i, c := range candidates {
+		if c.from != "" && budget == 0 {
 			continue
 		}
-		r := round.Place(&ask[i])
+		r := round.Place(&request[i])
 		if r.Node == "" {
 			t.deps.Events.Record(podRef(c.pod.Pod), spec.EventWarning, "FailedScheduling", r.Why)
 			continue
 		}
 		if c.from != "" {
-			room--
+			budget--
 			if paced {
-				t.spent = append(t.spent, now)
+				t.recentMoves = append(t.recentMoves, now)
 			}
 		}
-		one := choice{candidate: c, to: r.Node, move: t.moveOf(now, c, r.Node)}
+		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
 		if facts, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
-			one.facts, one.instance = revision, facts.Instance
+			one.infoRevision, one.instance = revision, facts.Instance
 		}
 		chosen, txns = append(chosen, one), append(txns, one.txn())
 	}
 	var moved []*failover.Move
 	for i, w := range t.commitAll(txns) {
-		if m := t.bound(chosen[i], w.revision, w.err); m != nil {
+		if m := t.finishBind(chosen[i], w.revision, w.err); m != nil {
 			moved = append(moved, m)
 		}
 	}
-	t.record(moved)
+	t.writeMoves(moved)
 	return recheck
 }
 
@@ -204,10 +204,10 @@ func (t *terms) bind(now time.Duration, v *store.View, wanted []candidate) time.
 type choice struct {
 	candidate
 	to string
-	// facts is the revision of what the agent there says of its node, instance the agent's.
-	facts    int64
-	instance string
-	move     *failover.Move
+	// infoRevision is the revision of what the agent there says of its node, instance the agent's.
+	infoRevision int64
+	instance     string
+	move         *failover.Move
 }
 
 // txn writes one binding: the pod, its old binding and the facts of its node must be as they were seen, and the lease that was
@@ -221,26 +221,26 @@ func (c *choice) txn() store.Txn {
 	if c.move != nil {
 		b.Cause = c.move.ID
 	}
-	return join(store.Txn{
+	return mergeTxns(store.Txn{
 		If: []store.Cond{
 			{Key: store.PodKey(name), Revision: p.PodRevision},
 			{Key: store.BindingKey(name), Revision: p.Epoch},
-			{Key: store.Key{Family: store.NodeFacts, Name: c.to}, Revision: c.facts},
+			{Key: store.Key{Family: store.NodeFacts, Name: c.to}, Revision: c.infoRevision},
 		},
 		Then: []store.Write{{Key: store.BindingKey(name), Value: b}, {Key: store.StopKey(name)}},
 	}, c.with)
 }
 
-// bound takes in what the write of a choice has come to, and returns the move that has begun with it, nil for none.
-func (t *terms) bound(c choice, epoch int64, err error) *failover.Move {
+// finishBind takes in what the write of a choice has come to, and returns the move that has begun with it, nil for none.
+func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move {
 	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
-	if t.lost(err, "bind pod "+name.String()) {
+	if t.writeFailed(err, "bind pod "+name.String()) {
 		return nil
 	}
 	delete(t.leaving, name)
 	t.mu.Lock()
 	delete(t.avoid, name)
-	delete(t.accepted, p.Epoch)
+	delete(t.riskAccepted, p.Epoch)
 	t.mu.Unlock()
 	if move == nil {
 		t.deps.Log.Info("pod bound", "pod", name.String(), "node", to, "epoch", epoch)
@@ -254,8 +254,8 @@ func (t *terms) bound(c choice, epoch int64, err error) *failover.Move {
 	return move
 }
 
-// moveOf is the record of a pod that leaves a node, nil for one that comes from nowhere.
-func (t *terms) moveOf(now time.Duration, c candidate, to string) *failover.Move {
+// newMove is the record of a pod that leaves a node, nil for one that comes from nowhere.
+func (t *termState) newMove(now time.Duration, c candidate, to string) *failover.Move {
 	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // else of a pod that had the name before
 		m.ID, m.To = moveID(c.pod, m.From), to
 		return m
@@ -281,11 +281,11 @@ func (t *terms) moveOf(now time.Duration, c candidate, to string) *failover.Move
 
 func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p.Name, from, p.Epoch) }
 
-// observe follows the moves that are under way.
-func (t *terms) observe(now time.Duration) {
+// trackMoves follows the moves that are under way.
+func (t *termState) trackMoves(now time.Duration) {
 	var changed []*failover.Move
 	for epoch, m := range t.moves {
-		p := t.sight.Pod(m.Pod)
+		p := t.index.Pod(m.Pod)
 		if p == nil || p.Epoch != epoch {
 			if now-m.Bound > time.Second {
 				t.deps.Traces.Moved(m, now, OutcomeSuperseded)
@@ -312,42 +312,42 @@ func (t *terms) observe(now time.Duration) {
 			t.mu.Unlock()
 		}
 	}
-	t.record(changed)
+	t.writeMoves(changed)
 }
 
-// record writes the records of moves, and takes the oldest away where there are too many.
-func (t *terms) record(moves []*failover.Move) {
+// writeMoves writes the records of moves, and takes the oldest away where there are too many.
+func (t *termState) writeMoves(moves []*failover.Move) {
 	if len(moves) == 0 {
 		return
 	}
 	v := t.deps.Cache.View()
 	mine := map[string]bool{}
 	txns := make([]store.Txn, len(moves))
-	spare := v.Len(store.Failovers) - keepFailovers
+	excess := v.Len(store.Failovers) - maxFailoverRecords
 	for i, m := range moves {
 		key := store.Key{Family: store.Failovers, Name: m.ID}
 		txns[i].Then = []store.Write{{Key: key, Value: m.Record()}}
 		mine[m.ID] = true
 		if _, _, known := store.Get[*spec.Failover](v, key); !known {
-			spare++
+			excess++
 		}
 	}
-	if spare > 0 {
+	if excess > 0 {
 		old := slices.SortedFunc(v.All(store.Failovers), func(a, b *store.Record) int { return cmp.Compare(a.Created, b.Created) })
 		old = slices.DeleteFunc(old, func(r *store.Record) bool { return mine[r.Key.Name] })
-		for i := range min(spare, len(old), len(moves)) {
+		for i := range min(excess, len(old), len(moves)) {
 			txns[i].Then = append(txns[i].Then, store.Write{Key: old[i].Key})
 		}
 	}
 	for i, w := range t.commitAll(txns) {
-		t.lost(w.err, "record of failover "+moves[i].ID)
+		t.writeFailed(w.err, "record of failover "+moves[i].ID)
 	}
 }
 
 // pace returns how many may move now, and puts those first whose owner has no ready pod.
-func (t *terms) pace(now time.Duration, v *store.View, wanted []candidate) int {
+func (t *termState) pace(now time.Duration, v *store.View, candidates []candidate) int {
 	ready := map[string]bool{}
-	for _, p := range t.sight.Pods {
+	for _, p := range t.index.Pods {
 		if p.Owner != nil {
 			if st := fleet.PodStatus(v, p); st.Ready() {
 				ready[p.Owner.UID] = true
@@ -360,9 +360,9 @@ func (t *terms) pace(now time.Duration, v *store.View, wanted []candidate) int {
 		}
 		return 1
 	}
-	slices.SortStableFunc(wanted, func(a, b candidate) int { return cmp.Compare(urgent(a), urgent(b)) })
-	for len(t.spent) > 0 && now-t.spent[0] >= time.Second {
-		t.spent = t.spent[1:]
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(urgent(a), urgent(b)) })
+	for len(t.recentMoves) > 0 && now-t.recentMoves[0] >= time.Second {
+		t.recentMoves = t.recentMoves[1:]
 	}
-	return max(0, t.plan.MovesPerSecond-len(t.spent))
+	return max(0, t.plan.MovesPerSecond-len(t.recentMoves))
 }

@@ -23,8 +23,8 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 	t.Cleanup(func() { _ = kv.Close(); <-done })
 	<-cache.Ready()
 	rapid.Check(t, func(r *rapid.T) {
-		var sight fleet.Index
-		var kept scene
+		var index fleet.Index
+		var kept nodeCache
 		name := rapid.Custom(func(r *rapid.T) spec.ObjectName {
 			return spec.ObjectName{Namespace: "default", Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(r, "pod")}
 		})
@@ -56,11 +56,11 @@ func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 				r.Fatal(err)
 			}
 			leave := rapid.SliceOfNDistinct(name, 0, 2, rapid.ID).Draw(r, "leave")
-			sight.Update(cache.View())
-			got := kept.nodes(&sight, leave)
+			index.Update(cache.View())
+			got := kept.nodes(&index, leave)
 			var fresh fleet.Index
 			fresh.Update(cache.View())
-			if want := (&scene{}).nodes(&fresh, leave); !reflect.DeepEqual(got, want) {
+			if want := (&nodeCache{}).nodes(&fresh, leave); !reflect.DeepEqual(got, want) {
 				r.Fatalf("kept:\n%+v\nfresh:\n%+v", got, want)
 			}
 			onNodes := 0
@@ -86,7 +86,7 @@ func TestRootInAnImageNeedsANodeThatRunsImagesOrIsPrivileged(t *testing.T) {
 	for facts, want := range map[*spec.NodeInfo]bool{
 		{Images: spec.ImagesRun}: true, {Images: spec.ImagesIgnore}: false, {Images: spec.ImagesIgnore, PrivilegedPods: true}: true,
 	} {
-		if got := placement.PodOf(p).Needs&lacks(facts) == 0; got != want {
+		if got := placement.PodOf(p).Needs&missingFeatures(facts) == 0; got != want {
 			t.Errorf("images %s, privileged %v: fits is %v", facts.Images, facts.PrivilegedPods, got)
 		}
 	}

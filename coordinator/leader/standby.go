@@ -71,7 +71,7 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	var nodes []placement.Node
 	var pods []fleet.Pod
 	l.deps.Fleet.Read(func(f *fleet.Index) { // only copy under the lock
-		nodes, pods = l.outlook.scene.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
+		nodes, pods = l.dryRun.nodeCache.nodes(f, nil), make([]fleet.Pod, len(f.Pods))
 		for i, p := range f.Pods {
 			pods[i] = *p
 		}

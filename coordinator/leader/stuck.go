@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unstick stops pods that wait for disk space on their node, so that they are placed elsewhere.
-func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
+// evictStuck stops pods that wait for disk space on their node, so that they are placed elsewhere.
+func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
 	var reasons []string
 	var txns []store.Txn
@@ -19,14 +19,14 @@ func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 			continue
 		}
 		for _, p := range perNode[n.Name] {
-			if why := stuckOn(n.Info, p); why != "" {
-				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stop(p, stopStuck))
+			if why := stuckReason(n.Info, p); why != "" {
+				stuck, reasons, txns = append(stuck, p), append(reasons, why), append(txns, stopTxn(p, stopStuck))
 			}
 		}
 	}
 	for i, w := range t.commitAll(txns) {
 		p := stuck[i]
-		if t.lost(w.err, "stop pod "+p.Key().String()+", which can't start") {
+		if t.writeFailed(w.err, "stop pod "+p.Key().String()+", which can't start") {
 			continue
 		}
 		t.deps.Log.Info("pod has to leave a node where it can't start", "pod", p.Key().String(), "node", p.Node())
@@ -34,8 +34,8 @@ func (t *terms) unstick(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	}
 }
 
-// stuckOn returns what keeps a pod from starting on a node, as a predicate of that node; empty if the pod should stay.
-func stuckOn(node *spec.NodeInfo, p *fleet.Pod) string {
+// stuckReason returns what keeps a pod from starting on a node, as a predicate of that node; empty if the pod should stay.
+func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	h := p.Current()
 	switch {
 	case p.Stop != nil || p.Deleting() || h == nil || h.Status.Phase.Final():
@@ -54,4 +54,4 @@ func stuckOn(node *spec.NodeInfo, p *fleet.Pod) string {
 }
 
 // neverStarted reports whether the holder of a pod says that no container of it has started under the present binding.
-func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !final(p) && !p.Started() }
+func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !finished(p) && !p.Started() }

@@ -24,22 +24,22 @@ func TestTheTaintThatIsOverFirstSaysHowLongAPodMayStay(t *testing.T) {
 		taints      []spec.Taint
 		taint       spec.Taint
 		left        time.Duration
-		forEver     bool
+		forever     bool
 	}{
-		"no taint":                       {forEver: true},
-		"another effect":                 {taints: []spec.Taint{{Key: "a", Effect: spec.NoSchedule}}, forEver: true},
+		"no taint":                       {forever: true},
+		"another effect":                 {taints: []spec.Taint{{Key: "a", Effect: spec.NoSchedule}}, forever: true},
 		"not tolerated":                  {taints: []spec.Taint{a}, taint: a},
-		"tolerated":                      {tolerations: []spec.Toleration{all("a")}, taints: []spec.Taint{a}, forEver: true},
+		"tolerated":                      {tolerations: []spec.Toleration{all("a")}, taints: []spec.Taint{a}, forever: true},
 		"for a while":                    {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a}, taint: a, left: 30 * time.Second},
 		"less than nothing":              {tolerations: []spec.Toleration{all("a", -5)}, taints: []spec.Taint{a}, taint: a},
-		"as good as for ever":            {tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: longest},
+		"as good as for ever":            {tolerations: []spec.Toleration{all("a", 1<<62)}, taints: []spec.Taint{a}, taint: a, left: maxToleration},
 		"one for ever, one for a while":  {tolerations: []spec.Toleration{all("a"), all("b", 9)}, taints: []spec.Taint{a, b}, taint: b, left: 9 * time.Second},
 		"one for a while, one not":       {tolerations: []spec.Toleration{all("a", 30)}, taints: []spec.Taint{a, b}, taint: b},
 		"the first toleration that fits": {tolerations: []spec.Toleration{all("", 4), all("a")}, taints: []spec.Taint{a}, taint: a, left: 4 * time.Second},
 	} {
-		taint, left, forEver := tolerance(tc.tolerations, tc.taints)
-		if forEver != tc.forEver || !forEver && (taint != tc.taint || left != tc.left) {
-			t.Errorf("%s: %v for %v, for ever %v", name, taint, left, forEver)
+		taint, left, forever := tolerance(tc.tolerations, tc.taints)
+		if forever != tc.forever || !forever && (taint != tc.taint || left != tc.left) {
+			t.Errorf("%s: %v for %v, for ever %v", name, taint, left, forever)
 		}
 	}
 }

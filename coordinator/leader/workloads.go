@@ -12,23 +12,23 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// rolled is what was last decided about a Deployment: nothing follows anew while it is seen as it was, none of its pods is touched,
+// deploymentMemo is what was last decided about a Deployment: nothing follows anew while it is seen as it was, none of its pods is touched,
 // and the time has not come.
-type rolled struct {
-	seen rolling
+type deploymentMemo struct {
+	seen deploymentInputs
 	due  time.Duration
 }
 
-// rolling is what, beside its pods, is seen of a Deployment: the revisions of its records, and whether restarts are held.
-type rolling struct {
+// deploymentInputs is what, beside its pods, is seen of a Deployment: the revisions of its records, and whether restarts are held.
+type deploymentInputs struct {
 	deployment, status, history int64
-	held                        string
-	heldKnown                   bool
+	deferred                    string
+	deferredKnown               bool
 }
 
-// workloads makes and deletes the pods of Deployments, and says when to look again at the latest.
-func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
-	recheck := now + atLeast
+// reconcileDeployments makes and deletes the pods of Deployments, and says when to look again at the latest.
+func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.Duration {
+	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
 	revisions := map[string]int64{} // added up: any change makes the sum higher, but that one goes
@@ -47,23 +47,23 @@ func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
 			d.Status = *st
 		}
 		in := workload.Input{Deployment: &d, History: history[d.UID], Suffix: t.deps.Suffix, Now: wall}
-		seen := rolling{deployment: rec.Revision, status: stRevision, history: revisions[d.UID], heldKnown: true}
-		if t.deps.Held != nil {
-			seen.held, seen.heldKnown = t.deps.Held(d.UID)
-			in.Held, in.HeldUnknown = seen.held, !seen.heldKnown
+		seen := deploymentInputs{deployment: rec.Revision, status: stRevision, history: revisions[d.UID], deferredKnown: true}
+		if t.deps.RestartsDeferred != nil {
+			seen.deferred, seen.deferredKnown = t.deps.RestartsDeferred(d.UID)
+			in.Held, in.HeldUnknown = seen.deferred, !seen.deferredKnown
 		}
-		if was, ok := t.rolled[d.UID]; ok && was.seen == seen && now < was.due && !t.sight.DirtyOwners[d.UID] {
+		if was, ok := t.deployments[d.UID]; ok && was.seen == seen && now < was.due && !t.index.DirtyOwners[d.UID] {
 			recheck = min(recheck, was.due)
 			continue
 		}
 		failed := t.failed
 		t.failed = false
-		due := t.roll(now, v, rec, &d, st, stRevision, in)
+		due := t.reconcileDeployment(now, v, rec, &d, st, stRevision, in)
 		if t.failed { // it is looked at again
-			delete(t.rolled, d.UID)
+			delete(t.deployments, d.UID)
 		} else {
-			t.rolled[d.UID] = rolled{seen, due}
-			delete(t.sight.DirtyOwners, d.UID)
+			t.deployments[d.UID] = deploymentMemo{seen, due}
+			delete(t.index.DirtyOwners, d.UID)
 		}
 		t.failed = t.failed || failed
 		recheck = min(recheck, due)
@@ -72,21 +72,21 @@ func (t *terms) workloads(now time.Duration, v *store.View) time.Duration {
 	for rec := range v.All(store.DeployRevisions) {
 		if !known[rec.Value.(*spec.DeploymentRevision).Deployment] {
 			_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{{Key: rec.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: rec.Key}}})
-			t.lost(err, "forget revision "+rec.Key.String())
+			t.writeFailed(err, "forget revision "+rec.Key.String())
 		}
 	}
-	maps.DeleteFunc(t.rolled, func(uid string, _ rolled) bool { return !known[uid] })
-	maps.DeleteFunc(t.sight.DirtyOwners, func(uid string, _ bool) bool { return !known[uid] })
+	maps.DeleteFunc(t.deployments, func(uid string, _ deploymentMemo) bool { return !known[uid] })
+	maps.DeleteFunc(t.index.DirtyOwners, func(uid string, _ bool) bool { return !known[uid] })
 	return recheck
 }
 
-// roll does what follows for one Deployment, whose record is rec and whose stored status st, nil for none. It says when to look
+// reconcileDeployment does what follows for one Deployment, whose record is rec and whose stored status st, nil for none. It says when to look
 // again at the latest.
-func (t *terms) roll(
+func (t *termState) reconcileDeployment(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
 	revisions := map[string]int64{}
-	for _, p := range t.sight.ByOwner[d.UID] {
+	for _, p := range t.index.ByOwner[d.UID] {
 		revisions[p.UID] = p.PodRevision
 		shown := fleet.PodStatus(v, p)
 		w := workload.Pod{Pod: p.Pod, Ready: shown.Ready(), Bound: p.Binding != nil, Phase: shown.Phase}
@@ -96,29 +96,29 @@ func (t *terms) roll(
 		in.Pods = append(in.Pods, w)
 	}
 	out := workload.Decide(in)
-	if t.restoring && slices.ContainsFunc(t.sight.ByOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLost(v, p) }) {
+	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLostNode(v, p) }) {
 		out = workload.Decision{Status: out.Status} // pods that look unready may run well
 	}
-	due := now + atLeast
+	due := now + resyncInterval
 	if !out.Recheck.IsZero() {
 		due = min(due, now+max(0, out.Recheck.Sub(in.Now)))
 	}
 	stateKey := store.Key{Family: store.DeployState, Namespace: d.Namespace, Name: d.Name}
 	what := "deployment " + d.Key().String()
-	held := []store.Cond{{Key: rec.Key, Revision: rec.Revision}}
+	unchanged := []store.Cond{{Key: rec.Key, Revision: rec.Revision}}
 	if out.Remove {
-		_, err := t.commit(t.ctx, store.Txn{If: held, Then: []store.Write{{Key: rec.Key}, {Key: stateKey}}})
-		t.lost(err, "remove "+what)
+		_, err := t.commit(t.ctx, store.Txn{If: unchanged, Then: []store.Write{{Key: rec.Key}, {Key: stateKey}}})
+		t.writeFailed(err, "remove "+what)
 		return due
 	}
-	if !t.remember(v, d, held, out) {
+	if !t.writeHistory(v, d, unchanged, out) {
 		return due // what follows from a revision that was not written would be lost with it
 	}
 	var txns []store.Txn
 	for _, p := range out.Create {
 		p.UID, p.CreateTime = fleet.NewUID(), time.Now()
 		txns = append(txns, store.Txn{
-			If:   append([]store.Cond{{Key: store.PodKey(p.Key())}}, held...),
+			If:   append([]store.Cond{{Key: store.PodKey(p.Key())}}, unchanged...),
 			Then: []store.Write{{Key: store.PodKey(p.Key()), Value: p}},
 		})
 	}
@@ -131,14 +131,14 @@ func (t *terms) roll(
 		})
 	}
 	for i, w := range t.commitAll(txns) {
-		t.lost(w.err, "create or delete pod "+txns[i].Then[0].Key.String())
+		t.writeFailed(w.err, "create or delete pod "+txns[i].Then[0].Key.String())
 	}
 	if st == nil || !sameStatus(st, &out.Status) {
 		_, err := t.commit(t.ctx, store.Txn{
-			If:   append([]store.Cond{{Key: stateKey, Revision: stRevision}}, held...),
+			If:   append([]store.Cond{{Key: stateKey, Revision: stRevision}}, unchanged...),
 			Then: []store.Write{{Key: stateKey, Value: &out.Status}},
 		})
-		t.lost(err, "status of "+what)
+		t.writeFailed(err, "status of "+what)
 	}
 	return due
 }
@@ -148,16 +148,16 @@ func revisionKey(d *spec.Deployment, hash string) store.Key {
 	return store.Key{Family: store.DeployRevisions, Namespace: d.Namespace, Name: d.Name + "@" + hash}
 }
 
-// remember writes what changes in the history of a Deployment; false when its newest revision was not written.
-func (t *terms) remember(v *store.View, d *spec.Deployment, held []store.Cond, out workload.Decision) bool {
+// writeHistory writes what changes in the history of a Deployment; false when its newest revision was not written.
+func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []store.Cond, out workload.Decision) bool {
 	if rec := out.Record; rec != nil {
 		key := revisionKey(d, rec.Hash)
 		_, revision, _ := store.Get[*spec.DeploymentRevision](v, key)
 		_, err := t.commit(t.ctx, store.Txn{
-			If:   append([]store.Cond{{Key: key, Revision: revision}}, held...),
+			If:   append([]store.Cond{{Key: key, Revision: revision}}, unchanged...),
 			Then: []store.Write{{Key: key, Value: rec}},
 		})
-		if t.lost(err, "revision of deployment "+d.Key().String()) {
+		if t.writeFailed(err, "revision of deployment "+d.Key().String()) {
 			return false
 		}
 		t.deps.Log.Info("rollout", "deployment", d.Key().String(), "revision", rec.Revision, "template", rec.Hash)
@@ -166,7 +166,7 @@ func (t *terms) remember(v *store.View, d *spec.Deployment, held []store.Cond, o
 		key := revisionKey(d, old.Hash)
 		_, revision, _ := store.Get[*spec.DeploymentRevision](v, key)
 		_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Write{{Key: key}}})
-		t.lost(err, "forget revision "+key.String())
+		t.writeFailed(err, "forget revision "+key.String())
 	}
 	return true
 }

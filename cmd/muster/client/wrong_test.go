@@ -58,7 +58,7 @@ func (real) Move(_ context.Context, name spec.ObjectName, _ bool) error {
 	}
 	return fmt.Errorf("pod %s %w", name, leader.ErrNotBound)
 }
-func (real) Elsewhere(*fleet.Pod) string                        { return "" }
+func (real) ExplainMove(*fleet.Pod) string                      { return "" }
 func (real) Evict(context.Context, *fleet.Pod, store.Txn) error { return leader.ErrNotBound }
 func (real) ExplainNodes(*spec.Pod) []placement.Refusal         { return nil }
 func (real) Forget(context.Context, spec.ObjectName) error      { return nil }
@@ -68,7 +68,7 @@ func (real) Explain(p *spec.Pod) string {
 	}
 	return ""
 }
-func (r real) Where(p *spec.Pod) (node, why string) {
+func (r real) DryRun(p *spec.Pod) (node, why string) {
 	if why := r.Explain(p); why != "" {
 		return "", why
 	}
