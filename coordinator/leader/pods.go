@@ -147,9 +147,9 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 	for _, c := range candidates {
 		names = append(names, c.pod.Key())
 		p := placement.PodOf(c.pod.Pod)
-		p.Not, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
+		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
 		if a, ok := t.avoid[p.Name]; ok && now < a.until {
-			p.Not = a.node
+			p.ExcludeNode = a.node
 			recheck = min(recheck, a.until)
 		} else {
 			delete(t.avoid, p.Name)

@@ -104,7 +104,7 @@ type dryRunner struct {
 	nodeCache nodeCache // under fleet's lock
 
 	mu          sync.Mutex
-	feasibility *placement.Survey
+	feasibility *placement.Feasibility
 	until       time.Duration
 }
 
@@ -121,7 +121,7 @@ func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {
-		o.feasibility = placement.NewSurvey(o.nodes())
+		o.feasibility = placement.NewFeasibility(o.nodes())
 		done := o.now()
 		o.until = done + feasibilityTTLFactor*(done-now)
 	}
@@ -157,6 +157,6 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 // ExplainMove says why a pod fits on no node but the one it is on; empty when it does.
 func (l *Leader) ExplainMove(p *fleet.Pod) string {
 	request := placement.PodOf(p.Pod)
-	request.Not = p.Node()
+	request.ExcludeNode = p.Node()
 	return placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0].Why
 }

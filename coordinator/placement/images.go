@@ -8,12 +8,12 @@ import (
 )
 
 const (
-	// pullHandicap is the price of a pull, in pods: a node without a pod's images ranks as if it had this many more such pods. So new
+	// pullPenalty is the price of a pull, in pods: a node without a pod's images ranks as if it had this many more such pods. So new
 	// pods prefer the nodes with their images, until those are that far ahead of the others.
-	pullHandicap = 3
-	// fewHolders is the largest number of nodes with a pod's images that a search ranks at its start. If there are more, the search soon
+	pullPenalty = 3
+	// maxPreranked is the largest number of nodes with a pod's images that a search ranks at its start. If there are more, the search soon
 	// meets one in the index.
-	fewHolders = 256
+	maxPreranked = 256
 )
 
 func (p *Pod) setImages(s *spec.PodSpec) {
@@ -97,51 +97,51 @@ type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is that of pullHandicap pods.
+	// load is that of pullPenalty pods.
 	load int64
 }
 
 // missingOn reports whether the penalty, which may be nil, applies to a node.
 func (p *imagePenalty) missingOn(node int32) bool { return p != nil && !contains(p.holders, node) }
 
-func (p *imagePenalty) wanted(w wanted) wanted {
+func (p *imagePenalty) adjustScore(w score) score {
 	w.unusable, w.pulls = p.neverPull, p.moving
 	return w
 }
 
-func (p *imagePenalty) standing(s standing) standing {
+func (p *imagePenalty) adjustUsage(s usage) usage {
 	s.load += p.load
-	s.pods += pullHandicap
+	s.pods += pullPenalty
 	return s
 }
 
 // preferImages sets up a new search to prefer the nodes with the pod's images.
-func (f *fleet) preferImages(s *search, p *Pod) {
+func (f *scheduler) preferImages(s *search, p *Pod) {
 	if len(p.Images) == 0 {
 		return
 	}
 	holders := f.images.holders(p.Images)
 	s.images = &imagePenalty{holders: holders, lowOnSpace: f.images.lowOnSpace, neverPull: p.NeverPull, moving: p.Moving}
 	if len(holders) > 0 {
-		s.images.load = f.nodes[holders[0]].share(pullHandicap*p.Requests.MilliCPU, pullHandicap*p.Requests.MemoryBytes)
+		s.images.load = f.nodes[holders[0]].share(pullPenalty*p.Requests.MilliCPU, pullPenalty*p.Requests.MemoryBytes)
 	}
-	if len(holders) <= fewHolders {
+	if len(holders) <= maxPreranked {
 		for _, i := range holders {
 			s.push(f.rank(s, f.nodes[i]))
 		}
 	}
 }
 
-// nextUnseen returns the best rank that a node in s.start can have. Where preferImages has ranked the holders, only nodes with the
+// nextUnvisited returns the best rank that a node in s.start can have. Where preferImages has ranked the holders, only nodes with the
 // penalty remain. This keeps a search for a rare image from visiting the whole fleet.
-func (s *search) nextUnseen() (rank, bool) {
-	for ; len(s.start) > 0; s.start = s.start[1:] {
-		r := s.start[0]
-		if s.images == nil || len(s.images.holders) > fewHolders {
+func (s *search) nextUnvisited() (rank, bool) {
+	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
+		r := s.unvisited[0]
+		if s.images == nil || len(s.images.holders) > maxPreranked {
 			return r, true
 		}
 		if s.images.missingOn(r.index) {
-			return rank{s.images.wanted(r.wanted), s.images.standing(r.standing), r.index}, true
+			return rank{s.images.adjustScore(r.score), s.images.adjustUsage(r.usage), r.index}, true
 		}
 	}
 	return rank{}, false

@@ -77,7 +77,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 			nodes[i].Images = []spec.NodeImage{{Names: images.Draw(t, "stored")}}
 			nodes[i].NoSpaceFor = rapid.SampledFrom([][]string{nil, nil, {"y"}}).Draw(t, "no space")
 		}
-		for i := range rapid.SampledFrom([]int{0, 0, 0, fewHolders + 1}).Draw(t, "more holders") {
+		for i := range rapid.SampledFrom([]int{0, 0, 0, maxPreranked + 1}).Draw(t, "more holders") {
 			nodes = append(nodes, storing(fmt.Sprint("m", i), 5, "a", "x"))
 		}
 		spread := rapid.SampledFrom([][]spec.SpreadConstraint{

@@ -14,56 +14,56 @@ const none = -1
 // rank is how good a place a node is; the least is the best: what is wanted of it first, then how it stands, then the first
 // by name. Without wishes about pods near it only rises while pods are placed.
 type rank struct {
-	wanted
-	standing
+	score
+	usage
 	index int32
 }
 
-// wanted is, of a rank, what is preferred: nobody's last choice, then what the user prefers: no taints, the labels of nodes
+// score is, of a rank, what is preferred: nobody's last choice, then what the user prefers: no taints, the labels of nodes
 // and the pods near, an even spread. Images come first if they can't be pulled, and last for a pod that moves.
-type wanted struct {
-	unusable bool // an image is missing that must not be pulled
-	pulls    bool // a pod that moves would wait for a pull
-	last     bool
-	against  int32 // taints that are not tolerated but in need
-	wish     int64 // weights of what is preferred, negative
-	skew     int64 // like pods in the same domains
+type score struct {
+	unusable   bool // an image is missing that must not be pulled
+	pulls      bool // a pod that moves would wait for a pull
+	lastChoice bool
+	softTaints int32 // taints that are not tolerated but in need
+	weight     int64 // weights of what is preferred, negative
+	skew       int64 // like pods in the same domains
 }
 
-// standing is, of a rank, how a node stands: the fewest pods of the same owner, then the least loaded, then the fewest pods.
-type standing struct {
+// usage is, of a rank, how a node stands: the fewest pods of the same owner, then the least loaded, then the fewest pods.
+type usage struct {
 	load        int64
 	owned, pods int32
 }
 
-func (f *fleet) rank(s *search, n *node) rank {
-	return rank{wanted: s.prefers(n.index, n.last), standing: s.stands(n), index: n.index}
+func (f *scheduler) rank(s *search, n *node) rank {
+	return rank{score: s.nodeScore(n.index, n.lastChoice), usage: s.usageOf(n), index: n.index}
 }
 
-// prefers is what is wanted of a node whatever pods are near.
-func (s *search) prefers(node int32, last bool) wanted {
-	w := wanted{last: last}
+// nodeScore is what is wanted of a node whatever pods are near.
+func (s *search) nodeScore(node int32, last bool) score {
+	w := score{lastChoice: last}
 	if s.preferences != nil {
 		p := s.preferences[node]
-		w.against, w.wish = p.against, -int64(p.wish)
+		w.softTaints, w.weight = p.softTaints, -int64(p.weight)
 	}
 	if s.images.missingOn(node) {
-		w = s.images.wanted(w)
-		w.last = w.last || s.images.lowOnSpace[node]
+		w = s.images.adjustScore(w)
+		w.lastChoice = w.lastChoice || s.images.lowOnSpace[node]
 	}
 	return w
 }
 
-// stands is a node's standing for the pods of this search.
-func (s *search) stands(n *node) standing {
+// usageOf is a node's standing for the pods of this search.
+func (s *search) usageOf(n *node) usage {
 	if s.images.missingOn(n.index) {
-		return s.images.standing(n.stands(s.owner))
+		return s.images.adjustUsage(n.usageFor(s.owner))
 	}
-	return n.stands(s.owner)
+	return n.usageFor(s.owner)
 }
 
-func (n *node) stands(owner int32) standing {
-	s := standing{load: n.load, pods: n.pods}
+func (n *node) usageFor(owner int32) usage {
+	s := usage{load: n.load, pods: n.pods}
 	if owner != none {
 		s.owned = n.podsOf(owner)
 	}
@@ -71,25 +71,25 @@ func (n *node) stands(owner int32) standing {
 }
 
 func compare(a, b *rank) int {
-	if c := a.wanted.compare(&b.wanted); c != 0 {
+	if c := a.score.compare(&b.score); c != 0 {
 		return c
 	}
-	if c := a.standing.compare(&b.standing); c != 0 {
+	if c := a.usage.compare(&b.usage); c != 0 {
 		return c
 	}
 	return cmp.Compare(a.index, b.index)
 }
 
-func (a *wanted) compare(b *wanted) int {
+func (a *score) compare(b *score) int {
 	switch {
 	case a.unusable != b.unusable:
 		return falseFirst(a.unusable, b.unusable)
-	case a.last != b.last:
-		return falseFirst(a.last, b.last)
-	case a.against != b.against:
-		return cmp.Compare(a.against, b.against)
-	case a.wish != b.wish:
-		return cmp.Compare(a.wish, b.wish)
+	case a.lastChoice != b.lastChoice:
+		return falseFirst(a.lastChoice, b.lastChoice)
+	case a.softTaints != b.softTaints:
+		return cmp.Compare(a.softTaints, b.softTaints)
+	case a.weight != b.weight:
+		return cmp.Compare(a.weight, b.weight)
 	case a.skew != b.skew:
 		return cmp.Compare(a.skew, b.skew)
 	}
@@ -106,7 +106,7 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-func (a *standing) compare(b *standing) int {
+func (a *usage) compare(b *usage) int {
 	switch {
 	case a.owned != b.owned:
 		return cmp.Compare(a.owned, b.owned)
@@ -116,25 +116,25 @@ func (a *standing) compare(b *standing) int {
 	return cmp.Compare(a.pods, b.pods)
 }
 
-// fleet is the nodes while pods are placed.
-type fleet struct {
-	nodes  []*node
-	owners map[string]int32 // numbers of the owners of the pods to place
-	shapes map[string]*search
-	starts map[string]*start // by what pods prefer of nodes
-	placed int
-	log    []int32 // the nodes that were given pods, one after the other
-	all    *order  // of all nodes, for nobody's pods; nil before the first scan
-	writer writer
-	images imageIndex
-	// avoidable is whether any node has a PreferNoSchedule taint, lasts whether any is a last choice.
-	avoidable, lasts bool
-	neighbourhood
+// scheduler is the nodes while pods are placed.
+type scheduler struct {
+	nodes    []*node
+	owners   map[string]int32 // numbers of the owners of the pods to place
+	shapes   map[string]*search
+	rankings map[string]*ranking // by what pods prefer of nodes
+	placed   int
+	log      []int32 // the nodes that were given pods, one after the other
+	all      *order  // of all nodes, for nobody's pods; nil before the first scan
+	writer   keyWriter
+	images   imageIndex
+	// anySoftTaint is whether any node has a PreferNoSchedule taint, lasts whether any is a last choice.
+	anySoftTaint, anyLastChoice bool
+	interPodState
 }
 
-// start has the ranks, for nobody's pods, of the nodes that took pods at all when at pods had been placed, best first.
+// ranking has the ranks, for nobody's pods, of the nodes that took pods at all when at pods had been placed, best first.
 // Searches that begin share it.
-type start struct {
+type ranking struct {
 	ranks []rank
 	at    int
 	// preferences are the nodes' by index; nil where nothing is preferred.
@@ -142,44 +142,44 @@ type start struct {
 	toleratesCordon bool
 }
 
-// stale is how many pods are placed before the next search begins with ranks of its own time.
-const stale = 64
+// rankingTTL is how many pods are placed before the next search begins with ranks of its own time.
+const rankingTTL = 64
 
 // search is where the search for pods of one shape stands. A rank that was noted is never better than now: so what
 // is the best of the notes, and has its rank still, is the best of all; and what did not fit never will.
 type search struct {
-	owner       int32
-	preferences []preference
-	start       []rank            // what has not been looked at
-	seen        []rank            // a heap of what has been, and fits as far as is known
-	whys        map[string]string // why the shape fitted nowhere, by Pod.Not
-	whyAt       int               // when as many pods had been placed
-	images      *imagePenalty     // nil for pods without images
-	near
-	scanned
+	owner        int32
+	preferences  []preference
+	unvisited    []rank            // what has not been looked at
+	visited      []rank            // a heap of what has been, and fits as far as is known
+	explanations map[string]string // why the shape fitted nowhere, by Pod.Not
+	explainedAt  int               // when as many pods had been placed
+	images       *imagePenalty     // nil for pods without images
+	interPodRules
+	scanState
 }
 
-func newFleet(nodes []Node, pods []Pod) *fleet {
-	f := &fleet{nodes: make([]*node, len(nodes)), owners: map[string]int32{}, shapes: map[string]*search{}, starts: map[string]*start{}}
+func newScheduler(nodes []Node, pods []Pod) *scheduler {
+	f := &scheduler{nodes: make([]*node, len(nodes)), owners: map[string]int32{}, shapes: map[string]*search{}, rankings: map[string]*ranking{}}
 	for i := range pods {
 		p := &pods[i]
 		if _, ok := f.owners[p.Owner]; !ok && p.Owner != "" {
 			f.owners[p.Owner] = int32(len(f.owners))
 		}
-		f.asked = f.asked || len(p.Spread) > 0 || neighbourly(p.Affinity)
+		f.interPod = f.interPod || len(p.Spread) > 0 || hasInterPodTerms(p.Affinity)
 	}
 	all := make([]node, len(nodes))
 	for i := range nodes {
 		n := &all[i]
-		n.Node, n.free, n.room, n.last = nodes[i], nodes[i].Allocatable, int32(min(nodes[i].MaxPods, math.MaxInt32)), nodes[i].LastChoice
+		n.Node, n.free, n.maxPods, n.lastChoice = nodes[i], nodes[i].Allocatable, int32(min(nodes[i].MaxPods, math.MaxInt32)), nodes[i].LastChoice
 		for j := range n.Bound {
 			b := &n.Bound[j]
-			n.take(b.Requests, f.owner(b.Owner), b.HostPorts)
-			f.asked = f.asked || neighbourly(b.Affinity)
+			n.addPod(b.Requests, f.owner(b.Owner), b.HostPorts)
+			f.interPod = f.interPod || hasInterPodTerms(b.Affinity)
 		}
-		n.weigh()
-		f.lasts = f.lasts || n.last
-		f.avoidable = f.avoidable || slices.ContainsFunc(n.Taints, func(t spec.Taint) bool { return t.Effect == spec.PreferNoSchedule })
+		n.updateLoad()
+		f.anyLastChoice = f.anyLastChoice || n.lastChoice
+		f.anySoftTaint = f.anySoftTaint || slices.ContainsFunc(n.Taints, func(t spec.Taint) bool { return t.Effect == spec.PreferNoSchedule })
 		f.nodes[i] = n
 	}
 	slices.SortFunc(f.nodes, func(a, b *node) int { return cmp.Compare(a.Name, b.Name) })
@@ -187,14 +187,14 @@ func newFleet(nodes []Node, pods []Pod) *fleet {
 		n.index = int32(i)
 	}
 	f.images = newImageIndex(f.nodes, pods)
-	if f.asked {
-		f.meet()
+	if f.interPod {
+		f.indexBoundPods()
 	}
 	return f
 }
 
 // owner is the number of an owner of pods to place; none for the others, whom nobody asks for.
-func (f *fleet) owner(uid string) int32 {
+func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
 	}
@@ -204,81 +204,81 @@ func (f *fleet) owner(uid string) int32 {
 	return none
 }
 
-// begin returns the ranks that a search for pods like p begins with.
-func (f *fleet) begin(p *Pod) *start {
+// rankingFor returns the ranks that a search for pods like p begins with.
+func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
-	st := f.starts[string(f.writer.b)]
+	st := f.rankings[string(f.writer.b)]
 	if st == nil {
-		st = &start{at: -1, toleratesCordon: tolerates(p.Tolerations, &spec.TaintUnschedulable)}
-		if f.avoidable || p.Affinity != nil && len(p.Affinity.Node.Preferred) > 0 {
+		st = &ranking{at: -1, toleratesCordon: tolerates(p.Tolerations, &spec.TaintUnschedulable)}
+		if f.anySoftTaint || p.Affinity != nil && len(p.Affinity.Node.Preferred) > 0 {
 			st.preferences = make([]preference, len(f.nodes))
 			for i, n := range f.nodes {
 				st.preferences[i] = n.preference(p)
 			}
 		}
-		f.starts[string(f.writer.b)] = st
+		f.rankings[string(f.writer.b)] = st
 	}
-	if st.at < 0 || f.placed-st.at >= stale {
-		f.renew(st)
+	if st.at < 0 || f.placed-st.at >= rankingTTL {
+		f.refresh(st)
 	}
 	return st
 }
 
-// renew notes how the nodes stand now.
-func (f *fleet) renew(st *start) {
+// refresh notes how the nodes stand now.
+func (f *scheduler) refresh(st *ranking) {
 	st.ranks, st.at = make([]rank, 0, len(f.nodes)), f.placed
-	nobody := &search{owner: none, preferences: st.preferences}
+	unowned := &search{owner: none, preferences: st.preferences}
 	for _, n := range f.nodes {
-		if n.Ready && (!n.Cordoned || st.toleratesCordon) && n.pods < n.room {
-			st.ranks = append(st.ranks, f.rank(nobody, n))
+		if n.Ready && (!n.Cordoned || st.toleratesCordon) && n.pods < n.maxPods {
+			st.ranks = append(st.ranks, f.rank(unowned, n))
 		}
 	}
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
 // search returns the search for pods like p.
-func (f *fleet) search(p *Pod) *search {
-	f.writer.shape(p, f.asked)
+func (f *scheduler) search(p *Pod) *search {
+	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
 	if s == nil {
-		s = &search{owner: f.owner(p.Owner), whyAt: -1}
+		s = &search{owner: f.owner(p.Owner), explainedAt: -1}
 		f.shapes[string(f.writer.b)] = s
-		st := f.begin(p)
-		s.start, s.preferences = st.ranks, st.preferences
+		st := f.rankingFor(p)
+		s.unvisited, s.preferences = st.ranks, st.preferences
 		f.preferImages(s, p)
-		f.acquaint(s, p)
+		f.initInterPodRules(s, p)
 	}
-	f.notice(s, p)
+	f.syncInterPodRules(s, p)
 	return s
 }
 
-// refuses says why a pod does not fit a node. Unless the search is a scan, what has been refused for anything but leftBy is
+// filter says why a pod does not fit a node. Unless the search is a scan, what has been refused for anything but excluded is
 // refused for good.
-func (f *fleet) refuses(s *search, p *Pod, n *node) reason {
-	if why := n.bars(p); why != fits {
+func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
+	if why := n.filterStatic(p); why != fits {
 		return why
 	}
-	if why := n.lacksRoom(p); why != fits {
+	if why := n.filterResources(p); why != fits {
 		return why
 	}
-	return s.refuses(n.index)
+	return s.filterInterPod(n.index)
 }
 
-func (f *fleet) place(p *Pod) Result {
+func (f *scheduler) place(p *Pod) Result {
 	s := f.search(p)
-	find := f.look
+	find := f.findInIndex
 	if s.scans() {
 		find = f.scan
 	}
 	best := find(s, p)
 	if best == none {
-		return Result{Pod: p.Name, Why: f.why(s, p)}
+		return Result{Pod: p.Name, Why: f.explain(s, p)}
 	}
 	n := f.nodes[best]
-	n.take(p.Requests, s.owner, p.HostPorts)
-	n.weigh()
+	n.addPod(p.Requests, s.owner, p.HostPorts)
+	n.updateLoad()
 	f.log = append(f.log, n.index)
-	f.enter(s, p, n)
+	f.countPlaced(s, p, n)
 	if !s.scans() {
 		s.push(f.rank(s, n))
 	}
@@ -286,8 +286,8 @@ func (f *fleet) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// look finds the best node in the index.
-func (f *fleet) look(s *search, p *Pod) int {
+// findInIndex finds the best node in the index.
+func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	var left []rank // what this pod must not go to, and others may
 	best := none
 	for best == none {
@@ -296,8 +296,8 @@ func (f *fleet) look(s *search, p *Pod) int {
 			break
 		}
 		n := f.nodes[r.index]
-		switch why := f.refuses(s, p, n); {
-		case why == leftBy:
+		switch why := f.filter(s, p, n); {
+		case why == excluded:
 			left = append(left, r)
 		case why != fits:
 		default:
@@ -314,60 +314,60 @@ func (f *fleet) look(s *search, p *Pod) int {
 	return best
 }
 
-// why explains that a pod fits nowhere. Pods of one shape are told the same until another one has been placed.
-func (f *fleet) why(s *search, p *Pod) string {
-	if s.whyAt != f.placed {
-		s.whys, s.whyAt = map[string]string{}, f.placed
+// explain explains that a pod fits nowhere. Pods of one shape are told the same until another one has been placed.
+func (f *scheduler) explain(s *search, p *Pod) string {
+	if s.explainedAt != f.placed {
+		s.explanations, s.explainedAt = map[string]string{}, f.placed
 	}
-	if why, known := s.whys[p.Not]; known {
+	if why, known := s.explanations[p.ExcludeNode]; known {
 		return why
 	}
 	var t tally
 	for _, n := range f.nodes {
-		t.add(f.refuses(s, p, n), n, p)
+		t.add(f.filter(s, p, n), n, p)
 	}
 	why := t.explain(len(f.nodes), p)
-	s.whys[p.Not] = why
+	s.explanations[p.ExcludeNode] = why
 	return why
 }
 
 // pop takes the least rank that is known.
 func (s *search) pop() (rank, bool) {
-	if first, ok := s.nextUnseen(); ok && (len(s.seen) == 0 || compare(&first, &s.seen[0]) < 0) {
-		s.start = s.start[1:]
+	if first, ok := s.nextUnvisited(); ok && (len(s.visited) == 0 || compare(&first, &s.visited[0]) < 0) {
+		s.unvisited = s.unvisited[1:]
 		return first, true
 	}
-	if len(s.seen) == 0 {
+	if len(s.visited) == 0 {
 		return rank{}, false
 	}
-	top := s.seen[0]
-	last := len(s.seen) - 1
-	s.seen[0] = s.seen[last]
-	s.seen = s.seen[:last]
+	top := s.visited[0]
+	last := len(s.visited) - 1
+	s.visited[0] = s.visited[last]
+	s.visited = s.visited[:last]
 	for i := 0; ; {
 		least := i
 		for child := 2*i + 1; child <= 2*i+2 && child < last; child++ {
-			if compare(&s.seen[child], &s.seen[least]) < 0 {
+			if compare(&s.visited[child], &s.visited[least]) < 0 {
 				least = child
 			}
 		}
 		if least == i {
 			return top, true
 		}
-		s.seen[i], s.seen[least] = s.seen[least], s.seen[i]
+		s.visited[i], s.visited[least] = s.visited[least], s.visited[i]
 		i = least
 	}
 }
 
 // push notes a rank.
 func (s *search) push(r rank) {
-	s.seen = append(s.seen, r)
-	for i := len(s.seen) - 1; i > 0; {
+	s.visited = append(s.visited, r)
+	for i := len(s.visited) - 1; i > 0; {
 		parent := (i - 1) / 2
-		if compare(&s.seen[parent], &s.seen[i]) <= 0 {
+		if compare(&s.visited[parent], &s.visited[i]) <= 0 {
 			return
 		}
-		s.seen[parent], s.seen[i] = s.seen[i], s.seen[parent]
+		s.visited[parent], s.visited[i] = s.visited[i], s.visited[parent]
 		i = parent
 	}
 }

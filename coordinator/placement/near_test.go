@@ -73,7 +73,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 	}
 	two := int32(2)
 	other := func(b *Bound) { b.Namespace = "other" }
-	leaving := func(b *Bound) { b.Leaving = true }
+	leaving := func(b *Bound) { b.Terminating = true }
 	wants := func(a *spec.Affinity) func(*Bound) { return func(b *Bound) { b.Affinity = a } }
 	for name, tc := range map[string]struct {
 		nodes []Node
@@ -395,14 +395,14 @@ func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
 		y, there := b.Labels[key]
 		return ok && there && x == y
 	}
-	home, pods := p.Name.Namespace, 0
+	ownNamespace, pods := p.Name.Namespace, 0
 	for _, q := range there {
 		if q.node.Name == n.Name {
 			pods++
 		}
 	}
 	switch {
-	case !n.Ready, n.Name == p.Not, !tolerated(taints), !chosen(n), pods >= n.MaxPods:
+	case !n.Ready, n.Name == p.ExcludeNode, !tolerated(taints), !chosen(n), pods >= n.MaxPods:
 		return "the node"
 	}
 	own := p.Affinity
@@ -411,13 +411,13 @@ func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
 	}
 	for _, q := range there {
 		for _, term := range own.PodAnti.Required {
-			if same(n, q.node, term.TopologyKey) && term.Matches(home, q.namespace, q.labels) {
+			if same(n, q.node, term.TopologyKey) && term.Matches(ownNamespace, q.namespace, q.labels) {
 				return "anti-affinity"
 			}
 		}
 		if q.affinity != nil {
 			for _, term := range q.affinity.PodAnti.Required {
-				if same(n, q.node, term.TopologyKey) && term.Matches(q.namespace, home, p.Labels) {
+				if same(n, q.node, term.TopologyKey) && term.Matches(q.namespace, ownNamespace, p.Labels) {
 					return "anti-affinity of another"
 				}
 			}
@@ -425,13 +425,13 @@ func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
 	}
 	all := func(namespace string, labels map[string]string) bool {
 		for _, term := range own.Pod.Required {
-			if !term.Matches(home, namespace, labels) {
+			if !term.Matches(ownNamespace, namespace, labels) {
 				return false
 			}
 		}
 		return true
 	}
-	met, nobody := true, true
+	met, unowned := true, true
 	for _, term := range own.Pod.Required {
 		if _, ok := n.Labels[term.TopologyKey]; !ok {
 			return "affinity: no label"
@@ -439,13 +439,13 @@ func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
 		found := false
 		for _, q := range there {
 			if _, ok := q.node.Labels[term.TopologyKey]; ok && all(q.namespace, q.labels) {
-				nobody = false
+				unowned = false
 				found = found || same(n, q.node, term.TopologyKey)
 			}
 		}
 		met = met && found
 	}
-	if !met && (!nobody || !all(home, p.Labels)) {
+	if !met && (!unowned || !all(ownNamespace, p.Labels)) {
 		return "affinity"
 	}
 	for _, c := range p.Spread {
@@ -492,7 +492,7 @@ func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
 			least = 0
 		}
 		after := counts[value]
-		if counted(p, &c, home, p.Labels) {
+		if counted(p, &c, ownNamespace, p.Labels) {
 			after++
 		}
 		if after-least > c.MaxSkew {
@@ -595,7 +595,7 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 		for range rapid.IntRange(0, 2).Draw(t, "bound") {
 			n.Bound = append(n.Bound, Bound{
 				Namespace: namespaces.Draw(t, "namespace"), Labels: labels.Draw(t, "labels"), Affinity: some(t, "bound affinity"),
-				Leaving: rapid.IntRange(0, 4).Draw(t, "leaving") == 0,
+				Terminating: rapid.IntRange(0, 4).Draw(t, "leaving") == 0,
 			})
 		}
 		nodes[i] = n
@@ -613,7 +613,7 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	for i := range pods {
 		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some come late
 		pods[i].Name.Name = fmt.Sprint(i)
-		pods[i].Not = rapid.SampledFrom([]string{"", "", "", "n0"}).Draw(t, "not")
+		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "", "n0"}).Draw(t, "not")
 	}
 	return nodes, pods
 }
@@ -638,7 +638,7 @@ func TestTheRulesAboutOtherPodsHoldForEachPodAndNode(t *testing.T) {
 		for i := range nodes {
 			byName[nodes[i].Name] = &nodes[i]
 			for _, b := range nodes[i].Bound {
-				there = append(there, resides{&nodes[i], b.Namespace, b.Labels, b.Affinity, b.Leaving})
+				there = append(there, resides{&nodes[i], b.Namespace, b.Labels, b.Affinity, b.Terminating})
 			}
 		}
 		for i := range pods {

@@ -11,22 +11,22 @@ import (
 // node is a Node with what is left of it. What it has only grows while pods are placed. What a scan reads comes first, so
 // that it is close together in memory.
 type node struct {
-	load  int64
-	free  spec.ResourceList
-	pods  int32
-	index int32 // by name
-	room  int32 // MaxPods
-	last  bool  // LastChoice
-	owned []owned
-	ports map[spec.HostPort]bool
+	load       int64
+	free       spec.ResourceList
+	pods       int32
+	index      int32 // by name
+	maxPods    int32 // MaxPods
+	lastChoice bool  // LastChoice
+	owned      []owned
+	ports      map[spec.HostPort]bool
 	Node
 }
 
 // owned is how many pods of an owner, by its number, are on a node.
 type owned struct{ owner, pods int32 }
 
-// take counts a pod in. Owner is the number of its owner, or none.
-func (n *node) take(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
+// addPod counts a pod in. Owner is the number of its owner, or none.
+func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
 	n.pods++
@@ -57,13 +57,13 @@ func (n *node) podsOf(owner int32) int32 {
 	return 0
 }
 
-// holds tells whether a pod here has one of the ports.
-func (n *node) holds(ports []spec.HostPort) bool {
+// usesAnyPort tells whether a pod here has one of the ports.
+func (n *node) usesAnyPort(ports []spec.HostPort) bool {
 	return slices.ContainsFunc(ports, func(p spec.HostPort) bool { return n.ports[p] })
 }
 
-// weigh notes the load.
-func (n *node) weigh() {
+// updateLoad notes the load.
+func (n *node) updateLoad() {
 	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
 }
 
@@ -78,8 +78,8 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// bars says why a pod does not fit, of what does not change while pods are placed.
-func (n *node) bars(p *Pod) reason {
+// filterStatic says why a pod does not fit, of what does not change while pods are placed.
+func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:
 		return notReady
@@ -93,7 +93,7 @@ func (n *node) bars(p *Pod) reason {
 		return missing[bits.TrailingZeros8(uint8(p.Needs&n.Lacks))]
 	case n.noSpaceFor(p) != "":
 		return noImageSpace
-	case !n.AnyHostPath && slices.ContainsFunc(p.HostPaths, n.shuts):
+	case !n.AnyHostPath && slices.ContainsFunc(p.HostPaths, n.forbidsHostPath):
 		return noHostPath
 	case len(p.HostPorts) > 0 && n.SharesNetwork && !p.HostNetwork:
 		return noHostPorts
@@ -107,15 +107,15 @@ func (n *node) bars(p *Pod) reason {
 	return fits
 }
 
-// lacksRoom says why a pod does not fit, of what pods take from each other. A pod that asks for nothing of a resource fits
+// filterResources says why a pod does not fit, of what pods take from each other. A pod that asks for nothing of a resource fits
 // where it is overcommitted.
-func (n *node) lacksRoom(p *Pod) reason {
+func (n *node) filterResources(p *Pod) reason {
 	switch {
-	case p.Not != "" && p.Not == n.Name:
-		return leftBy
-	case n.pods >= n.room:
+	case p.ExcludeNode != "" && p.ExcludeNode == n.Name:
+		return excluded
+	case n.pods >= n.maxPods:
 		return full
-	case len(p.HostPorts) > 0 && n.holds(p.HostPorts):
+	case len(p.HostPorts) > 0 && n.usesAnyPort(p.HostPorts):
 		return portTaken
 	case p.Requests.MilliCPU > 0 && n.free.MilliCPU < p.Requests.MilliCPU:
 		return noCPU
@@ -139,8 +139,8 @@ func (p *Pod) accepts(n *node) bool {
 	return p.Affinity == nil || p.Affinity.Node.Required == nil || p.Affinity.Node.Required.Matches(n.Name, n.Labels)
 }
 
-// shuts tells whether pods may not mount a path of the node, as far as names go: the node itself follows links.
-func (n *node) shuts(mounted string) bool {
+// forbidsHostPath tells whether pods may not mount a path of the node, as far as names go: the node itself follows links.
+func (n *node) forbidsHostPath(mounted string) bool {
 	return !slices.ContainsFunc(n.HostPaths, func(dir string) bool {
 		return mounted == dir || dir == "/" || strings.HasPrefix(mounted, dir+"/")
 	})
@@ -167,22 +167,22 @@ func (n *node) untolerated(p *Pod) *spec.Taint {
 
 // preference is how much of what is preferred about a node is so, whatever pods are near.
 type preference struct {
-	// against are its PreferNoSchedule taints that the pod does not tolerate.
-	against int32
-	// wish has the weights of the preferred node affinity that matches.
-	wish int32
+	// softTaints are its PreferNoSchedule taints that the pod does not tolerate.
+	softTaints int32
+	// weight has the weights of the preferred node affinity that matches.
+	weight int32
 }
 
 func (n *node) preference(p *Pod) (out preference) {
 	for i := range n.Taints {
 		if t := &n.Taints[i]; t.Effect == spec.PreferNoSchedule && !tolerates(p.Tolerations, t) {
-			out.against++
+			out.softTaints++
 		}
 	}
 	if p.Affinity != nil {
 		for i := range p.Affinity.Node.Preferred {
 			if t := &p.Affinity.Node.Preferred[i]; t.Term.Matches(n.Name, n.Labels) {
-				out.wish += t.Weight
+				out.weight += t.Weight
 			}
 		}
 	}

@@ -75,8 +75,8 @@ type Bound struct {
 	Labels    map[string]string
 	// Affinity is what it wants of the pods near it; nil for nothing.
 	Affinity *spec.Affinity
-	// Leaving is a pod that is being deleted: it is not counted where pods are spread.
-	Leaving bool
+	// Terminating is a pod that is being deleted: it is not counted where pods are spread.
+	Terminating bool
 }
 
 // Pod is a pod that needs a place.
@@ -104,8 +104,8 @@ type Pod struct {
 	NeverPull bool
 	// Moving is set for a pod that ran on another node, so a pull would prolong its downtime.
 	Moving bool
-	// Not is a node that it must not go to; empty for none.
-	Not string
+	// ExcludeNode is a node that it must not go to; empty for none.
+	ExcludeNode string
 }
 
 // PodOf is what placement needs to know of a pod. It shares what it has with p.
@@ -137,7 +137,7 @@ func PodOf(p *spec.Pod) Pod {
 func BoundOf(p *spec.Pod) Bound {
 	b := Bound{
 		Requests: p.Spec.Requests(), HostPorts: p.Spec.HostPorts(), Namespace: p.Namespace, Labels: p.Labels, Affinity: affinityOf(&p.Spec),
-		Leaving: p.Deleting(),
+		Terminating: p.Deleting(),
 	}
 	if p.Owner != nil {
 		b.Owner = p.Owner.UID
@@ -172,26 +172,26 @@ func Place(nodes []Node, pods []Pod) []Result {
 }
 
 // Round is Place for a caller who decides from pod to pod whether it is to have a place yet.
-type Round struct{ fleet *fleet }
+type Round struct{ scheduler *scheduler }
 
 // NewRound begins to place some of pods. Names of nodes must differ.
-func NewRound(nodes []Node, pods []Pod) *Round { return &Round{newFleet(nodes, pods)} }
+func NewRound(nodes []Node, pods []Pod) *Round { return &Round{newScheduler(nodes, pods)} }
 
 // Place gives one of the round's pods its place, which the next ones find taken.
-func (r *Round) Place(p *Pod) Result { return r.fleet.place(p) }
+func (r *Round) Place(p *Pod) Result { return r.scheduler.place(p) }
 
 // Refusal is why a pod does not fit a node; Why is empty where it fits.
 type Refusal struct{ Node, Why string }
 
 // Explain says of each node, by name, why a pod does not fit it now.
 func Explain(nodes []Node, pod Pod) []Refusal {
-	f := newFleet(nodes, []Pod{pod})
+	f := newScheduler(nodes, []Pod{pod})
 	s := f.search(&pod)
-	s.look()
+	s.updateSpreadMinima()
 	out := make([]Refusal, 0, len(f.nodes))
 	for _, n := range f.nodes {
 		r := Refusal{Node: n.Name}
-		if why := f.refuses(s, &pod, n); why != fits {
+		if why := f.filter(s, &pod, n); why != fits {
 			r.Why = why.text(n, &pod)
 		}
 		out = append(out, r)

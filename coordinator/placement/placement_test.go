@@ -127,7 +127,7 @@ func TestAPodGoesWhereItFitsBestOrIsToldWhyNowhere(t *testing.T) {
 			why: "0/1 nodes fit: 1 runs no images (--images=refuse)",
 		},
 		"only the node it leaves": {
-			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, pod: func(p *Pod) { p.Not = "a" },
+			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, pod: func(p *Pod) { p.ExcludeNode = "a" },
 			why: "0/2 nodes fit: 1 cordoned, 1 left by this pod",
 		},
 		"too much cpu": {
@@ -171,7 +171,7 @@ func TestAPodGoesWhereItFitsBestOrIsToldWhyNowhere(t *testing.T) {
 			node:  "a",
 		},
 		"not the node it leaves": {
-			nodes: []Node{ready("a"), ready("b")}, pod: func(p *Pod) { p.Not = "a" }, node: "b",
+			nodes: []Node{ready("a"), ready("b")}, pod: func(p *Pod) { p.ExcludeNode = "a" }, node: "b",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -250,7 +250,7 @@ func TestWhoComesFirstIsPlacedFirst(t *testing.T) {
 
 func TestANodeThatOnePodMustLeaveIsOpenToTheNext(t *testing.T) {
 	leaves := pod("leaves")
-	leaves.Not = "a"
+	leaves.ExcludeNode = "a"
 	results := Place([]Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, []Pod{leaves, pod("comes")})
 	if results[0].Node != "" || results[1].Node != "a" {
 		t.Errorf("got %+v, want nowhere and a", results)
@@ -278,20 +278,20 @@ func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 
 // plainly is placement without an index: it looks at every node for every pod.
 func plainly(nodes []Node, pods []Pod) []Result {
-	f := newFleet(nodes, pods)
+	f := newScheduler(nodes, pods)
 	results := []Result{}
 	for i := range pods {
 		p := &pods[i]
 		s := f.search(p)
-		s.look()
+		s.updateSpreadMinima()
 		var best *node
 		var least rank
 		var t tally
 		for _, n := range f.nodes {
-			why := f.refuses(s, p, n)
+			why := f.filter(s, p, n)
 			t.add(why, n, p)
 			r := f.rank(s, n)
-			r.wanted = s.desires(n.index, n.last)
+			r.score = s.fullScore(n.index, n.lastChoice)
 			if why == fits && (best == nil || compare(&r, &least) < 0) {
 				best, least = n, r
 			}
@@ -300,9 +300,9 @@ func plainly(nodes []Node, pods []Pod) []Result {
 			results = append(results, Result{Pod: p.Name, Why: t.explain(len(f.nodes), p)})
 			continue
 		}
-		best.take(p.Requests, s.owner, p.HostPorts)
-		best.weigh()
-		f.enter(s, p, best)
+		best.addPod(p.Requests, s.owner, p.HostPorts)
+		best.updateLoad()
+		f.countPlaced(s, p, best)
 		f.placed++
 		results = append(results, Result{Pod: p.Name, Node: best.Name})
 	}
@@ -338,7 +338,7 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 	for i := range pods {
 		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some come late
 		pods[i].Name = pod(fmt.Sprint(i)).Name
-		pods[i].Not = rapid.SampledFrom([]string{"", "", "n0", "n1"}).Draw(t, "not")
+		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "n0", "n1"}).Draw(t, "not")
 	}
 	return nodes, pods
 }
@@ -380,7 +380,7 @@ func TestPlacementNeverOvercommitsAndDoesNotDependOnTheOrderOfNodes(t *testing.T
 				continue
 			}
 			n := byName[r.Node]
-			if !n.Ready || n.Cordoned || r.Node == p.Not || p.Needs&n.Lacks != 0 || len(p.HostPaths) > len(n.HostPaths) || !selected(n.Labels, p.Selector) {
+			if !n.Ready || n.Cordoned || r.Node == p.ExcludeNode || p.Needs&n.Lacks != 0 || len(p.HostPaths) > len(n.HostPaths) || !selected(n.Labels, p.Selector) {
 				t.Fatalf("pod %+v on node %+v", p, n)
 			}
 			n.Bound = append(n.Bound, Bound{Requests: p.Requests, Owner: p.Owner})

@@ -28,26 +28,26 @@ const (
 	notSelected
 	notMatched
 	tainted
-	leftBy
+	excluded
 	full
 	portTaken
 	noCPU
 	noMemory
-	apart
-	avoided
-	alone
+	antiAffinityConflict
+	existingAntiAffinity
+	affinityUnmet
 	noDomain
 	skewed
 	reasons
 )
 
 var texts = [reasons]string{
-	notReady: "not ready", cordoned: "cordoned", leftBy: "left by this pod", noNetwork: "without a pod CIDR yet", noImages: "runs no images (--images=refuse)",
+	notReady: "not ready", cordoned: "cordoned", excluded: "left by this pod", noNetwork: "without a pod CIDR yet", noImages: "runs no images (--images=refuse)",
 	noMounts: "without mount namespaces", notRoot: "whose agent is not root", noPrivilege: "without --allow-privileged-pods",
 	noHostPath: "without --host-path-allow for what is mounted", noHostPorts: "without a pod network, so without host ports",
 	portTaken: "host port taken", notSelected: "without the labels of nodeSelector", notMatched: "not matched by node affinity",
 	full: "full of pods", noCPU: "insufficient cpu", noMemory: "insufficient memory",
-	apart: "near pods of its anti-affinity", avoided: "near pods whose anti-affinity means it", alone: "not near pods of its affinity",
+	antiAffinityConflict: "near pods of its anti-affinity", existingAntiAffinity: "near pods whose anti-affinity means it", affinityUnmet: "not near pods of its affinity",
 	noCommand: "ignores images (--images=ignore) and a container has no command",
 	noDomain:  "without the labels of topologySpreadConstraints", skewed: "beyond maxSkew of topologySpreadConstraints",
 }
@@ -61,12 +61,12 @@ const (
 	maxParts = 6
 )
 
-// ofNode reports whether the text of a reason depends on the node.
-func (r reason) ofNode() bool {
+// nodeSpecific reports whether the text of a reason depends on the node.
+func (r reason) nodeSpecific() bool {
 	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
 }
 
-// text is the reason in a few words, with what it is about. n is needed for reasons that are ofNode.
+// text is the reason in a few words, with what it is about. n is needed for reasons that are nodeSpecific.
 func (r reason) text(n *node, p *Pod) string {
 	if r == noPrivilege {
 		return texts[r] + " for " + p.Privilege
@@ -93,24 +93,24 @@ func (r reason) text(n *node, p *Pod) string {
 // tally counts nodes by why they do not take a pod.
 type tally struct {
 	counts [reasons]int
-	// ofNodes counts those whose text depends on the node.
-	ofNodes map[told]int
+	// byText counts those whose text depends on the node.
+	byText map[reasonText]int
 }
 
-type told struct {
+type reasonText struct {
 	reason reason
 	text   string
 }
 
 func (t *tally) add(r reason, n *node, p *Pod) {
-	if !r.ofNode() {
+	if !r.nodeSpecific() {
 		t.counts[r]++
 		return
 	}
-	if t.ofNodes == nil {
-		t.ofNodes = map[told]int{}
+	if t.byText == nil {
+		t.byText = map[reasonText]int{}
 	}
-	t.ofNodes[told{r, r.text(n, p)}]++
+	t.byText[reasonText{r, r.text(n, p)}]++
 }
 
 // explain tells what keeps most nodes out first, and at most maxParts of it.
@@ -120,15 +120,15 @@ func (t *tally) explain(nodes int, p *Pod) string {
 	}
 	type part struct {
 		nodes int
-		told
+		reasonText
 	}
 	var parts []part
 	for r, n := range t.counts {
 		if n > 0 {
-			parts = append(parts, part{n, told{reason(r), reason(r).text(nil, p)}})
+			parts = append(parts, part{n, reasonText{reason(r), reason(r).text(nil, p)}})
 		}
 	}
-	for what, n := range t.ofNodes {
+	for what, n := range t.byText {
 		parts = append(parts, part{n, what})
 	}
 	slices.SortFunc(parts, func(a, b part) int {

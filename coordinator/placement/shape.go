@@ -7,20 +7,20 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// writer writes values so that equal ones, and no others, have equal bytes.
-type writer struct {
+// keyWriter writes values so that equal ones, and no others, have equal bytes.
+type keyWriter struct {
 	b    []byte
 	keys []string
 }
 
-func (w *writer) num(n int64) { w.b = binary.AppendVarint(w.b, n) }
+func (w *keyWriter) num(n int64) { w.b = binary.AppendVarint(w.b, n) }
 
-func (w *writer) text(s string) {
+func (w *keyWriter) text(s string) {
 	w.num(int64(len(s)))
 	w.b = append(w.b, s...)
 }
 
-func (w *writer) bool(b bool) {
+func (w *keyWriter) bool(b bool) {
 	n := int64(0)
 	if b {
 		n = 1
@@ -28,21 +28,21 @@ func (w *writer) bool(b bool) {
 	w.num(n)
 }
 
-func (w *writer) optional(there bool, n func() int64) {
+func (w *keyWriter) optional(there bool, n func() int64) {
 	w.bool(there)
 	if there {
 		w.num(n())
 	}
 }
 
-func (w *writer) list(all []string) {
+func (w *keyWriter) list(all []string) {
 	w.num(int64(len(all)))
 	for _, s := range all {
 		w.text(s)
 	}
 }
 
-func (w *writer) labels(m map[string]string) {
+func (w *keyWriter) labels(m map[string]string) {
 	w.num(int64(len(m)))
 	w.keys = w.keys[:0]
 	for k := range m {
@@ -55,7 +55,7 @@ func (w *writer) labels(m map[string]string) {
 	}
 }
 
-func (w *writer) selector(s *spec.Selector) {
+func (w *keyWriter) selector(s *spec.Selector) {
 	w.bool(s != nil)
 	if s == nil {
 		return
@@ -70,14 +70,14 @@ func (w *writer) selector(s *spec.Selector) {
 	}
 }
 
-func (w *writer) podTerm(t *spec.PodTerm) {
+func (w *keyWriter) podTerm(t *spec.PodTerm) {
 	w.selector(t.Selector)
 	w.bool(t.AllNamespaces)
 	w.list(t.Namespaces)
 	w.text(t.TopologyKey)
 }
 
-func (w *writer) podAffinity(a *spec.PodAffinity) {
+func (w *keyWriter) podAffinity(a *spec.PodAffinity) {
 	w.num(int64(len(a.Required)))
 	for i := range a.Required {
 		w.podTerm(&a.Required[i])
@@ -89,13 +89,13 @@ func (w *writer) podAffinity(a *spec.PodAffinity) {
 	}
 }
 
-// neighbours writes what is wanted of the pods near.
-func (w *writer) neighbours(a *spec.Affinity) {
+// interPodTerms writes what is wanted of the pods near.
+func (w *keyWriter) interPodTerms(a *spec.Affinity) {
 	w.podAffinity(&a.Pod)
 	w.podAffinity(&a.PodAnti)
 }
 
-func (w *writer) nodeTerm(t *spec.NodeTerm) {
+func (w *keyWriter) nodeTerm(t *spec.NodeTerm) {
 	for _, all := range [...][]spec.NodeRequirement{t.Labels, t.Fields} {
 		w.num(int64(len(all)))
 		for i := range all {
@@ -106,7 +106,7 @@ func (w *writer) nodeTerm(t *spec.NodeTerm) {
 	}
 }
 
-func (w *writer) preferredNodes(a *spec.Affinity) {
+func (w *keyWriter) preferredNodes(a *spec.Affinity) {
 	if a == nil {
 		w.num(0)
 		return
@@ -118,7 +118,7 @@ func (w *writer) preferredNodes(a *spec.Affinity) {
 	}
 }
 
-func (w *writer) affinity(a *spec.Affinity) {
+func (w *keyWriter) affinity(a *spec.Affinity) {
 	w.bool(a != nil)
 	if a == nil {
 		return
@@ -131,10 +131,10 @@ func (w *writer) affinity(a *spec.Affinity) {
 		}
 	}
 	w.preferredNodes(a)
-	w.neighbours(a)
+	w.interPodTerms(a)
 }
 
-func (w *writer) tolerations(all []spec.Toleration) {
+func (w *keyWriter) tolerations(all []spec.Toleration) {
 	w.num(int64(len(all)))
 	for i := range all {
 		t := &all[i] // Seconds do not count: whoever tolerates for a while may go there
@@ -145,7 +145,7 @@ func (w *writer) tolerations(all []spec.Toleration) {
 	}
 }
 
-func (w *writer) spread(all []spec.SpreadConstraint) {
+func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 	w.num(int64(len(all)))
 	for i := range all {
 		c := &all[i]
@@ -162,7 +162,7 @@ func (w *writer) spread(all []spec.SpreadConstraint) {
 
 // shape writes what makes pods alike to placement: all that the pod's place depends on but Name and Not, which are of one
 // pod; its namespace and labels only where somebody asks for them.
-func (w *writer) shape(p *Pod, neighbours bool) {
+func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
 	w.num(p.Requests.MilliCPU)
@@ -183,14 +183,14 @@ func (w *writer) shape(p *Pod, neighbours bool) {
 	w.affinity(p.Affinity)
 	w.tolerations(p.Tolerations)
 	w.spread(p.Spread)
-	if neighbours {
+	if interPod {
 		w.text(p.Name.Namespace)
 		w.labels(p.Labels)
 	}
 }
 
 // preferences writes what the pod's preference of nodes depends on.
-func (w *writer) preferences(p *Pod) {
+func (w *keyWriter) preferences(p *Pod) {
 	w.b = w.b[:0]
 	if len(p.Tolerations) == 0 && (p.Affinity == nil || len(p.Affinity.Node.Preferred) == 0) {
 		return

@@ -69,7 +69,7 @@ func vary(path string, v reflect.Value, look func(path string)) {
 func TestPodsThatDifferInWhatCountsHaveOtherShapes(t *testing.T) {
 	var p Pod
 	fill(reflect.ValueOf(&p).Elem())
-	var w writer
+	var w keyWriter
 	w.shape(&p, true)
 	same := string(w.b)
 	// What is of one pod, or how long a taint is tolerated, makes no shape.

@@ -27,7 +27,7 @@ func Standbys(nodes []Node, groups []Group) []string {
 	for i := range groups {
 		pods[i] = Pod{Images: groups[i].Pod.Images}
 	}
-	s := standbys{fleet: newFleet(nodes, pods), byName: make(map[string]*node, len(nodes)), assigned: map[*node]map[string]bool{}}
+	s := standbys{scheduler: newScheduler(nodes, pods), byName: make(map[string]*node, len(nodes)), assigned: map[*node]map[string]bool{}}
 	for _, n := range s.nodes {
 		s.byName[n.Name] = n
 	}
@@ -50,7 +50,7 @@ func Standbys(nodes []Node, groups []Group) []string {
 
 // standbys is the state of one call of Standbys.
 type standbys struct {
-	*fleet
+	*scheduler
 	byName   map[string]*node
 	assigned map[*node]map[string]bool
 }
@@ -62,23 +62,23 @@ func (s *standbys) choose(g *Group) (best *node) {
 	for _, name := range g.Nodes {
 		occupied[name] = true
 	}
-	var ideal, most wanted
+	var ideal, bestScore score
 	if p.Affinity != nil {
 		for _, term := range p.Affinity.Node.Preferred {
-			ideal.wish -= int64(term.Weight)
+			ideal.weight -= int64(term.Weight)
 		}
 	}
 	holders := s.images.holders(p.Images)
 	for n := range s.candidates(g, holders) {
-		if n.bars(&p) != fits || n.lacksRoom(&p) != fits || occupied[n.Name] || s.overLimit(n, p.Images) {
+		if n.filterStatic(&p) != fits || n.filterResources(&p) != fits || occupied[n.Name] || s.overLimit(n, p.Images) {
 			continue
 		}
 		preferred := n.preference(&p)
-		w := wanted{last: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), against: preferred.against, wish: -int64(preferred.wish)}
-		if best == nil || w.compare(&most) < 0 {
-			best, most = n, w
+		w := score{lastChoice: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), softTaints: preferred.softTaints, weight: -int64(preferred.weight)}
+		if best == nil || w.compare(&bestScore) < 0 {
+			best, bestScore = n, w
 		}
-		if most == ideal {
+		if bestScore == ideal {
 			break
 		}
 	}
