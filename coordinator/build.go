@@ -116,7 +116,7 @@ func (r *run) buildSessions() error {
 		GossipKey: r.authority.GossipKey(), GossipSeeds: func() []string { return []string{r.gossip.Address()} },
 	}, dispatch.Deps{
 		Store: r.store, Cache: r.cache, Registry: r.registry, Leases: r.leases, Authority: r.authority, Restored: r.restore,
-		Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints, Events: r.events, Guards: r.restarts,
+		Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints, Events: r.events, Restarts: r.restarts,
 		Delivered: r.leader.Delivered, StandbyImages: r.leader.StandbyImages, Log: r.log,
 	})
 	return nil

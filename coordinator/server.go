@@ -71,7 +71,7 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 // serve serves until ctx ends.
 func (s *server) serve(ctx context.Context, l net.Listener) error {
 	g, ctx := errgroup.WithContext(ctx)
-	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Strangers()} {
+	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Unauthenticated()} {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
 			return server.Serve(from)

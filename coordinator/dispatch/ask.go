@@ -15,10 +15,10 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 )
 
-// maxAsks bounds the questions under way to one node, but for connections to its pods, which maxForwards bounds: they may
+// maxRequests bounds the questions under way to one node, but for connections to its pods, which maxForwards bounds: they may
 // last long, and are to leave room for the others.
 const (
-	maxAsks     = 64
+	maxRequests = 64
 	maxForwards = 256
 )
 
@@ -26,64 +26,64 @@ const (
 var ErrNoSession = errors.New("no session with the node")
 
 // ErrTooManyAsks means that a node has as many questions under way as it may.
-var ErrTooManyAsks = fmt.Errorf("over %d questions under way", maxAsks)
+var ErrTooManyAsks = fmt.Errorf("over %d questions under way", maxRequests)
 
 // ErrTooManyForwards means that there are as many connections to a node's pods as there may be.
 var ErrTooManyForwards = fmt.Errorf("over %d connections to the node's pods under way", maxForwards)
 
-// answer is one piece of an answer, an AnswerRequest or InteractRequest, or its end.
-type answer struct {
-	piece proto.Message
-	err   error
+// responsePart is one piece of an answer, an AnswerRequest or InteractRequest, or its end.
+type responsePart struct {
+	msg proto.Message
+	err error
 }
 
-type question struct {
-	to     *session
-	pieces chan answer
-	done   chan struct{} // closed when the asker has gone
-	// said is what goes to a command; nil where an Answer is asked for, not an Interact.
-	said <-chan *agentv1.InteractResponse
+type request struct {
+	to    *session
+	parts chan responsePart
+	done  chan struct{} // closed when the asker has gone
+	// input is what goes to a command; nil where an Answer is asked for, not an Interact.
+	input <-chan *agentv1.InteractResponse
 	// forward is set for a connection to a pod.
 	forward bool
-	// taken is how much of what was written to the command has been taken since say last looked, which more tells it to.
-	taken atomic.Int64
-	more  chan struct{}
+	// consumed is how much of what was written to the command has been taken since say last looked, which more tells it to.
+	consumed     atomic.Int64
+	consumedMore chan struct{}
 }
 
-// room is how many bytes of what is written to a command may be under way to it: one piece more is sent while there is any.
-const room = 32 << 10
+// inputWindow is how many bytes of what is written to a command may be under way to it: one piece more is sent while there is any.
+const inputWindow = 32 << 10
 
-type asks struct {
+type requestTable struct {
 	mu   sync.Mutex
 	next uint64
-	open map[uint64]*question
+	open map[uint64]*request
 }
 
-func newAsks() *asks { return &asks{open: map[uint64]*question{}} }
+func newRequestTable() *requestTable { return &requestTable{open: map[uint64]*request{}} }
 
 // Ask puts a question to a node and hands each piece of the answer to take, in order, until the answer ends, take
 // fails, or ctx ends. ErrNoSession where the node has no session, or loses it.
 func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
-	return d.put(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
+	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
 
 // Exec asks a node to run a command, hands it what is said, and take each piece of what it writes, as Ask does.
-func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
-	return d.put(ctx, node, ask, said, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
+func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
+	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
 }
 
-func (d *Dispatch) put(ctx context.Context, node string, ask *agentv1.Ask, said <-chan *agentv1.InteractResponse, take func(proto.Message) error) error {
+func (d *Dispatch) roundTrip(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, take func(proto.Message) error) error {
 	d.mu.Lock()
 	s := d.sessions[node]
 	d.mu.Unlock()
 	if s == nil {
 		return fmt.Errorf("ask node %s: %w", node, ErrNoSession)
 	}
-	q, id, err := d.ask.add(s, said, ask.GetForward() != nil)
+	q, id, err := d.requests.add(s, input, ask.GetForward() != nil)
 	if err != nil {
 		return fmt.Errorf("ask node %s: %w", node, err)
 	}
-	defer d.ask.remove(id)
+	defer d.requests.remove(id)
 	ask.Id = id
 	s.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Ask{Ask: ask}})
 	for {
@@ -92,21 +92,21 @@ func (d *Dispatch) put(ctx context.Context, node string, ask *agentv1.Ask, said 
 			return ctx.Err()
 		case <-s.ctx.Done():
 			return fmt.Errorf("ask node %s: %w", node, ErrNoSession)
-		case a := <-q.pieces:
+		case a := <-q.parts:
 			if errors.Is(a.err, io.EOF) {
 				return nil
 			}
 			if a.err != nil {
 				return a.err
 			}
-			if err := take(a.piece); err != nil {
+			if err := take(a.msg); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (a *asks) add(s *session, said <-chan *agentv1.InteractResponse, forward bool) (*question, uint64, error) {
+func (a *requestTable) add(s *session, input <-chan *agentv1.InteractResponse, forward bool) (*request, uint64, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	n := 0
@@ -118,16 +118,16 @@ func (a *asks) add(s *session, said <-chan *agentv1.InteractResponse, forward bo
 	switch {
 	case forward && n >= maxForwards:
 		return nil, 0, ErrTooManyForwards
-	case !forward && n >= maxAsks:
+	case !forward && n >= maxRequests:
 		return nil, 0, ErrTooManyAsks
 	}
 	a.next++
-	q := &question{to: s, pieces: make(chan answer), done: make(chan struct{}), said: said, forward: forward, more: make(chan struct{}, 1)}
+	q := &request{to: s, parts: make(chan responsePart), done: make(chan struct{}), input: input, forward: forward, consumedMore: make(chan struct{}, 1)}
 	a.open[a.next] = q
 	return q, a.next, nil
 }
 
-func (a *asks) remove(id uint64) {
+func (a *requestTable) remove(id uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if q := a.open[id]; q != nil {
@@ -136,14 +136,14 @@ func (a *asks) remove(id uint64) {
 	}
 }
 
-func (a *asks) get(id uint64) *question {
+func (a *requestTable) get(id uint64) *request {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.open[id]
 }
 
 // drop forgets the questions of a session; their askers see that it has ended.
-func (a *asks) drop(s *session) {
+func (a *requestTable) drop(s *session) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for id, q := range a.open {
@@ -154,8 +154,8 @@ func (a *asks) drop(s *session) {
 	}
 }
 
-// errUnwanted ends a stream that nobody wants.
-var errUnwanted = status.Error(codes.Canceled, "nobody wants this answer")
+// errRequestGone ends a stream that nobody wants.
+var errRequestGone = status.Error(codes.Canceled, "nobody wants this answer")
 
 // Answer implements AgentService: it hands the pieces to whoever asked, and ends when nobody wants more.
 func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
@@ -163,14 +163,14 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	if err != nil {
 		return err
 	}
-	q, err := d.wanted(stream.Context(), m.GetId(), false)
+	q, err := d.findRequest(stream.Context(), m.GetId(), false)
 	if err != nil {
 		return err
 	}
-	err = q.until(stream.Context(), func() error {
+	err = q.relay(stream.Context(), func() error {
 		for m, err := m, error(nil); ; m, err = stream.Recv() {
 			if err == nil {
-				err = q.hand(stream.Context(), answer{piece: m})
+				err = q.deliver(stream.Context(), responsePart{msg: m})
 			}
 			if err != nil {
 				return err
@@ -183,41 +183,41 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// wanted is the question of that number, if it was put to the session that answers, and is one for such an answer.
-func (d *Dispatch) wanted(ctx context.Context, id uint64, command bool) (*question, error) {
+// findRequest is the question of that number, if it was put to the session that answers, and is one for such an answer.
+func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if q := d.ask.get(id); q != nil && q.to.node == node && q.to.remote == remote(ctx) && command == (q.said != nil) {
+	if q := d.requests.get(id); q != nil && q.to.node == node && q.to.remote == remote(ctx) && command == (q.input != nil) {
 		return q, nil
 	}
-	return nil, errUnwanted
+	return nil, errRequestGone
 }
 
-// until waits for take to end, and tells whoever asked how it has, or for those to go: who answers may have nothing to say for
+// relay waits for take to end, and tells whoever asked how it has, or for those to go: who answers may have nothing to say for
 // long. take ends with its stream, which ends with the handler that calls this. nil means that all was said.
-func (q *question) until(ctx context.Context, take func() error) error {
+func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()
 	select {
 	case err := <-ended:
-		if herr := q.hand(ctx, answer{err: err}); herr != nil || errors.Is(err, io.EOF) {
+		if herr := q.deliver(ctx, responsePart{err: err}); herr != nil || errors.Is(err, io.EOF) {
 			return herr
 		}
 		return err
 	case <-q.done:
-		return errUnwanted
+		return errRequestGone
 	}
 }
 
-// hand gives whoever asked a piece, and waits until it is taken.
-func (q *question) hand(ctx context.Context, a answer) error {
+// deliver gives whoever asked a piece, and waits until it is taken.
+func (q *request) deliver(ctx context.Context, a responsePart) error {
 	select {
-	case q.pieces <- a:
+	case q.parts <- a:
 		return nil
 	case <-q.done:
-		return errUnwanted
+		return errRequestGone
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -230,12 +230,12 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	if err != nil {
 		return err
 	}
-	q, err := d.wanted(stream.Context(), m.GetId(), true)
+	q, err := d.findRequest(stream.Context(), m.GetId(), true)
 	if err != nil {
 		return err
 	}
-	go q.say(stream) // ends with the stream, which ends with this handler
-	return q.until(stream.Context(), func() error {
+	go q.sendInput(stream) // ends with the stream, which ends with this handler
+	return q.relay(stream.Context(), func() error {
 		for m, err := m, error(nil); ; m, err = stream.Recv() {
 			if err != nil {
 				return err
@@ -243,13 +243,13 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 			switch o := m.GetOutput().(type) {
 			case nil: // it names the question
 			case *agentv1.InteractRequest_Taken:
-				q.taken.Add(int64(o.Taken))
+				q.consumed.Add(int64(o.Taken))
 				select {
-				case q.more <- struct{}{}:
+				case q.consumedMore <- struct{}{}:
 				default:
 				}
 			default:
-				if err := q.hand(stream.Context(), answer{piece: m}); err != nil {
+				if err := q.deliver(stream.Context(), responsePart{msg: m}); err != nil {
 					return err
 				}
 			}
@@ -257,22 +257,22 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	})
 }
 
-// say sends on what is said to the command, as there is room for it.
-func (q *question) say(stream agentv1.AgentService_InteractServer) {
-	free := int64(room)
+// sendInput sends on what is said to the command, as there is room for it.
+func (q *request) sendInput(stream agentv1.AgentService_InteractServer) {
+	free := int64(inputWindow)
 	for {
-		said := q.said
+		input := q.input
 		if free <= 0 {
-			said = nil
+			input = nil
 		}
 		select {
-		case m := <-said:
+		case m := <-input:
 			free -= int64(len(m.GetStdin()))
 			if stream.Send(m) != nil {
 				return
 			}
-		case <-q.more:
-			free += q.taken.Swap(0)
+		case <-q.consumedMore:
+			free += q.consumed.Swap(0)
 		case <-q.done:
 			return
 		case <-stream.Context().Done():

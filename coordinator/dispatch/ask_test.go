@@ -9,24 +9,24 @@ import (
 )
 
 func TestOnlyTheSessionThatWasAskedMayAnswer(t *testing.T) {
-	d := &Dispatch{deps: Deps{Authority: &authority{}}, ask: newAsks()}
+	d := &Dispatch{deps: Deps{Authority: &authority{}}, requests: newRequestTable()}
 	through := func(port int) *peer.Peer {
 		return &peer.Peer{Addr: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: port}}
 	}
-	_, id, err := d.ask.add(&session{node: "node-1", remote: through(1000).Addr.String()}, nil, false)
+	_, id, err := d.requests.add(&session{node: "node-1", remote: through(1000).Addr.String()}, nil, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.wanted(peer.NewContext(t.Context(), through(1000)), id, false); err != nil {
+	if _, err := d.findRequest(peer.NewContext(t.Context(), through(1000)), id, false); err != nil {
 		t.Error(err)
 	}
-	if _, err := d.wanted(peer.NewContext(t.Context(), through(1001)), id, false); !errors.Is(err, errUnwanted) {
-		t.Errorf("another connection with the node's certificate: %v, want %v", err, errUnwanted)
+	if _, err := d.findRequest(peer.NewContext(t.Context(), through(1001)), id, false); !errors.Is(err, errRequestGone) {
+		t.Errorf("another connection with the node's certificate: %v, want %v", err, errRequestGone)
 	}
 }
 
 func TestConnectionsToPodsLeaveRoomForOtherQuestions(t *testing.T) {
-	a, s := newAsks(), &session{}
+	a, s := newRequestTable(), &session{}
 	for range maxForwards {
 		if _, _, err := a.add(s, nil, true); err != nil {
 			t.Fatal(err)
@@ -38,7 +38,7 @@ func TestConnectionsToPodsLeaveRoomForOtherQuestions(t *testing.T) {
 	if _, _, err := a.add(&session{}, nil, true); err != nil {
 		t.Errorf("a connection on another node: %v", err)
 	}
-	for range maxAsks {
+	for range maxRequests {
 		if _, _, err := a.add(s, nil, false); err != nil {
 			t.Fatal(err)
 		}

@@ -41,7 +41,7 @@ func BenchmarkTakeUsage(b *testing.B) {
 		if err := proto.Unmarshal(text, pb); err != nil {
 			b.Fatal(err)
 		}
-		if err := d.takeUsage(s, pb); err != nil {
+		if err := d.handleUsage(s, pb); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -89,7 +89,7 @@ func BenchmarkTakeResults(b *testing.B) {
 				if err := proto.Unmarshal(text, pb); err != nil {
 					b.Fatal(err)
 				}
-				if err := d.takeResults(sessions[rand.IntN(nodes)], pb); err != nil {
+				if err := d.handleResults(sessions[rand.IntN(nodes)], pb); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -13,9 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// configs sends the ConfigMaps and Secrets that the pods of a node use, as far as they have changed since the last time, or all of
+// sendConfigs sends the ConfigMaps and Secrets that the pods of a node use, as far as they have changed since the last time, or all of
 // them. A node is told of nobody else's.
-func (d *Dispatch) configs(stream agentv1.AgentService_ConnectServer, s *session, v *store.View, pods []fleet.Pod, full bool) error {
+func (d *Dispatch) sendConfigs(stream agentv1.AgentService_ConnectServer, s *session, v *store.View, pods []fleet.Pod, full bool) error {
 	used := map[spec.ConfigKey]bool{}
 	for i := range pods {
 		for _, k := range pods[i].Configs() {
@@ -34,20 +34,20 @@ func (d *Dispatch) configs(stream agentv1.AgentService_ConnectServer, s *session
 		return err
 	}
 	for k := range s.sentConfigs {
-		if _, _, exists := config(v, k); !used[k] || !exists {
+		if _, _, exists := lookupConfig(v, k); !used[k] || !exists {
 			delete(s.sentConfigs, k)
 			m.Removed = append(m.Removed, wire.ConfigKeyToProto(k))
 		}
 	}
 	for k := range used {
-		values, revision, ok := config(v, k)
+		values, revision, ok := lookupConfig(v, k)
 		if !ok || s.sentConfigs[k] == revision {
 			continue
 		}
 		s.sentConfigs[k] = revision
 		pb := &agentv1.ConfigObject{Key: wire.ConfigKeyToProto(k), Data: values()}
 		n := proto.Size(pb)
-		if size > 0 && size+n > maxSetBytes {
+		if size > 0 && size+n > maxChunkBytes {
 			if err := flush(true); err != nil {
 				return err
 			}
@@ -60,8 +60,8 @@ func (d *Dispatch) configs(stream agentv1.AgentService_ConnectServer, s *session
 	return flush(false)
 }
 
-// config finds a ConfigMap or Secret, its values and its revision. One whose data can't be read counts as missing.
-func config(v *store.View, k spec.ConfigKey) (values func() map[string][]byte, revision int64, ok bool) {
+// lookupConfig finds a ConfigMap or Secret, its values and its revision. One whose data can't be read counts as missing.
+func lookupConfig(v *store.View, k spec.ConfigKey) (values func() map[string][]byte, revision int64, ok bool) {
 	switch k.Kind {
 	case spec.KindConfigMap:
 		m, revision, ok := store.Get[*spec.ConfigMap](v, store.Key{Family: store.ConfigMaps, Namespace: k.Namespace, Name: k.Name})

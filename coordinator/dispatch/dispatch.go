@@ -49,7 +49,7 @@ type Config struct {
 // Leases is what the sessions need of coordinator/lease.
 type Leases interface {
 	Open(ctx context.Context, h lease.Hello) (lease.Opened, error)
-	Renew(node string, session int64, number uint64, held bool, longest time.Duration) (lease.Ack, error)
+	Renew(node string, session int64, number uint64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
 	Closed(node string, session int64)
 	// Revision is that of a session's lease record now, which a hold changes; false when the session is over.
 	Revision(node string, session int64) (int64, bool)
@@ -87,8 +87,8 @@ type Deps struct {
 	Registry *Registry
 	// Restored may be nil: then no store comes from a snapshot.
 	Restored *restored.Window
-	// Guards may be nil: then no restart is guarded.
-	Guards Guards
+	// Restarts may be nil: then no restart is guarded.
+	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull ahead; Wake signals a change. It may be nil.
 	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is told when an agent was sent a binding for the first time. It must not block.
@@ -100,9 +100,9 @@ type Deps struct {
 type Dispatch struct {
 	agentv1.UnimplementedAgentServiceServer
 
-	cfg  Config
-	deps Deps
-	ask  *asks
+	cfg      Config
+	deps     Deps
+	requests *requestTable
 
 	// The mutex of the Registry also guards the indexes below.
 	*Registry
@@ -111,28 +111,28 @@ type Dispatch struct {
 	names  map[string]spec.ObjectName          // by pod uid
 	uids   map[spec.ObjectName]string
 	// routes has each node's facts, as far as the pod network depends on them.
-	routes map[string]routeFacts
+	routes map[string]routeInfo
 	// indexed is the revision that the indexes are of; moved is closed and replaced when that rises.
-	indexed  int64
-	moved    chan struct{}
-	statuses *statusQueues
+	indexed       int64
+	indexAdvanced chan struct{}
+	statuses      *statusQueues
 	// opening has a place for each session that is being opened.
-	opening places
+	opening slots
 }
 
 // New builds the sessions' side; nothing is served before Run.
 func New(cfg Config, deps Deps) *Dispatch {
 	return &Dispatch{
-		cfg: cfg, deps: deps, ask: newAsks(),
-		Registry: cmp.Or(deps.Registry, NewRegistry()),
-		byNode:   map[string]map[spec.ObjectName]bool{},
-		bound:    map[spec.ObjectName]string{},
-		names:    map[string]spec.ObjectName{},
-		uids:     map[spec.ObjectName]string{},
-		routes:   map[string]routeFacts{},
-		moved:    make(chan struct{}),
-		statuses: newStatusQueues(),
-		opening:  make(places, openAtOnce),
+		cfg: cfg, deps: deps, requests: newRequestTable(),
+		Registry:      cmp.Or(deps.Registry, NewRegistry()),
+		byNode:        map[string]map[spec.ObjectName]bool{},
+		bound:         map[spec.ObjectName]string{},
+		names:         map[string]spec.ObjectName{},
+		uids:          map[spec.ObjectName]string{},
+		routes:        map[string]routeInfo{},
+		indexAdvanced: make(chan struct{}),
+		statuses:      newStatusQueues(),
+		opening:       make(slots, maxOpening),
 	}
 }
 
@@ -158,7 +158,7 @@ func (d *Dispatch) follow(ctx context.Context) error {
 	for ctx.Err() == nil {
 		view, sub := d.deps.Cache.Subscribe(4096)
 		var known sync.WaitGroup
-		known.Go(func() { d.probes(view) })
+		known.Go(func() { d.declareAllProbes(view) })
 		d.index(view)
 		known.Wait()
 		d.mu.Lock()
@@ -196,9 +196,9 @@ func (d *Dispatch) index(v *store.View) {
 	}
 }
 
-// probes has the table know the probes of all pods that are bound, as their last statuses say: after a start that is what there is to
+// declareAllProbes has the table know the probes of all pods that are bound, as their last statuses say: after a start that is what there is to
 // tell of a pod until its agent has come back.
-func (d *Dispatch) probes(v *store.View) {
+func (d *Dispatch) declareAllProbes(v *store.View) {
 	names := make([]spec.ObjectName, 0, v.Len(store.Bindings))
 	for rec := range v.All(store.Bindings) {
 		names = append(names, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
@@ -206,10 +206,10 @@ func (d *Dispatch) probes(v *store.View) {
 	uids := make([]string, len(names))
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
-	for from := 0; from < len(names); from += declareAtOnce {
+	for from := 0; from < len(names); from += declareBatch {
 		g.Go(func() error {
-			for i := from; i < min(from+declareAtOnce, len(names)); i++ {
-				if p, ok := fleet.LookupPod(v, names[i]); ok && d.runs(v, &p) {
+			for i := from; i < min(from+declareBatch, len(names)); i++ {
+				if p, ok := fleet.LookupPod(v, names[i]); ok && d.shouldRun(v, &p) {
 					uids[i] = p.UID
 					d.declare(&p)
 				}
@@ -225,22 +225,22 @@ func (d *Dispatch) probes(v *store.View) {
 	d.deps.Probes.Keep(func(uid string) bool { return bound[uid] }, v.Revision())
 }
 
-// declareAtOnce is how many pods' probes one goroutine declares in a row.
-const declareAtOnce = 1000
+// declareBatch is how many pods' probes one goroutine declares in a row.
+const declareBatch = 1000
 
 func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
 }
 
-// runs tells whether a pod that is bound is to run: its holder has not ended it for good.
-func (d *Dispatch) runs(v *store.View, p *fleet.Pod) bool {
+// shouldRun tells whether a pod that is bound is to run: its holder has not ended it for good.
+func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.May(v, p))
 }
 
 func (d *Dispatch) indexedLocked(revision int64) {
 	d.indexed = max(d.indexed, revision)
-	close(d.moved)
-	d.moved = make(chan struct{})
+	close(d.indexAdvanced)
+	d.indexAdvanced = make(chan struct{})
 }
 
 // Wait returns once there is what sessions need; it fails only when ctx ends.
@@ -252,7 +252,7 @@ func (d *Dispatch) Wait(ctx context.Context) error {
 func (d *Dispatch) waitIndexed(ctx context.Context, revision int64) error {
 	for {
 		d.mu.Lock()
-		done, moved := d.indexed >= revision, d.moved
+		done, moved := d.indexed >= revision, d.indexAdvanced
 		d.mu.Unlock()
 		if done {
 			return nil
@@ -378,7 +378,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	d.mu.Unlock()
 	var pods []fleet.Pod
 	for n := range names {
-		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.runs(v, &p) {
+		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
 				continue // this agent may neither start it nor declare it dead
 			}

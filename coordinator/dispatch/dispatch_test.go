@@ -95,7 +95,7 @@ func serve(t *testing.T) *world {
 		t.Fatal(err)
 	}
 	w.d = New(Config{Owner: "me", Version: "0.1.0", GossipSeeds: func() []string { return nil }}, Deps{
-		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints, Events: w, Authority: &w.authority, Guards: &w.guards,
+		Store: w.store, Cache: w.cache, Leases: leases, Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints, Events: w, Authority: &w.authority, Restarts: &w.guards,
 		Delivered: func(_ string, epoch int64) { w.delivered <- epoch },
 		Log:       log,
 	})
@@ -291,7 +291,7 @@ func TestASetOfLargePodsComesInSeveralMessagesAsOne(t *testing.T) {
 	a := w.connect(1)
 	told := map[string]bool{}
 	for set := a.open(); ; set = a.recv().GetAssignments() {
-		if size := proto.Size(set); size > 2*maxSetBytes || !set.GetFull() {
+		if size := proto.Size(set); size > 2*maxChunkBytes || !set.GetFull() {
 			t.Fatalf("a message of %d bytes, full: %v", size, set.GetFull())
 		}
 		for _, p := range set.GetAssignments() {
@@ -308,17 +308,17 @@ func TestASetOfLargePodsComesInSeveralMessagesAsOne(t *testing.T) {
 
 func TestASessionOpensWhenThereIsAPlaceForIt(t *testing.T) {
 	w := serve(t)
-	for range openAtOnce {
-		if _, err := w.d.opening.enter(t.Context(), openLimit); err != nil {
+	for range maxOpening {
+		if _, err := w.d.opening.acquire(t.Context(), openSlotTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
 	begun := time.Now()
 	w.connect(1).open()
-	if took := time.Since(begun); took < openLimit/2 {
-		t.Errorf("open after %v, want when the others have had their time, %v", took, openLimit)
+	if took := time.Since(begun); took < openSlotTimeout/2 {
+		t.Errorf("open after %v, want when the others have had their time, %v", took, openSlotTimeout)
 	}
-	for end := time.Now().Add(10 * openLimit); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each has a timer of its own
+	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each has a timer of its own
 		if time.Now().After(end) {
 			t.Fatalf("%d places are still taken", len(w.d.opening))
 		}
@@ -514,7 +514,7 @@ func TestProbesAreAsPodsWereUntilTheirAgentsSpeak(t *testing.T) {
 	table.Declare("uid-gone", spec.ObjectName{Name: "gone"}, "node-1", 1, []spec.ProbeState{{}})
 	again := New(Config{}, Deps{Cache: w.cache, Probes: table})
 	again.index(w.cache.View())
-	again.probes(w.cache.View())
+	again.declareAllProbes(w.cache.View())
 	want := map[string]spec.Result{"web": spec.ResultSuccess, "moved": spec.ResultUnknown}
 	rows := table.List(probes.Filter{})
 	for _, r := range rows {
@@ -593,8 +593,8 @@ func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
-	said := make(chan *agentv1.InteractResponse, 1)
-	said <- &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("hello")}}
+	input := make(chan *agentv1.InteractResponse, 1)
+	input <- &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("hello")}}
 	ids := make(chan uint64, 2)
 	go func() {
 		for range 2 {
@@ -616,7 +616,7 @@ func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
 	}()
 	ask := func() *agentv1.Ask { return &agentv1.Ask{Question: &agentv1.Ask_Exec{Exec: &agentv1.ExecAsk{}}} }
 	var got []*agentv1.InteractRequest
-	err := w.d.Exec(t.Context(), "node-1", ask(), said, func(m *agentv1.InteractRequest) error {
+	err := w.d.Exec(t.Context(), "node-1", ask(), input, func(m *agentv1.InteractRequest) error {
 		got = append(got, m)
 		return nil
 	})
@@ -627,7 +627,7 @@ func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
 	// A log is no command, and a command no log.
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- w.d.Exec(ctx, "node-1", ask(), said, nil) }()
+	go func() { ended <- w.d.Exec(ctx, "node-1", ask(), input, nil) }()
 	wrong, err := w.client.Answer(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -712,26 +712,26 @@ func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, 
 
 func TestWhatCouldNotBeWrittenDoesNotReplaceWhatWasSaidSince(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
-	said := func(phase spec.Phase, epoch int64, stopped bool) pending {
-		return pending{name: name, held: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
+	input := func(phase spec.Phase, epoch int64, stopped bool) pendingStatus {
+		return pendingStatus{name: name, report: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
 	}
 	const earlier, later = spec.PhasePending, spec.PhaseRunning
 	for what, tc := range map[string]struct {
-		said, back pending
-		want       spec.Phase
+		input, back pendingStatus
+		want        spec.Phase
 	}{
-		"a later word stays":                    {said(later, 1, false), said(earlier, 1, false), later},
-		"a later binding's word stays":          {said(later, 2, false), said(earlier, 1, true), later},
-		"Stopped is the last word of a binding": {said(later, 1, false), said(earlier, 1, true), earlier},
-		"what was not said anew is there again": {pending{}, said(earlier, 1, false), earlier},
-		"a later Stopped stays":                 {said(later, 1, true), said(earlier, 1, false), later},
+		"a later word stays":                    {input(later, 1, false), input(earlier, 1, false), later},
+		"a later binding's word stays":          {input(later, 2, false), input(earlier, 1, true), later},
+		"Stopped is the last word of a binding": {input(later, 1, false), input(earlier, 1, true), earlier},
+		"what was not said anew is there again": {pendingStatus{}, input(earlier, 1, false), earlier},
+		"a later Stopped stays":                 {input(later, 1, true), input(earlier, 1, false), later},
 	} {
 		q := newStatusQueue()
-		if tc.said.held != nil {
-			q.put(tc.said)
+		if tc.input.report != nil {
+			q.put(tc.input)
 		}
 		q.putBack(tc.back)
-		if batch := q.take(10); len(batch) != 1 || batch[0].held.Status.Phase != tc.want {
+		if batch := q.take(10); len(batch) != 1 || batch[0].report.Status.Phase != tc.want {
 			t.Errorf("%s: %+v, want one status of phase %s", what, batch, tc.want)
 		}
 	}
@@ -744,7 +744,7 @@ func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
 	d := New(w.d.cfg, w.d.deps) // it does not run: what is queued waits
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}
-		if err := d.takeStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
+		if err := d.handleStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
 			wire.ReportedStatusToProto(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}),
 		}}); err != nil {
 			t.Fatal(err)
@@ -756,23 +756,23 @@ func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
 	if len(back.out) != 1 || len((<-back.out).GetStatusAck().GetNotYours()) != 1 {
 		t.Error("who lost it is not told so")
 	}
-	if batch := d.statuses.of(spec.ObjectName{Namespace: "default", Name: "web"}).take(10); len(batch) != 1 || batch[0].held.Epoch != has {
+	if batch := d.statuses.of(spec.ObjectName{Namespace: "default", Name: "web"}).take(10); len(batch) != 1 || batch[0].report.Epoch != has {
 		t.Errorf("queued: %+v, want what was said for epoch %d", batch, has)
 	}
 }
 
 func TestStoppedIsTheWordOfTheLastSessionThatSaidAnything(t *testing.T) {
 	over, now := &session{number: 1}, &session{number: 2}
-	said := func(from *session, stopped bool) pending {
-		return pending{name: spec.ObjectName{Name: "web"}, held: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}
+	input := func(from *session, stopped bool) pendingStatus {
+		return pendingStatus{name: spec.ObjectName{Name: "web"}, report: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}
 	}
 	for what, add := range map[string]func(q *statusQueue){
-		"said again":                func(q *statusQueue) { q.put(said(over, true)); q.put(said(now, true)) },
-		"could not be written once": func(q *statusQueue) { q.put(said(now, true)); q.putBack(said(over, true)) },
+		"said again":                func(q *statusQueue) { q.put(input(over, true)); q.put(input(now, true)) },
+		"could not be written once": func(q *statusQueue) { q.put(input(now, true)); q.putBack(input(over, true)) },
 	} {
 		q := newStatusQueue()
 		add(q)
-		if batch := q.take(10); len(batch) != 1 || batch[0].from != now || !batch[0].held.Stopped {
+		if batch := q.take(10); len(batch) != 1 || batch[0].from != now || !batch[0].report.Stopped {
 			t.Errorf("%s: %+v, want Stopped from the session that is open", what, batch)
 		}
 	}

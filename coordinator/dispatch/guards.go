@@ -14,17 +14,17 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Guards is what the sessions need of coordinator/restarts.
-type Guards interface {
-	// Guarded is how the restart guard stands for a pod's binding; false where there is none.
-	Guarded(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool)
-	// Heard takes in what a node's agent says of the restarts of its pods.
-	Heard(node string, words []spec.RestartReport)
+// RestartLimiter is what the sessions need of coordinator/restarts.
+type RestartLimiter interface {
+	// Permit is how the restart guard stands for a pod's binding; false where there is none.
+	Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool)
+	// Observe takes in what a node's agent says of the restarts of its pods.
+	Observe(node string, words []spec.RestartReport)
 }
 
-// guards sends how the restart guards stand for the pods that the agent was told of, if that has changed.
-func (d *Dispatch) guards(stream agentv1.AgentService_ConnectServer, s *session) error {
-	if d.deps.Guards == nil {
+// sendRestartPermits sends how the restart guards stand for the pods that the agent was told of, if that has changed.
+func (d *Dispatch) sendRestartPermits(stream agentv1.AgentService_ConnectServer, s *session) error {
+	if d.deps.Restarts == nil {
 		return nil
 	}
 	v := d.deps.Cache.View()
@@ -34,26 +34,26 @@ func (d *Dispatch) guards(stream agentv1.AgentService_ConnectServer, s *session)
 		if !ok || p.Epoch != sent.epoch {
 			continue // there is a new assignment on its way
 		}
-		if g, ok := d.deps.Guards.Guarded(v, &p); ok {
+		if g, ok := d.deps.Restarts.Permit(v, &p); ok {
 			now = append(now, g)
 		}
 	}
 	slices.SortFunc(now, func(a, b spec.RestartPermit) int { return cmp.Compare(a.UID, b.UID) })
-	if slices.Equal(now, s.sentGuards) {
+	if slices.Equal(now, s.sentPermits) {
 		return nil
 	}
-	s.sentGuards = now
+	s.sentPermits = now
 	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: wire.RestartPermitsToProto(now)}})
 }
 
-// takeRestarts hands on what an agent says of restarts, as long as its session is the node's.
-func (d *Dispatch) takeRestarts(s *session, pb *agentv1.RestartBatch) error {
-	words, err := wire.RestartReportsFromProto(pb)
+// handleRestarts hands on what an agent says of restarts, as long as its session is the node's.
+func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) error {
+	reports, err := wire.RestartReportsFromProto(pb)
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "restarts: %v", err)
 	}
-	if d.deps.Guards != nil && d.session(s.node, s.number) == s {
-		d.deps.Guards.Heard(s.node, words)
+	if d.deps.Restarts != nil && d.session(s.node, s.number) == s {
+		d.deps.Restarts.Observe(s.node, reports)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func (g *guardTable) set(uid string, pg spec.RestartPermit) {
 	g.pods[uid] = pg
 }
 
-func (g *guardTable) Guarded(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
+func (g *guardTable) Permit(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	pg, ok := g.pods[p.UID]
@@ -38,8 +38,8 @@ func (g *guardTable) Guarded(_ *store.View, p *fleet.Pod) (spec.RestartPermit, b
 	return pg, ok
 }
 
-func (g *guardTable) Heard(node string, words []spec.RestartReport) {
-	for _, w := range words {
+func (g *guardTable) Observe(node string, reports []spec.RestartReport) {
+	for _, w := range reports {
 		w.UID = node + "/" + w.UID
 		g.heard <- w
 	}

@@ -12,11 +12,11 @@ import (
 // handles are what an agent's numbers for probes and containers stand for, in one session. A number is never used again.
 type handles struct {
 	last uint32
-	pods []declared // by first
+	pods []handleRange // by first
 }
 
-// declared are the numbers of a pod: from first on, one for each kind of probe of each container, whether it has such a probe or not.
-type declared struct {
+// handleRange are the numbers of a pod: from first on, one for each kind of probe of each container, whether it has such a probe or not.
+type handleRange struct {
 	first      uint32
 	uid        string
 	epoch      int64
@@ -26,7 +26,7 @@ type declared struct {
 
 // declare agrees the numbers of a pod and returns the first.
 func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
-	of := declared{first: h.last + 1, uid: p.UID, epoch: p.Epoch}
+	of := handleRange{first: h.last + 1, uid: p.UID, epoch: p.Epoch}
 	for _, c := range p.Spec.AllContainers() {
 		of.containers = append(of.containers, c.Name)
 		for _, kind := range spec.ProbeKinds {
@@ -39,12 +39,12 @@ func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
 }
 
 func (h *handles) undeclare(uid string, epoch int64) {
-	h.pods = slices.DeleteFunc(h.pods, func(d declared) bool { return d.uid == uid && d.epoch == epoch })
+	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
 // find returns the pod that a number is of, and its place there; nil when it is no longer agreed, or never was. near may be the pod of
 // the number before.
-func (h *handles) find(number uint32, near *declared) (*declared, int) {
+func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1
 		if i < 0 || number-h.pods[i].first >= uint32(len(h.pods[i].probes)) { //nolint:gosec // a pod has few

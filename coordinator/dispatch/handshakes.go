@@ -15,24 +15,24 @@ import (
 )
 
 const (
-	// shakeAtOnce limits the handshakes of known agents at a time, and as many of connections that only claim to be agents. One that takes
-	// longer than shakeLimit is no longer counted.
-	shakeAtOnce = 64
-	shakeLimit  = time.Second
+	// maxHandshakes limits the handshakes of known agents at a time, and as many of connections that only claim to be agents. One that takes
+	// longer than handshakeSlotTimeout is no longer counted.
+	maxHandshakes        = 64
+	handshakeSlotTimeout = time.Second
 	// ConnectionTimeout is how long a client may take to connect.
 	ConnectionTimeout = 20 * time.Second
 	// maxAgents limits the names of known agents. A coordinator serves fewer agents than that.
 	maxAgents = 20_000
-	// strangerLife is how long a connection without a client certificate may last.
-	strangerLife = time.Minute
+	// maxUnauthAge is how long a connection without a client certificate may last.
+	maxUnauthAge = time.Minute
 
-	// strangersTotal limits the memory of all connections whose peers have not shown a certificate. 5,000 agents that wait for their
+	// maxUnauthBytes limits the memory of all connections whose peers have not shown a certificate. 5,000 agents that wait for their
 	// handshakes fit in. The others are costs in bytes, rounded up: of a connection that waits, of the handshake, and of what gRPC and its
 	// calls take when it is over.
-	strangersTotal = 64 << 20
+	maxUnauthBytes = 64 << 20
 	waitingCost    = 10 << 10
 	handshakeCost  = 32 << 10
-	strangerCost   = 64 << 10
+	unauthCost     = 64 << 10
 )
 
 // Handshakes are the credentials of the server for callers with a client certificate. Callers without one are handed to another server,
@@ -47,10 +47,10 @@ type Handshakes struct {
 	// agents has the names by which known agents ask for the coordinator. A name can be overheard, so it is valid for one connection,
 	// and again after each handshake with a node's certificate.
 	agents *lru.Cache[string, struct{}]
-	// places are for known agents, claimed for other connections that claim to be agents. These wait for at most patience.
-	places, claimed places
-	patience        time.Duration
-	strangers       *strangers
+	// knownSlots are for known agents, claimed for other connections that claim to be agents. These wait for at most patience.
+	knownSlots, unknownSlots slots
+	maxWait                  time.Duration
+	unauth                   *unauthListener
 	// Stop ends handshakes and the connections of strangers. A gRPC server that stops waits for each peer that has not begun to speak
 	// HTTP/2, and a silent one makes it wait for ConnectionTimeout.
 	Stop context.CancelFunc
@@ -59,17 +59,17 @@ type Handshakes struct {
 
 // NewHandshakes builds the credentials. An agent that is not known yet waits for its turn for at most patience, which must be much shorter
 // than its lease: strangers take turns, too.
-func NewHandshakes(cfg *tls.Config, patience time.Duration) *Handshakes {
+func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
 	agents, _ := lru.New[string, struct{}](maxAgents) // fails for a negative size only
 	life, stop := context.WithCancel(context.Background())
 	return &Handshakes{
 		TransportCredentials: credentials.NewTLS(cfg),
-		limit:                connlimit.Limit{Total: strangersTotal, Each: waitingCost, Sent: true},
+		limit:                connlimit.Limit{Total: maxUnauthBytes, Each: waitingCost, Sent: true},
 		agents:               agents,
-		places:               make(places, shakeAtOnce),
-		claimed:              make(places, shakeAtOnce),
-		patience:             patience,
-		strangers:            &strangers{conns: make(chan *stranger), closed: make(chan struct{})},
+		knownSlots:           make(slots, maxHandshakes),
+		unknownSlots:         make(slots, maxHandshakes),
+		maxWait:              maxWait,
+		unauth:               &unauthListener{conns: make(chan *unauthConn), closed: make(chan struct{})},
 		Stop:                 stop,
 		life:                 life,
 	}
@@ -79,7 +79,7 @@ func NewHandshakes(cfg *tls.Config, patience time.Duration) *Handshakes {
 func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	defer context.AfterFunc(h.life, func() { raw.Close() })()
 	conn := h.limit.Add(raw)
-	secure, info, err := h.shake(conn)
+	secure, info, err := h.handshake(conn)
 	if err != nil {
 		conn.Release() // gRPC closes raw
 		return nil, nil, err
@@ -91,12 +91,12 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		}
 		return secure, info, nil
 	}
-	conn.Charge(strangerCost)
-	h.strangers.take(h.life, secure)
+	conn.Charge(unauthCost)
+	h.unauth.offer(h.life, secure)
 	return nil, nil, credentials.ErrConnDispatched
 }
 
-func (h *Handshakes) shake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
+func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
 	// The name that the client asks for (SNI) is in plain text at the beginning. The wait comes before crypto/tls sees the connection,
 	// because a handshake that waits takes more than twice the memory.
 	first := make([]byte, 512)
@@ -105,38 +105,38 @@ func (h *Handshakes) shake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo,
 		return nil, credentials.TLSInfo{}, err
 	}
 	if name := identity.FindAgentName(first[:n]); name != "" {
-		turns, patience := h.claimed, h.patience
+		turns, maxWait := h.unknownSlots, h.maxWait
 		if name != identity.ToAgents && h.agents.Remove(name) {
 			conn.Release()
-			turns, patience = h.places, ConnectionTimeout
+			turns, maxWait = h.knownSlots, ConnectionTimeout
 		}
-		ctx, cancel := context.WithTimeout(h.life, patience)
+		ctx, cancel := context.WithTimeout(h.life, maxWait)
 		defer cancel()
 		resume := conn.Pause(cancel)
-		leave, err := turns.enter(ctx, shakeLimit)
+		release, err := turns.acquire(ctx, handshakeSlotTimeout)
 		resume()
 		if err == nil {
-			defer leave()
+			defer release()
 		}
 		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // the wait does not count
 			return nil, credentials.TLSInfo{}, err
 		}
 	}
 	conn.Charge(handshakeCost)
-	secure, info, err := h.TransportCredentials.ServerHandshake(&begun{Conn: conn, first: first[:n]})
+	secure, info, err := h.TransportCredentials.ServerHandshake(&peekedConn{Conn: conn, first: first[:n]})
 	if err != nil {
 		return nil, credentials.TLSInfo{}, err
 	}
 	return secure, info.(credentials.TLSInfo), nil
 }
 
-// begun is a connection whose first bytes have been read already.
-type begun struct {
+// peekedConn is a connection whose first bytes have been read already.
+type peekedConn struct {
 	net.Conn
 	first []byte
 }
 
-func (b *begun) Read(p []byte) (int, error) {
+func (b *peekedConn) Read(p []byte) (int, error) {
 	if b.first == nil {
 		return b.Conn.Read(p)
 	}
@@ -147,23 +147,23 @@ func (b *begun) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Strangers accepts the connections of callers without a client certificate. TLS is complete on them: the server that accepts them needs no
+// Unauthenticated accepts the connections of callers without a client certificate. TLS is complete on them: the server that accepts them needs no
 // credentials.
-func (h *Handshakes) Strangers() net.Listener { return h.strangers }
+func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
-// strangers is a listener that gets its connections from Handshakes.
-type strangers struct {
-	conns  chan *stranger
+// unauthListener is a listener that gets its connections from Handshakes.
+type unauthListener struct {
+	conns  chan *unauthConn
 	closed chan struct{}
 	close  sync.Once
 }
 
-// take hands a connection on, or closes it when the listener is closed. The connection ends with ctx.
-func (s *strangers) take(ctx context.Context, conn net.Conn) {
+// offer hands a connection on, or closes it when the listener is closed. The connection ends with ctx.
+func (s *unauthListener) offer(ctx context.Context, conn net.Conn) {
 	// Deadlines do not do here: gRPC clears that of a connection when it has been handed on.
-	ctx, cancel := context.WithTimeout(ctx, strangerLife)
+	ctx, cancel := context.WithTimeout(ctx, maxUnauthAge)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	c := &stranger{conn, func() { stop(); cancel() }}
+	c := &unauthConn{conn, func() { stop(); cancel() }}
 	select {
 	case s.conns <- c:
 	case <-s.closed:
@@ -171,7 +171,7 @@ func (s *strangers) take(ctx context.Context, conn net.Conn) {
 	}
 }
 
-func (s *strangers) Accept() (net.Conn, error) {
+func (s *unauthListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-s.conns:
 		return c, nil
@@ -180,20 +180,20 @@ func (s *strangers) Accept() (net.Conn, error) {
 	}
 }
 
-func (s *strangers) Close() error {
+func (s *unauthListener) Close() error {
 	s.close.Do(func() { close(s.closed) })
 	return nil
 }
 
-func (s *strangers) Addr() net.Addr { return &net.TCPAddr{} }
+func (s *unauthListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// stranger is a connection that ends by itself.
-type stranger struct {
+// unauthConn is a connection that ends by itself.
+type unauthConn struct {
 	net.Conn
 	closed func()
 }
 
-func (s *stranger) Close() error {
+func (s *unauthConn) Close() error {
 	s.closed()
 	return s.Conn.Close()
 }

@@ -18,7 +18,7 @@ const patience = 2 * time.Second
 
 // shaker is a coordinator's side of handshakes, with a node's credentials. Connections that only claim to be agents have all of their
 // places until leave.
-func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, leave func()) {
+func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.Open(t.Context(), memory.New(), nil)
 	if err != nil {
@@ -31,7 +31,7 @@ func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, leave
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	server = NewHandshakes(identity.ServerTLS(authority.CA(), holder), patience)
-	t.Cleanup(func() { server.strangers.Close() })
+	t.Cleanup(func() { server.unauth.Close() })
 	key, err := identity.NewKey()
 	if err != nil {
 		t.Fatal(err)
@@ -56,8 +56,8 @@ func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, leave
 		t.Fatal(err)
 	}
 	var all []func()
-	for range shakeAtOnce {
-		l, err := server.claimed.enter(t.Context(), time.Hour)
+	for range maxHandshakes {
+		l, err := server.unknownSlots.acquire(t.Context(), time.Hour)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -82,7 +82,7 @@ func (h *Handshakes) dial(t *testing.T, client *tls.Config) <-chan error {
 }
 
 func TestAgentsWaitForEachOthersHandshakesAndNobodyElseDoes(t *testing.T) {
-	server, node, leave := shaker(t)
+	server, node, release := shaker(t)
 	agent := server.dial(t, identity.AgentTLS(node.CA, nil))
 	if err := <-server.dial(t, identity.ClientTLS(node.CA, nil)); err != nil {
 		t.Errorf("somebody who is no agent: %v", err)
@@ -92,13 +92,13 @@ func TestAgentsWaitForEachOthersHandshakesAndNobodyElseDoes(t *testing.T) {
 		t.Errorf("an agent did not wait for a place: %v", err)
 	case <-time.After(50 * time.Millisecond):
 	}
-	leave()
+	release()
 	if err := <-agent; err != nil {
 		t.Errorf("the agent: %v", err)
 	}
-	for end := time.Now().Add(10 * time.Second); len(server.claimed) > 0; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(10 * time.Second); len(server.unknownSlots) > 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("%d places are still taken", len(server.claimed))
+			t.Fatalf("%d places are still taken", len(server.unknownSlots))
 		}
 	}
 }
@@ -122,8 +122,8 @@ func agentTLS(ca *x509.Certificate, cert *tls.Certificate) *tls.Config {
 
 func TestStrangersKeepNoAgentOutForLongAndAKnownOneNotAtAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, leave := shaker(t)
-		defer leave()
+		server, node, release := shaker(t)
+		defer release()
 		agent := agentTLS(node.CA, node.TLS())
 		server.mustTake(t, "a new agent", agent, patience)
 		server.mustTake(t, "its second connection", agent, 0)
@@ -133,8 +133,8 @@ func TestStrangersKeepNoAgentOutForLongAndAKnownOneNotAtAll(t *testing.T) {
 
 func TestAStrangerDoesNotPassAsAKnownAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, leave := shaker(t)
-		defer leave()
+		server, node, release := shaker(t)
+		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
 		server.mustTake(t, "the agent", agent, patience)
@@ -160,8 +160,8 @@ func TestAStrangerDoesNotPassAsAKnownAgent(t *testing.T) {
 
 func TestWaitingStrangersMakeRoomForAKnownAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, leave := shaker(t)
-		defer leave()
+		server, node, release := shaker(t)
+		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
 		server.mustTake(t, "a new agent", agent, patience)

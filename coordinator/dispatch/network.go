@@ -15,8 +15,8 @@ import (
 // nodesChunk is how many nodes go into one message about the network.
 const nodesChunk = 2000
 
-// routeFacts are the facts of a node that its peers route by.
-type routeFacts struct{ address, network string }
+// routeInfo are the facts of a node that its peers route by.
+type routeInfo struct{ address, network string }
 
 // routeChangedLocked records a node's facts, nil if they were deleted, and reports whether its peers are affected. Facts change with each
 // pull, and that must not wake all sessions.
@@ -26,7 +26,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 		return true
 	}
 	facts, before := rec.Value.(*spec.NodeInfo), d.routes[node]
-	d.routes[node] = routeFacts{facts.Address, facts.Network}
+	d.routes[node] = routeInfo{facts.Address, facts.Network}
 	return d.routes[node] != before
 }
 
@@ -45,9 +45,9 @@ func (s *session) takeMarked() map[string]bool {
 	return marked
 }
 
-// network sends what has changed of the pod network since the last time, or everything, to a node that takes part in it.
+// sendNetwork sends what has changed of the pod network since the last time, or everything, to a node that takes part in it.
 // The view alone counts: marks only say where to look.
-func (d *Dispatch) network(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
+func (d *Dispatch) sendNetwork(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
 	names := s.takeMarked()
 	if !s.inNetwork || !full && len(names) == 0 {
 		return nil

@@ -10,15 +10,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// instance names what an agent holds under one binding.
-type instance struct {
+// bindingID names what an agent holds under one binding.
+type bindingID struct {
 	uid   string
 	epoch int64
 }
 
 // oldBindings are the old bindings of a session's node whose processes its agent can speak for: it has the data directory that they were
 // started from.
-func (d *Dispatch) oldBindings(s *session) (map[instance]store.Key, error) {
+func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
 		return nil, err
@@ -26,7 +26,7 @@ func (d *Dispatch) oldBindings(s *session) (map[instance]store.Key, error) {
 	d.mu.Lock()
 	names := slices.Collect(maps.Keys(d.byNode[s.node]))
 	d.mu.Unlock()
-	old := map[instance]store.Key{}
+	old := map[bindingID]store.Key{}
 	for _, n := range names {
 		k := store.BindingKey(n)
 		_, epoch, ok := k.OldBinding()
@@ -34,14 +34,14 @@ func (d *Dispatch) oldBindings(s *session) (map[instance]store.Key, error) {
 			continue
 		}
 		if b, _, ok := store.Get[*spec.Binding](v, k); ok && (b.Instance == "" || b.Instance == s.instance) {
-			old[instance{b.UID, epoch}] = k
+			old[bindingID{b.UID, epoch}] = k
 		}
 	}
 	return old, nil
 }
 
-// endOld takes in that nothing runs any more of old bindings, so that their names are free.
-func (d *Dispatch) endOld(ctx context.Context, old []store.Key) error {
+// deleteOldBindings takes in that nothing runs any more of old bindings, so that their names are free.
+func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn
 		for _, k := range part {
@@ -54,9 +54,9 @@ func (d *Dispatch) endOld(ctx context.Context, old []store.Key) error {
 	return nil
 }
 
-// stopped takes in what an agent says of bindings that its node does not have: the old ones among them that it has stopped have ended. An
+// releaseStopped takes in what an agent says of bindings that its node does not have: the old ones among them that it has stopped have ended. An
 // error ends the session, and the next one says it all again.
-func (d *Dispatch) stopped(s *session, notYours []*spec.ReportedStatus) error {
+func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil
 	}
@@ -66,9 +66,9 @@ func (d *Dispatch) stopped(s *session, notYours []*spec.ReportedStatus) error {
 	}
 	var ended []store.Key
 	for _, h := range notYours {
-		if k, ok := old[instance{h.UID, h.Epoch}]; ok && h.Stopped {
+		if k, ok := old[bindingID{h.UID, h.Epoch}]; ok && h.Stopped {
 			ended = append(ended, k)
 		}
 	}
-	return d.endOld(s.ctx, ended)
+	return d.deleteOldBindings(s.ctx, ended)
 }

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// places are how many of something go on at a time.
-type places chan struct{}
+// slots are how many of something go on at a time.
+type slots chan struct{}
 
-// enter waits for a place; leave gives it up, as does limit: who is slow is no longer counted.
-func (p places) enter(ctx context.Context, limit time.Duration) (leave func(), err error) {
+// acquire waits for a place; leave gives it up, as does limit: who is slow is no longer counted.
+func (p slots) acquire(ctx context.Context, limit time.Duration) (release func(), err error) {
 	select {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)

@@ -95,7 +95,7 @@ func TestAnotherMessageThanHoldingsEndsTheSession(t *testing.T) {
 	w.afterRestore()
 	for name, m := range map[string]*agentv1.ConnectRequest{
 		"statuses": {Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{}}},
-		"too many": {Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: make([]*agentv1.Holding, maxHoldings+1)}}},
+		"too many": {Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: make([]*agentv1.Holding, maxLocalPods+1)}}},
 	} {
 		if name == "too many" {
 			for i := range m.GetHoldings().GetAll() {

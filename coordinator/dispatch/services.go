@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// maxSetBytes bounds one message of a set that comes in several; what is one object is sent whole.
-const maxSetBytes = 1 << 20
+// maxChunkBytes bounds one message of a set that comes in several; what is one object is sent whole.
+const maxChunkBytes = 1 << 20
 
 // drainDelay is how long a pod keeps running after it has left its Services. It covers the update of all nodes' rules and the TTL of
 // DNS answers, so a program that exits at SIGTERM loses no request.
@@ -37,8 +37,8 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	return time.Since(sent.drainStart) < delay
 }
 
-// services sends the ready endpoints of the Services that have changed since the last time, or of all.
-func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *session, w *endpoints.Watch, full bool) error {
+// sendServices sends the ready endpoints of the Services that have changed since the last time, or of all.
+func (d *Dispatch) sendServices(stream agentv1.AgentService_ConnectServer, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	m := &agentv1.Services{Full: full}
 	size := 0
@@ -66,7 +66,7 @@ func (d *Dispatch) services(stream agentv1.AgentService_ConnectServer, s *sessio
 		}
 		pb := wire.NamedServiceToProto(name, route)
 		n := proto.Size(pb)
-		if size > 0 && size+n > maxSetBytes {
+		if size > 0 && size+n > maxChunkBytes {
 			if err := flush(true); err != nil {
 				return err
 			}

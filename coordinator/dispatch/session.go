@@ -32,26 +32,26 @@ import (
 const (
 	// helloTimeout is how long a new stream may take to say Hello.
 	helloTimeout = 5 * time.Second
-	// holdingsTimeout is how long an agent may take to say what it holds: less than it waits for its assignments.
-	holdingsTimeout = 4 * time.Second
-	// openAtOnce is how many sessions are being opened at a time: the store writes their leases together. One that takes longer than
-	// openLimit, because its agent is slow, is no longer counted.
-	openAtOnce = 64
-	openLimit  = 2 * time.Second
-	// chunk is how many assignments go into one message at most, which maxSetBytes bounds, too.
-	chunk = 200
-	// maxOut bounds the messages that wait for a slow agent: one more ends the session, and the next one starts with a
+	// localPodsTimeout is how long an agent may take to say what it holds: less than it waits for its assignments.
+	localPodsTimeout = 4 * time.Second
+	// maxOpening is how many sessions are being opened at a time: the store writes their leases together. One that takes longer than
+	// openSlotTimeout, because its agent is slow, is no longer counted.
+	maxOpening      = 64
+	openSlotTimeout = 2 * time.Second
+	// maxChunkPods is how many assignments go into one message at most, which maxChunkBytes bounds, too.
+	maxChunkPods = 200
+	// maxQueued bounds the messages that wait for a slow agent: one more ends the session, and the next one starts with a
 	// full set.
-	maxOut = 256
+	maxQueued = 256
 )
 
 // The reasons for which the coordinator ends a session.
 var (
-	errStopping = status.Error(codes.Unavailable, "the coordinator is stopping")
-	errReplaced = status.Error(codes.Aborted, "a newer session of this node has opened")
-	errSlow     = status.Error(codes.ResourceExhausted, "the agent does not keep up with its messages")
-	errHoldings = status.Error(codes.DeadlineExceeded, "the agent does not say what it holds")
-	errLease    = fmt.Errorf("the session is over: %w", lease.ErrSealed)
+	errStopping  = status.Error(codes.Unavailable, "the coordinator is stopping")
+	errReplaced  = status.Error(codes.Aborted, "a newer session of this node has opened")
+	errSlow      = status.Error(codes.ResourceExhausted, "the agent does not keep up with its messages")
+	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent does not say what it holds")
+	errLease     = fmt.Errorf("the session is over: %w", lease.ErrSealed)
 )
 
 // session is one agent's Connect stream with what was agreed in it.
@@ -77,12 +77,12 @@ type session struct {
 	// sentServices and sentConfigs are too: what the agent was told of Services, and the revisions of what its pods use.
 	sentServices map[spec.ObjectName]*spec.ServiceRoute
 	sentConfigs  map[spec.ConfigKey]int64
-	sentGuards   []spec.RestartPermit
+	sentPermits  []spec.RestartPermit
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
 	// old are the old bindings from before this session that its agent has not named yet. They are owned by the receiving goroutine.
-	old map[instance]store.Key
+	old map[bindingID]store.Key
 
 	mu      sync.Mutex
 	marked  map[string]bool // nodes whose part of the network may have changed; "" stands for all
@@ -118,7 +118,7 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 
 // Connect implements AgentService: one session from Hello to its end.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
-	hello, err := d.hello(stream)
+	hello, err := d.receiveHello(stream)
 	if err != nil {
 		return err
 	}
@@ -126,11 +126,11 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
 	// A session that is open is late when its renewals are: those that wait here are not open yet.
-	leave, err := d.opening.enter(ctx, openLimit)
+	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer release()
 
 	opened, err := d.deps.Leases.Open(ctx, lease.Hello{
 		Node: hello.GetNode(),
@@ -145,7 +145,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	s := &session{
 		node: hello.GetNode(), number: hello.GetSession(), instance: hello.GetInstance(), remote: remote(ctx),
 		ctx: ctx, cancel: cancel,
-		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxOut),
+		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
 		inNetwork: hello.GetFacts().GetNetwork() == spec.NetworkHostGW, sentNodes: map[string]spec.NetworkNode{}, marked: map[string]bool{},
 		sentServices: map[spec.ObjectName]*spec.ServiceRoute{}, sentConfigs: map[spec.ConfigKey]int64{},
 		sent: map[string]sentPod{},
@@ -161,7 +161,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if _, err := d.deps.Authority.Caller(ctx); err != nil { // revoked while the session was being opened
 		return err
 	}
-	if err := d.facts(ctx, s.node, hello.GetFacts()); err != nil {
+	if err := d.storeNodeInfo(ctx, s.node, hello.GetFacts()); err != nil {
 		return err
 	}
 	ask := false
@@ -178,43 +178,43 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 		return err
 	}
 	if ask {
-		if err := d.holdings(stream, s); err != nil {
+		if err := d.receiveLocalPods(stream, s); err != nil {
 			return err
 		}
 	}
-	if err := d.network(stream, s, true); err != nil {
+	if err := d.sendNetwork(stream, s, true); err != nil {
 		return err
 	}
 	if err := d.deps.Endpoints.Wait(ctx); err != nil {
 		return err
 	}
-	named := d.deps.Endpoints.Watch()
-	defer named.Close()
-	if err := d.services(stream, s, named, true); err != nil {
+	services := d.deps.Endpoints.Watch()
+	defer services.Close()
+	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
 	// What is old by now is in no assignment of this session, so the agent starts nothing of it any more.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
-	if err := d.assign(stream, s, true); err != nil {
+	if err := d.sendAssignments(stream, s, true); err != nil {
 		return err
 	}
-	if err := d.guards(stream, s); err != nil {
+	if err := d.sendRestartPermits(stream, s); err != nil {
 		return err
 	}
-	if err := d.standby(stream, s); err != nil {
+	if err := d.sendStandbyImages(stream, s); err != nil {
 		return err
 	}
-	leave()
+	release()
 	received := make(chan error, 1)
 	go func() { received <- d.receive(stream, s) }() // ends with the stream, which ends with this handler
-	err = d.sendLoop(stream, s, named, received)
+	err = d.sendLoop(stream, s, services, received)
 	log.Info("session ended", "err", err)
 	return err
 }
 
-func (d *Dispatch) hello(stream agentv1.AgentService_ConnectServer) (*agentv1.Hello, error) {
+func (d *Dispatch) receiveHello(stream agentv1.AgentService_ConnectServer) (*agentv1.Hello, error) {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
 		return nil, err
@@ -253,12 +253,12 @@ func (d *Dispatch) hello(stream agentv1.AgentService_ConnectServer) (*agentv1.He
 	}
 }
 
-// maxHoldings bounds what a node holds.
-const maxHoldings = 5000
+// maxLocalPods bounds what a node holds.
+const maxLocalPods = 5000
 
-// holdings waits for what the node holds.
-func (d *Dispatch) holdings(stream agentv1.AgentService_ConnectServer, s *session) error {
-	late := time.AfterFunc(holdingsTimeout, func() { s.cancel(errHoldings) })
+// receiveLocalPods waits for what the node holds.
+func (d *Dispatch) receiveLocalPods(stream agentv1.AgentService_ConnectServer, s *session) error {
+	late := time.AfterFunc(localPodsTimeout, func() { s.cancel(errLocalPods) })
 	defer late.Stop()
 	type first struct {
 		m   *agentv1.ConnectRequest
@@ -279,8 +279,8 @@ func (d *Dispatch) holdings(stream agentv1.AgentService_ConnectServer, s *sessio
 			return f.err
 		case h == nil:
 			return status.Error(codes.InvalidArgument, "the message after welcome must be holdings")
-		case len(h.GetAll()) > maxHoldings:
-			return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxHoldings)
+		case len(h.GetAll()) > maxLocalPods:
+			return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxLocalPods)
 		}
 		all := make([]spec.LocalPod, len(h.GetAll()))
 		for i, pb := range h.GetAll() {
@@ -299,7 +299,7 @@ func (d *Dispatch) dismiss(s *session) {
 	d.mu.Unlock()
 	d.deps.Leases.Closed(s.node, s.number)
 	d.deps.Usage.Forget(s.node, s.number)
-	d.ask.drop(s)
+	d.requests.drop(s)
 }
 
 // remote returns the address of the other end of a call's connection.
@@ -310,8 +310,8 @@ func remote(ctx context.Context) string {
 	return ""
 }
 
-// facts stores what the agent says of its node, if that has changed.
-func (d *Dispatch) facts(ctx context.Context, node string, pb *musterv1.NodeFacts) error {
+// storeNodeInfo stores what the agent says of its node, if that has changed.
+func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.NodeFacts) error {
 	facts, err := wire.NodeInfoFromProto(pb)
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "hello.facts: %v", err)
@@ -350,7 +350,7 @@ func (d *Dispatch) facts(ctx context.Context, node string, pb *musterv1.NodeFact
 }
 
 // sendLoop is the only sender of the stream after the first set.
-func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *session, named *endpoints.Watch, received <-chan error) error {
+func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *session, services *endpoints.Watch, received <-chan error) error {
 	for {
 		var err error
 		select {
@@ -363,17 +363,17 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 			return err
 		case m := <-s.out:
 			err = stream.Send(m)
-		case <-named.C():
-			err = d.services(stream, s, named, false)
+		case <-services.C():
+			err = d.sendServices(stream, s, services, false)
 		case <-s.woken:
-			if err = d.network(stream, s, false); err == nil {
-				err = d.assign(stream, s, false)
+			if err = d.sendNetwork(stream, s, false); err == nil {
+				err = d.sendAssignments(stream, s, false)
 			}
 			if err == nil {
-				err = d.guards(stream, s)
+				err = d.sendRestartPermits(stream, s)
 			}
 			if err == nil {
-				err = d.standby(stream, s)
+				err = d.sendStandbyImages(stream, s)
 			}
 		}
 		if err != nil {
@@ -382,8 +382,8 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 	}
 }
 
-// assign sends what has changed since the last time, or everything.
-func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
+// sendAssignments sends what has changed since the last time, or everything.
+func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
 		if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -392,7 +392,7 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 	}
 	pods := d.assigned(s, v)
 	// What a pod is made of is there before the pod.
-	if err := d.configs(stream, s, v, pods, full); err != nil {
+	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
 		return err
 	}
 	now := make(map[string]bool, len(pods))
@@ -418,8 +418,8 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 		a := assignment(p, is.handle)
 		// The report of a start may have been lost with a data directory, or be newer than a restored snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
-		if d.deps.Guards != nil {
-			_, a.Guarded = d.deps.Guards.Guarded(v, p)
+		if d.deps.Restarts != nil {
+			_, a.Guarded = d.deps.Restarts.Permit(v, p)
 		}
 		set = append(set, a)
 	}
@@ -443,7 +443,7 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
 	})
 	for first := true; first || len(set) > 0; first = false {
-		n := fits(set)
+		n := chunkLen(set)
 		m := &agentv1.Assignments{Revision: v.Revision(), Full: full, Assignments: set[:n], More: len(set) > n, SpareOthers: spare}
 		if first {
 			m.Removed = removed
@@ -459,11 +459,11 @@ func (d *Dispatch) assign(stream agentv1.AgentService_ConnectServer, s *session,
 	return nil
 }
 
-// fits is how many assignments, from the first on, go into one message: one at least.
-func fits(set []*agentv1.Assignment) int {
+// chunkLen is how many assignments, from the first on, go into one message: one at least.
+func chunkLen(set []*agentv1.Assignment) int {
 	size := 0
 	for i, a := range set {
-		if size += proto.Size(a); i == chunk || i > 0 && size > maxSetBytes {
+		if size += proto.Size(a); i == maxChunkPods || i > 0 && size > maxChunkBytes {
 			return i
 		}
 	}
@@ -503,17 +503,17 @@ func (d *Dispatch) receive(stream agentv1.AgentService_ConnectServer, s *session
 		}
 		switch m := m.GetMessage().(type) {
 		case *agentv1.ConnectRequest_Statuses:
-			err = d.takeStatuses(s, m.Statuses)
+			err = d.handleStatuses(s, m.Statuses)
 		case *agentv1.ConnectRequest_Results:
-			err = d.takeResults(s, m.Results)
+			err = d.handleResults(s, m.Results)
 		case *agentv1.ConnectRequest_Events:
-			err = d.takeEvents(s, m.Events)
+			err = d.handleEvents(s, m.Events)
 		case *agentv1.ConnectRequest_Restarts:
-			err = d.takeRestarts(s, m.Restarts)
+			err = d.handleRestarts(s, m.Restarts)
 		case *agentv1.ConnectRequest_Facts:
-			err = d.facts(s.ctx, s.node, m.Facts)
+			err = d.storeNodeInfo(s.ctx, s.node, m.Facts)
 		case *agentv1.ConnectRequest_Usage:
-			err = d.takeUsage(s, m.Usage)
+			err = d.handleUsage(s, m.Usage)
 		case *agentv1.ConnectRequest_Bye:
 			d.deps.Leases.Bye(s.node, s.number, min(m.Bye.GetRestart().AsDuration(), 10*time.Minute))
 		default:
@@ -525,8 +525,8 @@ func (d *Dispatch) receive(stream agentv1.AgentService_ConnectServer, s *session
 	}
 }
 
-// takeResults folds in a batch. Handles that are no longer agreed are of pods that are gone: their results are dropped.
-func (d *Dispatch) takeResults(s *session, pb *agentv1.ResultBatch) error {
+// handleResults folds in a batch. Handles that are no longer agreed are of pods that are gone: their results are dropped.
+func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 	batch, err := wire.ResultsFromProto(pb)
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "results: %v", err)
@@ -534,7 +534,7 @@ func (d *Dispatch) takeResults(s *session, pb *agentv1.ResultBatch) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d.deps.Probes.Observe(func(yield func(probes.Handle, *spec.Attempt) bool) {
-		var of *declared
+		var of *handleRange
 		i := 0
 		for number, a := range batch.Attempts() {
 			if of, i = s.handles.find(number, of); of != nil && !yield(of.probes[i], a) {
@@ -552,7 +552,7 @@ func (d *Dispatch) takeResults(s *session, pb *agentv1.ResultBatch) error {
 
 const maxEvents = 500
 
-func (d *Dispatch) takeEvents(s *session, pb *agentv1.EventBatch) error {
+func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 	if n := len(pb.GetEvents()); n > maxEvents {
 		return status.Errorf(codes.InvalidArgument, "events: %d, at most %d", n, maxEvents)
 	}
@@ -563,7 +563,7 @@ func (d *Dispatch) takeEvents(s *session, pb *agentv1.EventBatch) error {
 		}
 		event.Source, event.Node = "agent", s.node
 		// A node speaks of the pods it holds, and of itself.
-		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !d.holds(s.node, event.Involved) {
+		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !d.isBoundTo(s.node, event.Involved) {
 			continue
 		}
 		d.deps.Events.Write(*event)
@@ -571,7 +571,7 @@ func (d *Dispatch) takeEvents(s *session, pb *agentv1.EventBatch) error {
 	return nil
 }
 
-func (d *Dispatch) holds(node string, ref spec.ObjectRef) bool {
+func (d *Dispatch) isBoundTo(node string, ref spec.ObjectRef) bool {
 	name := spec.ObjectName{Namespace: ref.Namespace, Name: ref.Name}
 	b, _, ok := store.Get[*spec.Binding](d.deps.Cache.View(), store.BindingKey(name))
 	return ref.Kind == "Pod" && ok && b.Node == node
@@ -604,7 +604,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			return err
 		}
 		if r.GetResults() != nil {
-			if err := d.takeResults(s, r.GetResults()); err != nil {
+			if err := d.handleResults(s, r.GetResults()); err != nil {
 				return err
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// standby sends the images that the node should pull ahead, if they have changed. Of the pods' Secrets it sends only the registry
+// sendStandbyImages sends the images that the node should pull ahead, if they have changed. Of the pods' Secrets it sends only the registry
 // credentials in their pull secrets.
-func (d *Dispatch) standby(stream agentv1.AgentService_ConnectServer, s *session) error {
+func (d *Dispatch) sendStandbyImages(stream agentv1.AgentService_ConnectServer, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil
 	}
@@ -18,11 +18,11 @@ func (d *Dispatch) standby(stream agentv1.AgentService_ConnectServer, s *session
 	for _, image := range d.deps.StandbyImages(s.node) {
 		pb := &agentv1.StandbyImage{Name: image.Name, ImageId: image.ImageID}
 		for _, key := range image.PullSecrets {
-			if values, _, ok := config(v, key); ok && spec.DockerConfig(values()) != nil {
+			if values, _, ok := lookupConfig(v, key); ok && spec.DockerConfig(values()) != nil {
 				pb.DockerConfigs = append(pb.DockerConfigs, spec.DockerConfig(values()))
 			}
 		}
-		if n := proto.Size(pb); size+n <= maxSetBytes {
+		if n := proto.Size(pb); size+n <= maxChunkBytes {
 			m.Images, size = append(m.Images, pb), size+n
 		} else {
 			dropped = append(dropped, image.Name)

@@ -21,49 +21,49 @@ import (
 
 const maxStatuses = 500
 
-// pending is one status on its way into the store.
-type pending struct {
-	name spec.ObjectName
-	held *spec.ReportedStatus
-	from *session
+// pendingStatus is one status on its way into the store.
+type pendingStatus struct {
+	name   spec.ObjectName
+	report *spec.ReportedStatus
+	from   *session
 }
 
 // notYours tells whether it is of no binding that its node has: of an earlier one, or of another node's. The view may be behind a newer one.
-func (p *pending) notYours(v *store.View) bool {
+func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
-	return v.Revision() >= p.held.Epoch && (!ok || epoch != p.held.Epoch || binding.UID != p.held.UID || binding.Node != p.from.node)
+	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
 }
 
 // statusQueue holds at most one status a pod: the latest wins. Pods bound it: what no pod has is answered at once.
 type statusQueue struct {
 	mu    sync.Mutex
-	byPod map[spec.ObjectName]pending
+	byPod map[spec.ObjectName]pendingStatus
 	order []spec.ObjectName
 	ready chan struct{}
 }
 
 func newStatusQueue() *statusQueue {
-	return &statusQueue{byPod: map[spec.ObjectName]pending{}, ready: make(chan struct{}, 1)}
+	return &statusQueue{byPod: map[spec.ObjectName]pendingStatus{}, ready: make(chan struct{}, 1)}
 }
 
 // put queues what was just said.
-func (q *statusQueue) put(p pending) { q.add(p, true) }
+func (q *statusQueue) put(p pendingStatus) { q.add(p, true) }
 
 // putBack queues what was taken and could not be written, unless something newer was said meanwhile.
-func (q *statusQueue) putBack(p pending) { q.add(p, false) }
+func (q *statusQueue) putBack(p pendingStatus) { q.add(p, false) }
 
-func (q *statusQueue) add(p pending, newer bool) {
+func (q *statusQueue) add(p pendingStatus, newer bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	old, ok := q.byPod[p.name]
-	same := ok && old.held.Epoch == p.held.Epoch
+	same := ok && old.report.Epoch == p.report.Epoch
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
 	// Stopped is final, and spoken for by the session that spoke last: nothing is written for one that is over.
-	case newer && same && old.held.Stopped:
-		p.held = old.held
-	case !newer && same && p.held.Stopped:
+	case newer && same && old.report.Stopped:
+		p.report = old.report
+	case !newer && same && p.report.Stopped:
 		p.from = old.from
 	case !newer:
 		return
@@ -75,11 +75,11 @@ func (q *statusQueue) add(p pending, newer bool) {
 	}
 }
 
-func (q *statusQueue) take(n int) []pending {
+func (q *statusQueue) take(n int) []pendingStatus {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	n = min(n, len(q.order))
-	batch := make([]pending, 0, n)
+	batch := make([]pendingStatus, 0, n)
 	for _, name := range q.order[:n] {
 		batch = append(batch, q.byPod[name])
 		delete(q.byPod, name)
@@ -111,9 +111,9 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// takeStatuses queues what is of bindings of the node, and answers "not yours" to the rest: in the queue it would take the place of what
+// handleStatuses queues what is of bindings of the node, and answers "not yours" to the rest: in the queue it would take the place of what
 // the pod's node says.
-func (d *Dispatch) takeStatuses(s *session, batch *agentv1.StatusBatch) error {
+func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
 	}
@@ -121,28 +121,28 @@ func (d *Dispatch) takeStatuses(s *session, batch *agentv1.StatusBatch) error {
 	ack := &agentv1.StatusAck{}
 	var notYours []*spec.ReportedStatus
 	for _, pb := range batch.GetStatuses() {
-		held, err := wire.ReportedStatusFromProto(pb)
+		report, err := wire.ReportedStatusFromProto(pb)
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "statuses: %v", err)
 		}
-		name, ok := d.nameOf(held.UID)
-		p := pending{name: name, held: held, from: s}
+		name, ok := d.nameOf(report.UID)
+		p := pendingStatus{name: name, report: report, from: s}
 		if !ok || p.notYours(v) {
-			ack.NotYours = append(ack.NotYours, &agentv1.HeldKey{Uid: held.UID, Epoch: held.Epoch})
-			notYours = append(notYours, held)
-			delete(s.old, instance{held.UID, held.Epoch})
+			ack.NotYours = append(ack.NotYours, &agentv1.HeldKey{Uid: report.UID, Epoch: report.Epoch})
+			notYours = append(notYours, report)
+			delete(s.old, bindingID{report.UID, report.Epoch})
 			continue
 		}
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
 	if batch.GetComplete() { // what the agent has not named does not run there
-		if err := d.endOld(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
+		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}
 		s.old = nil
 	}
-	return d.stopped(s, notYours)
+	return d.releaseStopped(s, notYours)
 }
 
 func (s *session) ack(a *agentv1.StatusAck) {
@@ -171,15 +171,15 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) error {
 	}
 }
 
-// same tells whether two statuses would be kept as the same bytes. Mostly they are equal field by field, as when agents come back and say
+// sameStatus tells whether two statuses would be kept as the same bytes. Mostly they are equal field by field, as when agents come back and say
 // it all again, which costs less to see.
-func same(a, b *spec.ReportedStatus) bool {
-	return !differ(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
+func sameStatus(a, b *spec.ReportedStatus) bool {
+	return !obviouslyDiffer(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
 }
 
-// differ tells at a glance that statuses are not the same: comparing them whole costs much more. Those that it does not tell apart
+// obviouslyDiffer tells at a glance that statuses are not the same: comparing them whole costs much more. Those that it does not tell apart
 // may be.
-func differ(a, b *spec.ReportedStatus) bool {
+func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 	return a.Epoch != b.Epoch || a.Stopped != b.Stopped || a.Status.Phase != b.Status.Phase ||
 		!slices.EqualFunc(a.Status.Conditions, b.Status.Conditions, func(x, y spec.Condition) bool {
 			return x.Type == y.Type && x.Status == y.Status && x.TransitionTime.Equal(y.TransitionTime)
@@ -189,27 +189,27 @@ func differ(a, b *spec.ReportedStatus) bool {
 // writeBatch writes each status under the conditions that the binding is still of its epoch and the lease still that of
 // its session. It reports whether the round is over: an unknown outcome is written again, which changes nothing if it
 // had been.
-func (d *Dispatch) writeBatch(ctx context.Context, batch []pending) bool {
+func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
-	answer := func(p pending, committed bool) {
+	answer := func(p pendingStatus, committed bool) {
 		a := acks[p.from]
 		if a == nil {
 			a = &agentv1.StatusAck{}
 			acks[p.from] = a
 		}
-		key := &agentv1.HeldKey{Uid: p.held.UID, Epoch: p.held.Epoch}
+		key := &agentv1.HeldKey{Uid: p.report.UID, Epoch: p.report.Epoch}
 		if committed {
 			a.Committed = append(a.Committed, key)
 		} else {
 			a.NotYours = append(a.NotYours, key)
-			if err := d.stopped(p.from, []*spec.ReportedStatus{p.held}); err != nil {
+			if err := d.releaseStopped(p.from, []*spec.ReportedStatus{p.report}); err != nil {
 				p.from.cancel(err)
 			}
 		}
 	}
 	var txns []store.Txn
-	var writes []pending
+	var writes []pendingStatus
 	var leases []int64 // the revisions that the writes are conditioned on
 	for _, p := range batch {
 		if p.notYours(v) {
@@ -217,11 +217,11 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pending) bool {
 			continue
 		}
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
-			sameBinding := old.UID == p.held.UID && old.Epoch == p.held.Epoch
-			if sameBinding && old.Status.Phase.Final() && !p.held.Status.Phase.Final() { // by an agent that has lost what it knew
-				p.held = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.held.Stopped, Status: old.Status}
+			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
+			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() { // by an agent that has lost what it knew
+				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}
-			if same(old, p.held) || sameBinding && old.Stopped {
+			if sameStatus(old, p.report) || sameBinding && old.Stopped {
 				answer(p, true) // a steady fleet writes nothing, and Stopped is final
 				continue
 			}
@@ -233,10 +233,10 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pending) bool {
 		}
 		txns = append(txns, store.Txn{
 			If: []store.Cond{
-				{Key: store.BindingKey(p.name), Revision: p.held.Epoch},
+				{Key: store.BindingKey(p.name), Revision: p.report.Epoch},
 				{Key: store.Key{Family: store.NodeLeases, Name: p.from.node}, Revision: lease},
 			},
-			Then: []store.Write{{Key: store.StatusKey(p.name), Value: p.held}},
+			Then: []store.Write{{Key: store.StatusKey(p.name), Value: p.report}},
 		})
 		writes = append(writes, p)
 		leases = append(leases, lease)

@@ -120,11 +120,11 @@ func BenchmarkStorm(b *testing.B) {
 				s := &seats[i]
 				var batch []*musterv1.HeldStatus
 				for _, h := range s.held {
-					said := *h
-					said.Status = runningStatus(ready)
-					batch = append(batch, wire.ReportedStatusToProto(&said))
+					input := *h
+					input.Status = runningStatus(ready)
+					batch = append(batch, wire.ReportedStatusToProto(&input))
 				}
-				if err := d.takeStatuses(s.session, &agentv1.StatusBatch{Statuses: batch}); err != nil {
+				if err := d.handleStatuses(s.session, &agentv1.StatusBatch{Statuses: batch}); err != nil {
 					b.Error(err)
 					return
 				}

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// takeUsage keeps what a node uses. Containers whose handles are no longer agreed are of pods that are gone.
-func (d *Dispatch) takeUsage(s *session, pb *agentv1.UsageBatch) error {
+// handleUsage keeps what a node uses. Containers whose handles are no longer agreed are of pods that are gone.
+func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "usage: %v", err)

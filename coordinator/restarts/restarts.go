@@ -339,8 +339,8 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 	return decided, wait
 }
 
-// Heard takes in what a node's agent says. Words of pods that the node does not hold are dropped.
-func (t *Table) Heard(node string, words []spec.RestartReport) {
+// Observe takes in what a node's agent says. Words of pods that the node does not hold are dropped.
+func (t *Table) Observe(node string, words []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
@@ -367,9 +367,9 @@ func (t *Table) Heard(node string, words []spec.RestartReport) {
 	t.poke()
 }
 
-// Guarded is how the guard stands for a pod's binding; false where there is none. It goes by the view, so that a pod which
+// Permit is how the guard stands for a pod's binding; false where there is none. It goes by the view, so that a pod which
 // this table has not heard of yet is guarded from the start.
-func (t *Table) Guarded(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
+func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
 		return spec.RestartPermit{}, false
 	}

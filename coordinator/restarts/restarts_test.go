@@ -91,7 +91,7 @@ func (w *world) guarded(name string) (spec.RestartPermit, bool) {
 	if !ok {
 		w.t.Fatalf("no pod %s", name)
 	}
-	return w.table.Guarded(v, &p)
+	return w.table.Permit(v, &p)
 }
 
 // standing is the last decision about the Deployment.
@@ -127,7 +127,7 @@ func (w *world) settle() {
 			if word.Restarted {
 				word.Ago = time.Since(a.last)
 			}
-			w.table.Heard("node-"+name, []spec.RestartReport{word})
+			w.table.Observe("node-"+name, []spec.RestartReport{word})
 		}
 		w.pause()
 	}
@@ -377,9 +377,9 @@ func TestOnlyTheHolderSpeaksForAPod(t *testing.T) {
 		w.bind("a")
 		held := w.pods["a"].word
 		held.Deferred = true
-		w.table.Heard("elsewhere", []spec.RestartReport{held})
+		w.table.Observe("elsewhere", []spec.RestartReport{held})
 		held.Epoch++
-		w.table.Heard("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
+		w.table.Observe("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
 		if s := w.standing(); s.Held != 0 {
 			t.Errorf("%+v, want nothing held", s)
 		}
@@ -399,7 +399,7 @@ func TestAnAgentIsHeardThoughItSpeaksBeforeItsPodWasLookedAt(t *testing.T) {
 				}
 				word := w.pods["a"].word
 				word.Deferred = true
-				w.table.Heard("node-a", []spec.RestartReport{word})
+				w.table.Observe("node-a", []spec.RestartReport{word})
 				w.table.pass()
 				if s := w.standing(); s.Held != 1 {
 					t.Errorf("%+v, want it held", s)
