@@ -102,7 +102,7 @@ func (r *run) buildLeader() error {
 	r.leader = leader.New(cfg, leader.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Leases: r.leases, Restored: r.restore, Suffix: podNameSuffix,
 		CheckGuard: askGuard, AskWitnesses: askWitnesses(r.gossip, isLocal), Members: memberStates(r.gossip), Rejoin: r.gossip.Rejoin,
-		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.Why, StandbyChanged: r.registry.Wake,
+		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.DeferralReason, StandbyChanged: r.registry.Wake,
 		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
 	})
 	return errors.Join(guardMetrics(r.meters, r.restarts), watchBrake(r.meters, r.leader.Frozen))

@@ -85,7 +85,7 @@ func guardMetrics(t *telemetry.Metrics, guards *restarts.Table) error {
 	_, err := t.Meter("coordinator").Int64ObservableGauge("muster_restart_guard_held",
 		metric.WithDescription("Deployments whose liveness restarts are held, and pods whose restart waits."),
 		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			deployments, pods := guards.Held()
+			deployments, pods := guards.Deferred()
 			o.Observe(int64(deployments), metric.WithAttributes(attribute.String("kind", "deployments")))
 			o.Observe(int64(pods), metric.WithAttributes(attribute.String("kind", "pods")))
 			return nil

@@ -21,7 +21,7 @@ import (
 
 // The reasons of events about a Deployment.
 const (
-	ReasonHeld     = "RestartsHeld"
+	ReasonDeferred = "RestartsHeld"
 	ReasonReleased = "RestartsReleased"
 )
 
@@ -57,13 +57,13 @@ type owner struct {
 	pods map[spec.ObjectName]restartguard.Pod
 	// stale: its pods, or what is wanted of it, have changed since the last decision.
 	stale bool
-	// guard is nil while it is off, and before the first decision; off is whether one has said so.
-	guard    *restartguard.Guard
+	// limiter is nil while it is off, and before the first decision; off is whether one has said so.
+	limiter  *restartguard.Guard
 	off      bool
 	settings spec.RestartLimit
 	last     restartguard.Decision
-	// told is what each binding's agent is to be told, as of the last decision.
-	told map[restartguard.Key]spec.RestartPermit
+	// permits is what each binding's agent is to be told, as of the last decision.
+	permits map[restartguard.Key]spec.RestartPermit
 }
 
 // Table has the restart guards of all Deployments. Its methods may be called from any goroutine.
@@ -77,8 +77,8 @@ type Table struct {
 	byUID  map[string]spec.ObjectName
 	// dirty are the owners to decide about.
 	dirty map[string]bool
-	// began is the revision of the first view: bindings after it are known to be new.
-	began int64
+	// startRevision is the revision of the first view: bindings after it are known to be new.
+	startRevision int64
 	// decided: every Deployment that there was at the start has been decided about.
 	decided bool
 }
@@ -148,14 +148,14 @@ func (t *Table) fill(v *store.View) {
 }
 
 func (t *Table) fillLocked(v *store.View) {
-	if t.began == 0 {
-		t.began = max(1, v.Revision())
+	if t.startRevision == 0 {
+		t.startRevision = max(1, v.Revision())
 	}
 	for name := range t.byPod {
-		t.podLocked(v, name)
+		t.syncPodLocked(v, name)
 	}
 	for rec := range v.All(store.Pods) {
-		t.podLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+		t.syncPodLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
 	}
 	for uid := range t.owners {
 		t.staleLocked(uid)
@@ -171,7 +171,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
 		switch {
 		case fleet.IsPodRecord(c.Key):
-			t.podLocked(v, name)
+			t.syncPodLocked(v, name)
 		case c.Key.Family == store.Deployments:
 			for uid, o := range t.owners {
 				if o.name == name {
@@ -185,8 +185,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	}
 }
 
-// podLocked takes in what has become of a pod.
-func (t *Table) podLocked(v *store.View, name spec.ObjectName) {
+// syncPodLocked takes in what has become of a pod.
+func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	p, ok := fleet.LookupPod(v, name)
 	ok = ok && p.Owner != nil && p.Owner.Kind == "Deployment" && p.Binding != nil && !p.Deleting() && !p.Stopped()
 	if ok {
@@ -209,7 +209,7 @@ func (t *Table) podLocked(v *store.View, name spec.ObjectName) {
 		o = &owner{uid: p.Owner.UID, name: spec.ObjectName{Namespace: name.Namespace, Name: p.Owner.Name}, pods: map[spec.ObjectName]restartguard.Pod{}}
 		t.owners[o.uid] = o
 	}
-	is := restartguard.Pod{Key: restartguard.Key{UID: p.UID, Epoch: p.Epoch}, Node: p.Node(), Fresh: p.Epoch > t.began}
+	is := restartguard.Pod{Key: restartguard.Key{UID: p.UID, Epoch: p.Epoch}, Node: p.Node(), Fresh: p.Epoch > t.startRevision}
 	if o.pods[name] == is {
 		return
 	}
@@ -244,28 +244,28 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 			o.settings, on = d.RestartLimit()
 		}
 		was := o.last.Holding
-		wasWhy, wasKnown := t.whyLocked(uid)
+		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
 			if !o.off { // what was held is let go
 				for _, p := range o.pods {
 					nodes[p.Node] = true
 				}
 			}
-			o.guard, o.off, o.last, o.told = nil, true, restartguard.Decision{}, nil
+			o.limiter, o.off, o.last, o.permits = nil, true, restartguard.Decision{}, nil
 		} else {
 			o.off = false
-			if o.guard == nil {
+			if o.limiter == nil {
 				// Versions are higher than those of an earlier guard, which has changed its mind less often than once a nanosecond.
-				o.guard = restartguard.New(now, uint64(time.Now().UnixNano()))
+				o.limiter = restartguard.New(now, uint64(time.Now().UnixNano()))
 			}
-			o.guard.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
-			o.last = o.guard.Decide(now)
-			t.tellLocked(o, nodes)
+			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
+			o.last = o.limiter.Decide(now)
+			t.updatePermitsLocked(o, nodes)
 		}
 		if o.last.Holding != was {
 			t.recordLocked(o, d)
 		}
-		if why, known := t.whyLocked(uid); why != wasWhy || known != wasKnown {
+		if why, known := t.deferralReasonLocked(uid); why != wasWhy || known != wasKnown {
 			changed = true
 		}
 		if len(o.pods) == 0 {
@@ -280,16 +280,16 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 	}
 }
 
-// tellLocked notes the nodes whose agents have to be told something new.
-func (t *Table) tellLocked(o *owner, nodes map[string]bool) {
-	told := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
+// updatePermitsLocked notes the nodes whose agents have to be told something new.
+func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
+	permits := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
-		told[p.Key] = o.guard.Standing(p.Key)
-		if was, ok := o.told[p.Key]; !ok || was != told[p.Key] {
+		permits[p.Key] = o.limiter.Standing(p.Key)
+		if was, ok := o.permits[p.Key]; !ok || was != permits[p.Key] {
 			nodes[p.Node] = true
 		}
 	}
-	o.told = told
+	o.permits = permits
 }
 
 func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
@@ -303,11 +303,11 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 	}
 	t.cfg.Log.Warn("restarts of a deployment are held: too many of its pods fail liveness at once", "deployment", o.name.String(),
 		"failing", o.last.Failing, "pods", o.last.Pods, "held", o.last.Held)
-	t.cfg.Events.Record(ref, spec.EventWarning, ReasonHeld, text(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" lets them go on one at a time", o.name.Name))
+	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred, deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" lets them go on one at a time", o.name.Name))
 }
 
-// text says why restarts are held, in the same words for as long as they are.
-func text(g *spec.RestartLimit) string {
+// deferralMessage says why restarts are held, in the same words for as long as they are.
+func deferralMessage(g *spec.RestartLimit) string {
 	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are held for at most %v", g.Share, g.Window, g.ReleaseAfter)
 }
 
@@ -324,7 +324,7 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 	}
 	decided = len(t.dirty) > 0
 	t.decideLocked(t.cfg.Cache.View(), slices.Sorted(maps.Keys(t.dirty)))
-	if !t.decided && t.began != 0 {
+	if !t.decided && t.startRevision != 0 {
 		t.decided = true
 		if t.cfg.Changed != nil {
 			t.cfg.Changed()
@@ -340,18 +340,18 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 }
 
 // Observe takes in what a node's agent says. Words of pods that the node does not hold are dropped.
-func (t *Table) Observe(node string, words []spec.RestartReport) {
+func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
 	// An agent may speak of what this table has not looked at yet: its pods and their guards must be there to hear it.
 	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
-	if t.began == 0 || slices.ContainsFunc(words, unseen) {
+	if t.startRevision == 0 || slices.ContainsFunc(reports, unseen) {
 		t.fillLocked(v)
 	}
 	now := t.cfg.Now()
-	for i := range words {
-		name, ok := t.byUID[words[i].UID]
+	for i := range reports {
+		name, ok := t.byUID[reports[i].UID]
 		if !ok {
 			continue
 		}
@@ -359,8 +359,8 @@ func (t *Table) Observe(node string, words []spec.RestartReport) {
 		if o.stale {
 			t.decideLocked(v, []string{o.uid})
 		}
-		if o.guard != nil && o.pods[name].Node == node {
-			o.guard.Heard(now, &words[i])
+		if o.limiter != nil && o.pods[name].Node == node {
+			o.limiter.Heard(now, &reports[i])
 			t.dirty[o.uid] = true
 		}
 	}
@@ -384,29 +384,29 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	key := restartguard.Key{UID: p.UID, Epoch: p.Epoch}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if o := t.owners[p.Owner.UID]; o != nil && o.guard != nil {
-		return o.guard.Standing(key), true
+	if o := t.owners[p.Owner.UID]; o != nil && o.limiter != nil {
+		return o.limiter.Standing(key), true
 	}
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// Why says why restarts of a Deployment are held, empty when they are not; known is false while that has to be heard from
+// DeferralReason says why restarts of a Deployment are held, empty when they are not; known is false while that has to be heard from
 // agents, after this coordinator's start.
-func (t *Table) Why(uid string) (why string, known bool) {
+func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.whyLocked(uid)
+	return t.deferralReasonLocked(uid)
 }
 
-func (t *Table) whyLocked(uid string) (why string, known bool) {
+func (t *Table) deferralReasonLocked(uid string) (why string, known bool) {
 	o := t.owners[uid]
 	switch {
 	case !t.decided:
 		return "", false
-	case o == nil || o.guard == nil:
+	case o == nil || o.limiter == nil:
 		return "", true
 	case o.last.Holding:
-		return text(&o.settings), true
+		return deferralMessage(&o.settings), true
 	}
 	return "", o.last.Unknown == 0
 }
@@ -416,7 +416,7 @@ func (t *Table) Resume(uid string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	o := t.owners[uid]
-	if o == nil || o.guard == nil || !o.guard.Resume() {
+	if o == nil || o.limiter == nil || !o.limiter.Resume() {
 		return false
 	}
 	t.cfg.Log.Info("somebody lets held restarts go on", "deployment", o.name.String())
@@ -425,8 +425,8 @@ func (t *Table) Resume(uid string) bool {
 	return true
 }
 
-// Held counts the Deployments whose restarts are held, and the pods that wait.
-func (t *Table) Held() (deployments, pods int) {
+// Deferred counts the Deployments whose restarts are held, and the pods that wait.
+func (t *Table) Deferred() (deployments, pods int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, o := range t.owners {

@@ -280,14 +280,14 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		w.settle()
 		s := w.standing()
-		if deployments, pods := w.table.Held(); !s.Holding || w.restarted() != 2 || deployments != 1 || pods != 2 {
+		if deployments, pods := w.table.Deferred(); !s.Holding || w.restarted() != 2 || deployments != 1 || pods != 2 {
 			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods held", s, w.restarted(), deployments, pods)
 		}
 		for _, a := range w.pods {
 			a.failing, a.word.Live = false, true
 		}
 		w.settle()
-		if why, known := w.table.Why("d"); why != "" || !known {
+		if why, known := w.table.DeferralReason("d"); why != "" || !known {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
 		// Told is that it is known, then that restarts are held, then that they are not.
@@ -350,11 +350,11 @@ func TestACoordinatorThatComesBackLearnsFromAgentsWhatIsAllowedAndRestarted(t *t
 		}
 		w.settle()
 		w.outage()
-		if why, known := w.table.Why("d"); why == "" || !known {
+		if why, known := w.table.DeferralReason("d"); why == "" || !known {
 			t.Errorf("held: %q, known %v", why, known)
 		}
 		w.run()
-		if why, known := w.table.Why("d"); why != "" || known {
+		if why, known := w.table.DeferralReason("d"); why != "" || known {
 			t.Errorf("before an agent has spoken: %q, known %v", why, known)
 		}
 		if w.table.Resume("d") {
