@@ -36,7 +36,7 @@ type link struct {
 type fleet struct {
 	now      time.Duration
 	settings spec.RestartLimit
-	guard    *Guard
+	guard    *Limiter
 	last     Decision
 	runs     uint64
 	pods     []*container
@@ -106,7 +106,7 @@ func (f *fleet) tell() {
 		}
 		var list []spec.RestartPermit
 		for _, c := range f.pods {
-			if s := f.guard.Standing(c.Key); c.Node == node && (l.told[c.Key] != s || len(l.told) == 0) {
+			if s := f.guard.Permit(c.Key); c.Node == node && (l.told[c.Key] != s || len(l.told) == 0) {
 				list = append(list, s)
 			}
 		}
@@ -169,7 +169,7 @@ func (f *fleet) deliver(node string, down bool) bool {
 		words := l.words[0]
 		l.words = l.words[1:]
 		for i := range words {
-			f.guard.Heard(f.now, &words[i])
+			f.guard.Observe(f.now, &words[i])
 		}
 		f.decide()
 	default:
@@ -299,7 +299,7 @@ func TestThroughAnOutageNeverMoreThanTheShareIsRestarted(t *testing.T) {
 				f.speak(node)
 			}
 			f.settle()
-			f.now += f.settings.Window + patience
+			f.now += f.settings.Window + revokeTimeout
 		}
 		f.settle()
 		allowed := 0
@@ -308,7 +308,7 @@ func TestThroughAnOutageNeverMoreThanTheShareIsRestarted(t *testing.T) {
 				allowed++
 			}
 		}
-		if f.last.Holding || f.last.Held != 0 || allowed != f.most() {
+		if f.last.Limiting || f.last.Deferred != 0 || allowed != f.most() {
 			t.Fatalf("afterwards: %+v, %d allowed, want nothing held and %d allowed", f.last, allowed, f.most())
 		}
 	})
@@ -322,7 +322,7 @@ func TestAFewThatFailAreRestartedWhereverTheyAre(t *testing.T) {
 			f.chance(t)
 		}
 		f.settle()
-		f.now += patience
+		f.now += revokeTimeout
 		f.settle()
 		perm := rapid.Permutation(f.pods).Draw(t, "order")
 		for _, c := range perm[:rapid.IntRange(1, f.most()).Draw(t, "failing")] {

@@ -30,7 +30,7 @@ func TestOfThreePodsOneIsRestartedAndTheSecondIsHeld(t *testing.T) {
 	for _, c := range f.pods {
 		f.fail(c)
 	}
-	if f.within(-1) != 1 || !f.restarted(f.pods[0]) || !f.last.Holding || f.last.Held != 2 {
+	if f.within(-1) != 1 || !f.restarted(f.pods[0]) || !f.last.Limiting || f.last.Deferred != 2 {
 		t.Errorf("%d restarted, %+v; want the first, and two held", f.within(-1), f.last)
 	}
 }
@@ -49,7 +49,7 @@ func TestNothingIsLetGoWhileMoreThanTheShareFails(t *testing.T) {
 	f.settle()
 	f.now += time.Hour
 	f.settle()
-	if f.within(-1) != 3 || f.last.Failing != 4 || !f.last.Holding {
+	if f.within(-1) != 3 || f.last.Failing != 4 || !f.last.Limiting {
 		t.Errorf("%d restarted, %+v; want 3, and 4 held", f.within(-1), f.last)
 	}
 	for _, c := range f.pods {
@@ -79,7 +79,7 @@ func TestAPodThatKeepsFailingAloneIsRestartedEachTime(t *testing.T) {
 		f.now += 20 * time.Second
 		f.fail(f.pods[1])
 	}
-	if len(f.restarts) != 5 || f.last.Holding {
+	if len(f.restarts) != 5 || f.last.Limiting {
 		t.Errorf("%d restarts, %+v; want 5", len(f.restarts), f.last)
 	}
 }
@@ -104,7 +104,7 @@ func TestAnAgentThatDoesNotAnswerKeepsNoOtherPodWaiting(t *testing.T) {
 			for f.links[node].up && (f.deliver(node, true) || f.deliver(node, false)) {
 			}
 		}
-		f.now += patience
+		f.now += revokeTimeout
 		f.decide()
 	}
 	if asks.failing {
@@ -127,7 +127,7 @@ func TestFewerPodsThanAreWantedCountAsFew(t *testing.T) {
 				pods = append(pods, c.Pod)
 			}
 			f.guard.Set(f.settings, tc.wanted, pods)
-			if d := f.guard.Decide(0); d.Pods != tc.pods || d.Most != tc.most {
+			if d := f.guard.Decide(0); d.Pods != tc.pods || d.Max != tc.most {
 				t.Errorf("%+v, want %d pods of which %d", d, tc.pods, tc.most)
 			}
 		})
@@ -137,9 +137,9 @@ func TestFewerPodsThanAreWantedCountAsFew(t *testing.T) {
 func TestWordsOfPodsThatAreUnknownAreDropped(t *testing.T) {
 	g := New(0, 1)
 	g.Set(settings(), 3, []Pod{{Key: Key{"a", 2}, Fresh: true}})
-	g.Heard(0, &spec.RestartReport{UID: "a", Epoch: 1, Deferred: true})
-	g.Heard(0, &spec.RestartReport{UID: "b", Epoch: 2, Deferred: true})
-	if d := g.Decide(0); d.Held != 0 || g.Resume() {
+	g.Observe(0, &spec.RestartReport{UID: "a", Epoch: 1, Deferred: true})
+	g.Observe(0, &spec.RestartReport{UID: "b", Epoch: 2, Deferred: true})
+	if d := g.Decide(0); d.Deferred != 0 || g.Resume() {
 		t.Errorf("%+v, want nothing held, and nothing to resume", d)
 	}
 }

@@ -58,7 +58,7 @@ type owner struct {
 	// stale: its pods, or what is wanted of it, have changed since the last decision.
 	stale bool
 	// limiter is nil while it is off, and before the first decision; off is whether one has said so.
-	limiter  *restartguard.Guard
+	limiter  *restartguard.Limiter
 	off      bool
 	settings spec.RestartLimit
 	last     restartguard.Decision
@@ -243,7 +243,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		if d != nil {
 			o.settings, on = d.RestartLimit()
 		}
-		was := o.last.Holding
+		was := o.last.Limiting
 		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
 			if !o.off { // what was held is let go
@@ -262,7 +262,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 			o.last = o.limiter.Decide(now)
 			t.updatePermitsLocked(o, nodes)
 		}
-		if o.last.Holding != was {
+		if o.last.Limiting != was {
 			t.recordLocked(o, d)
 		}
 		if why, known := t.deferralReasonLocked(uid); why != wasWhy || known != wasKnown {
@@ -284,7 +284,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 	permits := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
-		permits[p.Key] = o.limiter.Standing(p.Key)
+		permits[p.Key] = o.limiter.Permit(p.Key)
 		if was, ok := o.permits[p.Key]; !ok || was != permits[p.Key] {
 			nodes[p.Node] = true
 		}
@@ -294,7 +294,7 @@ func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 
 func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 	ref := spec.ObjectRef{Kind: "Deployment", Namespace: o.name.Namespace, Name: o.name.Name, UID: o.uid}
-	if !o.last.Holding {
+	if !o.last.Limiting {
 		t.cfg.Log.Info("restarts of a deployment are no longer held", "deployment", o.name.String())
 		if d != nil {
 			t.cfg.Events.Record(ref, spec.EventNormal, ReasonReleased, "Liveness may restart pods again")
@@ -302,7 +302,7 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 		return
 	}
 	t.cfg.Log.Warn("restarts of a deployment are held: too many of its pods fail liveness at once", "deployment", o.name.String(),
-		"failing", o.last.Failing, "pods", o.last.Pods, "held", o.last.Held)
+		"failing", o.last.Failing, "pods", o.last.Pods, "held", o.last.Deferred)
 	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred, deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" lets them go on one at a time", o.name.Name))
 }
 
@@ -360,7 +360,7 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 			t.decideLocked(v, []string{o.uid})
 		}
 		if o.limiter != nil && o.pods[name].Node == node {
-			o.limiter.Heard(now, &reports[i])
+			o.limiter.Observe(now, &reports[i])
 			t.dirty[o.uid] = true
 		}
 	}
@@ -385,7 +385,7 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if o := t.owners[p.Owner.UID]; o != nil && o.limiter != nil {
-		return o.limiter.Standing(key), true
+		return o.limiter.Permit(key), true
 	}
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
@@ -405,7 +405,7 @@ func (t *Table) deferralReasonLocked(uid string) (why string, known bool) {
 		return "", false
 	case o == nil || o.limiter == nil:
 		return "", true
-	case o.last.Holding:
+	case o.last.Limiting:
 		return deferralMessage(&o.settings), true
 	}
 	return "", o.last.Unknown == 0
@@ -430,9 +430,9 @@ func (t *Table) Deferred() (deployments, pods int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, o := range t.owners {
-		if o.last.Holding {
+		if o.last.Limiting {
 			deployments++
-			pods += o.last.Held
+			pods += o.last.Deferred
 		}
 	}
 	return deployments, pods

@@ -280,7 +280,7 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		w.settle()
 		s := w.standing()
-		if deployments, pods := w.table.Deferred(); !s.Holding || w.restarted() != 2 || deployments != 1 || pods != 2 {
+		if deployments, pods := w.table.Deferred(); !s.Limiting || w.restarted() != 2 || deployments != 1 || pods != 2 {
 			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods held", s, w.restarted(), deployments, pods)
 		}
 		for _, a := range w.pods {
@@ -291,7 +291,7 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
 		// Told is that it is known, then that restarts are held, then that they are not.
-		if s := w.standing(); s.Holding || w.restarted() != 2 || w.changed != 3 {
+		if s := w.standing(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}
 		if len(w.said) != 2 || !strings.HasPrefix(w.said[0], "Warning Deployment/site RestartsHeld: More than 50% of the pods fail liveness within 1m0s") ||
@@ -365,7 +365,7 @@ func TestACoordinatorThatComesBackLearnsFromAgentsWhatIsAllowedAndRestarted(t *t
 			time.Sleep(50 * time.Second)
 		}
 		s := w.standing()
-		if w.restarted() != 2 || !s.Holding || s.Failing != 4 {
+		if w.restarted() != 2 || !s.Limiting || s.Failing != 4 {
 			t.Errorf("%d restarted, %+v; want 2, and the others held", w.restarted(), s)
 		}
 	})
@@ -380,7 +380,7 @@ func TestOnlyTheHolderSpeaksForAPod(t *testing.T) {
 		w.table.Observe("elsewhere", []spec.RestartReport{held})
 		held.Epoch++
 		w.table.Observe("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
-		if s := w.standing(); s.Held != 0 {
+		if s := w.standing(); s.Deferred != 0 {
 			t.Errorf("%+v, want nothing held", s)
 		}
 	})
@@ -401,7 +401,7 @@ func TestAnAgentIsHeardThoughItSpeaksBeforeItsPodWasLookedAt(t *testing.T) {
 				word.Deferred = true
 				w.table.Observe("node-a", []spec.RestartReport{word})
 				w.table.pass()
-				if s := w.standing(); s.Held != 1 {
+				if s := w.standing(); s.Deferred != 1 {
 					t.Errorf("%+v, want it held", s)
 				}
 			})
