@@ -65,9 +65,9 @@ func TestARunIsCertainFromWhenItAskedNotFromTheAnswer(t *testing.T) {
 		return after
 	}
 	for what, serves := range map[string]time.Duration{"its claim": 0, "what keeps it": time.Minute} {
-		near, far := certain(0, serves), certain(every/2, serves)
+		near, far := certain(0, serves), certain(interval/2, serves)
 		if far > near+10*time.Millisecond {
-			t.Errorf("after %s it is certain for %v, and for %v where an answer takes %v", what, near, far, every/2)
+			t.Errorf("after %s it is certain for %v, and for %v where an answer takes %v", what, near, far, interval/2)
 		}
 	}
 }

@@ -4,7 +4,7 @@
 // A record names the run that serves, and stays when that run dies. A second key, under a lease of the store, exists while the run
 // lives. Both are written in one transaction, so they share its revision. Two facts keep two runs apart:
 //
-//   - A run serves for at most proofLife after it sent a request that proves its claim: a transaction that changes nothing, and
+//   - A run serves for at most proofTTL after it sent a request that proves its claim: a transaction that changes nothing, and
 //     succeeds only while both keys have the claim's revision.
 //   - Another run serves only TTL after the same kind of transaction has proved that the second key is gone.
 //
@@ -30,10 +30,10 @@ import (
 const (
 	// TTL is the life of the lease, and how long the next run waits after the key under it has gone.
 	TTL = 15 * time.Second
-	// proofLife is how long a run serves after it asked for a proof. It is shorter than TTL because clocks run at different rates.
-	proofLife = 12 * time.Second
-	// every is the time between two proofs, and between two tries of a run that waits.
-	every = 2 * time.Second
+	// proofTTL is how long a run serves after it asked for a proof. It is shorter than TTL because clocks run at different rates.
+	proofTTL = 12 * time.Second
+	// interval is the time between two proofs, and between two tries of a run that waits.
+	interval = 2 * time.Second
 )
 
 // ErrLost means that this run must not serve any more.
@@ -77,8 +77,8 @@ type Claim struct {
 
 // Wait returns once no other run serves, however long that takes. It fails when ctx ends, or the store is closed or damaged.
 func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Claim, error) {
-	w := waiting{cfg: cfg, store: s}
-	told, failing := "", false
+	w := candidate{cfg: cfg, store: s}
+	logged, failing := "", false
 	for {
 		c, other, err := w.try(ctx)
 		switch {
@@ -89,8 +89,8 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 		case err != nil && !failing && ctx.Err() == nil:
 			failing = true
 			log.Warn("the store does not answer: waiting for it", "err", err)
-		case err == nil && other.Owner != told:
-			told, failing = other.Owner, false
+		case err == nil && other.Owner != logged:
+			logged, failing = other.Owner, false
 			log.Warn("another coordinator serves on this store: waiting for it to end", "name", other.Name, "run", other.Owner)
 		}
 		select {
@@ -101,25 +101,25 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 	}
 }
 
-// waiting is a run that wants to serve.
-type waiting struct {
+// candidate is a run that wants to serve.
+type candidate struct {
 	cfg   Config
 	store store.Store
 	// ended is the revision of a claim that is proved to have ended, free when its run has certainly stopped, on cfg.Now.
-	ended int64
-	free  time.Duration
+	ended  int64
+	freeAt time.Duration
 }
 
 // pause is the time until the next try.
-func (w *waiting) pause() time.Duration {
-	if left := w.free - w.cfg.Now(); left > 0 {
-		return min(left, every)
+func (w *candidate) pause() time.Duration {
+	if left := w.freeAt - w.cfg.Now(); left > 0 {
+		return min(left, interval)
 	}
-	return every
+	return interval
 }
 
 // try claims the right to serve. It returns nil and the other run's record while that may serve.
-func (w *waiting) try(ctx context.Context) (*Claim, record, error) {
+func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 	was, revision, err := read(ctx, w.store)
 	if err != nil {
 		return nil, was, err
@@ -136,9 +136,9 @@ func (w *waiting) try(ctx context.Context) (*Claim, record, error) {
 			if err := prove(ctx, w.store, revision, 0); err != nil {
 				return nil, was, ignoreConflict(err)
 			}
-			w.ended, w.free = revision, w.cfg.Now()+TTL
+			w.ended, w.freeAt = revision, w.cfg.Now()+TTL
 		}
-		if w.cfg.Now() < w.free {
+		if w.cfg.Now() < w.freeAt {
 			return nil, was, nil
 		}
 	}
@@ -163,7 +163,7 @@ func (w *waiting) try(ctx context.Context) (*Claim, record, error) {
 		_ = w.store.Revoke(context.WithoutCancel(ctx), id) // else it ends by itself
 		return nil, was, ignoreConflict(err)
 	}
-	c.until.Store(int64(sent + proofLife))
+	c.until.Store(int64(sent + proofTTL))
 	return c, was, nil
 }
 
@@ -215,7 +215,7 @@ func (c *Claim) Revision() int64 { return c.revision }
 // ended.
 func (c *Claim) Run(ctx context.Context) error {
 	failure := errors.New("no proof in time") // a suspended machine has tried nothing
-	pause := every
+	pause := interval
 	for {
 		select {
 		case <-ctx.Done():
@@ -223,7 +223,7 @@ func (c *Claim) Run(ctx context.Context) error {
 		case <-time.After(min(pause, c.left())):
 		}
 		if !c.Valid() {
-			return fmt.Errorf("%w: the store has not confirmed its claim for %v: %w", ErrLost, proofLife, failure)
+			return fmt.Errorf("%w: the store has not confirmed its claim for %v: %w", ErrLost, proofTTL, failure)
 		}
 		sent := c.cfg.Now()
 		err := c.renew(ctx, sent)
@@ -234,35 +234,35 @@ func (c *Claim) Run(ctx context.Context) error {
 		if err != nil {
 			failure = err
 		}
-		pause = every - (c.cfg.Now() - sent)
+		pause = interval - (c.cfg.Now() - sent)
 	}
 }
 
 // renew renews the lease and asks for a proof, both at once: an etcd member that hangs may get one of the two requests.
 func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, min(every, c.left()))
+	ctx, cancel := context.WithTimeout(ctx, min(interval, c.left()))
 	defer cancel()
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
 	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // without the lease the next proof fails
 	err := prove(ctx, c.store, c.revision, c.revision)
 	if err == nil {
-		c.until.Store(int64(sent + proofLife))
+		c.until.Store(int64(sent + proofTTL))
 	}
 	return err
 }
 
 // Store returns the store for all that this run writes: no write is accepted after another run has claimed the right to serve, also
 // not one that was sent before and arrives late.
-func (c *Claim) Store() store.Store { return claimed{c.store, c} }
+func (c *Claim) Store() store.Store { return claimedStore{c.store, c} }
 
-type claimed struct {
+type claimedStore struct {
 	store.Store
 	claim *Claim
 }
 
 // Commit implements store.Store.
-func (s claimed) Commit(ctx context.Context, t store.Txn) (int64, error) {
+func (s claimedStore) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	if !s.claim.Valid() {
 		return 0, ErrLost
 	}
@@ -270,7 +270,7 @@ func (s claimed) Commit(ctx context.Context, t store.Txn) (int64, error) {
 }
 
 // CommitEach implements store.Store.
-func (s claimed) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
+func (s claimedStore) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
 	if !s.claim.Valid() {
 		return 0, nil, ErrLost
 	}

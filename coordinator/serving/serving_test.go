@@ -105,7 +105,7 @@ func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
 	for name, f := range map[string]fault{"its member hangs": hangs, "its member is an old leader": oldLeader} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
-				m := &member{Store: s, delay: every * 3 / 4}
+				m := &member{Store: s, delay: interval * 3 / 4}
 				first, err := Wait(ctx, config("a", "home-a", began), m, slog.New(slog.DiscardHandler))
 				if err != nil || !first.Valid() {
 					t.Fatalf("the first: %v", err)
@@ -117,7 +117,7 @@ func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
 					c, _ := Wait(ctx, config("b", "home-b", began), s, slog.New(slog.DiscardHandler))
 					claimed <- c
 				}()
-				time.Sleep(time.Hour + every/2) // while a request is answered
+				time.Sleep(time.Hour + interval/2) // while a request is answered
 				synctest.Wait()
 				if !first.Valid() || len(claimed) != 0 {
 					t.Fatalf("after an hour: valid %v, another serves %v", first.Valid(), len(claimed) != 0)
@@ -127,12 +127,12 @@ func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
 				if err := <-lost; !errors.Is(err, ErrLost) {
 					t.Errorf("it ended with %v", err)
 				}
-				if took := time.Since(cut); took > proofLife || first.Valid() {
-					t.Errorf("it stopped after %v, want at most %v; valid %v", took, proofLife, first.Valid())
+				if took := time.Since(cut); took > proofTTL || first.Valid() {
+					t.Errorf("it stopped after %v, want at most %v; valid %v", took, proofTTL, first.Valid())
 				}
 				stopped := time.Now()
 				second := <-claimed
-				if waited := time.Since(stopped); waited < TTL-proofLife || time.Since(cut) > 2*TTL+every {
+				if waited := time.Since(stopped); waited < TTL-proofTTL || time.Since(cut) > 2*TTL+interval {
 					t.Errorf("the next served %v after the last had stopped, %v after the cut", waited, time.Since(cut))
 				}
 				if !second.Valid() {
@@ -179,7 +179,7 @@ func TestNeverDoTwoServe(t *testing.T) {
 					members[rapid.IntRange(0, len(members)-1).Draw(t, "member")].set(fault(rapid.IntRange(int(none), int(late)).Draw(t, "fault")))
 				}
 				for range rapid.IntRange(0, 100).Draw(t, "quarters of a second") {
-					time.Sleep(every / 8)
+					time.Sleep(interval / 8)
 					synctest.Wait()
 					var serving []string
 					var newest *Claim
@@ -241,7 +241,7 @@ func TestWritesOfARunThatHasBeenReplacedAreRefused(t *testing.T) {
 		if err := put(second, "y"); err != nil {
 			t.Errorf("a write of the second: %v", err)
 		}
-		time.Sleep(proofLife)
+		time.Sleep(proofTTL)
 		if err := put(second, "z"); !errors.Is(err, ErrLost) {
 			t.Errorf("a write without a proof: %v", err)
 		}
@@ -302,7 +302,7 @@ func TestOneThatWasWronglyTakenForDeadStops(t *testing.T) {
 			t.Fatal(err)
 		}
 		go func() { _ = second.Run(ctx) }()
-		time.Sleep(every)
+		time.Sleep(interval)
 		synctest.Wait()
 		if first.Valid() || !second.Valid() {
 			t.Errorf("valid: the first %v, the second %v", first.Valid(), second.Valid())
