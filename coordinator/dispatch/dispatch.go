@@ -234,7 +234,7 @@ func (d *Dispatch) declare(p *fleet.Pod) {
 
 // shouldRun tells whether a pod that is bound is to run: its holder has not ended it for good.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
-	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.May(v, p))
+	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
 
 func (d *Dispatch) indexedLocked(revision int64) {

@@ -286,7 +286,7 @@ func (d *Dispatch) receiveLocalPods(stream agentv1.AgentService_ConnectServer, s
 		for i, pb := range h.GetAll() {
 			all[i] = spec.LocalPod{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
 		}
-		d.deps.Restored.Take(d.deps.Cache.View(), s.node, all)
+		d.deps.Restored.ReportLocalPods(d.deps.Cache.View(), s.node, all)
 		return nil
 	}
 }

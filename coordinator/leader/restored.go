@@ -20,7 +20,7 @@ func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []
 		return now, true // ended once the view has them
 	}
 	if left > 0 {
-		if txn, ok := t.deps.Restored.Replace(v, pods); ok {
+		if txn, ok := t.deps.Restored.MarkReplaced(v, pods); ok {
 			_, err := t.commit(t.ctx, txn)
 			t.writeFailed(err, "end what runs besides the restored pods")
 		}

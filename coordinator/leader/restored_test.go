@@ -23,7 +23,7 @@ func TestAfterARestoreOnlyFastPodsAreBoundBeforeTheWaitIsOverAndThenWhatNobodyHo
 		}
 		w.put(restored.Key, &spec.Blob{Data: text})
 		time.Sleep(time.Millisecond) // until it is in the view
-		w.window.Take(w.cache.View(), held.Node(), []spec.LocalPod{{UID: "held", Epoch: held.Epoch, Live: true}})
+		w.window.ReportLocalPods(w.cache.View(), held.Node(), []spec.LocalPod{{UID: "held", Epoch: held.Epoch, Live: true}})
 		w.pod("fast", spec.Fast)
 		w.pod("new", spec.Fenced)
 		left, pending := w.window.Pending(w.cache.View())

@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// bump is how far revisions rise at a restore at least, and perSecond how much more for each second since the snapshot: more
+	// minRevisionBump is how far revisions rise at a restore at least, and revisionBumpPerSecond how much more for each second since the snapshot: more
 	// than any store can have written meanwhile.
-	bump, perSecond = 1_000_000_000, 100_000
+	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
 )
 
-// base is the revision at which a store begins that is restored now: above all that the lost one can have reached.
-func base(revision int64, taken, now time.Time) int64 {
-	return revision + bump + perSecond*max(0, int64(now.Sub(taken)/time.Second))
+// baseRevision is the revision at which a store begins that is restored now: above all that the lost one can have reached.
+func baseRevision(revision int64, taken, now time.Time) int64 {
+	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
 }
 
 // The errors of making a directory.
@@ -75,7 +75,7 @@ func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, 
 	if err != nil {
 		return nil, nil, err
 	}
-	state := &State{Generation: base(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, Longest: max(longest, sum.LeaseTTL), Pending: true}
+	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, Longest: max(longest, sum.LeaseTTL), Pending: true}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err
 	}
@@ -107,7 +107,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		return err
 	}
 	defer mark.Close()
-	if err := mark.Room(roomBytes); err != nil {
+	if err := mark.Room(minFreeBytes); err != nil {
 		return err
 	}
 	var codec wire.Codec
@@ -143,7 +143,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 			return err
 		}
 		_, err := snapshot.Read(file, func(r snapshot.Record) error {
-			keep, err := change(&r, codec, state, o)
+			keep, err := restoreRecord(&r, codec, state, o)
 			if err != nil || !keep {
 				return err
 			}
@@ -162,11 +162,11 @@ func writeSynced(path string, data []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// roomBytes is what has to be free at least: a segment of the store's log, and some data.
-const roomBytes = 80 << 20
+// minFreeBytes is what has to be free at least: a segment of the store's log, and some data.
+const minFreeBytes = 80 << 20
 
-// change makes of a record what it is after a restore; false leaves it out. Each is held to be one that this muster can read.
-func change(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep bool, err error) {
+// restoreRecord makes of a record what it is after a restore; false leaves it out. Each is held to be one that this muster can read.
+func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep bool, err error) {
 	family := store.Family(r.Family())
 	value, err := codec.Decode(string(family), r.Value)
 	switch {
@@ -187,7 +187,7 @@ func change(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep
 			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or --without-secrets to go on and apply them anew (%s: %s)", ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
 		}
 	case store.PodStatuses:
-		if r.Value, err = codec.Encode(unreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
+		if r.Value, err = codec.Encode(markUnreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
 			return false, err
 		}
 	case store.NodeLeases:

@@ -97,7 +97,7 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 		if got := put(store.BindingKey(name), &spec.Binding{UID: "u", Node: nodes[node], Class: spec.Fenced}); got != epoch {
 			t.Fatalf("the model's binding is of %d, want %d", got, epoch)
 		}
-		value, err := encode(State{Generation: base(epoch, time.Time{}, time.Time{}), Pending: true})
+		value, err := encode(State{Generation: baseRevision(epoch, time.Time{}, time.Time{}), Pending: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -120,8 +120,8 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 			for e, i := range h.held[n] {
 				all = append(all, spec.LocalPod{UID: "u", Epoch: e, Live: !i.stopped && i.deadline > h.now})
 			}
-			w.Take(v, nodes[n], all)
-			if w.May(v, &p) && epoch != newest {
+			w.ReportLocalPods(v, nodes[n], all)
+			if w.MayAssign(v, &p) && epoch != newest {
 				t.Fatalf("epoch %d on %s goes on, and %d was given out since", epoch, nodes[node], newest)
 			}
 		}
@@ -131,7 +131,7 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 		now = w.until
 		rewritten := len(w.Rewrites(v, []*fleet.Pod{&p})) == 1
 		switch {
-		case rewritten && w.May(v, &p):
+		case rewritten && w.MayAssign(v, &p):
 			t.Fatal("what goes on is written anew, with nobody at a later epoch")
 		case !rewritten && epoch != newest:
 			t.Fatalf("it stays at epoch %d, and %d was given out since", epoch, newest)

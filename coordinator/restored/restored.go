@@ -81,11 +81,11 @@ type Window struct {
 	over atomic.Bool
 
 	mu sync.Mutex
-	// held are the bindings that their own nodes hold; passed the pods of which somebody holds a later epoch; heard the nodes that
+	// confirmed are the bindings that their own nodes hold; passed the pods of which somebody holds a later epoch; heard the nodes that
 	// have spoken.
-	held   map[binding]bool
-	passed map[string]bool
-	heard  map[string]bool
+	confirmed  map[binding]bool
+	superseded map[string]bool
+	reported   map[string]bool
 	// names are those of the pods of seen, and of earlier ones, by their uids.
 	names map[string]spec.ObjectName
 	seen  *store.View
@@ -100,7 +100,7 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, e
 	}
 	longest := max(s.Longest, ttl, fence.ShutdownTTL)
 	return &Window{
-		now: now, until: now() + longest + fence.Margin(longest), held: map[binding]bool{}, passed: map[string]bool{}, heard: map[string]bool{},
+		now: now, until: now() + longest + fence.Margin(longest), confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
 	}, nil
 }
 
@@ -123,8 +123,8 @@ func (w *Window) pending(v *store.View) (State, bool) {
 	return s, ok && err == nil && s.Pending
 }
 
-// Take takes in what the agent of a node holds, said in a session with this run.
-func (w *Window) Take(v *store.View, node string, all []spec.LocalPod) {
+// ReportLocalPods takes in what the agent of a node holds, said in a session with this run.
+func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.names == nil {
@@ -136,7 +136,7 @@ func (w *Window) Take(v *store.View, node string, all []spec.LocalPod) {
 		}
 	}
 	w.seen = v
-	w.heard[node] = true
+	w.reported[node] = true
 	for _, h := range all {
 		p, ok := fleet.LookupPod(v, w.names[h.UID])
 		switch {
@@ -144,21 +144,21 @@ func (w *Window) Take(v *store.View, node string, all []spec.LocalPod) {
 		case h.Epoch > p.Epoch:
 			// It moved after the snapshot. What is fenced is not held at the older epoch anywhere; of others the older one goes on
 			// until it can be written anew, since its epoch is not the newest.
-			w.passed[h.UID] = true
+			w.superseded[h.UID] = true
 		case h.Epoch == p.Epoch && p.Node() == node && (h.Live || h.Final):
-			w.held[binding{h.UID, h.Epoch}] = true
+			w.confirmed[binding{h.UID, h.Epoch}] = true
 		}
 	}
 }
 
-// May reports whether a pod's binding may be sent to its node, by a view: its node holds it, or it was written after the restore.
-func (w *Window) May(v *store.View, p *fleet.Pod) bool {
+// MayAssign reports whether a pod's binding may be sent to its node, by a view: its node holds it, or it was written after the restore.
+func (w *Window) MayAssign(v *store.View, p *fleet.Pod) bool {
 	if s, pending := w.pending(v); !pending || p.Epoch > s.Generation {
 		return true
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.held[binding{p.UID, p.Epoch}]
+	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
 // SpareOthers reports whether agents are to keep what they run besides their assignments, unless it is fenced: the pods that take its
@@ -168,8 +168,8 @@ func (w *Window) SpareOthers(v *store.View) bool {
 	return pending && !s.Replaced
 }
 
-// Replace returns what ends SpareOthers; false while a fast pod is not ready yet.
-func (w *Window) Replace(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
+// MarkReplaced returns what ends SpareOthers; false while a fast pod is not ready yet.
+func (w *Window) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
 		return store.Txn{}, false
@@ -198,8 +198,8 @@ func Unreported(p *fleet.Pod) bool {
 	return c != nil && c.Reason == notReported
 }
 
-// unreported returns a pod's status as it counts until its node reports it again.
-func unreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
+// markUnreported returns a pod's status as it counts until its node reports it again.
+func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
 	if h.Stopped || h.Status.Phase.Final() {
 		return h
 	}
@@ -233,16 +233,16 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	var txns []store.Txn
 	for _, p := range pods {
 		// One from after the restore has been written anew already.
-		if p.Binding == nil || p.Epoch > s.Generation || w.held[binding{p.UID, p.Epoch}] && !w.passed[p.UID] {
+		if p.Binding == nil || p.Epoch > s.Generation || w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID] {
 			continue
 		}
 		if p.RunsOnce() { // a new epoch would run it again
 			continue
 		}
-		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.heard[p.Node()]) {
+		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.reported[p.Node()]) {
 			continue
 		}
-		if h := p.Current(); h != nil && h.Status.Phase.Final() && !w.heard[p.Node()] {
+		if h := p.Current(); h != nil && h.Status.Phase.Final() && !w.reported[p.Node()] {
 			continue
 		}
 		b := *p.Binding

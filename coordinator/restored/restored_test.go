@@ -35,12 +35,12 @@ func TestARestoredStoreBeginsAboveAllThatTheLostOneCanHaveReached(t *testing.T) 
 		again := rapid.Int64Range(0, 1<<31).Draw(t, "seconds from there to the second")
 		writes := min(100_000, rapid.Int64Range(0, 100_000).Draw(t, "writes a second"))
 		// Of one snapshot, twice.
-		one := base(revision, taken, taken.Add(time.Duration(first)*time.Second))
-		two := base(revision, taken, taken.Add(time.Duration(first)*time.Second).Add(time.Duration(again)*time.Second))
+		one := baseRevision(revision, taken, taken.Add(time.Duration(first)*time.Second))
+		two := baseRevision(revision, taken, taken.Add(time.Duration(first)*time.Second).Add(time.Duration(again)*time.Second))
 		if one <= revision+writes*first || two < one+writes*again {
 			t.Fatalf("restores at %d and %d, from %d", one, two, revision)
 		}
-		if base(revision, taken, taken.Add(-time.Hour)) <= revision {
+		if baseRevision(revision, taken, taken.Add(-time.Hour)) <= revision {
 			t.Fatal("a clock that went back")
 		}
 	})
@@ -108,15 +108,15 @@ func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 	} {
 		inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
 			p := pods(cache.View())[0]
-			if w.May(cache.View(), p) {
+			if w.MayAssign(cache.View(), p) {
 				t.Errorf("%s: it goes on before anybody has spoken", name)
 			}
 			if c.holds.UID == "" {
 				c.holds.UID = "u"
 			}
 			c.holds.Epoch = epoch + c.later
-			w.Take(cache.View(), c.node, []spec.LocalPod{c.holds})
-			if got := w.May(cache.View(), p); got != c.may {
+			w.ReportLocalPods(cache.View(), c.node, []spec.LocalPod{c.holds})
+			if got := w.MayAssign(cache.View(), p); got != c.may {
 				t.Errorf("%s: goes on: %v, want %v", name, got, c.may)
 			}
 			time.Sleep(144 * time.Second)
@@ -129,8 +129,8 @@ func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 
 func TestABindingOfWhichSomebodyHoldsALaterEpochIsWrittenAnewThoughItIsHeld(t *testing.T) {
 	inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
-		w.Take(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
-		w.Take(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
+		w.ReportLocalPods(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
+		w.ReportLocalPods(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
 		time.Sleep(144 * time.Second)
 		if len(w.Rewrites(cache.View(), pods(cache.View()))) != 1 {
 			t.Error("it stays at the older epoch")
@@ -144,7 +144,7 @@ func TestWhatHadFinishedStaysUnlessItsNodeKnowsNothingOfIt(t *testing.T) {
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
 			t.Errorf("%d rewrites while its node is away", n)
 		}
-		w.Take(cache.View(), "n1", nil)
+		w.ReportLocalPods(cache.View(), "n1", nil)
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 1 {
 			t.Errorf("%d rewrites when its node knows nothing of it, want 1", n)
 		}
@@ -180,7 +180,7 @@ func TestTheWaitIsTheLongestLeaseWithItsMarginAndBeginsAnewWithEachRun(t *testin
 			t.Fatal(err)
 		}
 		p := pods(cache.View())[0]
-		if _, pending := w.Pending(cache.View()); pending || !w.May(cache.View(), p) {
+		if _, pending := w.Pending(cache.View()); pending || !w.MayAssign(cache.View(), p) {
 			t.Error("the window does not end")
 		}
 	})
@@ -188,7 +188,7 @@ func TestTheWaitIsTheLongestLeaseWithItsMarginAndBeginsAnewWithEachRun(t *testin
 
 func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady(t *testing.T) {
 	ready := &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}}
-	inWindow(t, unreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
+	inWindow(t, markUnreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
 		write := func(txn store.Txn) int64 {
 			t.Helper()
 			rev, err := db.Commit(context.Background(), txn)
@@ -213,7 +213,7 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
 			t.Fatalf("%d are written again before their node has spoken", n)
 		}
-		w.Take(cache.View(), "n1", nil)
+		w.ReportLocalPods(cache.View(), "n1", nil)
 		fenced := pod.Clone() // since it was bound: it may have moved as fenced after the snapshot
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
@@ -226,15 +226,15 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 			t.Fatalf("%d are written again when their node does not hold them, want 1", len(txns))
 		}
 		epoch = write(txns[0])
-		if p := pods(cache.View())[0]; !w.May(cache.View(), p) || len(w.Rewrites(cache.View(), pods(cache.View()))) != 0 {
+		if p := pods(cache.View())[0]; !w.MayAssign(cache.View(), p) || len(w.Rewrites(cache.View(), pods(cache.View()))) != 0 {
 			t.Error("it does not start under its new epoch")
 		}
-		if _, ok := w.Replace(cache.View(), pods(cache.View())); ok || !w.SpareOthers(cache.View()) {
+		if _, ok := w.MarkReplaced(cache.View(), pods(cache.View())); ok || !w.SpareOthers(cache.View()) {
 			t.Error("what runs in its place stops before it is ready")
 		}
 		ready.UID, ready.Epoch = "u", epoch
 		write(store.Txn{Then: []store.Write{{Key: store.StatusKey(name), Value: ready}}})
-		txn, ok := w.Replace(cache.View(), pods(cache.View()))
+		txn, ok := w.MarkReplaced(cache.View(), pods(cache.View()))
 		if !ok {
 			t.Fatal("what runs in its place goes on though it is ready")
 		}
@@ -249,7 +249,7 @@ func TestWhatWasReadyInTheSnapshotIsNotBeforeItsNodeReportsIt(t *testing.T) {
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true}},
 	}}
-	got := unreported(was, time.Now())
+	got := markUnreported(was, time.Now())
 	if got.Status.Ready() || got.Status.Containers[0].Ready || !Unreported(&fleet.Pod{Pod: &spec.Pod{}, Binding: &spec.Binding{}, Reported: got}) {
 		t.Errorf("got %+v", got.Status)
 	}
@@ -257,7 +257,7 @@ func TestWhatWasReadyInTheSnapshotIsNotBeforeItsNodeReportsIt(t *testing.T) {
 		t.Error("the snapshot's record was changed")
 	}
 	was.Status.Phase = spec.PhaseSucceeded
-	if unreported(was, time.Now()) != was {
+	if markUnreported(was, time.Now()) != was {
 		t.Error("what has finished needs no report")
 	}
 }
