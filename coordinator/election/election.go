@@ -22,8 +22,8 @@ var ErrNotLeader = errors.New("not the leader")
 // Key is the leader's record.
 var Key = store.Key{Family: store.Leader, Name: "leader"}
 
-// retry is the pause after the store has failed.
-const retry = 200 * time.Millisecond
+// retryDelay is the pause after the store has failed.
+const retryDelay = 200 * time.Millisecond
 
 // Config is who stands for election.
 type Config struct {
@@ -73,7 +73,7 @@ func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term
 		if elected {
 			failing = false
 			e.log.Info("elected", "revision", term.Revision)
-			err = e.hold(ctx, term, id, lead)
+			err = e.runTerm(ctx, term, id, lead)
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -99,7 +99,7 @@ func pause(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
 		return false
-	case <-time.After(retry):
+	case <-time.After(retryDelay):
 		return true
 	}
 }
@@ -129,7 +129,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
 			// A key of our own is of an earlier term, or of a write that went unanswered: it is written anew, under this lease.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
-				if err := e.await(ctx, revision, id); err != nil {
+				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
 				}
 				continue
@@ -150,8 +150,8 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 	}
 }
 
-// await blocks until the leader's key may have gone, keeping our own lease alive meanwhile.
-func (e *Elector) await(ctx context.Context, after int64, id store.LeaseID) error {
+// awaitVacancy blocks until the leader's key may have gone, keeping our own lease alive meanwhile.
+func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseID) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w := e.store.Watch(ctx, after)
@@ -189,13 +189,13 @@ func (e *Elector) keepAlive(ctx context.Context, id store.LeaseID) error {
 	return e.store.KeepAlive(ctx, id)
 }
 
-// hold runs lead while the key is ours.
-func (e *Elector) hold(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
+// runTerm runs lead while the key is ours.
+func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
 	defer e.revoke(id)
 	ctx, depose := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { depose(e.watch(ctx, t)) })
-	watching.Go(func() { depose(e.keep(ctx, id)) })
+	watching.Go(func() { depose(e.renewLease(ctx, id)) })
 	err := lead(ctx, t)
 	if cause := context.Cause(ctx); errors.Is(cause, ErrNotLeader) {
 		err = cause
@@ -205,8 +205,8 @@ func (e *Elector) hold(ctx context.Context, t Term, id store.LeaseID, lead func(
 	return err
 }
 
-// keep keeps the lease alive until ctx ends. It returns why this coordinator leads no more.
-func (e *Elector) keep(ctx context.Context, id store.LeaseID) error {
+// renewLease keeps the lease alive until ctx ends. It returns why this coordinator leads no more.
+func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	alive := time.NewTicker(e.cfg.TTL / 3)
 	defer alive.Stop()
 	kept := time.Now()

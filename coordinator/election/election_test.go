@@ -315,8 +315,8 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 				})
 				begun, terms := time.Now(), 0
 				stop := stand(t, s, Config{Owner: "c"}, func(lead context.Context, term Term) error {
-					if took := time.Since(begun); took != 2*retry {
-						t.Errorf("elected after %v, want %v", took, 2*retry)
+					if took := time.Since(begun); took != 2*retryDelay {
+						t.Errorf("elected after %v, want %v", took, 2*retryDelay)
 					}
 					terms++
 					time.Sleep(30 * time.Second) // what was late has come
@@ -473,8 +473,8 @@ func TestACampaignThatFailsLeavesNoLeaseAndIsSpokenOfOnce(t *testing.T) {
 		var log strings.Builder
 		e := New(Config{Owner: "c", TTL: -1}, s, slog.New(slog.NewTextHandler(&log, nil))) // a TTL that is too short is 2 s
 		ctx, cancel := context.WithCancel(t.Context())
-		time.AfterFunc(time.Minute+retry/2, func() { s.On(nil) })
-		time.AfterFunc(3*time.Minute+retry/2, cancel)
+		time.AfterFunc(time.Minute+retryDelay/2, func() { s.On(nil) })
+		time.AfterFunc(3*time.Minute+retryDelay/2, cancel)
 		led := false
 		if err := e.Run(ctx, func(lead context.Context, _ Term) error {
 			led = true
