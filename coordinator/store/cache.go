@@ -19,12 +19,12 @@ import (
 const (
 	// A family's records are spread over pages of buckets: a change copies one page and one bucket.
 	pages, buckets = 256, 64
-	// recent is how many changes the cache remembers for watches that resume.
-	recent = 1 << 15
-	// firstPause is the pause before a broken watch is begun again; it doubles up to lastPause.
-	firstPause, lastPause = 100 * time.Millisecond, 2 * time.Second
-	// askProgress is how long the view may be behind somebody who waits until the store is asked whether there is anything to come.
-	askProgress = 100 * time.Millisecond
+	// maxHistory is how many changes the cache remembers for watches that resume.
+	maxHistory = 1 << 15
+	// minBackoff is the pause before a broken watch is begun again; it doubles up to maxBackoff.
+	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
+	// progressInterval is how long the view may be behind somebody who waits until the store is asked whether there is anything to come.
+	progressInterval = 100 * time.Millisecond
 )
 
 // ErrSlow means that a subscriber did not keep up and was cut: resume after Subscription.Revision.
@@ -37,20 +37,20 @@ var hashSeed = maphash.MakeSeed()
 // family is copied (2 KiB) once, a page of it (2 KiB) at most once a change.
 type View struct {
 	revision int64
-	// turn counts the views: what has the turn of the view that is being made is not shared yet.
-	turn     uint64
-	families map[Family]*family
+	// generation counts the views: what has the turn of the view that is being made is not shared yet.
+	generation uint64
+	families   map[Family]*family
 }
 
 type family struct {
-	turn  uint64
-	size  int
-	pages [pages]*page
+	generation uint64
+	size       int
+	pages      [pages]*page
 }
 
 type page struct {
-	turn    uint64
-	buckets [buckets][]slot
+	generation uint64
+	buckets    [buckets][]slot
 }
 
 // slot has a record with the hash of its name: who looks for one need not look into its neighbours.
@@ -67,14 +67,14 @@ var emptyView = &View{families: map[Family]*family{}}
 // finds what it needs near what it has just read.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// place is in the order of hashes.
-func place(hash uint64) (page, bucket int) {
+// locate is in the order of hashes.
+func locate(hash uint64) (page, bucket int) {
 	const each = 1 << 64 / (pages * buckets) // so many hashes share a bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
 }
 
-// filled is the view of what a store has.
-func filled(recs []Record, revision int64) *View {
+// newView is the view of what a store has.
+func newView(recs []Record, revision int64) *View {
 	of := map[Family][]*Record{}
 	for i := range recs {
 		k := &recs[i].Key
@@ -99,10 +99,10 @@ func (f *family) fill(recs []*Record) {
 	}
 	slices.SortFunc(slots, func(a, b slot) int { return cmp.Compare(a.hash, b.hash) })
 	for len(slots) > 0 {
-		i, b := place(slots[0].hash)
+		i, b := locate(slots[0].hash)
 		n := 1
 		for n < len(slots) {
-			if j, c := place(slots[n].hash); j != i || c != b {
+			if j, c := locate(slots[n].hash); j != i || c != b {
 				break
 			}
 			n++
@@ -129,7 +129,7 @@ func (v *View) Lookup(k Key) *Record {
 		return nil
 	}
 	h := hash(&k)
-	p, b := place(h)
+	p, b := locate(h)
 	if f.pages[p] == nil {
 		return nil
 	}
@@ -194,7 +194,7 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 			}
 			before, after := cmp.Or(was.pages[i], &empty), cmp.Or(is.pages[i], &empty)
 			for b := range after.buckets {
-				if !differ(before.buckets[b], after.buckets[b], yield) {
+				if !diffBuckets(before.buckets[b], after.buckets[b], yield) {
 					return
 				}
 			}
@@ -202,8 +202,8 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	}
 }
 
-// differ yields the keys of the records that are in one of two buckets only; false when no more are wanted.
-func differ(before, after []slot, yield func(Key) bool) bool {
+// diffBuckets yields the keys of the records that are in one of two buckets only; false when no more are wanted.
+func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	if len(before) == len(after) && unsafe.SliceData(before) == unsafe.SliceData(after) {
 		return true
 	}
@@ -255,7 +255,7 @@ func Get[T any](v *View, k Key) (value T, revision int64, ok bool) {
 
 // with returns the view after changes; it copies only what they touch.
 func (v *View) with(c Changes) *View {
-	next := &View{revision: max(v.revision, c.Revision), turn: v.turn + 1, families: maps.Clone(v.families)}
+	next := &View{revision: max(v.revision, c.Revision), generation: v.generation + 1, families: maps.Clone(v.families)}
 	for i := range c.Changes {
 		next.put(c.Changes[i].Key, c.Changes[i].Record)
 	}
@@ -266,23 +266,23 @@ func (v *View) with(c Changes) *View {
 func (v *View) put(k Key, r *Record) {
 	f := v.families[k.Family]
 	if f == nil {
-		f = &family{turn: v.turn}
+		f = &family{generation: v.generation}
 		v.families[k.Family] = f
-	} else if f.turn != v.turn {
+	} else if f.generation != v.generation {
 		own := *f
 		f = &own
-		f.turn, v.families[k.Family] = v.turn, f
+		f.generation, v.families[k.Family] = v.generation, f
 	}
 	h := hash(&k)
-	i, b := place(h)
+	i, b := locate(h)
 	p := f.pages[i]
 	if p == nil {
-		p = &page{turn: v.turn}
+		p = &page{generation: v.generation}
 		f.pages[i] = p
-	} else if p.turn != v.turn {
+	} else if p.generation != v.generation {
 		own := *p
 		p = &own
-		p.turn, f.pages[i] = v.turn, p
+		p.generation, f.pages[i] = v.generation, p
 	}
 	old := p.buckets[b]
 	bucket := make([]slot, 0, len(old)+1)
@@ -305,14 +305,14 @@ type Cache struct {
 	view  atomic.Pointer[View] // replaced by Run only, under mu
 	ready chan struct{}
 
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced when the view has moved
-	reached int64         // the view has everything up to this revision, though its own may be lower
-	asking  bool          // whether the store is being asked how far it is
-	subs    map[*Subscription]struct{}
-	ring    []Changes // the last batches, oldest first
-	size    int       // how many changes they have
-	from    int64     // the ring has every change after this revision
+	mu         sync.Mutex
+	changed    chan struct{} // closed and replaced when the view has moved
+	reached    int64         // the view has everything up to this revision, though its own may be lower
+	requesting bool          // whether the store is being asked how far it is
+	subs       map[*Subscription]struct{}
+	ring       []Changes // the last batches, oldest first
+	size       int       // how many changes they have
+	from       int64     // the ring has every change after this revision
 }
 
 // NewCache returns an empty cache of s; it fills in Run.
@@ -331,7 +331,7 @@ func (c *Cache) View() *View { return c.view.Load() }
 // Run keeps the copy until ctx ends. A broken watch is begun again where it broke; a compacted one by a new list. What is
 // read meanwhile is the last view. Run must be called once; it fails when the store is closed or damaged.
 func (c *Cache) Run(ctx context.Context) error {
-	list, pause, broken := true, firstPause, false
+	list, pause, broken := true, minBackoff, false
 	for {
 		var err error
 		begun, before := time.Now(), c.View().Revision()
@@ -353,8 +353,8 @@ func (c *Cache) Run(ctx context.Context) error {
 		case errors.Is(err, ErrCompacted):
 			list = true
 		}
-		if c.View().Revision() > before || time.Since(begun) > lastPause {
-			pause, broken = firstPause, false // it had been well again
+		if c.View().Revision() > before || time.Since(begun) > maxBackoff {
+			pause, broken = minBackoff, false // it had been well again
 		}
 		if !broken {
 			broken = true
@@ -364,7 +364,7 @@ func (c *Cache) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(pause):
-			pause = min(2*pause, lastPause)
+			pause = min(2*pause, maxBackoff)
 		}
 	}
 }
@@ -392,10 +392,10 @@ func (c *Cache) list(ctx context.Context) error {
 	}
 	old := c.View()
 	if old == emptyView {
-		c.fill(filled(recs, revision))
+		c.fill(newView(recs, revision))
 		return nil
 	}
-	changes := Changes{Revision: revision, Changes: missing(old, recs, revision)}
+	changes := Changes{Revision: revision, Changes: deletions(old, recs, revision)}
 	for i := range recs {
 		if was := old.Lookup(recs[i].Key); was == nil || was.Revision != recs[i].Revision {
 			r := recs[i]
@@ -411,16 +411,16 @@ func (c *Cache) list(ctx context.Context) error {
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.showLocked(v)
+	c.publishLocked(v)
 	c.from = v.revision // nobody can have seen anything older
 	for s := range c.subs {
-		s.end()
+		s.dropLocked()
 	}
 	close(c.ready)
 }
 
-// missing are the deletes of what an old view has and a list of a revision has not.
-func missing(old *View, recs []Record, revision int64) (gone []Change) {
+// deletions are the deletes of what an old view has and a list of a revision has not.
+func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	now := make(map[Key]bool, len(recs))
 	for i := range recs {
 		now[recs[i].Key] = true
@@ -435,8 +435,8 @@ func missing(old *View, recs []Record, revision int64) (gone []Change) {
 	return gone
 }
 
-// showLocked makes v the view, and tells those who wait for another.
-func (c *Cache) showLocked(v *View) {
+// publishLocked makes v the view, and tells those who wait for another.
+func (c *Cache) publishLocked(v *View) {
 	c.view.Store(v)
 	close(c.changed)
 	c.changed = make(chan struct{})
@@ -446,17 +446,17 @@ func (c *Cache) apply(changes Changes) {
 	next := c.View().with(changes)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.showLocked(next)
+	c.publishLocked(next)
 	if len(changes.Changes) > 0 {
 		c.ring, c.size = append(c.ring, changes), c.size+len(changes.Changes)
 	}
-	for c.size > recent {
+	for c.size > maxHistory {
 		c.from, c.size = c.ring[0].Revision, c.size-len(c.ring[0].Changes)
 		c.ring[0] = Changes{}
 		c.ring = c.ring[1:]
 	}
 	for s := range c.subs {
-		s.deliver(changes)
+		s.deliverLocked(changes)
 	}
 }
 
@@ -474,26 +474,26 @@ func (c *Cache) Wait(ctx context.Context, revision int64) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-changed:
-		case <-time.After(askProgress):
-			c.askHowFar(ctx)
+		case <-time.After(progressInterval):
+			c.requestProgress(ctx)
 		}
 	}
 }
 
-// askHowFar asks the store, once for all who wait; none of them waits for that.
-func (c *Cache) askHowFar(ctx context.Context) {
+// requestProgress asks the store, once for all who wait; none of them waits for that.
+func (c *Cache) requestProgress(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.asking {
+	if c.requesting {
 		return
 	}
-	c.asking = true
+	c.requesting = true
 	go func() { // ends with ctx, or by the store's own bound
 		if err := c.store.Progress(ctx); err != nil && ctx.Err() == nil {
 			c.log.Debug("watch of the store", "err", err)
 		}
 		c.mu.Lock()
-		c.asking = false
+		c.requesting = false
 		c.mu.Unlock()
 	}()
 }
@@ -512,8 +512,8 @@ type Subscription struct {
 	c        chan Changes
 	interest Interest
 	// Under cache.mu.
-	seen int64
-	cut  bool
+	seen    int64
+	dropped bool
 }
 
 // Subscribe returns the newest view and a subscription to every change after it. One that is more than buffer batches
@@ -530,7 +530,7 @@ type Interest struct {
 	Namespace string
 }
 
-func (i *Interest) takes(k *Key) bool {
+func (i *Interest) matches(k *Key) bool {
 	return (len(i.Families) == 0 || slices.Contains(i.Families, k.Family)) && (i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
 }
 
@@ -561,35 +561,35 @@ func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscri
 	missed := c.ring[first:]
 	s := c.subscribeLocked(i, revision, buffer+len(missed))
 	for _, batch := range missed {
-		s.deliver(batch)
+		s.deliverLocked(batch)
 	}
 	return s, nil
 }
 
-// wanted are the changes that the subscriber wants.
-func (s *Subscription) wanted(all []Change) []Change {
-	unwanted := func(c Change) bool { return !s.interest.takes(&c.Key) }
+// filter are the changes that the subscriber wants.
+func (s *Subscription) filter(all []Change) []Change {
+	unwanted := func(c Change) bool { return !s.interest.matches(&c.Key) }
 	first := slices.IndexFunc(all, unwanted)
 	if first < 0 {
 		return all
 	}
 	var some []Change // others have all of them, too
 	for i := range all {
-		if i < first || s.interest.takes(&all[i].Key) {
+		if i < first || s.interest.matches(&all[i].Key) {
 			some = append(some, all[i])
 		}
 	}
 	return some
 }
 
-// deliver runs with cache.mu held.
-func (s *Subscription) deliver(c Changes) {
+// deliverLocked runs with cache.mu held.
+func (s *Subscription) deliverLocked(c Changes) {
 	if c.Revision <= s.seen {
 		return
 	}
 	i, _ := slices.BinarySearchFunc(c.Changes, s.seen+1, func(x Change, r int64) int { return cmp.Compare(x.Revision, r) })
 	c.Changes = c.Changes[i:]
-	if c.Changes = s.wanted(c.Changes); len(c.Changes) == 0 {
+	if c.Changes = s.filter(c.Changes); len(c.Changes) == 0 {
 		s.seen = c.Revision
 		return
 	}
@@ -597,13 +597,13 @@ func (s *Subscription) deliver(c Changes) {
 	case s.c <- c:
 		s.seen = c.Revision
 	default:
-		s.end()
+		s.dropLocked()
 	}
 }
 
-// end cuts the subscription, with cache.mu held.
-func (s *Subscription) end() {
-	s.cut = true
+// dropLocked cuts the subscription, with cache.mu held.
+func (s *Subscription) dropLocked() {
+	s.dropped = true
 	delete(s.cache.subs, s)
 	close(s.c)
 }
@@ -635,7 +635,7 @@ func (s *Subscription) Revision() int64 {
 func (s *Subscription) Err() error {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
-	if s.cut {
+	if s.dropped {
 		return fmt.Errorf("%w: resume after revision %d", ErrSlow, s.seen)
 	}
 	return nil
