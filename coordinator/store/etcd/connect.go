@@ -38,8 +38,8 @@ type ClientConfig struct {
 const (
 	// tryTimeout bounds one try to reach the cluster, retryPause is between two.
 	tryTimeout, retryPause = 5 * time.Second, time.Second
-	// remind is how often it is said that the cluster does not answer.
-	remind = 30 * time.Second
+	// warnInterval is how often it is said that the cluster does not answer.
+	warnInterval = 30 * time.Second
 )
 
 // Check finds what is wrong with the configuration; errors name the flags.
@@ -115,20 +115,20 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 	}
 	stopping := &atomic.Bool{}
 	cc.Logger = zap.New(zapToSlog{handler: cfg.Log.Handler(), min: zapcore.ErrorLevel, stopping: stopping})
-	var told time.Time
+	var warned time.Time
 	for {
-		c, err := reach(ctx, cc)
+		c, err := tryConnect(ctx, cc)
 		if err == nil {
 			s := NewFromClient(c, cfg.Codec, cfg.Log)
 			s.stopping = stopping
 			s.warnOfVersions(ctx)
 			return s, nil
 		}
-		if refused(err) {
+		if isAuthError(err) {
 			return nil, fmt.Errorf("etcd at %s: %w", strings.Join(cfg.Endpoints, ", "), err)
 		}
-		if ctx.Err() == nil && time.Since(told) > remind {
-			told = time.Now()
+		if ctx.Err() == nil && time.Since(warned) > warnInterval {
+			warned = time.Now()
 			cfg.Log.Warn("etcd does not answer: waiting for it", "endpoints", cfg.Endpoints, "err", err)
 		}
 		select {
@@ -160,8 +160,8 @@ func (s *Store) version(ctx context.Context, endpoint string) (string, error) {
 	return r.Version, nil
 }
 
-// reach connects and reads something; the error says why not, where the client itself only says that it took too long.
-func reach(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
+// tryConnect connects and reads something; the error says why not, where the client itself only says that it took too long.
+func tryConnect(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	c, err := clientv3.New(cc) // with a user it asks for a token at once
@@ -171,7 +171,7 @@ func reach(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
 		}
 		_ = c.Close()
 	}
-	if refused(err) {
+	if isAuthError(err) {
 		return nil, err
 	}
 	for _, e := range cc.Endpoints {
@@ -206,8 +206,8 @@ func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	return c.Close()
 }
 
-// refused tells of an answer that waiting does not change.
-func refused(err error) bool {
+// isAuthError tells of an answer that waiting does not change.
+func isAuthError(err error) bool {
 	if errors.Is(err, rpctypes.ErrAuthFailed) || errors.Is(err, rpctypes.ErrAuthNotEnabled) || errors.Is(err, rpctypes.ErrPermissionDenied) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrGRPCAuthFailed) || errors.Is(err, rpctypes.ErrGRPCUserEmpty) ||
 		errors.Is(err, rpctypes.ErrGRPCAuthNotEnabled) {

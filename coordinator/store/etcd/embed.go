@@ -28,10 +28,10 @@ import (
 // startTimeout bounds how long the embedded member may take to be ready.
 const startTimeout = 60 * time.Second
 
-// A member is ready after 0.1 s, so after fillPause its log may have a gap; fillAtOnce entries of it are filled at a time.
+// A member is ready after 0.1 s, so after fillPause its log may have a gap; fillBatch entries of it are filled at a time.
 const (
-	fillPause  = 500 * time.Millisecond
-	fillAtOnce = 1000
+	fillPause = 500 * time.Millisecond
+	fillBatch = 1000
 )
 
 // Config is what an embedded member is made from.
@@ -87,9 +87,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if err := os.MkdirAll(filepath.Dir(cfg.Dir), 0o700); err != nil {
 		return nil, err
 	}
-	var first *file
+	var preloaded *preload
 	if cfg.ListFirst && Size(cfg.Dir) > 0 {
-		if first, err = readFile(databaseFile(cfg.Dir), cfg.Codec); errors.Is(err, store.ErrDamaged) {
+		if preloaded, err = readFile(databaseFile(cfg.Dir), cfg.Codec); errors.Is(err, store.ErrDamaged) {
 			return nil, err
 		}
 		if err != nil {
@@ -97,8 +97,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 	}
 	defer func() {
-		if err != nil && first != nil {
-			first.stop()
+		if err != nil && preloaded != nil {
+			preloaded.stop()
 		}
 	}()
 	e, err := embed.StartEtcd(ec)
@@ -108,12 +108,12 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 	}
-	if first != nil {
+	if preloaded != nil {
 		starting, cancel := context.WithCancel(ctx)
 		var filling sync.WaitGroup
 		defer filling.Wait()
 		defer cancel()
-		filling.Go(func() { fillLog(starting, e.Server, first.applied, cfg.Log) })
+		filling.Go(func() { fillLog(starting, e.Server, preloaded.applied, cfg.Log) })
 	}
 	timeout := time.NewTimer(startTimeout)
 	defer timeout.Stop()
@@ -133,7 +133,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		return nil, ctx.Err()
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
-	s.server, s.stopping, s.page, s.file = e, stopping, embeddedPage, first
+	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
 	// Whoever starts a full store again wants to know whether there is room now.
 	if errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
@@ -147,7 +147,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 // takes new entries up to that one for applied and never answers them, so it would need minutes to be ready. Entries without an effect
 // fill the gap.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
-	for told := false; ; {
+	for warned := false; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -157,12 +157,12 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 		if s.Leader() == 0 || end >= applied {
 			continue
 		}
-		if !told {
-			told = true
+		if !warned {
+			warned = true
 			log.Warn("the log of the store ended before its database: the disk has lost writes that it had confirmed", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
-		for range min(applied-end, fillAtOnce) {
+		for range min(applied-end, fillBatch) {
 			proposing.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, fillPause)
 				defer cancel()

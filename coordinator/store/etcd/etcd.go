@@ -39,8 +39,8 @@ const (
 	// listPage is how many records one request of a list reads, and embeddedPage how many of a member in this process, which only hands
 	// them on. For each request the store counts all that lie behind it as well: small pages of a large store take long.
 	listPage, embeddedPage = 20_000, 100_000
-	// decodeAtOnce is how many records one goroutine decodes in a row.
-	decodeAtOnce = 1000
+	// decodeBatch is how many records one goroutine decodes in a row.
+	decodeBatch = 1000
 )
 
 // Codec turns records into bytes and back.
@@ -64,7 +64,7 @@ type Store struct {
 
 	mu      sync.Mutex // orders Close and the beginning of watches
 	watches sync.WaitGroup
-	file    *file // for the first list, under mu; nil: none was read
+	preload *preload // for the first list, under mu; nil: none was read
 }
 
 var _ store.Store = (*Store)(nil)
@@ -81,8 +81,8 @@ func (s *Store) Close() error {
 	s.mu.Lock()
 	was := s.closed.Err() != nil
 	s.close()
-	unread := s.file
-	s.file = nil
+	unread := s.preload
+	s.preload = nil
 	s.mu.Unlock()
 	if unread != nil {
 		unread.stop()
@@ -102,8 +102,8 @@ func (s *Store) Close() error {
 	return err
 }
 
-// bound gives one request its time, and ends it when the store is closed.
-func (s *Store) bound(ctx context.Context) (context.Context, context.CancelFunc) {
+// requestContext gives one request its time, and ends it when the store is closed.
+func (s *Store) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	stop := context.AfterFunc(s.closed, cancel)
 	return ctx, func() { stop(); cancel() }
@@ -127,8 +127,8 @@ func parse(p string) (store.Key, bool) {
 	return store.Key{}, false
 }
 
-// failed turns etcd's errors into the store's. write says that the request may have changed something.
-func (s *Store) failed(ctx context.Context, err error, write bool) error {
+// mapError turns etcd's errors into the store's. write says that the request may have changed something.
+func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	switch {
 	case s.closed.Err() != nil:
 		return store.ErrClosed
@@ -170,16 +170,16 @@ func (s *Store) decode(k store.Key, data []byte, mod, created int64) (store.Reco
 func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Record, error) {
 	v, err := codec.Decode(string(k.Family), data)
 	if err != nil {
-		if v = substitute(k, err.Error()); v == nil {
+		if v = placeholder(k, err.Error()); v == nil {
 			return store.Record{}, fmt.Errorf("the record %s is %w: %w", path(k), store.ErrDamaged, err)
 		}
 	}
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// substitute returns what stands for a record that can't be read. It is nil for all families that decide where pods run, or that users
+// placeholder returns what stands for a record that can't be read. It is nil for all families that decide where pods run, or that users
 // can't replace: muster must not go on without one of their records.
-func substitute(k store.Key, why string) store.Value {
+func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
 	case store.ConfigMaps:
@@ -195,14 +195,14 @@ func substitute(k store.Key, why string) store.Value {
 
 // get makes one request for keys.
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.Get(bctx, key, opts...)
 	if err == nil {
 		err = ctx.Err() // a member in this process may answer all the same
 	}
 	if err != nil {
-		return nil, s.failed(ctx, err, false)
+		return nil, s.mapError(ctx, err, false)
 	}
 	return resp, nil
 }
@@ -224,7 +224,7 @@ func (s *Store) Get(ctx context.Context, k store.Key) (store.Record, error) {
 func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Record, int64, error) {
 	prefixes := []string{root}
 	if len(families) == 0 {
-		if records, revision, err := s.listFile(ctx); err == nil {
+		if records, revision, err := s.listPreloaded(ctx); err == nil {
 			return records, revision, nil
 		}
 	}
@@ -281,7 +281,7 @@ type decoding struct {
 
 // begin waits while too much is under way.
 func (d *decoding) begin(kvs []*mvccpb.KeyValue) {
-	for part := range slices.Chunk(kvs, decodeAtOnce) {
+	for part := range slices.Chunk(kvs, decodeBatch) {
 		out := make([]store.Record, len(part))
 		d.chunks = append(d.chunks, out)
 		d.g.Go(func() (err error) {
@@ -309,7 +309,7 @@ func compares(conds []store.Cond) []clientv3.Cmp {
 	return out
 }
 
-func (s *Store) ops(writes []store.Write, room *int) ([]clientv3.Op, error) {
+func (s *Store) ops(writes []store.Write, budget *int) ([]clientv3.Op, error) {
 	out := make([]clientv3.Op, 0, len(writes))
 	for _, w := range writes {
 		if w.Value == nil {
@@ -323,7 +323,7 @@ func (s *Store) ops(writes []store.Write, room *int) ([]clientv3.Op, error) {
 		if len(data) > store.MaxValueBytes {
 			return nil, fmt.Errorf("write %s: %d bytes, at most %d: %w", w.Key, len(data), store.MaxValueBytes, store.ErrTooLarge)
 		}
-		if *room -= len(data); *room < 0 {
+		if *budget -= len(data); *budget < 0 {
 			return nil, fmt.Errorf("write %s: more than %d bytes in one round: %w", w.Key, store.MaxRoundBytes, store.ErrTooLarge)
 		}
 		var opts []clientv3.OpOption
@@ -340,16 +340,16 @@ func (s *Store) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	if err := store.CheckTxns([]store.Txn{t}); err != nil {
 		return 0, err
 	}
-	room := store.MaxRoundBytes
-	ops, err := s.ops(t.Then, &room)
+	budget := store.MaxRoundBytes
+	ops, err := s.ops(t.Then, &budget)
 	if err != nil {
 		return 0, err
 	}
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.Txn(bctx).If(compares(t.If)...).Then(ops...).Commit()
 	if err != nil {
-		return 0, s.failed(ctx, err, true)
+		return 0, s.mapError(ctx, err, true)
 	}
 	if !resp.Succeeded {
 		return resp.Header.Revision, cmp.Or(ctx.Err(), store.ErrConflict)
@@ -363,19 +363,19 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 		return 0, nil, err
 	}
 	nested := make([]clientv3.Op, len(ts))
-	room := store.MaxRoundBytes
+	budget := store.MaxRoundBytes
 	for i, t := range ts {
-		ops, err := s.ops(t.Then, &room)
+		ops, err := s.ops(t.Then, &budget)
 		if err != nil {
 			return 0, nil, err
 		}
 		nested[i] = clientv3.OpTxn(compares(t.If), ops, nil)
 	}
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.Txn(bctx).Then(nested...).Commit()
 	if err != nil {
-		return 0, nil, s.failed(ctx, err, true)
+		return 0, nil, s.mapError(ctx, err, true)
 	}
 	errs := make([]error, len(ts))
 	for i, r := range resp.Responses {
@@ -430,7 +430,7 @@ func (s *Store) follow(ctx context.Context, w *watch, after int64) error {
 			return fmt.Errorf("watch after revision %d: %w: the oldest known is %d", after, store.ErrCompacted, resp.CompactRevision)
 		}
 		if err := resp.Err(); err != nil {
-			return s.failed(ctx, err, false)
+			return s.mapError(ctx, err, false)
 		}
 		var changes store.Changes
 		if resp.IsProgressNotify() {
@@ -475,7 +475,7 @@ var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 // Progress implements store.Store. Where a server might say that a watch is further than it is, something is written instead: watches
 // have it after all that was before.
 func (s *Store) Progress(ctx context.Context) error {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	if s.server == nil && !s.inOrder.Load() {
 		all := true
@@ -494,7 +494,7 @@ func (s *Store) Progress(ctx context.Context) error {
 		s.inOrder.Store(all)
 	}
 	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil { // as follow watches
-		return fmt.Errorf("ask for the progress of watches: %w", s.failed(ctx, err, false))
+		return fmt.Errorf("ask for the progress of watches: %w", s.mapError(ctx, err, false))
 	}
 	return nil
 }
@@ -521,43 +521,43 @@ func (f fix) in(version string) bool {
 
 // Grant implements store.Store.
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, error) {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	seconds := int64(max(2*time.Second, ttl)+time.Second-1) / int64(time.Second)
 	resp, err := s.client.Grant(bctx, seconds)
 	if err != nil {
-		return 0, fmt.Errorf("grant a lease: %w", s.failed(ctx, err, false))
+		return 0, fmt.Errorf("grant a lease: %w", s.mapError(ctx, err, false))
 	}
 	return store.LeaseID(resp.ID), nil
 }
 
 // KeepAlive implements store.Store.
 func (s *Store) KeepAlive(ctx context.Context, id store.LeaseID) error {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	if _, err := s.client.KeepAliveOnce(bctx, clientv3.LeaseID(id)); err != nil {
-		return fmt.Errorf("keep lease %d alive: %w", id, s.failed(ctx, err, false))
+		return fmt.Errorf("keep lease %d alive: %w", id, s.mapError(ctx, err, false))
 	}
 	return nil
 }
 
 // Revoke implements store.Store.
 func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	if _, err := s.client.Revoke(bctx, clientv3.LeaseID(id)); err != nil {
-		return fmt.Errorf("revoke lease %d: %w", id, s.failed(ctx, err, true))
+		return fmt.Errorf("revoke lease %d: %w", id, s.mapError(ctx, err, true))
 	}
 	return nil
 }
 
 // Writable implements store.Store.
 func (s *Store) Writable(ctx context.Context) error {
-	bctx, cancel := s.bound(ctx)
+	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.AlarmList(bctx)
 	if err != nil {
-		return fmt.Errorf("list alarms: %w", s.failed(ctx, err, false))
+		return fmt.Errorf("list alarms: %w", s.mapError(ctx, err, false))
 	}
 	for _, a := range resp.Alarms {
 		if a.Alarm == etcdserverpb.AlarmType_CORRUPT {
@@ -581,17 +581,17 @@ func (s *Store) Reclaim(ctx context.Context) error {
 	defer cancel()
 	now, err := s.client.Get(ctx, root, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
-		return fmt.Errorf("reclaim room: %w", s.failed(ctx, err, false))
+		return fmt.Errorf("reclaim room: %w", s.mapError(ctx, err, false))
 	}
 	// Physical: the room is free when the call returns. In 3.7 Defragment panics through an in-process client.
 	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("reclaim room: compact: %w", s.failed(ctx, err, false))
+		return fmt.Errorf("reclaim room: compact: %w", s.mapError(ctx, err, false))
 	}
 	if err := s.server.Server.Backend().Defrag(); err != nil {
 		return fmt.Errorf("reclaim room: shrink the file: %w", err)
 	}
 	if _, err := s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
-		return fmt.Errorf("reclaim room: %w", s.failed(ctx, err, false))
+		return fmt.Errorf("reclaim room: %w", s.mapError(ctx, err, false))
 	}
 	s.log.Info("room of the store reclaimed", "revision", now.Header.Revision, "size_bytes", s.server.Server.Backend().Size())
 	return nil

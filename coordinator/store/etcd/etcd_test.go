@@ -233,10 +233,10 @@ func TestWithoutAnAnswerTheOutcomeIsUnknown(t *testing.T) {
 		context.DeadlineExceeded: true, status.Error(codes.Unavailable, "x"): true,
 		rpctypes.ErrEmptyKey: false, rpctypes.ErrDuplicateKey: false, status.Error(codes.InvalidArgument, "x"): false,
 	} {
-		if got := errors.Is(s.failed(t.Context(), err, true), store.ErrUnknown); got != want {
+		if got := errors.Is(s.mapError(t.Context(), err, true), store.ErrUnknown); got != want {
 			t.Errorf("a write that failed with %v: unknown is %v, want %v", err, got, want)
 		}
-		if errors.Is(s.failed(t.Context(), err, false), store.ErrUnknown) {
+		if errors.Is(s.mapError(t.Context(), err, false), store.ErrUnknown) {
 			t.Errorf("a read that failed with %v is unknown", err)
 		}
 	}
@@ -362,7 +362,7 @@ func TestTheFirstListIsWhatTheIndexLeadsTo(t *testing.T) {
 		}
 		s = open()
 		tc.after(s)
-		got, at, err := s.listFile(t.Context())
+		got, at, err := s.listPreloaded(t.Context())
 		if (err == nil) != tc.fromFile {
 			t.Errorf("%s: %v", tc.name, err)
 		}

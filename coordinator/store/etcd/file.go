@@ -24,16 +24,16 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// file is what a member's file says, read while the member starts. That reads it as well, on one processor, and a list would then look up
+// preload is what a member's file says, read while the member starts. That reads it as well, on one processor, and a list would then look up
 // each record by itself: a large store is there sooner if its records are decoded meanwhile.
-type file struct {
+type preload struct {
 	codec Codec
-	// until is the revision that it is of, applied the last entry of the member's log that is in it.
-	until   int64
-	applied uint64
-	seed    maphash.Seed
-	at      map[uint64]int32 // where a key is in kept, by its hash
-	kept    []kept
+	// revision is the revision that it is of, applied the last entry of the member's log that is in it.
+	revision int64
+	applied  uint64
+	seed     maphash.Seed
+	index    map[uint64]int32 // where a key is in kept, by its hash
+	entries  []rawEntry
 	// records are those of kept. One without a revision is none: deleted, or not ours to read.
 	records []store.Record
 
@@ -41,17 +41,17 @@ type file struct {
 	cancel  context.CancelFunc
 }
 
-// kept is one revision of a record, as etcd keeps it.
-type kept struct {
+// rawEntry is one revision of a record, as etcd keeps it.
+type rawEntry struct {
 	key, value        []byte
 	created, revision int64
 	deleted           bool
 }
 
 var (
-	errKept  = errors.New("not a record of etcd")
-	errNew   = errors.New("the member has never been ready")
-	errMoved = errors.New("the file does not lead to what the store has")
+	errBadEntry        = errors.New("not a record of etcd")
+	errNew             = errors.New("the member has never been ready")
+	errPreloadUnusable = errors.New("the file does not lead to what the store has")
 )
 
 // blockBytes is how much of a file is copied into one piece of memory.
@@ -62,7 +62,7 @@ const revisionBytes = 17
 
 // readFile copies the file at path, which nobody may have open, and goes on to decode it. It reads every page, so it finds a damaged one,
 // which would end the process if the member found it.
-func readFile(path string, codec Codec) (_ *file, err error) {
+func readFile(path string, codec Codec) (_ *preload, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page can lead beyond the file
 	defer func() {
 		if p := recover(); p != nil { // bbolt reports it so
@@ -77,8 +77,8 @@ func readFile(path string, codec Codec) (_ *file, err error) {
 		return nil, err
 	}
 	defer db.Close()
-	f := &file{codec: codec, seed: maphash.MakeSeed()}
-	var all []kept
+	f := &preload{codec: codec, seed: maphash.MakeSeed()}
+	var all []rawEntry
 	if err := db.View(func(tx *bolt.Tx) error {
 		keys, meta := tx.Bucket(schema.Key.Name()), tx.Bucket(schema.Meta.Name())
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
@@ -89,7 +89,7 @@ func readFile(path string, codec Codec) (_ *file, err error) {
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				f.until = max(f.until, mvcc.BytesToRev(at).Main) // all that was later may be deleted and forgotten
+				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // all that was later may be deleted and forgotten
 			}
 		}
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
@@ -99,7 +99,7 @@ func readFile(path string, codec Codec) (_ *file, err error) {
 		return tx.ForEach(func(name []byte, b *bolt.Bucket) error {
 			var last []byte
 			return b.ForEach(func(key, entry []byte) error {
-				if bytes.Compare(last, key) >= 0 || pageOf(last) != pageOf(key) && !(leadsTo(b, last) && leadsTo(b, key)) {
+				if bytes.Compare(last, key) >= 0 || pageOf(last) != pageOf(key) && !(findable(b, last) && findable(b, key)) {
 					return fmt.Errorf("%w: the keys of %q are not in order", store.ErrDamaged, name)
 				}
 				last = key
@@ -124,13 +124,13 @@ func readFile(path string, codec Codec) (_ *file, err error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	f.cancel = cancel
 	f.reading.Go(func() error {
-		f.at, f.kept = make(map[uint64]int32, len(all)), all[:0]
+		f.index, f.entries = make(map[uint64]int32, len(all)), all[:0]
 		for _, r := range all {
 			if _, err := f.add(r); err != nil {
 				return err
 			}
 		}
-		f.records = make([]store.Record, len(f.kept))
+		f.records = make([]store.Record, len(f.entries))
 		return f.decodeAll(ctx)
 	})
 	return f, nil
@@ -139,45 +139,45 @@ func readFile(path string, codec Codec) (_ *file, err error) {
 // pageOf is the page of memory that a key of an open file is in.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
-// leadsTo reports whether the pages above a key lead to it.
-func leadsTo(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
+// findable reports whether the pages above a key lead to it.
+func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
 // entryOf parses one of a member's entries without copying it.
-func entryOf(revision, entry []byte) (kept, error) {
+func entryOf(revision, entry []byte) (rawEntry, error) {
 	if len(revision) != revisionBytes && len(revision) != revisionBytes+1 {
-		return kept{}, errKept
+		return rawEntry{}, errBadEntry
 	}
-	r := kept{revision: mvcc.BytesToRev(revision).Main, deleted: mvcc.IsTombstone(revision)}
+	r := rawEntry{revision: mvcc.BytesToRev(revision).Main, deleted: mvcc.IsTombstone(revision)}
 	return r, r.parse(entry)
 }
 
 // add takes in the next revision of a record, and returns where the record is.
-func (f *file) add(r kept) (int32, error) {
-	f.until = max(f.until, r.revision)
+func (f *preload) add(r rawEntry) (int32, error) {
+	f.revision = max(f.revision, r.revision)
 	h := maphash.Bytes(f.seed, r.key)
-	i, known := f.at[h]
+	i, known := f.index[h]
 	if !known {
-		i = int32(len(f.kept))
-		f.at[h], f.kept = i, append(f.kept, r)
+		i = int32(len(f.entries))
+		f.index[h], f.entries = i, append(f.entries, r)
 		return i, nil
 	}
-	if string(f.kept[i].key) != string(r.key) {
-		return 0, errMoved // two keys of one hash
+	if string(f.entries[i].key) != string(r.key) {
+		return 0, errPreloadUnusable // two keys of one hash
 	}
-	f.kept[i] = r
+	f.entries[i] = r
 	return i, nil
 }
 
 // parse reads an mvccpb.KeyValue.
-func (r *kept) parse(b []byte) error {
+func (r *rawEntry) parse(b []byte) error {
 	for len(b) > 0 {
 		number, kind, n := protowire.ConsumeTag(b)
 		if n < 0 {
-			return errKept
+			return errBadEntry
 		}
 		size := protowire.ConsumeFieldValue(number, kind, b[n:])
 		if size < 0 {
-			return errKept
+			return errBadEntry
 		}
 		field := b[n : n+size]
 		switch {
@@ -195,12 +195,12 @@ func (r *kept) parse(b []byte) error {
 }
 
 // decodeAll decodes on all processors.
-func (f *file) decodeAll(ctx context.Context) error {
+func (f *preload) decodeAll(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
-	for from := 0; from < len(f.kept); from += decodeAtOnce {
+	for from := 0; from < len(f.entries); from += decodeBatch {
 		g.Go(func() error {
-			for i := from; i < min(from+decodeAtOnce, len(f.kept)); i++ {
+			for i := from; i < min(from+decodeBatch, len(f.entries)); i++ {
 				if err := f.decodeOne(int32(i)); err != nil {
 					return err
 				}
@@ -211,8 +211,8 @@ func (f *file) decodeAll(ctx context.Context) error {
 	return g.Wait()
 }
 
-func (f *file) decodeOne(i int32) (err error) {
-	r := &f.kept[i]
+func (f *preload) decodeOne(i int32) (err error) {
+	r := &f.entries[i]
 	f.records[i] = store.Record{}
 	if k, ours := parse(string(r.key)); ours && !r.deleted {
 		f.records[i], err = decode(f.codec, k, r.value, r.revision, r.created)
@@ -220,20 +220,20 @@ func (f *file) decodeOne(i int32) (err error) {
 	return err
 }
 
-func (f *file) stop() {
+func (f *preload) stop() {
 	f.cancel()
 	_ = f.reading.Wait() // nobody wants what it read
 }
 
-// listFile is List of everything, from the file that was read when the member started and what was written since. It fails, and says
+// listPreloaded is List of everything, from the file that was read when the member started and what was written since. It fails, and says
 // nothing of the store, where somebody writes meanwhile, and where it is not the first.
-func (s *Store) listFile(ctx context.Context) ([]store.Record, int64, error) {
+func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error) {
 	s.mu.Lock()
-	f := s.file
-	s.file = nil
+	f := s.preload
+	s.preload = nil
 	s.mu.Unlock()
 	if f == nil {
-		return nil, 0, errMoved
+		return nil, 0, errPreloadUnusable
 	}
 	defer f.cancel()
 	defer context.AfterFunc(ctx, f.cancel)()
@@ -250,10 +250,10 @@ func (s *Store) listFile(ctx context.Context) ([]store.Record, int64, error) {
 	defer tx.RUnlock()
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
-	if max(begun, done) > f.until {
-		return nil, 0, errMoved // what was deleted since may be forgotten
+	if max(begun, done) > f.revision {
+		return nil, 0, errPreloadUnusable // what was deleted since may be forgotten
 	}
-	revisions, entries := tx.UnsafeRange(schema.Key, bytesOf(f.until+1), bytesOf(math.MaxInt64), 0)
+	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)
 	for n := range revisions {
 		r, err := entryOf(revisions[n], entries[n])
 		if err != nil {
@@ -270,12 +270,12 @@ func (s *Store) listFile(ctx context.Context) ([]store.Record, int64, error) {
 			return nil, 0, err
 		}
 	}
-	if kv.Rev() != revision || f.until > revision {
-		return nil, 0, errMoved
+	if kv.Rev() != revision || f.revision > revision {
+		return nil, 0, errPreloadUnusable
 	}
 	return slices.DeleteFunc(f.records, func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-func bytesOf(revision int64) []byte {
+func revisionKey(revision int64) []byte {
 	return mvcc.RevToBytes(mvcc.Revision{Main: revision}, mvcc.NewRevBytes())
 }
