@@ -105,8 +105,8 @@ func (f *Faults) BreakWatches(err error) {
 	f.breaker = make(chan struct{})
 }
 
-// through takes one call through its fault.
-func through[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
+// inject takes one call through its fault.
+func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
 	var none T
 	f.mu.Lock()
 	fault := f.decide(c)
@@ -133,9 +133,9 @@ func through[T any](ctx context.Context, f *Faults, c Call, do func(context.Cont
 	return none, fmt.Errorf("%s: the answer was lost: %w", c.Op, store.ErrUnknown)
 }
 
-// failing is through for what has no result but its error.
-func failing(ctx context.Context, f *Faults, c Call, do func(context.Context) error) error {
-	_, err := through(ctx, f, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, do(ctx) })
+// injectErr is through for what has no result but its error.
+func injectErr(ctx context.Context, f *Faults, c Call, do func(context.Context) error) error {
+	_, err := inject(ctx, f, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, do(ctx) })
 	return err
 }
 
@@ -166,7 +166,7 @@ func (f *Faults) wait(ctx context.Context, d time.Duration) error {
 
 // Get implements store.Store.
 func (f *Faults) Get(ctx context.Context, k store.Key) (store.Record, error) {
-	return through(ctx, f, Call{Op: Get, Key: k}, func(ctx context.Context) (store.Record, error) { return f.inner.Get(ctx, k) })
+	return inject(ctx, f, Call{Op: Get, Key: k}, func(ctx context.Context) (store.Record, error) { return f.inner.Get(ctx, k) })
 }
 
 // List implements store.Store.
@@ -175,7 +175,7 @@ func (f *Faults) List(ctx context.Context, families ...store.Family) ([]store.Re
 		recs     []store.Record
 		revision int64
 	}
-	out, err := through(ctx, f, Call{Op: List}, func(ctx context.Context) (l listed, err error) {
+	out, err := inject(ctx, f, Call{Op: List}, func(ctx context.Context) (l listed, err error) {
 		l.recs, l.revision, err = f.inner.List(ctx, families...)
 		return l, err
 	})
@@ -184,7 +184,7 @@ func (f *Faults) List(ctx context.Context, families ...store.Family) ([]store.Re
 
 // Commit implements store.Store.
 func (f *Faults) Commit(ctx context.Context, t store.Txn) (int64, error) {
-	return through(ctx, f, Call{Op: Commit, Txns: []store.Txn{t}}, func(ctx context.Context) (int64, error) { return f.inner.Commit(ctx, t) })
+	return inject(ctx, f, Call{Op: Commit, Txns: []store.Txn{t}}, func(ctx context.Context) (int64, error) { return f.inner.Commit(ctx, t) })
 }
 
 // CommitEach implements store.Store.
@@ -193,7 +193,7 @@ func (f *Faults) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error
 		revision int64
 		errs     []error
 	}
-	out, err := through(ctx, f, Call{Op: CommitEach, Txns: ts}, func(ctx context.Context) (r round, err error) {
+	out, err := inject(ctx, f, Call{Op: CommitEach, Txns: ts}, func(ctx context.Context) (r round, err error) {
 		r.revision, r.errs, err = f.inner.CommitEach(ctx, ts)
 		return r, err
 	})
@@ -202,22 +202,22 @@ func (f *Faults) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error
 
 // Grant implements store.Store.
 func (f *Faults) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, error) {
-	return through(ctx, f, Call{Op: Grant}, func(ctx context.Context) (store.LeaseID, error) { return f.inner.Grant(ctx, ttl) })
+	return inject(ctx, f, Call{Op: Grant}, func(ctx context.Context) (store.LeaseID, error) { return f.inner.Grant(ctx, ttl) })
 }
 
 // KeepAlive implements store.Store.
 func (f *Faults) KeepAlive(ctx context.Context, id store.LeaseID) error {
-	return failing(ctx, f, Call{Op: KeepAlive, Lease: id}, func(ctx context.Context) error { return f.inner.KeepAlive(ctx, id) })
+	return injectErr(ctx, f, Call{Op: KeepAlive, Lease: id}, func(ctx context.Context) error { return f.inner.KeepAlive(ctx, id) })
 }
 
 // Revoke implements store.Store.
 func (f *Faults) Revoke(ctx context.Context, id store.LeaseID) error {
-	return failing(ctx, f, Call{Op: Revoke, Lease: id}, func(ctx context.Context) error { return f.inner.Revoke(ctx, id) })
+	return injectErr(ctx, f, Call{Op: Revoke, Lease: id}, func(ctx context.Context) error { return f.inner.Revoke(ctx, id) })
 }
 
 // Writable implements store.Store.
 func (f *Faults) Writable(ctx context.Context) error {
-	return failing(ctx, f, Call{Op: Writable}, f.inner.Writable)
+	return injectErr(ctx, f, Call{Op: Writable}, f.inner.Writable)
 }
 
 // Progress implements store.Store.
