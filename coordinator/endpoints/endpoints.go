@@ -43,7 +43,7 @@ type label struct{ namespace, key, value string }
 // entry is one Service with the pods behind it.
 type entry struct {
 	service *spec.Service      // nil if only written exists
-	written *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
+	manual  *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
 	route   *spec.ServiceRoute // cached for all sessions; nil after a change
 	indexed label              // its key in Table.selecting
 	members map[string]backend // by the pod's name
@@ -101,14 +101,14 @@ func (t *Table) fill(v *store.View) {
 			dirty[spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}] = true
 		}
 	}
-	t.servicesLocked(v, maps.Keys(maps.Clone(dirty)), dirty)
+	t.syncServicesLocked(v, maps.Keys(maps.Clone(dirty)), dirty)
 	t.revision = v.Revision()
 	select {
 	case <-t.filled:
 	default:
 		close(t.filled)
 	}
-	t.tellLocked(dirty)
+	t.notifyLocked(dirty)
 }
 
 func (t *Table) namesLocked() map[spec.ObjectName]bool {
@@ -148,11 +148,11 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	}
 	dirty := map[spec.ObjectName]bool{}
 	for name := range pods {
-		t.podLocked(v, name, dirty)
+		t.syncPodLocked(v, name, dirty)
 	}
-	t.servicesLocked(v, maps.Keys(services), dirty)
+	t.syncServicesLocked(v, maps.Keys(services), dirty)
 	t.revision = max(t.revision, changes.Revision)
-	t.tellLocked(dirty)
+	t.notifyLocked(dirty)
 }
 
 // lookup is a pod as Services may choose it; nil for one that has no address, or has finished.
@@ -178,8 +178,8 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
-// podLocked takes in what has become of a pod.
-func (t *Table) podLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
+// syncPodLocked takes in what has become of a pod.
+func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
 	}
@@ -195,7 +195,7 @@ func (t *Table) podLocked(v *store.View, name spec.ObjectName, dirty map[spec.Ob
 		}
 	}
 	for _, e := range t.candidatesLocked(name.Namespace, was, is) {
-		if e.take(name.Name, is, v.Revision()) {
+		if e.updatePod(name.Name, is, v.Revision()) {
 			e.route, dirty[e.service.Key()] = nil, true
 		}
 	}
@@ -233,8 +233,8 @@ func put[A, B comparable, V any](m map[A]map[B]V, a A, b B, v V) {
 	m[a][b] = v
 }
 
-// take updates one pod of a Service, and tells whether that changed its endpoints.
-func (e *entry) take(pod string, m *member, revision int64) bool {
+// updatePod updates one pod of a Service, and tells whether that changed its endpoints.
+func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
 	switch {
@@ -250,34 +250,34 @@ func (e *entry) take(pod string, m *member, revision int64) bool {
 	return true
 }
 
-// servicesLocked takes in what has become of Services, and the pods of namespaces that had none.
-func (t *Table) servicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
+// syncServicesLocked takes in what has become of Services, and the pods of namespaces that had none.
+func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
 	first := map[string]bool{}
 	for name := range names {
 		if len(t.services[name.Namespace]) == 0 {
 			first[name.Namespace] = true
 		}
-		t.serviceLocked(v, name, dirty)
+		t.syncServiceLocked(v, name, dirty)
 	}
 	if len(first) == 0 {
 		return
 	}
 	for rec := range v.All(store.Pods) {
 		if first[rec.Key.Namespace] {
-			t.podLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}, dirty)
+			t.syncPodLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}, dirty)
 		}
 	}
 }
 
-// serviceLocked takes in what has become of a Service.
-func (t *Table) serviceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
+// syncServiceLocked takes in what has become of a Service.
+func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
-	written, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
+	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
 	if old := t.services[name.Namespace][name.Name]; old != nil {
 		remove(t.selecting, old.indexed, name.Name)
 		dirty[name] = true
 	}
-	if s == nil && written == nil {
+	if s == nil && manual == nil {
 		if remove(t.services, name.Namespace, name.Name); len(t.services[name.Namespace]) == 0 {
 			for pod, m := range t.pods[name.Namespace] {
 				t.forgetLocked(spec.ObjectName{Namespace: name.Namespace, Name: pod}, m)
@@ -285,7 +285,7 @@ func (t *Table) serviceLocked(v *store.View, name spec.ObjectName, dirty map[spe
 		}
 		return
 	}
-	e := &entry{service: s, written: written, changed: max(revision, changed)}
+	e := &entry{service: s, manual: manual, changed: max(revision, changed)}
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
 	if s == nil || !s.Spec.SelectsPods() {
@@ -298,9 +298,9 @@ func (t *Table) serviceLocked(v *store.View, name spec.ObjectName, dirty map[spe
 		}
 	}
 	put(t.selecting, e.indexed, name.Name, e)
-	e.written, e.members = nil, map[string]backend{}
+	e.manual, e.members = nil, map[string]backend{}
 	for pod, m := range t.labelled[e.indexed] {
-		e.take(pod, m, revision)
+		e.updatePod(pod, m, revision)
 	}
 }
 
@@ -323,8 +323,8 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 // endpoints returns the entry's Endpoints, sorted by address. A Service that selects no pods has none until a user writes them.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
-	case e.written != nil:
-		out = spec.Endpoints{Meta: e.written.Meta, Endpoints: slices.Clone(e.written.Endpoints)}
+	case e.manual != nil:
+		out = spec.Endpoints{Meta: e.manual.Meta, Endpoints: slices.Clone(e.manual.Endpoints)}
 	case e.service.Spec.SelectsPods():
 		out.Meta = e.service.Meta
 		for _, b := range e.members {
@@ -467,7 +467,7 @@ func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	return names, revision
 }
 
-func (t *Table) tellLocked(dirty map[spec.ObjectName]bool) {
+func (t *Table) notifyLocked(dirty map[spec.ObjectName]bool) {
 	if len(dirty) == 0 {
 		return
 	}
