@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// Keep is how long an event is kept after it was last written, at least; up to twice as long.
-	Keep = time.Hour
-	// queue is how many events may wait for the store. What comes on top is dropped: the oldest tell the cause.
-	queue = 4096
+	// Retention is how long an event is kept after it was last written, at least; up to twice as long.
+	Retention = time.Hour
+	// queueSize is how many events may wait for the store. What comes on top is dropped: the oldest tell the cause.
+	queueSize = 4096
 )
 
 // Writer writes events in the background.
@@ -31,7 +31,7 @@ type Writer struct {
 
 // New returns a writer; nothing is written before Run.
 func New(s store.Store, log *slog.Logger) *Writer {
-	return &Writer{store: s, log: log, in: make(chan spec.Event, queue)}
+	return &Writer{store: s, log: log, in: make(chan spec.Event, queueSize)}
 }
 
 // Write queues events without blocking. It reports how many were dropped because the queue was full.
@@ -44,7 +44,7 @@ func (w *Writer) Write(events ...spec.Event) (dropped int) {
 		}
 	}
 	if dropped > 0 {
-		w.log.Warn("events dropped", "count", dropped, "queue", queue)
+		w.log.Warn("events dropped", "count", dropped, "queue", queueSize)
 	}
 	return dropped
 }
@@ -82,8 +82,8 @@ func key(e *spec.Event) store.Key {
 // to two hours and the store is not asked to keep anything alive.
 func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error {
 	for attempt := 0; ; attempt++ {
-		if w.lease == 0 || time.Since(w.granted) > Keep {
-			id, err := w.store.Grant(ctx, 2*Keep)
+		if w.lease == 0 || time.Since(w.granted) > Retention {
+			id, err := w.store.Grant(ctx, 2*Retention)
 			if err != nil {
 				return err
 			}

@@ -143,7 +143,7 @@ func TestALeaseThatIsGoneIsMadeAnew(t *testing.T) {
 
 func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
 	bubble(t, func(w *Writer, s *counted, run func()) {
-		all := make([]spec.Event, queue+7)
+		all := make([]spec.Event, queueSize+7)
 		for i := range all {
 			all[i] = event(fmt.Sprint("e", i), 1)
 		}
@@ -152,8 +152,8 @@ func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
 		}
 		run()
 		_, first := stored(t, s, "e0")
-		_, last := stored(t, s, fmt.Sprint("e", queue-1))
-		_, over := stored(t, s, fmt.Sprint("e", queue))
+		_, last := stored(t, s, fmt.Sprint("e", queueSize-1))
+		_, over := stored(t, s, fmt.Sprint("e", queueSize))
 		if !first || !last || over {
 			t.Errorf("kept: first %v, last %v, beyond the bound %v", first, last, over)
 		}
