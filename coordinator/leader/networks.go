@@ -38,12 +38,12 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	}
 	var in []podnet.Node
 	for _, n := range nodes {
-		node := podnet.Node{Name: n.Name, Has: t.podCIDRs[n.Name].cidr, Wants: n.InNetwork()}
+		node := podnet.Node{Name: n.Name, CIDR: t.podCIDRs[n.Name].cidr, NeedsCIDR: n.InNetwork()}
 		if n.Info != nil {
 			node.Address, _ = netip.ParseAddr(n.Info.Address)
 		}
 		if n.Network != nil {
-			node.Has = n.Network.PodCIDR
+			node.CIDR = n.Network.PodCIDR
 		}
 		in = append(in, node)
 	}

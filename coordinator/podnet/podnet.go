@@ -47,21 +47,21 @@ type Node struct {
 	Name string
 	// Address is the node's own; no network with such an address is given. It may be the zero Addr.
 	Address netip.Addr
-	// Has is what it has been given, in this pool or another; not valid: nothing.
-	Has netip.Prefix
-	// Wants is whether it needs one.
-	Wants bool
+	// CIDR is what it has been given, in this pool or another; not valid: nothing.
+	CIDR netip.Prefix
+	// NeedsCIDR is whether it needs one.
+	NeedsCIDR bool
 }
 
-// Given is what a node gets.
-type Given struct {
+// Allocation is what a node gets.
+type Allocation struct {
 	Node string
 	CIDR netip.Prefix
 }
 
 // Decide gives each node that wants a network and has none the lowest that is free, in the order of their names. refused
 // says, for people, what those get that are not in given; it is empty when none is.
-func Decide(pool netip.Prefix, nodes []Node) (given []Given, refused string) {
+func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
 	var large []netip.Prefix         // larger than what is given now
 	taken := map[netip.Prefix]bool{} // the rest, as what it is in
@@ -73,9 +73,9 @@ func Decide(pool netip.Prefix, nodes []Node) (given []Given, refused string) {
 		}
 	}
 	for _, n := range nodes {
-		if n.Has.IsValid() {
-			take(n.Has)
-		} else if n.Wants {
+		if n.CIDR.IsValid() {
+			take(n.CIDR)
+		} else if n.NeedsCIDR {
 			wanting = append(wanting, n.Name)
 		}
 		if n.Address.IsValid() {
@@ -88,7 +88,7 @@ func Decide(pool netip.Prefix, nodes []Node) (given []Given, refused string) {
 	slices.Sort(wanting)
 	for at := netip.PrefixFrom(pool.Addr(), Bits); len(wanting) > 0 && pool.Contains(at.Addr()); at = next(at) {
 		if !taken[at] && !slices.ContainsFunc(large, at.Overlaps) {
-			given = append(given, Given{wanting[0], at})
+			allocated = append(allocated, Allocation{wanting[0], at})
 			wanting = wanting[1:]
 		}
 	}
@@ -97,9 +97,9 @@ func Decide(pool netip.Prefix, nodes []Node) (given []Given, refused string) {
 		if n := len(wanting) - 1; n > 0 {
 			who += fmt.Sprintf(" and %d more", n)
 		}
-		refused = fmt.Sprintf("no pod CIDR is free for %s: every /%d of %s is taken; delete nodes that are gone for good, or give the coordinator a larger --pod-cidr (nodes keep what they have)", who, Bits, pool)
+		shortage = fmt.Sprintf("no pod CIDR is free for %s: every /%d of %s is taken; delete nodes that are gone for good, or give the coordinator a larger --pod-cidr (nodes keep what they have)", who, Bits, pool)
 	}
-	return given, refused
+	return allocated, shortage
 }
 
 // next is the /24 behind another; no pool reaches to the end of all addresses.

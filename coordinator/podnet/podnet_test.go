@@ -26,17 +26,17 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 	}{
 		"nobody":                        {pool: Default, given: "[]"},
 		"nobody who wants one":          {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
-		"by name":                       {pool: Default, nodes: []Node{{Name: "b", Wants: true}, {Name: "a", Wants: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]"},
-		"who has one keeps it":          {pool: Default, nodes: []Node{{Name: "a", Wants: true, Has: cidr("10.77.0.0/24")}, {Name: "b", Wants: true}}, given: "[{b 10.77.1.0/24}]"},
-		"a gap is filled":               {pool: Default, nodes: []Node{{Name: "a", Has: cidr("10.77.0.0/24")}, {Name: "b", Has: cidr("10.77.2.0/24")}, {Name: "c", Wants: true}, {Name: "d", Wants: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]"},
-		"one not wanted is still taken": {pool: Default, nodes: []Node{{Name: "a", Has: cidr("10.77.0.0/24")}, {Name: "b", Wants: true}}, given: "[{b 10.77.1.0/24}]"},
-		"of another pool":               {pool: "10.0.0.0/8", nodes: []Node{{Name: "a", Has: cidr("10.0.0.0/23")}, {Name: "b", Has: cidr("10.0.2.128/25")}, {Name: "c", Wants: true}}, given: "[{c 10.0.3.0/24}]"},
-		"larger than the pool":          {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", Has: cidr("10.0.0.0/8")}, {Name: "b", Wants: true}}, given: "[]", refused: "node b:"},
-		"a node's own address":          {pool: Default, nodes: []Node{{Name: "a", Wants: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]"},
-		"an address that is not IPv4":   {pool: Default, nodes: []Node{{Name: "a", Wants: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]"},
-		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", Wants: true}, {Name: "b", Wants: true}, {Name: "c", Wants: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete nodes"},
-		"a pool that was full before":   {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", Has: cidr("10.77.4.0/24")}, {Name: "b", Wants: true}, {Name: "c", Wants: true}}, given: "[]", refused: "node b and 1 more:"},
-		"over a byte's end":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", Wants: true}, {Name: "b", Wants: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
+		"by name":                       {pool: Default, nodes: []Node{{Name: "b", NeedsCIDR: true}, {Name: "a", NeedsCIDR: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]"},
+		"who has one keeps it":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
+		"a gap is filled":               {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", CIDR: cidr("10.77.2.0/24")}, {Name: "c", NeedsCIDR: true}, {Name: "d", NeedsCIDR: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]"},
+		"one not wanted is still taken": {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
+		"of another pool":               {pool: "10.0.0.0/8", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/23")}, {Name: "b", CIDR: cidr("10.0.2.128/25")}, {Name: "c", NeedsCIDR: true}}, given: "[{c 10.0.3.0/24}]"},
+		"larger than the pool":          {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/8")}, {Name: "b", NeedsCIDR: true}}, given: "[]", refused: "node b:"},
+		"a node's own address":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]"},
+		"an address that is not IPv4":   {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]"},
+		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete nodes"},
+		"a pool that was full before":   {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.77.4.0/24")}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[]", refused: "node b and 1 more:"},
+		"over a byte's end":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			given, refused := Decide(cidr(c.pool), c.nodes)
@@ -77,10 +77,10 @@ func TestNoTwoNodesEverOverlap(t *testing.T) {
 			case rapid.IntRange(0, 4).Draw(t, "what") == 0:
 				delete(nodes, name)
 			case known:
-				n.Wants = rapid.Bool().Draw(t, "wants")
+				n.NeedsCIDR = rapid.Bool().Draw(t, "wants")
 				nodes[name] = n
 			default:
-				nodes[name] = Node{Name: name, Wants: rapid.Bool().Draw(t, "wants"), Address: netip.AddrFrom4([4]byte{10, 77, byte(rapid.IntRange(0, 9).Draw(t, "net")), 1})}
+				nodes[name] = Node{Name: name, NeedsCIDR: rapid.Bool().Draw(t, "wants"), Address: netip.AddrFrom4([4]byte{10, 77, byte(rapid.IntRange(0, 9).Draw(t, "net")), 1})}
 			}
 			pool := rapid.SampledFrom(pools).Draw(t, "pool")
 			var in []Node
@@ -94,19 +94,19 @@ func TestNoTwoNodesEverOverlap(t *testing.T) {
 			}
 			for _, g := range given {
 				n := nodes[g.Node]
-				if !n.Wants || n.Has.IsValid() || g.CIDR.Bits() != Bits || !pool.Overlaps(g.CIDR) || pool.Bits() > g.CIDR.Bits() {
+				if !n.NeedsCIDR || n.CIDR.IsValid() || g.CIDR.Bits() != Bits || !pool.Overlaps(g.CIDR) || pool.Bits() > g.CIDR.Bits() {
 					t.Fatalf("%+v gets %s of %s", n, g.CIDR, pool)
 				}
-				n.Has = g.CIDR
+				n.CIDR = g.CIDR
 				nodes[g.Node] = n
 			}
 			lacking := 0
 			for _, a := range nodes {
-				if a.Wants && !a.Has.IsValid() {
+				if a.NeedsCIDR && !a.CIDR.IsValid() {
 					lacking++
 				}
 				for _, b := range nodes {
-					if a.Name != b.Name && a.Has.IsValid() && b.Has.IsValid() && a.Has.Overlaps(b.Has) {
+					if a.Name != b.Name && a.CIDR.IsValid() && b.CIDR.IsValid() && a.CIDR.Overlaps(b.CIDR) {
 						t.Fatalf("%+v and %+v overlap", a, b)
 					}
 				}
@@ -132,10 +132,10 @@ func BenchmarkDecideOneOf5000(b *testing.B) {
 	var nodes []Node
 	at := cidr("10.0.0.0/24")
 	for i := range 5000 {
-		nodes = append(nodes, Node{Name: fmt.Sprint("n", i), Has: at, Wants: true, Address: netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)})})
+		nodes = append(nodes, Node{Name: fmt.Sprint("n", i), CIDR: at, NeedsCIDR: true, Address: netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)})})
 		at = next(at)
 	}
-	nodes = append(nodes, Node{Name: "new", Wants: true})
+	nodes = append(nodes, Node{Name: "new", NeedsCIDR: true})
 	for b.Loop() {
 		if given, _ := Decide(cidr("10.0.0.0/8"), nodes); len(given) != 1 {
 			b.Fatal(given)
