@@ -102,7 +102,7 @@ func TestWithoutItsAgentAStoryHasTheLastEightAttemptsOfTheCoordinator(t *testing
 			told = append(told, step.GetAttempt().GetTime().GetSeconds())
 		}
 	}
-	if len(told) != probes.Ring || told[0] != 4 || told[7] != 11 {
+	if len(told) != probes.RingSize || told[0] != 4 || told[7] != 11 {
 		t.Errorf("attempts %v are told", told)
 	}
 }

@@ -544,7 +544,7 @@ func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 	})
 	for i := range batch.Changes {
 		if of, at := s.handles.find(batch.Changes[i].Handle, nil); of != nil {
-			d.deps.Probes.Believe(of.probes[at], &batch.Changes[i].State)
+			d.deps.Probes.SetVerdict(of.probes[at], &batch.Changes[i].State)
 		}
 	}
 	return nil

@@ -6,9 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restSlack is how much longer than it ought to be a pause is before a probe counts as one that rests: results come once a
+// idleSlack is how much longer than it ought to be a pause is before a probe counts as one that rests: results come once a
 // second, and a busy agent's later.
-const restSlack = 5 * time.Second
+const idleSlack = 5 * time.Second
 
 // Cost is what a probe takes, on average over the attempts that are kept.
 type Cost struct {
@@ -35,7 +35,7 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	if e == nil || len(recent) == 0 {
 		return Cost{-1, -1}
 	}
-	return costOf(recent, e.period, now.Sub(t.made)-e.heard)
+	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
 // costOf is the cost of a probe by its last attempts, oldest first, of which the newest came quiet ago. A probe rests when
@@ -55,7 +55,7 @@ func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 		c.CPU = total / time.Duration(measured)
 	}
 	n := len(attempts)
-	if quiet > 2*longest+restSlack {
+	if quiet > 2*longest+idleSlack {
 		c.AttemptsPerMinute = 0
 	} else if span := attempts[n-1].Start.Sub(attempts[0].Start); span > 0 {
 		c.AttemptsPerMinute = float64(n-1) / span.Minutes()

@@ -27,7 +27,7 @@ func TestWhatIsBelievedOfAFleetsProbesFitsInAGibibyte(t *testing.T) {
 			ids = append(ids, spec.ProbeState{ID: spec.ProbeID{PodUID: uid, Container: "main", Kind: kind}})
 		}
 		table.Declare(uid, spec.ObjectName{Namespace: "default", Name: fmt.Sprint("pod-", i)}, "n1", 5, ids)
-		for range 2 * Ring {
+		for range 2 * RingSize {
 			for _, s := range ids {
 				observe(table, Key{s.ID, 5}, spec.Attempt{Start: time.Unix(1, 0), Result: spec.ResultSuccess})
 			}

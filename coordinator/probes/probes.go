@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// Ring is how many attempts of a probe are kept.
-	Ring = 8
-	// fewLeft are as many pods that are gone as are never worth putting the others in order for.
-	fewLeft = 1000
+	// RingSize is how many attempts of a probe are kept.
+	RingSize = 8
+	// minGarbage are as many pods that are gone as are never worth putting the others in order for.
+	minGarbage = 1000
 )
 
 // Key names one probe of the pods of the cluster.
@@ -43,8 +43,8 @@ type Filter struct {
 	Match func(*Row) bool
 }
 
-func (f *Filter) takes(e *entry) bool {
-	if f.Namespace != "" && f.Namespace != e.of.name.Namespace || f.Pod != "" && f.Pod != e.of.name.Name || f.Node != "" && f.Node != e.of.node {
+func (f *Filter) matches(e *entry) bool {
+	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name || f.Node != "" && f.Node != e.pod.node {
 		return false
 	}
 	if f.Match == nil {
@@ -89,16 +89,16 @@ type pod struct {
 type entry struct {
 	// epoch is the pod's; noEpoch once it is gone.
 	epoch int64
-	// heard is when the newest attempt came, since the table was made; n is how many have.
-	heard   time.Duration
-	n       int
-	run     int32
-	kind    spec.ProbeKind
-	verdict spec.Result
+	// received is when the newest attempt came, since the table was made; n is how many have.
+	received time.Duration
+	n        int
+	run      int32
+	kind     spec.ProbeKind
+	verdict  spec.Result
 	// texts are what attempts of the ring came with besides; nil for nothing, as attempts have texts only when a verdict changes.
-	texts              *[Ring]text
-	ring               [Ring]sample
-	of                 *pod
+	texts              *[RingSize]text
+	ring               [RingSize]sample
+	pod                *pod
 	container, handler string
 	period             time.Duration
 	since              time.Time
@@ -109,16 +109,16 @@ type entry struct {
 const noEpoch = -1
 
 func (e *entry) id() spec.ProbeID {
-	return spec.ProbeID{PodUID: e.of.uid, Container: e.container, Kind: e.kind}
+	return spec.ProbeID{PodUID: e.pod.uid, Container: e.container, Kind: e.kind}
 }
 
 // row is the probe without its last attempt.
 func (e *entry) row() Row {
 	return Row{
 		ProbeState: spec.ProbeState{
-			ID: e.id(), Pod: e.of.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run, ErroredReason: e.errored,
+			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run, ErroredReason: e.errored,
 		},
-		Node: e.of.node, Epoch: e.of.epoch,
+		Node: e.pod.node, Epoch: e.pod.epoch,
 	}
 }
 
@@ -149,13 +149,13 @@ func orNone(us uint32) time.Duration {
 
 // put keeps an attempt as the i-th since the first.
 func (e *entry) put(i int, a *spec.Attempt) {
-	i %= Ring
+	i %= RingSize
 	e.ring[i] = sample{
 		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome), result: uint8(a.Result),
 	}
 	t := text{a.Instance, a.Output}
 	if e.texts == nil && t != (text{}) {
-		e.texts = &[Ring]text{}
+		e.texts = &[RingSize]text{}
 	}
 	if e.texts != nil {
 		e.texts[i] = t
@@ -164,7 +164,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 
 // at is the i-th attempt since the first, one of the last.
 func (e *entry) at(i int) spec.Attempt {
-	i %= Ring
+	i %= RingSize
 	s := &e.ring[i]
 	a := spec.Attempt{
 		Start: time.Unix(0, s.start), Duration: time.Duration(s.duration) * time.Microsecond, CPU: orNone(s.cpu), Lag: orNone(s.lag),
@@ -181,11 +181,11 @@ func (e *entry) newest() *sample {
 	if e.n == 0 {
 		return nil
 	}
-	return &e.ring[(e.n-1)%Ring]
+	return &e.ring[(e.n-1)%RingSize]
 }
 
-// shown is the row with its last attempt.
-func (e *entry) shown() Row {
+// rowWithLast is the row with its last attempt.
+func (e *entry) rowWithLast() Row {
 	r := e.row()
 	if e.n > 0 {
 		last := e.at(e.n - 1)
@@ -210,14 +210,14 @@ func (h Handle) live() *entry {
 
 // Table is the belief about all probes. All methods may be called from any goroutine and never block on a reader.
 type Table struct {
-	made time.Time
+	created time.Time
 
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
 	// order has the pods in order, but for fresh, those that came since; left is how many of both are gone.
-	order, fresh []*pod
-	left         int
+	order, unsorted []*pod
+	garbage         int
 	// verdicts counts the probes by what is believed of them.
 	verdicts [3]int
 	// taken is how many attempts were folded in.
@@ -226,7 +226,7 @@ type Table struct {
 
 // New returns an empty table.
 func New() *Table {
-	return &Table{made: time.Now(), pods: map[string]*pod{}, subs: map[*Subscription]struct{}{}}
+	return &Table{created: time.Now(), pods: map[string]*pod{}, subs: map[*Subscription]struct{}{}}
 }
 
 // find is a probe; nil when there is none.
@@ -261,23 +261,23 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 			return
 		}
 		p = &pod{uid: uid, name: name, probes: make([]entry, len(probes))}
-		t.pods[uid], t.fresh = p, append(t.fresh, p)
+		t.pods[uid], t.unsorted = p, append(t.unsorted, p)
 	}
 	if !fresh && p.epoch == epoch && p.node == node {
 		return
 	}
 	p.epoch, p.node = epoch, node
 	for i := range probes {
-		said, e := &probes[i], &p.probes[i]
+		state, e := &probes[i], &p.probes[i]
 		if !fresh {
 			t.verdicts[e.verdict]--
 		}
-		t.verdicts[said.Verdict]++
+		t.verdicts[state.Verdict]++
 		*e = entry{
-			epoch: epoch, of: p, container: said.ID.Container, kind: said.ID.Kind, handler: said.Handler, period: said.Period,
-			verdict: said.Verdict, since: said.Since, run: said.RunLength, errored: said.ErroredReason,
+			epoch: epoch, pod: p, container: state.ID.Container, kind: state.ID.Kind, handler: state.Handler, period: state.Period,
+			verdict: state.Verdict, since: state.Since, run: state.RunLength, errored: state.ErroredReason,
 		}
-		t.tell(e)
+		t.notify(e)
 	}
 }
 
@@ -287,8 +287,8 @@ func (p *pod) has(probes []spec.ProbeState) bool {
 		return false
 	}
 	for i := range probes {
-		said, e := &probes[i], &p.probes[i]
-		if e.container != said.ID.Container || e.kind != said.ID.Kind || e.handler != said.Handler || e.period != said.Period {
+		state, e := &probes[i], &p.probes[i]
+		if e.container != state.ID.Container || e.kind != state.ID.Kind || e.handler != state.Handler || e.period != state.Period {
 			return false
 		}
 	}
@@ -306,9 +306,9 @@ func (t *Table) forget(p *pod) {
 		e := &p.probes[i]
 		e.epoch = noEpoch
 		t.verdicts[e.verdict]--
-		t.tell(e)
+		t.notify(e)
 	}
-	if t.left++; t.left > len(t.pods)+fewLeft {
+	if t.garbage++; t.garbage > len(t.pods)+minGarbage {
 		t.orderLocked()
 	}
 }
@@ -345,7 +345,7 @@ func (t *Table) Handle(k Key) Handle {
 func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := time.Since(t.made)
+	now := time.Since(t.created)
 	for h, a := range attempts {
 		e := h.live()
 		if e == nil {
@@ -364,13 +364,13 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 		}
 		e.put(e.n, a)
 		e.n++
-		e.heard = now
+		e.received = now
 		t.taken++
 	}
 }
 
-// Believe sets what is believed of a probe, as its agent says.
-func (t *Table) Believe(h Handle, s *spec.ProbeState) {
+// SetVerdict sets what is believed of a probe, as its agent says.
+func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := h.live()
@@ -384,13 +384,13 @@ func (t *Table) Believe(h Handle, s *spec.ProbeState) {
 	if last := e.newest(); s.Last != nil && (last == nil || last.start <= s.Last.Start.UnixNano()) {
 		if last == nil || last.start != s.Last.Start.UnixNano() {
 			e.n++
-			e.heard = time.Since(t.made)
+			e.received = time.Since(t.created)
 		}
 		e.put(e.n-1, s.Last)
 	}
 	e.run = s.RunLength
 	if changed {
-		t.tell(e)
+		t.notify(e)
 	}
 }
 
@@ -430,10 +430,10 @@ func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 		if len(rows) == n {
 			break
 		}
-		if !f.takes(e) {
+		if !f.matches(e) {
 			continue
 		}
-		if row := e.shown(); noLater == nil || !noLater(&row) {
+		if row := e.rowWithLast(); noLater == nil || !noLater(&row) {
 			rows = append(rows, row)
 		}
 	}
@@ -442,11 +442,11 @@ func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 
 // orderLocked has all pods in order.
 func (t *Table) orderLocked() []*pod {
-	if len(t.fresh)+t.left == 0 {
+	if len(t.unsorted)+t.garbage == 0 {
 		return t.order
 	}
 	isGone := func(p *pod) bool { return p.gone }
-	fresh := slices.DeleteFunc(t.fresh, isGone)
+	fresh := slices.DeleteFunc(t.unsorted, isGone)
 	slices.SortFunc(fresh, compare)
 	all := make([]*pod, 0, len(t.pods))
 	for _, p := range t.order {
@@ -458,7 +458,7 @@ func (t *Table) orderLocked() []*pod {
 		}
 		all = append(all, p)
 	}
-	t.order, t.fresh, t.left = append(all, fresh...), nil, 0
+	t.order, t.unsorted, t.garbage = append(all, fresh...), nil, 0
 	return t.order
 }
 
@@ -486,8 +486,8 @@ func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	if e == nil {
 		return nil
 	}
-	out := make([]spec.Attempt, 0, Ring)
-	for i := max(0, e.n-Ring); i < e.n; i++ {
+	out := make([]spec.Attempt, 0, RingSize)
+	for i := max(0, e.n-RingSize); i < e.n; i++ {
 		out = append(out, e.at(i))
 	}
 	return out
@@ -499,26 +499,26 @@ type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
-	// told has the rows that the watcher has; changed those it may have to be told of, in order that of their first change.
-	told, changed map[*entry]bool
-	order         []*entry
-	// first is how many of order were there when it began, idle how many of it need not be told of any more.
-	first, idle int
+	// delivered has the rows that the watcher has; changed those it may have to be told of, in order that of their first change.
+	delivered, changed map[*entry]bool
+	order              []*entry
+	// initial is how many of order were there when it began, idle how many of it need not be told of any more.
+	initial, skipped int
 }
 
 // Subscribe begins a subscription, to which all that match count as changed, in order.
 func (t *Table) Subscribe(f Filter) *Subscription {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := &Subscription{t: t, c: make(chan struct{}, 1), filter: f, told: map[*entry]bool{}, changed: map[*entry]bool{}}
+	s := &Subscription{t: t, c: make(chan struct{}, 1), filter: f, delivered: map[*entry]bool{}, changed: map[*entry]bool{}}
 	t.subs[s] = struct{}{}
 	for e := range entries(t.orderLocked()) {
-		if f.takes(e) {
+		if f.matches(e) {
 			s.changed[e] = true
 			s.order = append(s.order, e)
 		}
 	}
-	s.first = len(s.order)
+	s.initial = len(s.order)
 	return s
 }
 
@@ -531,22 +531,22 @@ func (s *Subscription) Take(n int) (changes []Change) {
 	defer s.t.mu.Unlock()
 	for len(s.order) > 0 && len(changes) < n {
 		e := s.order[0]
-		s.order, s.first = s.order[1:], max(0, s.first-1)
+		s.order, s.initial = s.order[1:], max(0, s.initial-1)
 		if !s.changed[e] {
-			s.idle--
+			s.skipped--
 			continue
 		}
 		delete(s.changed, e)
-		was, is := s.told[e], !e.of.gone && s.filter.takes(e)
+		was, is := s.delivered[e], !e.pod.gone && s.filter.matches(e)
 		switch {
 		case was && is:
-			changes = append(changes, Change{Modified, e.shown()})
+			changes = append(changes, Change{Modified, e.rowWithLast()})
 		case is:
-			s.told[e] = true
-			changes = append(changes, Change{Added, e.shown()})
+			s.delivered[e] = true
+			changes = append(changes, Change{Added, e.rowWithLast()})
 		case was:
-			delete(s.told, e)
-			changes = append(changes, Change{Deleted, e.shown()})
+			delete(s.delivered, e)
+			changes = append(changes, Change{Deleted, e.rowWithLast()})
 		}
 	}
 	return changes
@@ -556,7 +556,7 @@ func (s *Subscription) Take(n int) (changes []Change) {
 func (s *Subscription) Synced() bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
-	return s.first == 0
+	return s.initial == 0
 }
 
 // Close ends the subscription.
@@ -572,30 +572,30 @@ func (s *Subscription) drop(e *entry) {
 		return
 	}
 	delete(s.changed, e)
-	if s.idle++; s.idle <= len(s.order)/2 {
+	if s.skipped++; s.skipped <= len(s.order)/2 {
 		return
 	}
-	kept := make([]*entry, 0, len(s.order)-s.idle)
-	first := s.first
+	kept := make([]*entry, 0, len(s.order)-s.skipped)
+	first := s.initial
 	for i, e := range s.order {
 		if s.changed[e] {
 			kept = append(kept, e)
 		} else if i < first {
-			s.first--
+			s.initial--
 		}
 	}
-	s.order, s.idle = kept, 0
+	s.order, s.skipped = kept, 0
 }
 
-// tell notes for the watchers who may want it that a row has changed, or is gone.
-func (t *Table) tell(e *entry) {
+// notify notes for the watchers who may want it that a row has changed, or is gone.
+func (t *Table) notify(e *entry) {
 	for s := range t.subs {
-		if e.of.gone && !s.told[e] {
+		if e.pod.gone && !s.delivered[e] {
 			s.drop(e)
 			continue
 		}
 		if !s.changed[e] {
-			if !s.told[e] && !s.filter.takes(e) {
+			if !s.delivered[e] && !s.filter.matches(e) {
 				continue
 			}
 			s.changed[e] = true
@@ -610,13 +610,13 @@ func (t *Table) tell(e *entry) {
 
 // Declared returns the probes that a pod's spec declares, with what its last status says of them, which may be nil: a container that is
 // ready has met its readiness probe, and one that has started the others. How they stand is known again when its agent speaks.
-func Declared(p *spec.Pod, held *spec.ReportedStatus, now time.Time) []spec.ProbeState {
+func Declared(p *spec.Pod, reported *spec.ReportedStatus, now time.Time) []spec.ProbeState {
 	all := p.Spec.AllContainers()
 	out := make([]spec.ProbeState, 0, len(all)*len(spec.ProbeKinds))
 	for _, c := range all {
-		var said *spec.ContainerStatus
-		if held != nil {
-			said = held.Status.Container(c.Name)
+		var status *spec.ContainerStatus
+		if reported != nil {
+			status = reported.Status.Container(c.Name)
 		}
 		for _, kind := range spec.ProbeKinds {
 			probe := c.Probe(kind)
@@ -626,8 +626,8 @@ func Declared(p *spec.Pod, held *spec.ReportedStatus, now time.Time) []spec.Prob
 			s := spec.ProbeState{
 				ID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Pod: p.Key(), Handler: probe.HandlerName(), Period: probe.Period, Since: now,
 			}
-			if said != nil && said.State.Running != nil && (said.Ready || said.Started && kind != spec.Readiness) {
-				s.Verdict, s.Since = spec.ResultSuccess, said.State.Running.StartedAt
+			if status != nil && status.State.Running != nil && (status.Ready || status.Started && kind != spec.Readiness) {
+				s.Verdict, s.Since = spec.ResultSuccess, status.State.Running.StartedAt
 			}
 			out = append(out, s)
 		}

@@ -35,7 +35,7 @@ var all = Filter{}
 func TestAnOldEpochCanNoLongerSpeakOfAProbe(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
-	table.Believe(table.Handle(Key{live, 6}), &spec.ProbeState{Verdict: spec.ResultFailure})
+	table.SetVerdict(table.Handle(Key{live, 6}), &spec.ProbeState{Verdict: spec.ResultFailure})
 	observe(table, Key{live, 6}, spec.Attempt{Start: t0, Result: spec.ResultFailure})
 	if r := table.List(all)[0]; r.Verdict != spec.ResultUnknown || r.Last != nil {
 		t.Errorf("row = %+v, want nothing believed", r)
@@ -45,7 +45,7 @@ func TestAnOldEpochCanNoLongerSpeakOfAProbe(t *testing.T) {
 func TestANewEpochForgetsWhatWasBelieved(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
-	table.Believe(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultSuccess, Since: t0})
+	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultSuccess, Since: t0})
 	declared(table, 7, live)
 	if r := table.List(all)[0]; r.Verdict != spec.ResultSuccess {
 		t.Errorf("verdict = %v after the same declaration, want success", r.Verdict)
@@ -63,7 +63,7 @@ func TestOnlyTheLastEightAttemptsAreKept(t *testing.T) {
 		observe(table, Key{live, 7}, spec.Attempt{Start: t0.Add(time.Duration(i) * time.Second), Result: spec.ResultSuccess})
 	}
 	got := table.Recent(live)
-	if len(got) != Ring || !got[0].Start.Equal(t0.Add(3*time.Second)) || !got[Ring-1].Start.Equal(t0.Add(10*time.Second)) {
+	if len(got) != RingSize || !got[0].Start.Equal(t0.Add(3*time.Second)) || !got[RingSize-1].Start.Equal(t0.Add(10*time.Second)) {
 		t.Errorf("recent = %v, want attempts 3 to 10", got)
 	}
 	if r := table.List(all)[0]; r.RunLength != 11 || table.Taken() != 11 {
@@ -80,8 +80,8 @@ func TestAWatcherSeesVerdictsChangeAndProbesGo(t *testing.T) {
 	if len(rows) != 1 {
 		t.Fatalf("rows = %v, want one", rows)
 	}
-	table.Believe(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
-	table.Believe(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
+	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
+	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
 	table.Forget("u1", 6)
 	if c := sub.Take(10); len(c) != 1 || c[0].Type != Modified || c[0].Row.Verdict != spec.ResultFailure {
 		t.Errorf("changes = %+v, want failure: saying it twice is no change, and an old epoch forgets nothing", c)
@@ -118,7 +118,7 @@ func TestAWatcherIsToldOnlyOfWhatItWants(t *testing.T) {
 		}
 	}
 	for i, v := range []spec.Result{spec.ResultSuccess, spec.ResultFailure, spec.ResultFailure, spec.ResultSuccess, spec.ResultUnknown, spec.ResultFailure} {
-		table.Believe(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(i) * time.Second)})
+		table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(i) * time.Second)})
 		take()
 	}
 	table.Forget("u1", 7)
@@ -188,7 +188,7 @@ func TestRowsAreInOrderAndCountedWhateverCameAndWentAndPagesMayEndWithinAPod(t *
 			},
 			"speak": func(t *rapid.T) {
 				id := spec.ProbeID{PodUID: fmt.Sprintf("u%02d", rapid.IntRange(0, 99).Draw(t, "pod")), Container: "a", Kind: spec.Liveness}
-				table.Believe(table.Handle(Key{id, epoch(t)}), &spec.ProbeState{Verdict: verdict(t)})
+				table.SetVerdict(table.Handle(Key{id, epoch(t)}), &spec.ProbeState{Verdict: verdict(t)})
 			},
 			"go": func(t *rapid.T) {
 				uid := fmt.Sprintf("u%02d", rapid.IntRange(0, 99).Draw(t, "pod"))
@@ -243,7 +243,7 @@ func TestAWatcherThatIsBehindIsToldOfEachRowOnceAsItIsThen(t *testing.T) {
 		t.Errorf("at the beginning %+v, want what is there", c)
 	}
 	say := func(id spec.ProbeID, v spec.Result, at int) {
-		table.Believe(table.Handle(Key{id, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(at) * time.Second)})
+		table.SetVerdict(table.Handle(Key{id, 7}), &spec.ProbeState{Verdict: v, Since: t0.Add(time.Duration(at) * time.Second)})
 	}
 	for i := range 5000 {
 		say(live, []spec.Result{spec.ResultFailure, spec.ResultSuccess}[i%2], i)
@@ -291,7 +291,7 @@ func TestWhoSpeaksOfAProbeThatIsGoneIsNotHeard(t *testing.T) {
 	table.Forget("u1", 7)
 	declared(table, 7, live)
 	sub.Take(10)
-	table.Believe(late, &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
+	table.SetVerdict(late, &spec.ProbeState{Verdict: spec.ResultFailure, Since: t0})
 	if c := sub.Take(10); len(c) != 0 {
 		t.Errorf("a watcher is told %+v, want nothing", c)
 	}
@@ -313,8 +313,8 @@ func TestAWatcherThatReadsNothingHoldsOnToNothingThatCameAndWent(t *testing.T) {
 	if n := len(sub.order); n > 4 {
 		t.Errorf("%d rows wait for it, want the one that is there and hardly more", n)
 	}
-	if n := len(table.fresh) + len(table.order); n > 2*fewLeft {
-		t.Errorf("the table holds on to %d pods, want the one that is there and at most %d others", n, 2*fewLeft)
+	if n := len(table.unsorted) + len(table.order); n > 2*minGarbage {
+		t.Errorf("the table holds on to %d pods, want the one that is there and at most %d others", n, 2*minGarbage)
 	}
 	if got := sub.Take(100); len(got) != 1 || got[0].Type != Added || got[0].Row.ID != live || !sub.Synced() {
 		t.Errorf("it is told %+v, synced: %v; want the one that is there", got, sub.Synced())
