@@ -32,8 +32,8 @@ const (
 	maxFrame = 2 << 20
 	// maxKey bounds a key, in bytes.
 	maxKey = 4 << 10
-	// least is what the shortest file has in front of its checksum.
-	least = len(magic) + 4
+	// preambleSize is what the shortest file has in front of its checksum.
+	preambleSize = len(magic) + 4
 )
 
 // The errors of a file, wrapped with what was found.
@@ -221,7 +221,7 @@ func Read(path string, each func(Record) error) (*Summary, error) {
 }
 
 func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) {
-	head := make([]byte, least)
+	head := make([]byte, preambleSize)
 	n, err := f.ReadAt(head, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
@@ -234,7 +234,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, fmt.Errorf("%w, or %w", ErrNotSnapshot, ErrDamaged)
 	}
 	body := size - sha256.Size
-	if body <= int64(least) {
+	if body <= int64(preambleSize) {
 		return nil, fmt.Errorf("%w: %d bytes are too few", ErrDamaged, size)
 	}
 	sum := sha256.New()
@@ -252,7 +252,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, fmt.Errorf("%w: format %d, this one knows %d", ErrFormat, format, Format)
 	}
 	s.Format = Format
-	if err := s.frames(io.NewSectionReader(f, int64(least), body-int64(least)), each); err != nil {
+	if err := s.frames(io.NewSectionReader(f, int64(preambleSize), body-int64(preambleSize)), each); err != nil {
 		return nil, err
 	}
 	return s, nil
