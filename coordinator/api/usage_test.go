@@ -104,7 +104,7 @@ func TestANodeShowsItsMachineAndWhatMusterTakesOfIt(t *testing.T) {
 	w.bind(w.create("a"), "n1")
 	w.usage.Put("n1", &usage.Report{At: time.Now(), Window: 10 * time.Second, Machine: spec.Usage{MicroCPU: 700_000, MemoryBytes: 1 << 29},
 		Agent: spec.Usage{MicroCPU: 9000, MemoryBytes: 1 << 20}, Supervisors: spec.Usage{MicroCPU: 100, MemoryBytes: -1}, Probes: spec.ProbeLateness{Started: 10, Late: 4, Max: time.Second, Overloaded: true}})
-	w.usage.Put("n2", &usage.Report{At: time.Now().Add(-usage.Fresh - time.Second), Machine: spec.Usage{MicroCPU: 1, MemoryBytes: 1}})
+	w.usage.Put("n2", &usage.Report{At: time.Now().Add(-usage.MaxAge - time.Second), Machine: spec.Usage{MicroCPU: 1, MemoryBytes: 1}})
 	r, err := w.usages.ListNodeUsages(t.Context(), &musterv1.ListNodeUsagesRequest{})
 	if err != nil || len(r.GetNodes()) != 2 {
 		t.Fatalf("%v, %v", r, err)

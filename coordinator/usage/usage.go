@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Fresh is how old a report may be: an agent that lives makes three in that time.
-const Fresh = 45 * time.Second
+// MaxAge is how old a report may be: an agent that lives makes three in that time.
+const MaxAge = 45 * time.Second
 
 // Container is what one container uses.
 type Container struct {
@@ -69,7 +69,7 @@ func (t *Table) Forget(node string, session int64) {
 func (t *Table) Node(node string, now time.Time) *Report {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if r := t.nodes[node]; r != nil && now.Sub(r.At) <= Fresh {
+	if r := t.nodes[node]; r != nil && now.Sub(r.At) <= MaxAge {
 		return r
 	}
 	return nil

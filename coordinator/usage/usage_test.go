@@ -10,10 +10,10 @@ import (
 func TestAReportIsShownWhileItIsFreshAndItsSessionIsNotOver(t *testing.T) {
 	table, now := New(), time.Unix(1_700_000_000, 0)
 	table.Put("n1", &Report{Session: 4, At: now})
-	if r := table.Node("n1", now.Add(Fresh)); r == nil || r.Session != 4 {
+	if r := table.Node("n1", now.Add(MaxAge)); r == nil || r.Session != 4 {
 		t.Errorf("got %+v, want what session 4 said", r)
 	}
-	if r := table.Node("n1", now.Add(Fresh+1)); r != nil {
+	if r := table.Node("n1", now.Add(MaxAge+1)); r != nil {
 		t.Errorf("a report that is too old is shown: %+v", r)
 	}
 	if r := table.Node("n2", now); r != nil {
