@@ -22,13 +22,13 @@ func (p *Pod) healthy() bool { return p.Ready && !p.Leaving && !p.Phase.Final() 
 // Count says how a budget stands among the pods of its namespace.
 func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStatus {
 	var st spec.PodDisruptionBudgetStatus
-	there, workloads := int32(0), map[string]bool{}
+	existing, workloads := int32(0), map[string]bool{}
 	for i := range pods {
 		p := &pods[i]
 		if !b.Selects(p.Pod) || p.Deleting() || p.Phase.Final() {
 			continue
 		}
-		there++
+		existing++
 		if p.healthy() {
 			st.CurrentHealthy++
 		}
@@ -40,13 +40,13 @@ func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStat
 			st.ExpectedPods += p.Replicas
 		}
 	}
-	switch least, most := b.Spec.MinAvailable, b.Spec.MaxUnavailable; {
-	case most != nil:
-		st.DesiredHealthy = max(0, st.ExpectedPods-most.Of(st.ExpectedPods, true))
-	case least != nil && least.Percent:
-		st.DesiredHealthy = least.Of(st.ExpectedPods, true)
-	case least != nil:
-		st.ExpectedPods, st.DesiredHealthy = there, least.Value
+	switch minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable; {
+	case maxUnavailable != nil:
+		st.DesiredHealthy = max(0, st.ExpectedPods-maxUnavailable.Of(st.ExpectedPods, true))
+	case minAvailable != nil && minAvailable.Percent:
+		st.DesiredHealthy = minAvailable.Of(st.ExpectedPods, true)
+	case minAvailable != nil:
+		st.ExpectedPods, st.DesiredHealthy = existing, minAvailable.Value
 	}
 	if st.ExpectedPods > 0 {
 		st.DisruptionsAllowed = max(0, st.CurrentHealthy-st.DesiredHealthy)
