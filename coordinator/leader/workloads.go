@@ -50,7 +50,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 		seen := deploymentInputs{deployment: rec.Revision, status: stRevision, history: revisions[d.UID], deferredKnown: true}
 		if t.deps.RestartsDeferred != nil {
 			seen.deferred, seen.deferredKnown = t.deps.RestartsDeferred(d.UID)
-			in.Held, in.HeldUnknown = seen.deferred, !seen.deferredKnown
+			in.RestartsDeferred, in.DeferralUnknown = seen.deferred, !seen.deferredKnown
 		}
 		if was, ok := t.deployments[d.UID]; ok && was.seen == seen && now < was.due && !t.index.DirtyOwners[d.UID] {
 			recheck = min(recheck, was.due)

@@ -26,7 +26,7 @@ func (r *rollout) status() {
 	st := spec.DeploymentStatus{
 		ObservedGeneration: r.Generation,
 		Replicas:           int32(len(live)),
-		UpdatedReplicas:    int32(count(live, r.fresh)),
+		UpdatedReplicas:    int32(count(live, r.isCurrent)),
 		Ready:              int32(count(live, func(p Pod) bool { return p.Ready })),
 		Available:          int32(count(live, r.available)),
 		Revision:           old.Revision,
@@ -44,10 +44,10 @@ func (r *rollout) status() {
 	}
 	st.Conditions = []spec.Condition{enough, r.progress(&st)}
 	switch was := conditionOf(old, restartsHeld); {
-	case r.HeldUnknown && was.Type != "":
+	case r.DeferralUnknown && was.Type != "":
 		st.Conditions = append(st.Conditions, was)
-	case r.Held != "":
-		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.Held})
+	case r.RestartsDeferred != "":
+		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.RestartsDeferred})
 	case was.Type != "":
 		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionFalse, Reason: "Released"})
 	}

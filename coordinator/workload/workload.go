@@ -51,10 +51,10 @@ type Input struct {
 	Pods []Pod
 	// History has its revisions, in any order.
 	History []*spec.DeploymentRevision
-	// Held says why restarts of its pods are held; empty when they are not.
-	Held string
-	// HeldUnknown leaves what is said of that as it was.
-	HeldUnknown bool
+	// RestartsDeferred says why restarts of its pods are held; empty when they are not.
+	RestartsDeferred string
+	// DeferralUnknown leaves what is said of that as it was.
+	DeferralUnknown bool
 	// Suffix returns a new random suffix for each call.
 	Suffix func() string
 	Now    time.Time
@@ -66,7 +66,7 @@ func Decide(in Input) Decision {
 	surge, unavailable := in.Spec.Bounds()
 	r.surge, r.unavailable = int(surge), int(unavailable)
 	if in.Deleting() {
-		r.take()
+		r.collectLive()
 		r.status()
 		for _, p := range r.live {
 			r.delete(p)
@@ -74,16 +74,16 @@ func Decide(in Input) Decision {
 		r.out.Remove = len(in.Pods) == 0
 		return r.out
 	}
-	r.remember()
-	r.take()
+	r.updateHistory()
+	r.collectLive()
 	r.status()
 	switch {
 	case in.Spec.Paused:
-		r.hold()
+		r.scalePaused()
 	case in.Spec.Strategy.Type == spec.Recreate:
 		r.recreate()
 	default:
-		r.roll()
+		r.rollingUpdate()
 	}
 	return r.out
 }
@@ -103,8 +103,8 @@ type rollout struct {
 
 func (r *rollout) want() int { return int(r.Spec.Replicas) }
 
-// fresh tells whether a pod is of the present template.
-func (r *rollout) fresh(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
+// isCurrent tells whether a pod is of the present template.
+func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
 // available tells whether a pod has been ready for long enough, and notes when it will have been.
 func (r *rollout) available(p Pod) bool {
@@ -138,8 +138,8 @@ func (r *rollout) finished(p Pod) bool {
 	return true
 }
 
-// take sorts out which pods count. Those that have ended count for nothing: they are deleted.
-func (r *rollout) take() {
+// collectLive sorts out which pods count. Those that have ended count for nothing: they are deleted.
+func (r *rollout) collectLive() {
 	for _, p := range r.Pods {
 		switch {
 		case p.Deleting():
@@ -158,65 +158,65 @@ func (r *rollout) delete(p Pod) {
 	}
 }
 
-// left counts the live pods that are not gone, those of a kind where which is not nil.
-func (r *rollout) left(which func(Pod) bool) int {
+// remaining counts the live pods that are not gone, those of a kind where which is not nil.
+func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
 
-// parts returns the live pods of the present template and those of others, each with the most expendable first.
-func (r *rollout) parts() (fresh, stale []Pod) {
+// partition returns the live pods of the present template and those of others, each with the most expendable first.
+func (r *rollout) partition() (fresh, stale []Pod) {
 	for _, p := range r.live {
-		if r.fresh(p) {
+		if r.isCurrent(p) {
 			fresh = append(fresh, p)
 		} else {
 			stale = append(stale, p)
 		}
 	}
-	slices.SortFunc(fresh, r.expendable)
-	slices.SortFunc(stale, r.expendable)
+	slices.SortFunc(fresh, r.deletionOrder)
+	slices.SortFunc(stale, r.deletionOrder)
 	return fresh, stale
 }
 
-// surplus deletes the pods of the present template that are more than wanted, and returns the others.
-func (r *rollout) surplus(fresh []Pod) []Pod {
-	most := max(0, len(fresh)-r.want())
-	for _, p := range fresh[:most] {
+// deleteSurplus deletes the pods of the present template that are more than wanted, and returns the others.
+func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
+	surplus := max(0, len(fresh)-r.want())
+	for _, p := range fresh[:surplus] {
 		r.delete(p)
 	}
-	return fresh[most:]
+	return fresh[surplus:]
 }
 
-// roll replaces pods of old templates within the strategy's bounds.
-func (r *rollout) roll() {
-	fresh, stale := r.parts()
-	fresh = r.surplus(fresh)
+// rollingUpdate replaces pods of old templates within the strategy's bounds.
+func (r *rollout) rollingUpdate() {
+	fresh, stale := r.partition()
+	fresh = r.deleteSurplus(fresh)
 	// As in Kubernetes old pods go only as far as enough would stay if no new one came to be available: those that are not
 	// available first, for they are missed least, and yet not all of them, for they may come back.
-	least, most := r.want()-r.unavailable, r.want()+r.surge
-	available := r.left(r.available)
-	room := r.left(nil) - least - count(fresh, func(p Pod) bool { return !r.available(p) })
+	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
+	available := r.remaining(r.available)
+	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
 	for _, p := range stale {
 		switch {
-		case room <= 0:
+		case deletable <= 0:
 		case !r.available(p):
-			room--
+			deletable--
 			r.delete(p)
-		case available > least:
+		case available > minAvailable:
 			available--
-			room--
+			deletable--
 			r.delete(p)
 		}
 	}
 	// More than most is left only where the number was lowered half way, and then of those that are not available.
-	r.shrink(most, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
-	for range min(r.want()-r.left(r.fresh), most-r.left(nil)) {
-		r.make(r.hash, &r.Spec.Template)
+	r.shrink(maxPods, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
+	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
+		r.createPod(r.hash, &r.Spec.Template)
 	}
 }
 
 // shrink deletes pods of a kind, those in front first, until no more than most are left.
-func (r *rollout) shrink(most int, pods []Pod, which func(Pod) bool) {
-	over := r.left(nil) - most
+func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
+	over := r.remaining(nil) - maxPods
 	for _, p := range pods {
 		if over > 0 && !r.gone[p.Pod] && which(p) {
 			over--
@@ -227,27 +227,27 @@ func (r *rollout) shrink(most int, pods []Pod, which func(Pod) bool) {
 
 // recreate makes the first new pod when the last old one has gone.
 func (r *rollout) recreate() {
-	fresh, stale := r.parts()
+	fresh, stale := r.partition()
 	for _, p := range stale {
 		r.delete(p)
 	}
-	fresh = r.surplus(fresh)
-	if slices.ContainsFunc(r.Pods, func(p Pod) bool { return !r.fresh(p) && !p.Phase.Final() }) {
+	fresh = r.deleteSurplus(fresh)
+	if slices.ContainsFunc(r.Pods, func(p Pod) bool { return !r.isCurrent(p) && !p.Phase.Final() }) {
 		return
 	}
 	for range r.want() - len(fresh) {
-		r.make(r.hash, &r.Spec.Template)
+		r.createPod(r.hash, &r.Spec.Template)
 	}
 }
 
-// hold keeps the number of pods while paused, whatever template they are of. Missing ones are made from the newest template
+// scalePaused keeps the number of pods while paused, whatever template they are of. Missing ones are made from the newest template
 // that had begun to roll.
-func (r *rollout) hold() {
-	fresh, stale := r.parts()
+func (r *rollout) scalePaused() {
+	fresh, stale := r.partition()
 	all := slices.Concat(stale, fresh)
-	shrink := func(most int) {
-		r.shrink(most, all, func(p Pod) bool { return !r.available(p) })
-		r.shrink(most, all, func(Pod) bool { return true })
+	shrink := func(maxPods int) {
+		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
+		r.shrink(maxPods, all, func(Pod) bool { return true })
 	}
 	shrink(r.want() + r.surge) // it may have been paused half way
 	hashes := map[string]bool{}
@@ -262,14 +262,14 @@ func (r *rollout) hold() {
 	if r.newest == nil {
 		return
 	}
-	for range r.want() - r.left(nil) {
-		r.make(r.newest.Hash, &r.newest.Template)
+	for range r.want() - r.remaining(nil) {
+		r.createPod(r.newest.Hash, &r.newest.Template)
 	}
 }
 
-// remember keeps the history: the present template has the highest number, and of those that no pod is of any more the
+// updateHistory keeps the history: the present template has the highest number, and of those that no pod is of any more the
 // newest few stay. While paused a new template is not known yet.
-func (r *rollout) remember() {
+func (r *rollout) updateHistory() {
 	history := slices.Clone(r.History)
 	slices.SortFunc(history, func(a, b *spec.DeploymentRevision) int {
 		return cmp.Or(cmp.Compare(b.Revision, a.Revision), cmp.Compare(a.Hash, b.Hash))
@@ -334,9 +334,9 @@ func count(pods []Pod, which func(Pod) bool) int {
 	return n
 }
 
-// expendable orders pods by whom to miss least: those that are not available, then those without a node, those that are not
+// deletionOrder orders pods by whom to miss least: those that are not available, then those without a node, those that are not
 // ready, the newest.
-func (r *rollout) expendable(a, b Pod) int {
+func (r *rollout) deletionOrder(a, b Pod) int {
 	bit := func(v bool) int {
 		if v {
 			return 1
@@ -349,8 +349,8 @@ func (r *rollout) expendable(a, b Pod) int {
 	)
 }
 
-// make makes one pod from a template.
-func (r *rollout) make(hash string, t *spec.PodTemplate) {
+// createPod makes one pod from a template.
+func (r *rollout) createPod(hash string, t *spec.PodTemplate) {
 	labels := maps.Clone(t.Labels)
 	if labels == nil {
 		labels = map[string]string{}

@@ -406,7 +406,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 func TestHeldRestartsAreAConditionForAsLongAsTheyAre(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	held := func(why string) *spec.Condition {
-		out := Decide(Input{Deployment: w.d, Held: why, Suffix: w.suffix, Now: now})
+		out := Decide(Input{Deployment: w.d, RestartsDeferred: why, Suffix: w.suffix, Now: now})
 		w.d.Status = out.Status
 		for i := range out.Status.Conditions {
 			if c := &out.Status.Conditions[i]; c.Type == "RestartsHeld" {
@@ -421,7 +421,7 @@ func TestHeldRestartsAreAConditionForAsLongAsTheyAre(t *testing.T) {
 	if c := held("too many fail"); c == nil || c.Status != spec.ConditionTrue || c.Reason != "TooManyFail" || c.Message != "too many fail" || !c.TransitionTime.Equal(now) {
 		t.Errorf("held: %+v", c)
 	}
-	unknown := Decide(Input{Deployment: w.d, HeldUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
+	unknown := Decide(Input{Deployment: w.d, DeferralUnknown: true, Suffix: w.suffix, Now: now.Add(time.Hour)})
 	if c := condition(unknown.Status, "RestartsHeld"); c.Status != spec.ConditionTrue || !c.TransitionTime.Equal(now) {
 		t.Errorf("not known: %+v, want it as it was", c)
 	}
