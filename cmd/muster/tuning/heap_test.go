@@ -50,7 +50,7 @@ func resident(t *testing.T) int64 {
 func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
-	h.Read(hugeFrom - 1)
+	h.Read(minHugePageStore - 1)
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)
 	}
@@ -64,14 +64,14 @@ func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *tes
 	if more := resident(t) - before; more > store && !testing.Short() { // the race detector, which notes all addresses, tests shortly
 		t.Errorf("%d bytes more are resident", more)
 	}
-	if !hugeWhenAsked() {
+	if !hugePagesOnRequest() {
 		if h.size != 0 {
 			t.Errorf("%d bytes were asked for where the kernel does not wait to be asked", h.size)
 		}
 		return
 	}
-	address := h.huge + h.size/2
-	if flags := vmFlags(t, address); h.size != store*heapPerStore || !strings.Contains(strings.Join(flags, " "), "hg") {
+	address := h.addr + h.size/2
+	if flags := vmFlags(t, address); h.size != store*heapPerStoreByte || !strings.Contains(strings.Join(flags, " "), "hg") {
 		t.Errorf("%d bytes with the flags %v", h.size, flags)
 	}
 	h.Calm()

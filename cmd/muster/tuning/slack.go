@@ -29,11 +29,11 @@ func RaiseTimerSlack(env cli.Env) time.Duration {
 	if env.Exec == nil {
 		return 0
 	}
-	own, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
-	if err != nil || time.Duration(own) >= agentSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(agentSlack), 0, 0, 0) != nil {
+	original, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
+	if err != nil || time.Duration(original) >= agentSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(agentSlack), 0, 0, 0) != nil {
 		return 0
 	}
-	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(own))) // returns only when it fails
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(own), 0, 0, 0)
+	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(original))) // returns only when it fails
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(original), 0, 0, 0)
 	return 0
 }
