@@ -47,8 +47,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	f.StringVar(&s.etcd.PasswordFile, "etcd-password-file", "", "file with the password of --etcd-user")
 }
 
-// ownEtcd is the cluster of one's own; nil without one.
-func (s *coordinatorFlags) ownEtcd() (*etcd.ClientConfig, error) {
+// externalEtcd is the cluster of one's own; nil without one.
+func (s *coordinatorFlags) externalEtcd() (*etcd.ClientConfig, error) {
 	if len(s.etcd.Endpoints) == 0 {
 		if s.etcd.CA+s.etcd.Cert+s.etcd.Key+s.etcd.User+s.etcd.PasswordFile != "" {
 			return nil, cli.Usagef("--etcd-ca, --etcd-cert, --etcd-key, --etcd-user and --etcd-password-file are for --etcd-endpoints")
@@ -84,7 +84,7 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
-		own, err := s.ownEtcd()
+		external, err := s.externalEtcd()
 		if err != nil {
 			return err
 		}
@@ -101,7 +101,7 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 			return err
 		}
 		c, err := coordinator.New(coordinator.Config{
-			Etcd:    own,
+			Etcd:    external,
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, LeaseTTL: s.leaseTTL, AgentGrace: s.agentGrace, AllowProbeHosts: hosts, OpenMetrics: s.metricsAuth == "none",
 			PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
