@@ -65,7 +65,7 @@ func Command(env cli.Env) *cobra.Command {
 				return err
 			}
 			stderr, ok := env.Stderr.(*os.File)
-			cfg.Colour = env.Getenv("NO_COLOR") == "" && ok && term.IsTerminal(int(stderr.Fd()))
+			cfg.Color = env.Getenv("NO_COLOR") == "" && ok && term.IsTerminal(int(stderr.Fd()))
 			apply := func(ctx context.Context, config string, files []string) error {
 				return client.Apply(ctx, env, config, files)
 			}

@@ -58,29 +58,29 @@ type Config struct {
 	ContextFile string
 	// Files are applied once the cluster is ready.
 	Files []string
-	// Colour tells the parts' logs apart by colours.
-	Colour bool
+	// Color tells the parts' logs apart by colours.
+	Color bool
 }
 
 // Apply applies files to the cluster that the client config tells of.
 type Apply func(ctx context.Context, clientConfig string, files []string) error
 
-// Dev is one cluster.
-type Dev struct {
+// Cluster is one cluster.
+type Cluster struct {
 	cfg            Config
 	apply          Apply
-	stdout, stderr *prefixed
-	// ended gets every part that has ended.
-	ended chan *part
-	parts []*part
-	// ending are the goroutines that tell ended.
-	ending sync.WaitGroup
+	stdout, stderr *prefixWriter
+	// exited gets every part that has ended.
+	exited   chan *child
+	children []*child
+	// waiters are the goroutines that tell ended.
+	waiters sync.WaitGroup
 	// hosts has one of each part's name; nil on loopback.
 	hosts *hosts.Net
 }
 
-// part is one server.
-type part struct {
+// child is one server.
+type child struct {
 	name string
 	cmd  *exec.Cmd
 	// err is how it ended; to be read once done is closed.
@@ -89,7 +89,7 @@ type part struct {
 }
 
 // New checks cfg. The word that the cluster is ready goes to stdout, everything else to stderr.
-func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Dev, error) {
+func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
 	}
@@ -104,36 +104,36 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Dev, error) {
 		}
 	}
 	mu := &sync.Mutex{}
-	return &Dev{
-		cfg: cfg, apply: apply, ended: make(chan *part, cfg.Nodes+1),
-		stdout: &prefixed{mu: mu, out: stdout}, stderr: &prefixed{mu: mu, out: stderr},
+	return &Cluster{
+		cfg: cfg, apply: apply, exited: make(chan *child, cfg.Nodes+1),
+		stdout: &prefixWriter{mu: mu, out: stdout}, stderr: &prefixWriter{mu: mu, out: stderr},
 	}, nil
 }
 
 // Run starts the cluster and returns once ctx has ended, or the process was told to stop, and everything is gone: parts,
 // pods, supervisors and guards. Told twice, it kills. An error is a cluster that did not come up, or did not go.
-func (d *Dev) Run(ctx context.Context) error {
-	hold, err := datadir.Lock(d.cfg.Dir, datadir.Dev, "")
+func (d *Cluster) Run(ctx context.Context) error {
+	lock, err := datadir.Lock(d.cfg.Dir, datadir.Dev, "")
 	if err != nil {
 		return err
 	}
-	defer hold.Close()
-	ctx, hurry, release := d.signals(ctx)
+	defer lock.Close()
+	ctx, force, release := d.signals(ctx)
 	defer release()
-	if err := d.sweep(ctx); err != nil {
+	if err := d.killLeftovers(ctx); err != nil {
 		return err
 	}
-	runErr := d.run(ctx, hold)
+	runErr := d.run(ctx, lock)
 	if ctx.Err() != nil {
 		runErr = nil // it was told to stop, and what that broke is no news
 	}
-	return errors.Join(runErr, d.stop(hurry))
+	return errors.Join(runErr, d.stop(force))
 }
 
 // signals ends ctx with the first signal and hurry with the second.
-func (d *Dev) signals(parent context.Context) (ctx, hurry context.Context, release func()) {
+func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
-	hurry, hurryNow := context.WithCancel(context.WithoutCancel(parent))
+	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
 	got := make(chan os.Signal, 4)
 	signal.Notify(got, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	finished, done := make(chan struct{}), make(chan struct{})
@@ -146,42 +146,42 @@ func (d *Dev) signals(parent context.Context) (ctx, hurry context.Context, relea
 				return
 			}
 			if n == 1 {
-				d.say("stopping; once more kills at once")
+				d.logf("stopping; once more kills at once")
 				cancel()
 			} else {
-				hurryNow()
+				forceNow()
 			}
 		}
 	}()
-	return ctx, hurry, func() {
+	return ctx, force, func() {
 		signal.Stop(got)
 		close(finished)
 		<-done
 		cancel()
-		hurryNow()
+		forceNow()
 	}
 }
 
-// sweep ends what a killed dev has left in this directory.
-func (d *Dev) sweep(ctx context.Context) error {
-	n, err := kill(ctx, d.everything)
+// killLeftovers ends what a killed dev has left in this directory.
+func (d *Cluster) killLeftovers(ctx context.Context) error {
+	n, err := kill(ctx, d.processes)
 	if n > 0 {
-		d.say("ended %d processes that an earlier muster dev has left", n)
+		d.logf("ended %d processes that an earlier muster dev has left", n)
 	}
 	return err
 }
 
-// say tells people something, on stderr.
-func (d *Dev) say(format string, args ...any) {
+// logf tells people something, on stderr.
+func (d *Cluster) logf(format string, args ...any) {
 	fmt.Fprintf(d.stderr, format+"\n", args...)
 }
 
-func (d *Dev) run(ctx context.Context, hold *datadir.Dir) error {
+func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	addresses, err := d.startCoordinator(ctx)
 	if err != nil {
 		return err
 	}
-	if err := hold.WriteAddresses(addresses); err != nil {
+	if err := lock.WriteAddresses(addresses); err != nil {
 		return err
 	}
 	target, err := d.writeContext()
@@ -193,7 +193,7 @@ func (d *Dev) run(ctx context.Context, hold *datadir.Dir) error {
 		return err
 	}
 	defer conn.Close()
-	token, err := d.token(ctx, musterv1.NewClusterServiceClient(conn))
+	token, err := d.createToken(ctx, musterv1.NewClusterServiceClient(conn))
 	if err != nil {
 		return err
 	}
@@ -202,30 +202,30 @@ func (d *Dev) run(ctx context.Context, hold *datadir.Dir) error {
 			return err
 		}
 	}
-	if err := d.untilReady(ctx, musterv1.NewNodeServiceClient(conn)); err != nil {
+	if err := d.waitForNodes(ctx, musterv1.NewNodeServiceClient(conn)); err != nil {
 		return err
 	}
 	fmt.Fprintln(d.stdout, "muster is ready")
 	if d.cfg.ContextFile == "" {
-		d.say("use it with MUSTER_CONFIG=%s", d.clientConfig())
+		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
 	if len(d.cfg.Files) > 0 {
 		if err := d.apply(ctx, d.clientConfig(), d.cfg.Files); err != nil {
 			// The cluster is there all the same, and the manifests can be mended.
-			d.say("%v", err)
+			d.logf("%v", err)
 		}
 	}
 	return d.watch(ctx)
 }
 
 // watch says which parts have ended, until ctx does or there are none left.
-func (d *Dev) watch(ctx context.Context) error {
-	for left := len(d.parts); left > 0; left-- {
+func (d *Cluster) watch(ctx context.Context) error {
+	for left := len(d.children); left > 0; left-- {
 		select {
 		case <-ctx.Done():
 			return nil
-		case p := <-d.ended:
-			d.say("%s has ended (%v) and is not started again", p.name, p.how())
+		case p := <-d.exited:
+			d.logf("%s has ended (%v) and is not started again", p.name, p.exitStatus())
 		}
 	}
 	return errors.New("every part has ended")
@@ -234,19 +234,19 @@ func (d *Dev) watch(ctx context.Context) error {
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
 // address is where a part listens.
-func (d *Dev) address(part string) string {
+func (d *Cluster) address(name string) string {
 	if d.hosts != nil {
-		return d.hosts.Address(part)
+		return d.hosts.Address(name)
 	}
 	return "127.0.0.1"
 }
 
-func (d *Dev) dir(part string) string { return filepath.Join(d.cfg.Dir, part) }
+func (d *Cluster) dir(name string) string { return filepath.Join(d.cfg.Dir, name) }
 
-func (d *Dev) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.yaml") }
+func (d *Cluster) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.yaml") }
 
 // startCoordinator starts it and returns where it listens, once it does.
-func (d *Dev) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
+func (d *Cluster) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 	dir := d.dir("coordinator")
 	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", "5s", "--agent-grace", "5s"}, d.cfg.CoordinatorFlags...)
 	for _, l := range []struct {
@@ -256,8 +256,8 @@ func (d *Dev) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 		port := l.port
 		if d.cfg.FreePorts {
 			port = "0"
-		} else if taken(l.port, l.udp) {
-			d.say("port %s is taken: %s gets a free one (%s)", l.port, l.what, filepath.Join(dir, "addresses.json"))
+		} else if portInUse(l.port, l.udp) {
+			d.logf("port %s is taken: %s gets a free one (%s)", l.port, l.what, filepath.Join(dir, "addresses.json"))
 			port = "0"
 		}
 		args = append(args, l.flag, net.JoinHostPort(d.address("coordinator"), port))
@@ -271,7 +271,7 @@ func (d *Dev) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 		return datadir.Addresses{}, err
 	}
 	var addresses datadir.Addresses
-	return addresses, d.until(ctx, p, func() (bool, error) {
+	return addresses, d.poll(ctx, p, func() (bool, error) {
 		if addresses, err = datadir.ReadAddresses(dir); err != nil || addresses.Listen == "" {
 			return false, ignore(err, fs.ErrNotExist)
 		}
@@ -287,8 +287,8 @@ func ignore(err, which error) error {
 	return err
 }
 
-// taken tells whether somebody listens on the port already.
-func taken(port string, udp bool) bool {
+// portInUse tells whether somebody listens on the port already.
+func portInUse(port string, udp bool) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
 	if err != nil {
 		return true
@@ -305,7 +305,7 @@ func taken(port string, udp bool) bool {
 	return false
 }
 
-func (d *Dev) startAgent(name, join, token string) error {
+func (d *Cluster) startAgent(name, join, token string) error {
 	address := d.address(name)
 	anyPort := net.JoinHostPort(address, "0")
 	args := []string{
@@ -322,51 +322,51 @@ func (d *Dev) startAgent(name, join, token string) error {
 	return err
 }
 
-func (d *Dev) start(name string, env []string, args ...string) (*part, error) {
+func (d *Cluster) start(name string, env []string, args ...string) (*child, error) {
 	cmd := exec.Command(d.cfg.Program, args...)
 	cmd.Env = append(os.Environ(), env...)
 	// In a group of its own: Ctrl-C is for dev, which stops the parts in their order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	log := d.stderr.named(name, len(d.parts), d.cfg.Colour)
+	log := d.stderr.named(name, len(d.children), d.cfg.Color)
 	cmd.Stdout, cmd.Stderr = log, log
 	// What an agent leaves behind may hold its stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
 	if err := d.launch(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
-	p := &part{name: name, cmd: cmd, done: make(chan struct{})}
-	d.parts = append(d.parts, p)
-	d.ending.Go(func() { // ends with the part, for which stop waits
+	p := &child{name: name, cmd: cmd, done: make(chan struct{})}
+	d.children = append(d.children, p)
+	d.waiters.Go(func() { // ends with the part, for which stop waits
 		p.err = cmd.Wait()
 		log.flush()
 		close(p.done)
-		d.ended <- p
+		d.exited <- p
 	})
 	return p, nil
 }
 
 // launch starts a part's command where the part is. Its host gets power if need be.
-func (d *Dev) launch(part string, cmd *exec.Cmd) error {
+func (d *Cluster) launch(name string, cmd *exec.Cmd) error {
 	if d.hosts == nil {
 		return cmd.Start()
 	}
-	if err := d.hosts.Boot(part); err != nil {
+	if err := d.hosts.Boot(name); err != nil {
 		return err
 	}
 	cmd.Env = append(cmd.Env, "NO_PROXY=*") // none is reached from there
-	return d.hosts.Start(part, cmd)
+	return d.hosts.Start(name, cmd)
 }
 
-// how is how it ended.
-func (p *part) how() string {
+// exitStatus is how it ended.
+func (p *child) exitStatus() string {
 	if p.err == nil || errors.Is(p.err, exec.ErrWaitDelay) {
 		return "exit status 0"
 	}
 	return p.err.Error()
 }
 
-// until polls until cond holds, the part ends, or ctx does.
-func (d *Dev) until(ctx context.Context, p *part, cond func() (bool, error)) error {
+// poll polls until cond holds, the part ends, or ctx does.
+func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error)) error {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -377,14 +377,14 @@ func (d *Dev) until(ctx context.Context, p *part, cond func() (bool, error)) err
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-p.done:
-			return fmt.Errorf("%s did not start (%s): its last lines say why", p.name, p.how())
+			return fmt.Errorf("%s did not start (%s): its last lines say why", p.name, p.exitStatus())
 		case <-tick.C:
 		}
 	}
 }
 
 // writeContext hands the coordinator's client config on.
-func (d *Dev) writeContext() (clientconfig.Context, error) {
+func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(filepath.Join(d.dir("coordinator"), "client.yaml"))
 	if err != nil {
 		return clientconfig.Context{}, err
@@ -410,13 +410,13 @@ func (d *Dev) writeContext() (clientconfig.Context, error) {
 	if err := users.Save(d.cfg.ContextFile); err != nil {
 		return target, err
 	}
-	d.say("context %q in %s is the current one", ContextName, d.cfg.ContextFile)
+	d.logf("context %q in %s is the current one", ContextName, d.cfg.ContextFile)
 	return target, nil
 }
 
-// token makes one token for all agents, as soon as there is a leader.
-func (d *Dev) token(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
-	return token, d.until(ctx, d.parts[0], func() (bool, error) {
+// createToken makes one token for all agents, as soon as there is a leader.
+func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
+	return token, d.poll(ctx, d.children[0], func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		r, err := c.CreateToken(callCtx, &musterv1.CreateTokenRequest{
@@ -430,19 +430,19 @@ func (d *Dev) token(ctx context.Context, c musterv1.ClusterServiceClient) (token
 	})
 }
 
-// untilReady waits until every node is Ready with a session of this run.
-func (d *Dev) untilReady(ctx context.Context, c musterv1.NodeServiceClient) error {
-	for _, p := range d.parts[1:] {
-		if err := d.untilNodeReady(ctx, c, p); err != nil {
+// waitForNodes waits until every node is Ready with a session of this run.
+func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient) error {
+	for _, p := range d.children[1:] {
+		if err := d.waitForNode(ctx, c, p); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// untilNodeReady waits for the node of one agent.
-func (d *Dev) untilNodeReady(ctx context.Context, c musterv1.NodeServiceClient, agent *part) error {
-	return d.until(ctx, agent, func() (bool, error) {
+// waitForNode waits for the node of one agent.
+func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient, agent *child) error {
+	return d.poll(ctx, agent, func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		r, err := c.GetNode(callCtx, &musterv1.GetNodeRequest{Name: agent.name})
@@ -451,17 +451,17 @@ func (d *Dev) untilNodeReady(ctx context.Context, c musterv1.NodeServiceClient, 
 			n := r.GetNode()
 			return n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY, nil
 		case codes.NotFound, codes.Unavailable, codes.DeadlineExceeded:
-			return false, d.alive(d.parts[0])
+			return false, d.checkRunning(d.children[0])
 		}
 		return false, err
 	})
 }
 
-// alive is an error once the part has ended.
-func (d *Dev) alive(p *part) error {
+// checkRunning is an error once the part has ended.
+func (d *Cluster) checkRunning(p *child) error {
 	select {
 	case <-p.done:
-		return fmt.Errorf("%s has ended (%s)", p.name, p.how())
+		return fmt.Errorf("%s has ended (%s)", p.name, p.exitStatus())
 	default:
 		return nil
 	}
@@ -476,39 +476,39 @@ const (
 
 // stop ends everything: the agents, so that nothing is restarted, then the pods, then the coordinator and what is left.
 // What does not end in time, or once hurry has ended, is killed.
-func (d *Dev) stop(hurry context.Context) error {
-	agents := d.parts
-	if len(d.parts) > 0 {
-		agents = d.parts[1:]
+func (d *Cluster) stop(force context.Context) error {
+	agents := d.children
+	if len(d.children) > 0 {
+		agents = d.children[1:]
 		defer func() {
-			for _, p := range d.parts {
+			for _, p := range d.children {
 				<-p.done
 			}
 		}()
 	}
-	terminate(hurry, agents, agentStopTime)
-	d.stopPods(hurry)
-	if len(d.parts) > 0 {
-		terminate(hurry, d.parts[:1], coordinatorStopTime)
+	terminate(force, agents, agentStopTime)
+	d.stopPods(force)
+	if len(d.children) > 0 {
+		terminate(force, d.children[:1], coordinatorStopTime)
 	}
-	if _, err := kill(context.WithoutCancel(hurry), d.everything); err != nil {
+	if _, err := kill(context.WithoutCancel(force), d.processes); err != nil {
 		return err
 	}
 	return cleanKernel(d.cfg.Dir)
 }
 
 // terminate sends SIGTERM and waits, at most as long as that.
-func terminate(hurry context.Context, parts []*part, atMost time.Duration) {
-	ctx, cancel := context.WithTimeout(hurry, atMost)
+func terminate(force context.Context, servers []*child, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(force, timeout)
 	defer cancel()
-	for _, p := range parts {
+	for _, p := range servers {
 		select {
 		case <-p.done: // its number may be somebody else's by now
 		default:
 			_ = p.cmd.Process.Signal(syscall.SIGTERM) // it has ended in between
 		}
 	}
-	for _, p := range parts {
+	for _, p := range servers {
 		select {
 		case <-p.done:
 		case <-ctx.Done():
@@ -517,12 +517,12 @@ func terminate(hurry context.Context, parts []*part, atMost time.Duration) {
 }
 
 // stopPods asks the containers to end, through their inits, and waits for a while.
-func (d *Dev) stopPods(hurry context.Context) {
-	ctx, cancel := context.WithTimeout(hurry, podStopTime)
+func (d *Cluster) stopPods(force context.Context) {
+	ctx, cancel := context.WithTimeout(force, podStopTime)
 	defer cancel()
-	asked := map[int]bool{}
+	signaled := map[int]bool{}
 	for {
-		found, err := d.everything()
+		found, err := d.processes()
 		if err != nil {
 			return // kill, which comes next, meets the same error and tells it
 		}
@@ -536,8 +536,8 @@ func (d *Dev) stopPods(hurry context.Context) {
 				continue
 			}
 			left++
-			if !asked[p.pid] {
-				asked[p.pid] = true
+			if !signaled[p.pid] {
+				signaled[p.pid] = true
 				_ = p.signal(syscall.SIGTERM) // what cannot be asked is killed
 			}
 		}
@@ -562,43 +562,43 @@ func (p process) isSupervisor() bool {
 	return false
 }
 
-// everything finds the processes of all parts below the directory.
-func (d *Dev) everything() ([]process, error) { return below(d.cfg.Dir) }
+// processes finds the processes of all parts below the directory.
+func (d *Cluster) processes() ([]process, error) { return clusterProcesses(d.cfg.Dir) }
 
-// below finds the processes of every server whose data directory is directly below dir.
-func below(dir string) ([]process, error) {
-	parts, err := partsOf(dir)
+// clusterProcesses finds the processes of every server whose data directory is directly below dir.
+func clusterProcesses(dir string) ([]process, error) {
+	servers, err := serverNames(dir)
 	if err != nil {
 		return nil, err
 	}
-	for i := range parts {
-		parts[i] = filepath.Join(dir, parts[i])
+	for i := range servers {
+		servers[i] = filepath.Join(dir, servers[i])
 	}
-	return owned(claimBelow(dir), parts...)
+	return findProcesses(subdirsOf(dir), servers...)
 }
 
-// partsOf names the servers that have a data directory directly below dir.
-func partsOf(dir string) ([]string, error) {
+// serverNames names the servers that have a data directory directly below dir.
+func serverNames(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, ignore(err, fs.ErrNotExist)
 	}
-	var parts []string
+	var servers []string
 	for _, e := range entries {
 		if e.IsDir() && (e.Name() == "coordinator" || strings.HasPrefix(e.Name(), "node-")) {
-			parts = append(parts, e.Name())
+			servers = append(servers, e.Name())
 		}
 	}
-	return parts, nil
+	return servers, nil
 }
 
 // cleanKernel removes the control groups, routes and nftables rules that the nodes have left.
 func cleanKernel(dir string) error {
-	parts, err := partsOf(dir)
+	servers, err := serverNames(dir)
 	if err != nil {
 		return err
 	}
-	for _, p := range parts {
+	for _, p := range servers {
 		groups, err := cgroup.New(cgroup.Config{DataDir: filepath.Join(dir, p)})
 		if err != nil {
 			return err
@@ -618,19 +618,19 @@ func cleanKernel(dir string) error {
 // Kill ends a node of the cluster in dir as a machine that loses its power: agent, guard, supervisors and containers at
 // once, without a word. It returns how many processes that were.
 func Kill(ctx context.Context, dir, node string) (int, error) {
-	parts, err := partsOf(dir)
+	servers, err := serverNames(dir)
 	if err != nil {
 		return 0, err
 	}
 	var nodes []string
-	for _, p := range parts {
+	for _, p := range servers {
 		if p == "coordinator" {
 			continue
 		}
 		nodes = append(nodes, p)
 		if p == node {
 			return kill(ctx, func() ([]process, error) {
-				return owned(claimOne(filepath.Join(dir, node)), filepath.Join(dir, node))
+				return findProcesses(singleDir(filepath.Join(dir, node)), filepath.Join(dir, node))
 			})
 		}
 	}
@@ -649,28 +649,28 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if _, err := os.Stat(filepath.Join(dir, "muster.json")); err != nil {
 		return 0, fmt.Errorf("%s is no directory of muster dev: nothing was touched", dir)
 	}
-	hold, err := datadir.Lock(dir, datadir.Dev, "")
+	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if errors.Is(err, datadir.ErrInUse) {
 		return 0, fmt.Errorf("a muster dev is running there: stop it with Ctrl-C or SIGTERM (%w)", err)
 	}
 	if err != nil {
 		return 0, err
 	}
-	defer hold.Close()
-	if processes, err = kill(ctx, func() ([]process, error) { return below(dir) }); err != nil {
+	defer lock.Close()
+	if processes, err = kill(ctx, func() ([]process, error) { return clusterProcesses(dir) }); err != nil {
 		return processes, err
 	}
-	if err := forget(dir, contextFile); err != nil {
+	if err := removeContext(dir, contextFile); err != nil {
 		return processes, err
 	}
 	if err := cleanKernel(dir); err != nil {
 		return processes, err
 	}
-	parts, err := partsOf(dir)
+	servers, err := serverNames(dir)
 	if err != nil {
 		return processes, err
 	}
-	for _, name := range append(parts, "client.yaml", "muster.json", "pid", "addresses.json", "lock") {
+	for _, name := range append(servers, "client.yaml", "muster.json", "pid", "addresses.json", "lock") {
 		if err := supervisor.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}
@@ -681,8 +681,8 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	return processes, nil
 }
 
-// forget takes the cluster's context out of the user's config, where it is this cluster's.
-func forget(dir, contextFile string) error {
+// removeContext takes the cluster's context out of the user's config, where it is this cluster's.
+func removeContext(dir, contextFile string) error {
 	own, err := clientconfig.Load(filepath.Join(dir, "client.yaml"))
 	if err != nil || contextFile == "" {
 		return ignore(err, fs.ErrNotExist)

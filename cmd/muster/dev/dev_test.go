@@ -40,7 +40,7 @@ const fakeEnv = "MUSTER_DEV_TEST_PART"
 
 func TestMain(m *testing.M) {
 	if how := os.Getenv(fakeEnv); how != "" {
-		if err := play(how, os.Args[1:]); err != nil {
+		if err := runFake(how, os.Args[1:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -49,8 +49,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// play is a coordinator, an agent that leaves a supervisor behind, a supervisor, or a container.
-func play(how string, args []string) error {
+// runFake is a coordinator, an agent that leaves a supervisor behind, a supervisor, or a container.
+func runFake(how string, args []string) error {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM)
 	switch args[0] {
@@ -154,7 +154,7 @@ func certificate(parent *x509.Certificate, parentKey *ecdsa.PrivateKey) (*x509.C
 }
 
 func fakeCoordinator(dir string, stop chan os.Signal) error {
-	hold, err := datadir.Lock(dir, datadir.Coordinator, "")
+	lock, err := datadir.Lock(dir, datadir.Coordinator, "")
 	if err != nil {
 		return err
 	}
@@ -184,13 +184,13 @@ func fakeCoordinator(dir string, stop chan os.Signal) error {
 	if err := conf.Save(filepath.Join(dir, "client.yaml")); err != nil {
 		return err
 	}
-	if err := hold.WriteAddresses(datadir.Addresses{Listen: l.Addr().String()}); err != nil {
+	if err := lock.WriteAddresses(datadir.Addresses{Listen: l.Addr().String()}); err != nil {
 		return err
 	}
 	fmt.Println("serving")
 	<-stop
 	s.Stop()
-	return errors.Join(<-served, hold.Close())
+	return errors.Join(<-served, lock.Close())
 }
 
 // buffer is a bytes.Buffer that two goroutines may use.
@@ -211,8 +211,8 @@ func (b *buffer) String() string {
 	return b.b.String()
 }
 
-// cluster is a dev under test.
-type cluster struct {
+// testCluster is a dev under test.
+type testCluster struct {
 	t              *testing.T
 	dir            string
 	contextFile    string
@@ -222,10 +222,10 @@ type cluster struct {
 	done           chan error
 }
 
-func newCluster(t *testing.T, how string) *cluster {
+func newCluster(t *testing.T, how string) *testCluster {
 	t.Helper()
 	t.Setenv(fakeEnv, how)
-	c := &cluster{t: t, dir: filepath.Join(t.TempDir(), "dev"), done: make(chan error, 1), applied: make(chan []string, 1)}
+	c := &testCluster{t: t, dir: filepath.Join(t.TempDir(), "dev"), done: make(chan error, 1), applied: make(chan []string, 1)}
 	c.contextFile = filepath.Join(t.TempDir(), "config.yaml")
 	t.Cleanup(func() {
 		for _, p := range c.processes() {
@@ -238,16 +238,16 @@ func newCluster(t *testing.T, how string) *cluster {
 	return c
 }
 
-func (c *cluster) processes() []process {
+func (c *testCluster) processes() []process {
 	c.t.Helper()
-	found, err := below(c.dir)
+	found, err := clusterProcesses(c.dir)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	return found
 }
 
-func (c *cluster) start(files ...string) {
+func (c *testCluster) start(files ...string) {
 	c.t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -266,7 +266,7 @@ func (c *cluster) start(files ...string) {
 	go func() { c.done <- d.Run(ctx) }()
 }
 
-func (c *cluster) stop() error {
+func (c *testCluster) stop() error {
 	c.t.Helper()
 	start := time.Now()
 	c.cancel()
@@ -289,7 +289,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-func (c *cluster) untilReady() {
+func (c *testCluster) untilReady() {
 	c.t.Helper()
 	eventually(c.t, "muster is ready", func() bool {
 		select {
@@ -391,7 +391,7 @@ func TestKillEndsOneNodeAndTouchesNothingElse(t *testing.T) {
 		t.Errorf("%d processes are left, want the coordinator and 4 of node-2: %v", len(left), left)
 	}
 	for _, b := range bystanders {
-		if p, ok := read(b.Process.Pid); !ok {
+		if p, ok := readProcess(b.Process.Pid); !ok {
 			t.Errorf("a bystander was killed: %v", p)
 		}
 		if err := b.Process.Kill(); err != nil {
@@ -446,7 +446,7 @@ func TestWhatAKilledDevHasLeftIsTakenAway(t *testing.T) {
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
 	// The lock of a killed dev is gone, its parts are not. Another dev cannot take the lock while this one has it, so
 	// only the search and the killing are looked at.
-	n, err := kill(t.Context(), func() ([]process, error) { return below(c.dir) })
+	n, err := kill(t.Context(), func() ([]process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)
 	}
@@ -462,7 +462,7 @@ func TestWhatAKilledDevHasLeftIsTakenAway(t *testing.T) {
 }
 
 func TestProcessesAreKnownByTheirCommandLine(t *testing.T) {
-	one, all := claimOne("/d/node-1"), claimBelow("/d")
+	one, all := singleDir("/d/node-1"), subdirsOf("/d")
 	for _, c := range []struct {
 		argv string
 		want role
@@ -495,11 +495,11 @@ func TestProcessesAreKnownByTheirCommandLine(t *testing.T) {
 // As a part in another PID namespace does, and one that has died and whose number is another's by now.
 func TestAProcessIsNoPartBecauseADirectoryHasItsNumber(t *testing.T) {
 	dir := t.TempDir()
-	hold, err := datadir.Lock(dir, datadir.Dev, "")
+	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer hold.Close()
+	defer lock.Close()
 	other := exec.Command("sleep", "60")
 	if err := other.Start(); err != nil {
 		t.Fatal(err)
@@ -514,17 +514,17 @@ func TestAProcessIsNoPartBecauseADirectoryHasItsNumber(t *testing.T) {
 	if pid, err := datadir.Holder(dir); pid != other.Process.Pid || err != nil {
 		t.Fatalf("the directory tells of %d, %v", pid, err)
 	}
-	if found, err := owned(claimOne(dir), dir); err != nil || len(found) != 0 {
+	if found, err := findProcesses(singleDir(dir), dir); err != nil || len(found) != 0 {
 		t.Errorf("found %v, %v", found, err)
 	}
 }
 
 func TestLogLinesStayWholeAndBounded(t *testing.T) {
 	var out bytes.Buffer
-	root := &prefixed{mu: &sync.Mutex{}, out: &out}
+	root := &prefixWriter{mu: &sync.Mutex{}, out: &out}
 	a, b := root.named("a", 0, false), root.named("b", 1, true)
 	for _, w := range []struct {
-		to   *prefixed
+		to   *prefixWriter
 		text string
 	}{{a, "one\ntw"}, {b, "x\n"}, {a, "o\n"}, {a, "rest"}} {
 		if n, err := w.to.Write([]byte(w.text)); n != len(w.text) || err != nil {

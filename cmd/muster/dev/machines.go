@@ -22,22 +22,22 @@ import (
 // Machines is a cluster whose nodes can be lost and come back, for a program that measures that: on loopback, or with a host for
 // each part. One goroutine at a time may use it.
 type Machines struct {
-	d       *Dev
+	d       *Cluster
 	join    string
 	conn    *grpc.ClientConn
 	drained sync.WaitGroup
 	// agents are those that nobody has killed, by their node.
-	agents map[string]started
+	agents map[string]startedAgent
 }
 
-// started is an agent and when it was.
-type started struct {
-	*part
+// startedAgent is an agent and when it was.
+type startedAgent struct {
+	*child
 	at time.Time
 }
 
-// starting is how many agents start at a time: more would take the processors from each other, and from those that run.
-func starting() int { return max(4, 2*runtime.NumCPU()) }
+// maxConcurrentStarts is how many agents start at a time: more would take the processors from each other, and from those that run.
+func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 
 // NewMachines checks cfg, of which Program, Dir, Nodes and Host count: nothing else is touched. Logs go to log.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
@@ -47,14 +47,14 @@ func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Machines{d: d, agents: map[string]started{}}, nil
+	return &Machines{d: d, agents: map[string]startedAgent{}}, nil
 }
 
 // Start starts the cluster and returns, once every node is Ready, an admin's connection, which Stop closes. Stop must follow, also
 // after an error.
 func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	m.drained.Go(func() { // ends with Stop: that a part has ended is no news here
-		for range m.d.ended {
+		for range m.d.exited {
 		}
 	})
 	if len(m.d.cfg.Host) > 0 {
@@ -79,14 +79,14 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	if m.conn, err = target.Dial(m.dialer()...); err != nil {
 		return nil, err
 	}
-	token, err := m.d.token(ctx, musterv1.NewClusterServiceClient(m.conn))
+	token, err := m.d.createToken(ctx, musterv1.NewClusterServiceClient(m.conn))
 	if err != nil {
 		return nil, err
 	}
 	nodes := musterv1.NewNodeServiceClient(m.conn)
 	for i := range m.d.cfg.Nodes {
-		if before := i - starting(); before >= 0 {
-			if err := m.d.untilNodeReady(ctx, nodes, m.d.parts[1+before]); err != nil {
+		if before := i - maxConcurrentStarts(); before >= 0 {
+			if err := m.d.waitForNode(ctx, nodes, m.d.children[1+before]); err != nil {
 				return nil, err
 			}
 		}
@@ -94,7 +94,7 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 			return nil, err
 		}
 	}
-	return m.conn, m.d.untilReady(ctx, nodes)
+	return m.conn, m.d.waitForNodes(ctx, nodes)
 }
 
 // dialer has a connection to the coordinator begin on its own host, if it has one: this process is on none.
@@ -115,21 +115,21 @@ func (m *Machines) start(node, token string) error {
 	if err := m.d.startAgent(node, m.join, token); err != nil {
 		return err
 	}
-	m.agents[node] = started{m.d.parts[len(m.d.parts)-1], time.Now()}
+	m.agents[node] = startedAgent{m.d.children[len(m.d.children)-1], time.Now()}
 	return nil
 }
 
-// of finds the processes of a node, in the order in which they should die.
-func (m *Machines) of(node string) ([]process, error) {
+// nodeProcesses finds the processes of a node, in the order in which they should die.
+func (m *Machines) nodeProcesses(node string) ([]process, error) {
 	dir := m.d.dir(node)
-	return owned(claimOne(dir), dir)
+	return findProcesses(singleDir(dir), dir)
 }
 
 // Kill ends all processes of a node, as a machine that loses its power. It calls first just before the first of them.
 func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
 	delete(m.agents, node)
 	n, err := kill(ctx, func() ([]process, error) {
-		found, err := m.of(node)
+		found, err := m.nodeProcesses(node)
 		if first != nil && len(found) > 0 {
 			first()
 			first = nil
@@ -144,15 +144,15 @@ func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
 
 // Hang stops all processes of a node, as a machine that stands still. It calls first just before the first of them.
 func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
-	stopped := map[instance]bool{}
+	stopped := map[processID]bool{}
 	for ctx.Err() == nil {
-		found, err := m.of(node)
+		found, err := m.nodeProcesses(node)
 		if err != nil {
 			return err
 		}
 		fresh := 0
 		for _, p := range found {
-			id := instance{p.pid, p.start}
+			id := processID{p.pid, p.start}
 			if stopped[id] {
 				continue
 			}
@@ -175,15 +175,15 @@ func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
 	return ctx.Err()
 }
 
-// instance names a process for good.
-type instance struct {
+// processID names a process for good.
+type processID struct {
 	pid   int
 	start string
 }
 
 // Wake has the processes of a node that hangs go on.
 func (m *Machines) Wake(node string) error {
-	found, err := m.of(node)
+	found, err := m.nodeProcesses(node)
 	if err != nil {
 		return err
 	}
@@ -218,8 +218,8 @@ const restartAfter = 500 * time.Millisecond
 // have got the port that a killed agent had, for as long as it needs it.
 func (m *Machines) Mend() error {
 	for node, a := range m.agents {
-		if m.d.alive(a.part) != nil && time.Since(a.at) > restartAfter {
-			m.d.say("%s has ended (%s) and is started again", node, a.how())
+		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {
+			m.d.logf("%s has ended (%s) and is started again", node, a.exitStatus())
 			if err := m.start(node, ""); err != nil {
 				return err
 			}
@@ -237,12 +237,12 @@ func (m *Machines) Stop(ctx context.Context) error {
 	if m.d.hosts != nil {
 		err = m.d.hosts.Close() // with all that runs on them
 	}
-	_, killed := kill(context.WithoutCancel(ctx), m.d.everything)
-	for _, p := range m.d.parts {
+	_, killed := kill(context.WithoutCancel(ctx), m.d.processes)
+	for _, p := range m.d.children {
 		<-p.done
 	}
-	m.d.ending.Wait()
-	close(m.d.ended)
+	m.d.waiters.Wait()
+	close(m.d.exited)
 	m.drained.Wait()
 	return errors.Join(err, killed)
 }
@@ -253,7 +253,7 @@ func Discard(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := kill(context.WithoutCancel(ctx), func() ([]process, error) { return below(dir) }); err != nil {
+	if _, err := kill(context.WithoutCancel(ctx), func() ([]process, error) { return clusterProcesses(dir) }); err != nil {
 		return err
 	}
 	if err := cleanKernel(dir); err != nil {

@@ -17,7 +17,7 @@ func TestAnAgentThatEndsByItselfIsStartedAgainAndAKilledOneIsNot(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.drained.Go(func() {
-		for range m.d.ended {
+		for range m.d.exited {
 		}
 	})
 	for _, node := range []string{"node-1", "node-2"} {
@@ -25,13 +25,13 @@ func TestAnAgentThatEndsByItselfIsStartedAgainAndAKilledOneIsNot(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, p := range m.d.parts {
+	for _, p := range m.d.children {
 		<-p.done
 	}
 	if err := m.Kill(t.Context(), "node-2", nil); err == nil { // its agent had ended
 		t.Error("a node of which nothing runs is killed")
 	}
-	mended := func(after time.Duration) int {
+	restart := func(after time.Duration) int {
 		for node, a := range m.agents {
 			a.at = a.at.Add(-after)
 			m.agents[node] = a
@@ -39,12 +39,12 @@ func TestAnAgentThatEndsByItselfIsStartedAgainAndAKilledOneIsNot(t *testing.T) {
 		if err := m.Mend(); err != nil {
 			t.Fatal(err)
 		}
-		return len(m.d.parts)
+		return len(m.d.children)
 	}
-	if n := mended(0); n != 2 && time.Since(m.agents["node-1"].at) < restartAfter {
+	if n := restart(0); n != 2 && time.Since(m.agents["node-1"].at) < restartAfter {
 		t.Errorf("%d agents at once, want 2", n)
 	}
-	if n := mended(restartAfter); n != 3 {
+	if n := restart(restartAfter); n != 3 {
 		t.Errorf("%d agents later, want 3", n)
 	}
 	if err := m.Stop(t.Context()); err != nil {

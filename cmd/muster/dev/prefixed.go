@@ -10,32 +10,32 @@ import (
 // maxLine is where an overlong line is broken.
 const maxLine = 64 << 10
 
-// prefixed is one writer of several that share an output: it passes on whole lines only, each with its prefix.
-type prefixed struct {
+// prefixWriter is one writer of several that share an output: it passes on whole lines only, each with its prefix.
+type prefixWriter struct {
 	mu     *sync.Mutex // of the output
 	out    io.Writer
 	prefix string
 
-	own     sync.Mutex
-	pending []byte
+	pendingMu sync.Mutex
+	pending   []byte
 }
 
-// colours are those of the terminal that tell best on dark and light.
-var colours = []int{36, 33, 32, 35, 34, 31}
+// colors are those of the terminal that tell best on dark and light.
+var colors = []int{36, 33, 32, 35, 34, 31}
 
 // named is a writer to the same output whose lines begin with the name.
-func (p *prefixed) named(name string, n int, colour bool) *prefixed {
+func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
 	prefix := fmt.Sprintf("%-11s | ", name)
-	if colour {
-		prefix = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colours[n%len(colours)], prefix)
+	if color {
+		prefix = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[n%len(colors)], prefix)
 	}
-	return &prefixed{mu: p.mu, out: p.out, prefix: prefix}
+	return &prefixWriter{mu: p.mu, out: p.out, prefix: prefix}
 }
 
 // Write never fails: a log that nobody reads must not stop a cluster.
-func (p *prefixed) Write(b []byte) (int, error) {
-	p.own.Lock()
-	defer p.own.Unlock()
+func (p *prefixWriter) Write(b []byte) (int, error) {
+	p.pendingMu.Lock()
+	defer p.pendingMu.Unlock()
 	n := len(b)
 	for {
 		line, rest, ok := bytes.Cut(b, []byte{'\n'})
@@ -52,7 +52,7 @@ func (p *prefixed) Write(b []byte) (int, error) {
 }
 
 // emit writes what is pending as a line.
-func (p *prefixed) emit() {
+func (p *prefixWriter) emit() {
 	line := append(append([]byte(p.prefix), p.pending...), '\n')
 	p.pending = p.pending[:0]
 	p.mu.Lock()
@@ -61,9 +61,9 @@ func (p *prefixed) emit() {
 }
 
 // flush ends a last line without a newline.
-func (p *prefixed) flush() {
-	p.own.Lock()
-	defer p.own.Unlock()
+func (p *prefixWriter) flush() {
+	p.pendingMu.Lock()
+	defer p.pendingMu.Unlock()
 	if len(p.pending) > 0 {
 		p.emit()
 	}

@@ -36,8 +36,8 @@ const (
 	roleContainer
 )
 
-// snapshot lists the living processes.
-func snapshot() ([]process, error) {
+// listProcesses lists the living processes.
+func listProcesses() ([]process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, err
@@ -48,15 +48,15 @@ func snapshot() ([]process, error) {
 		if err != nil {
 			continue
 		}
-		if p, ok := read(pid); ok {
+		if p, ok := readProcess(pid); ok {
 			all = append(all, p)
 		}
 	}
 	return all, nil
 }
 
-// read looks at one process; false when it is gone or only waits to be reaped.
-func read(pid int) (process, bool) {
+// readProcess looks at one process; false when it is gone or only waits to be reaped.
+func readProcess(pid int) (process, bool) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return process{}, false
@@ -77,32 +77,32 @@ func read(pid int) (process, bool) {
 	return p, true
 }
 
-// claim says which data directories are meant: those that is accepts.
-type claim struct {
-	is func(dataDir string) bool
+// dirSet says which data directories are meant: those that is accepts.
+type dirSet struct {
+	contains func(dataDir string) bool
 	// roots are written in front of every path below those directories.
 	roots []string
 }
 
-// claimOne means one server's directory.
-func claimOne(dir string) claim {
-	dirs := names(dir)
-	return claim{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
+// singleDir means one server's directory.
+func singleDir(dir string) dirSet {
+	dirs := pathSpellings(dir)
+	return dirSet{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
 }
 
-// claimBelow means every directory directly below dir, whether it is still there or not.
-func claimBelow(dir string) claim {
-	dirs := names(dir)
-	return claim{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
+// subdirsOf means every directory directly below dir, whether it is still there or not.
+func subdirsOf(dir string) dirSet {
+	dirs := pathSpellings(dir)
+	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
 // role is what the process is to the servers that are meant, by its command line alone.
-func (p process) role(c claim) role {
+func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
 			break
 		}
-		next := c.is(filepath.Clean(p.argv[i+1]))
+		next := c.contains(filepath.Clean(p.argv[i+1]))
 		switch {
 		case i >= 1 && i <= 2 && next && a == "guard":
 			return roleGuard
@@ -114,7 +114,7 @@ func (p process) role(c claim) role {
 				if !ok && flag == "--data-dir" && j+3 < len(p.argv) {
 					value, ok = p.argv[j+3], true
 				}
-				if ok && c.is(filepath.Clean(value)) {
+				if ok && c.contains(filepath.Clean(value)) {
 					return roleServer
 				}
 			}
@@ -125,7 +125,7 @@ func (p process) role(c claim) role {
 
 // inPod tells whether the process's environment says that it belongs to a pod of the servers that are meant. It finds
 // the containers of nodes without namespaces, whose processes may have left their supervisor.
-func (p process) inPod(c claim) bool {
+func (p process) inPod(c dirSet) bool {
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
 	if err != nil {
 		return false // another user's, so not one of ours
@@ -141,9 +141,9 @@ func (p process) inPod(c claim) bool {
 	return false
 }
 
-// holds tells whether the process has the lock of a data directory open. Who wrote its number there may be in another PID
+// hasLockOpen tells whether the process has the lock of a data directory open. Who wrote its number there may be in another PID
 // namespace, and meant another process.
-func (p process) holds(dir string) bool {
+func (p process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
@@ -155,8 +155,8 @@ func (p process) holds(dir string) bool {
 	})
 }
 
-// names are the ways in which a directory may be written.
-func names(dir string) []string {
+// pathSpellings are the ways in which a directory may be written.
+func pathSpellings(dir string) []string {
 	dirs := []string{filepath.Clean(dir)}
 	if abs, err := filepath.Abs(dir); err == nil {
 		dirs = append(dirs, abs)
@@ -170,11 +170,11 @@ func names(dir string) []string {
 	return slices.Compact(dirs)
 }
 
-// owned finds the processes of the servers that are meant: themselves, their guards, supervisors and containers, and
+// findProcesses finds the processes of the servers that are meant: themselves, their guards, supervisors and containers, and
 // everything below those. holders are data directories whose holder is one of them, whatever it is called. They are in
 // the order in which they should die. This process is never one.
-func owned(c claim, holders ...string) ([]process, error) {
-	all, err := snapshot()
+func findProcesses(c dirSet, holders ...string) ([]process, error) {
+	all, err := listProcesses()
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +191,7 @@ func owned(c claim, holders ...string) ([]process, error) {
 		r := p.role(c)
 		switch {
 		case r != roleNone:
-		case holding[p.pid] != "" && p.holds(holding[p.pid]):
+		case holding[p.pid] != "" && p.hasLockOpen(holding[p.pid]):
 			r = roleServer
 		case p.inPod(c):
 			r = roleContainer
@@ -224,7 +224,7 @@ func (p process) signal(s unix.Signal) error {
 		return gone(err)
 	}
 	defer unix.Close(fd)
-	if now, ok := read(p.pid); !ok || now.start != p.start {
+	if now, ok := readProcess(p.pid); !ok || now.start != p.start {
 		return nil
 	}
 	return gone(unix.PidfdSendSignal(fd, s, nil, 0))
@@ -237,12 +237,12 @@ func gone(err error) error {
 	return err
 }
 
-// killTime bounds how long killing takes.
-const killTime = 10 * time.Second
+// killTimeout bounds how long killing takes.
+const killTimeout = 10 * time.Second
 
 // kill ends the processes that find finds until there are none left, and returns how many there were.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, killTime)
+	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	seen := map[string]bool{}
 	for {
