@@ -40,7 +40,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		}
 		return nil, invalid("container", fmt.Sprintf("pod %s has no container %q: it has %s", name, c, strings.Join(has, ", ")))
 	}
-	f := &diagnosis.Facts{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
+	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves = movesOf(v, p.UID)
 	if p.Binding == nil {
@@ -53,14 +53,14 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		for i := range rows {
 			f.Probes = append(f.Probes, rows[i].ProbeState)
 		}
-		if f.Evidence, f.Unasked, err = s.evidence(ctx, &p, req.GetContainer()); err != nil {
+		if f.Histories, f.AgentError, err = s.evidence(ctx, &p, req.GetContainer()); err != nil {
 			return nil, err
 		}
-		if f.FromAgent = f.Unasked == ""; !f.FromAgent {
-			f.Evidence = s.recentEvidence(rows)
+		if f.FromAgent = f.AgentError == ""; !f.FromAgent {
+			f.Histories = s.recentEvidence(rows)
 		}
 	}
-	told := diagnosis.Tell(f)
+	told := diagnosis.Diagnose(f)
 	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&told)}, nil
 }
 

@@ -12,8 +12,8 @@ import (
 // MaxSteps bounds the steps of a story; of a longer one the oldest are left out.
 const MaxSteps = 64
 
-// Facts are what a story is told from.
-type Facts struct {
+// Input are what a story is told from.
+type Input struct {
 	Now time.Time
 	Pod *spec.Pod
 	// Node is the node that the pod is bound to, empty for none.
@@ -30,11 +30,11 @@ type Facts struct {
 	Moves []spec.Failover
 	// Probes are what is believed of its probes.
 	Probes []spec.ProbeState
-	// Evidence is what is known of its containers: by the agent, or without its Ends, by what the coordinator has.
-	Evidence []spec.ContainerHistory
+	// Histories is what is known of its containers: by the agent, or without its Ends, by what the coordinator has.
+	Histories []spec.ContainerHistory
 	// FromAgent: the agent was asked. Otherwise Unasked says why it could not be.
-	FromAgent bool
-	Unasked   string
+	FromAgent  bool
+	AgentError string
 	// Container chooses one; empty: all.
 	Container string
 }
@@ -72,12 +72,12 @@ const (
 	Output
 	Backoff
 	Phase
-	Standing
-	Asked
+	State
+	Requested
 )
 
-// Story is what led to where a pod stands.
-type Story struct {
+// Diagnosis is what led to where a pod stands.
+type Diagnosis struct {
 	Pod  spec.ObjectName
 	UID  string
 	Node string
@@ -108,20 +108,20 @@ type Step struct {
 	Duration time.Duration
 }
 
-// Tell makes the story.
-func Tell(f *Facts) Story {
-	t := &teller{Facts: f, s: Story{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
-	t.tell()
-	if n := len(t.s.Steps); n > MaxSteps {
-		t.s.Steps = t.s.Steps[n-MaxSteps:]
+// Diagnose makes the story.
+func Diagnose(f *Input) Diagnosis {
+	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
+	t.build()
+	if n := len(t.out.Steps); n > MaxSteps {
+		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("the story has %d more steps before these", n-MaxSteps)
 	}
-	return t.s
+	return t.out
 }
 
-func (t *teller) tell() {
+func (t *builder) build() {
 	if !t.FromAgent && t.Node != "" {
-		t.note("the agent of node %s was not asked: %s; what follows is what the coordinator last had", t.Node, t.Unasked)
+		t.note("the agent of node %s was not asked: %s; what follows is what the coordinator last had", t.Node, t.AgentError)
 	}
 	verdict := spec.Verdict("")
 	if t.NodeStatus != nil {
@@ -129,30 +129,30 @@ func (t *teller) tell() {
 	}
 	switch {
 	case t.Pod.Deleting():
-		t.deleting()
+		t.explainDeleting()
 	case t.Node == "":
-		t.pending()
+		t.explainPending()
 	case t.Status.Phase.Final():
-		t.finished()
+		t.explainFinished()
 	case verdict != "" && verdict != spec.VerdictReady:
-		t.node()
-	case t.held():
-	case t.trouble():
+		t.explainNode()
+	case t.explainDeferredRestart():
+	case t.explainProblem():
 	default:
-		t.past()
+		t.explainHealthy()
 	}
 }
 
-func (t *teller) deleting() {
+func (t *builder) explainDeleting() {
 	since := t.Pod.DeleteTime
-	t.about(Deleting, since, "the pod is being deleted")
-	t.step(Step{Time: since, Kind: Asked, Text: "deletion was asked for, with a grace of " + long(t.Pod.DeleteGrace), Duration: t.Pod.DeleteGrace})
-	if c, e := t.lastEnd(); e != nil {
-		t.end(c, e)
+	t.conclude(Deleting, since, "the pod is being deleted")
+	t.step(Step{Time: since, Kind: Requested, Text: "deletion was asked for, with a grace of " + durationText(t.Pod.DeleteGrace), Duration: t.Pod.DeleteGrace})
+	if c, e := t.lastTermination(); e != nil {
+		t.addTermination(c, e)
 	}
 }
 
-func (t *teller) pending() {
+func (t *builder) explainPending() {
 	why := t.Refusal
 	if why == "" {
 		why = "it was not placed yet"
@@ -160,35 +160,35 @@ func (t *teller) pending() {
 	since := t.Pod.CreateTime
 	if m := t.lastMove(); m != nil && m.To == "" {
 		since = m.Time
-		t.move(m)
+		t.addMove(m)
 	}
-	t.about(Pending, since, "the pod is on no node: "+why)
-	t.step(Step{Time: since, Kind: Standing, Text: "waits for a node: " + why})
+	t.conclude(Pending, since, "the pod is on no node: "+why)
+	t.step(Step{Time: since, Kind: State, Text: "waits for a node: " + why})
 }
 
-func (t *teller) node() {
+func (t *builder) explainNode() {
 	n := t.NodeStatus
 	what := "node " + t.Node + " is " + string(n.Verdict)
 	if n.Cause != "" {
 		what += ": " + n.Cause
 	}
-	t.about(Node, n.Since, what)
-	if c, e := t.lastEnd(); e != nil {
-		t.end(c, e)
+	t.conclude(Node, n.Since, what)
+	if c, e := t.lastTermination(); e != nil {
+		t.addTermination(c, e)
 	}
 	for _, sc := range t.containers() {
-		t.results(sc, 0, "")
+		t.addResults(sc, 0, "")
 	}
-	t.step(Step{Time: n.Since, Kind: Standing, Text: what})
+	t.step(Step{Time: n.Since, Kind: State, Text: what})
 	if t.Refusal != "" {
-		t.step(Step{Time: n.Since, Kind: Standing, Text: "stays there: " + t.Refusal})
+		t.step(Step{Time: n.Since, Kind: State, Text: "stays there: " + t.Refusal})
 	}
 	if m := t.lastMove(); m != nil && m.From == t.Node {
-		t.move(m)
+		t.addMove(m)
 	}
 }
 
-func (t *teller) finished() {
+func (t *builder) explainFinished() {
 	word := "succeeded"
 	if t.Status.Phase == spec.PhaseFailed {
 		word = "failed"
@@ -200,53 +200,53 @@ func (t *teller) finished() {
 	if t.Status.Message != "" {
 		what += ": " + t.Status.Message
 	}
-	t.about(Finished, time.Time{}, what)
-	if c, e := t.lastEnd(); e != nil {
-		t.s.Since = e.FinishedAt
-		t.end(c, e)
+	t.conclude(Finished, time.Time{}, what)
+	if c, e := t.lastTermination(); e != nil {
+		t.out.Since = e.FinishedAt
+		t.addTermination(c, e)
 	}
 }
 
-// held is for a pod whose liveness fails and whose restart is held; false for others.
-func (t *teller) held() bool {
+// explainDeferredRestart is for a pod whose liveness fails and whose restart is held; false for others.
+func (t *builder) explainDeferredRestart() bool {
 	c := t.Status.Condition(spec.ConditionRestartHeld)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
 		return false
 	}
-	t.about(Liveness, c.TransitionTime, "a liveness probe fails, and the restart is held: "+c.Message)
+	t.conclude(Liveness, c.TransitionTime, "a liveness probe fails, and the restart is held: "+c.Message)
 	for _, sc := range t.containers() {
-		if results := t.resultsOf(sc, spec.Liveness, ""); failures(results) > 0 {
-			t.results(sc, spec.Liveness, "")
+		if results := t.resultsOf(sc, spec.Liveness, ""); consecutiveFailures(results) > 0 {
+			t.addResults(sc, spec.Liveness, "")
 		}
 	}
-	t.step(Step{Time: c.TransitionTime, Kind: Standing, Text: "the restart is held: " + c.Message})
-	slices.SortStableFunc(t.s.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })
+	t.step(Step{Time: c.TransitionTime, Kind: State, Text: "the restart is held: " + c.Message})
+	slices.SortStableFunc(t.out.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })
 	return true
 }
 
-// past is for a pod that is well: the last thing that has happened to it.
-func (t *teller) past() {
+// explainHealthy is for a pod that is well: the last thing that has happened to it.
+func (t *builder) explainHealthy() {
 	m := t.lastMove()
-	c, e := t.lastEnd()
+	c, e := t.lastTermination()
 	ready := t.Status.Condition(spec.ConditionReady)
 	switch {
 	case m != nil && m.To == t.Node && (e == nil || e.FinishedAt.Before(m.Time)):
-		t.about(Moved, m.Time, "the pod moved from "+m.From+" to "+m.To+": "+causeText(m))
-		t.move(m)
+		t.conclude(Moved, m.Time, "the pod moved from "+m.From+" to "+m.To+": "+causeText(m))
+		t.addMove(m)
 	case e != nil:
-		t.ended(c, e)
-		t.again(c)
+		t.explainTermination(c, e)
+		t.addRestart(c)
 	default:
 		since := t.Status.StartTime
 		if ready != nil && ready.Status == spec.ConditionTrue {
 			since = ready.TransitionTime
 		}
-		t.about(Healthy, since, "nothing has happened to the pod since it became ready")
+		t.conclude(Healthy, since, "nothing has happened to the pod since it became ready")
 		for _, sc := range t.containers() {
 			if st := t.Status.Container(sc.Name); st != nil && st.State.Running != nil {
 				t.step(Step{Time: st.State.Running.StartedAt, Kind: Started, Container: sc.Name, Text: "started"})
 			}
 		}
-		t.step(Step{Time: since, Kind: Standing, Text: "ready"})
+		t.step(Step{Time: since, Kind: State, Text: "ready"})
 	}
 }

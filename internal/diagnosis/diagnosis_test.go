@@ -22,7 +22,7 @@ func TestThereIsAlwaysAStory(t *testing.T) {
 			sc.Liveness = &spec.Probe{Period: time.Second, Timeout: time.Second, FailureThreshold: 1}
 			sc.Readiness, sc.Startup = sc.Liveness, sc.Liveness
 		}
-		f := &Facts{Now: now, Pod: &spec.Pod{Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: spec.PodSpec{Containers: []spec.Container{sc}}},
+		f := &Input{Now: now, Pod: &spec.Pod{Meta: spec.Meta{Namespace: "n", Name: "p", UID: "u"}, Spec: spec.PodSpec{Containers: []spec.Container{sc}}},
 			Node: rapid.SampledFrom([]string{"", "a", "b"}).Draw(t, "node"), FromAgent: rapid.Bool().Draw(t, "asked")}
 		if rapid.Bool().Draw(t, "deleting") {
 			f.Pod.DeleteTime = moment.Draw(t, "deleted")
@@ -60,12 +60,12 @@ func TestThereIsAlwaysAStory(t *testing.T) {
 			for range rapid.IntRange(0, 100).Draw(t, "results") {
 				e.Results = append(e.Results, spec.ProbeAttempt{ID: spec.ProbeID{Container: "c", Kind: spec.Liveness}, Attempt: spec.Attempt{Start: now, Result: spec.ResultFailure}})
 			}
-			f.Evidence = []spec.ContainerHistory{e}
+			f.Histories = []spec.ContainerHistory{e}
 		}
 		if rapid.Bool().Draw(t, "moved") {
 			f.Moves = []spec.Failover{{From: "a", To: rapid.SampledFrom([]string{"", "b"}).Draw(t, "to"), Time: moment.Draw(t, "moved at"), Phases: spec.FailoverPhases{Ready: -1}}}
 		}
-		s := Tell(f)
+		s := Diagnose(f)
 		if s.Kind < Healthy || s.Kind > Finished || s.Summary == "" || len(s.Steps) > MaxSteps {
 			t.Fatalf("told %+v", s)
 		}

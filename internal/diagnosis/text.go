@@ -10,19 +10,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// lagMatters is how late an attempt may begin before it is said; a twentieth of its time-out counts too.
-const lagMatters = 20 * time.Millisecond
+// notableLag is how late an attempt may begin before it is said; a twentieth of its time-out counts too.
+const notableLag = 20 * time.Millisecond
 
 func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	kind, output := a.ID.Kind.String(), strings.TrimSpace(a.Output)
 	if output != "" {
 		output = ": " + output
 	}
-	late := a.Lag >= lagMatters || p != nil && a.Lag > 0 && a.Lag >= p.Timeout/20
+	late := a.Lag >= notableLag || p != nil && a.Lag > 0 && a.Lag >= p.Timeout/20
 	text := ""
 	switch a.Outcome {
 	case spec.OutcomeInconclusive:
-		return fmt.Sprintf("%s probe got no answer in %s, but the agent was %s late: the result did not count", kind, long(a.Duration), long(max(a.Lag, 0)))
+		return fmt.Sprintf("%s probe got no answer in %s, but the agent was %s late: the result did not count", kind, durationText(a.Duration), durationText(max(a.Lag, 0)))
 	case spec.OutcomeErrored:
 		return kind + " probe could not be asked" + output
 	case spec.OutcomeFailure:
@@ -32,15 +32,15 @@ func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	default:
 		text = kind + " probe succeeded" + output
 	}
-	text += fmt.Sprintf(" (took %s", long(a.Duration))
+	text += fmt.Sprintf(" (took %s", durationText(a.Duration))
 	if late {
-		text += fmt.Sprintf("; the agent was %s late", long(a.Lag))
+		text += fmt.Sprintf("; the agent was %s late", durationText(a.Lag))
 	}
 	return text + ")"
 }
 
-// failures counts the failures in a row at the end; what did not count does not break the row.
-func failures(results []spec.ProbeAttempt) (n int) {
+// consecutiveFailures counts the failures in a row at the end; what did not count does not break the row.
+func consecutiveFailures(results []spec.ProbeAttempt) (n int) {
 	for _, r := range slices.Backward(results) {
 		switch r.Result {
 		case spec.ResultFailure:
@@ -52,12 +52,12 @@ func failures(results []spec.ProbeAttempt) (n int) {
 	return n
 }
 
-// rule is the number of failures that make a verdict, and when it is asked.
-func rule(p *spec.Probe) string {
-	return fmt.Sprintf("%s in a row, asked every %s with a time-out of %s,", times(int(max(p.FailureThreshold, 1)), "failure"), long(p.Period), long(p.Timeout))
+// thresholdText is the number of failures that make a verdict, and when it is asked.
+func thresholdText(p *spec.Probe) string {
+	return fmt.Sprintf("%s in a row, asked every %s with a time-out of %s,", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period), durationText(p.Timeout))
 }
 
-func times(n int, what string) string {
+func count(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}
@@ -74,8 +74,8 @@ func startedText(attempt int32) string {
 	return fmt.Sprintf("started (restart %d)", attempt)
 }
 
-// long is a duration with about three digits.
-func long(d time.Duration) string {
+// durationText is a duration with about three digits.
+func durationText(d time.Duration) string {
 	switch {
 	case d < 0:
 		d = 0
@@ -120,20 +120,20 @@ func causeText(m *spec.Failover) string {
 	return m.Cause
 }
 
-func (t *teller) lastMove() *spec.Failover {
+func (t *builder) lastMove() *spec.Failover {
 	if n := len(t.Moves); n > 0 {
 		return &t.Moves[n-1]
 	}
 	return nil
 }
 
-// move tells a move, phase by phase.
-func (t *teller) move(m *spec.Failover) {
+// addMove tells a move, phase by phase.
+func (t *builder) addMove(m *spec.Failover) {
 	first := "node " + m.From + " was last heard of"
 	if m.Cause != string(spec.VerdictLost) && m.Cause != string(spec.VerdictAgentDown) {
 		first = "it was to leave node " + m.From + ": " + causeText(m)
 	}
-	t.step(Step{Time: m.Time, Kind: Standing, Text: first})
+	t.step(Step{Time: m.Time, Kind: State, Text: first})
 	at, ph := m.Time, &m.Phases
 	for _, p := range []struct {
 		name string
@@ -152,7 +152,7 @@ func (t *teller) move(m *spec.Failover) {
 			continue
 		}
 		at = at.Add(p.took)
-		t.step(Step{Time: at, Kind: Phase, Phase: p.name, Duration: p.took, Text: fmt.Sprintf("%s (%s %s)", p.text, p.name, long(p.took))})
+		t.step(Step{Time: at, Kind: Phase, Phase: p.name, Duration: p.took, Text: fmt.Sprintf("%s (%s %s)", p.text, p.name, durationText(p.took))})
 	}
 }
 

@@ -26,7 +26,7 @@ var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 }
 
 // DiagnosisToProto converts a story.
-func DiagnosisToProto(s *diagnosis.Story) *musterv1.PodStory {
+func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
 		Node: s.Node, Kind: storyKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: encodeTime(s.Time), Since: encodeTime(s.Since),

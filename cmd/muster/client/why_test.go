@@ -58,10 +58,10 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 }
 
 // storyFacts are the facts of a pod that is ready on node-1 and whose agent has answered.
-func storyFacts(e spec.ContainerHistory) *diagnosis.Facts {
+func storyFacts(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
-	return &diagnosis.Facts{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
-		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Evidence: []spec.ContainerHistory{e}}
+	return &diagnosis.Input{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
+		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Histories: []spec.ContainerHistory{e}}
 }
 
 func TestStoriesAreToldAsTheyWere(t *testing.T) {
@@ -106,7 +106,7 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 	unready.Probes = []spec.ProbeState{{ID: spec.ProbeID{PodUID: "u1", Container: "main", Kind: spec.Readiness}, Since: before(19 * time.Second), Verdict: spec.ResultFailure}}
 
 	lost := storyFacts(spec.ContainerHistory{Results: []spec.ProbeAttempt{storyAttempt(spec.Liveness, 70*time.Second, spec.OutcomeSuccess, "", 0)}})
-	lost.FromAgent, lost.Unasked = false, "there is no session with it"
+	lost.FromAgent, lost.AgentError = false, "there is no session with it"
 	lost.NodeStatus = &spec.NodeStatus{Verdict: spec.VerdictUnreachable, Since: before(time.Minute), Cause: "renewal is late"}
 
 	pending := storyFacts(spec.ContainerHistory{})
@@ -131,13 +131,13 @@ func TestStoriesAreToldAsTheyWere(t *testing.T) {
 	held.Status.Conditions = append(held.Status.Conditions, spec.Condition{Type: spec.ConditionRestartHeld, Status: spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 
-	for name, f := range map[string]*diagnosis.Facts{
+	for name, f := range map[string]*diagnosis.Input{
 		"held":     held,
 		"liveness": killed, "oom": oomed, "crash": crashed, "move": moved, "unready": unready,
 		"lost": lost, "pending": pending, "hook": hooked, "startup": startup, "healthy": healthy,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := diagnosis.Tell(f)
+			s := diagnosis.Diagnose(f)
 			var got strings.Builder
 			if err := printStory(&got, "", wire.DiagnosisToProto(&s)); err != nil {
 				t.Fatal(err)
