@@ -19,7 +19,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/")
 
-// A configFile is one of deploy/, with what a person has to decide in it.
+// A configFile describes an example file in deploy/. given lists the settings that the user must fill in.
 type configFile struct {
 	command string
 	head    string
@@ -29,17 +29,17 @@ type configFile struct {
 var configFiles = []configFile{
 	{
 		"coordinator",
-		"Settings of \"muster coordinator\", for --config-file: each under its flag's name. What is commented out is at its default.\n" +
-			"A variable (MUSTER_COORDINATOR_LISTEN for listen) is stronger than this file, a flag stronger than both; a name that is " +
-			"misspelt is refused. \"muster coordinator --config-file FILE --print-config\" shows what is in force, and from where.",
+		"Settings for \"muster coordinator --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
+			"Environment variables (MUSTER_COORDINATOR_LISTEN for listen) override this file, and flags override both. " +
+			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.",
 		[][2]string{{"data-dir", "/var/lib/muster/coordinator"}},
 	},
 	{
 		"agent",
-		"Settings of \"muster agent\", for --config-file: each under its flag's name. What is commented out is at its default.\n" +
-			"A variable (MUSTER_AGENT_NODE for node) is stronger than this file, a flag stronger than both; a name that is " +
-			"misspelt is refused. \"muster agent --config-file FILE --print-config\" shows what is in force, and from where.\n" +
-			"The join token belongs into /etc/muster/agent.env, as MUSTER_AGENT_TOKEN=…, and only until the node has joined.",
+		"Settings for \"muster agent --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
+			"Environment variables (MUSTER_AGENT_NODE for node) override this file, and flags override both. " +
+			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.\n" +
+			"Put the join token in /etc/muster/agent.env as MUSTER_AGENT_TOKEN=…, and remove it after the node has joined.",
 		[][2]string{{"data-dir", "/var/lib/muster/agent"}, {"node", "node-1"}, {"join", `["10.0.0.1:7700"]`}},
 	},
 }
@@ -48,7 +48,7 @@ func (f configFile) path() string {
 	return filepath.Join("..", "..", "deploy", f.command+".yaml")
 }
 
-// settings are the flags of the command, as it declares them.
+// settings returns a fresh set of the command's flags.
 func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 	flags := pflag.NewFlagSet(f.command, pflag.ContinueOnError)
 	cmd, _, _ := newRoot(cli.ProcessEnv()).Find([]string{f.command})
@@ -60,7 +60,7 @@ func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 	return flags, config.Add(f.command, flags)
 }
 
-func TestTheConfigFilesHaveEverySettingWithItsFlagsHelp(t *testing.T) {
+func TestConfigFilesAreUpToDate(t *testing.T) {
 	for _, f := range configFiles {
 		_, settings := f.settings()
 		var want bytes.Buffer
@@ -84,7 +84,7 @@ func TestTheConfigFilesHaveEverySettingWithItsFlagsHelp(t *testing.T) {
 
 var commentedOut = regexp.MustCompile(`(?m)^#([a-z][a-z0-9-]*: )`)
 
-func TestTheConfigFilesAreTakenAsTheyAreAndWithEverythingInForce(t *testing.T) {
+func TestConfigFilesAreValidWithDefaultsUncommented(t *testing.T) {
 	for _, f := range configFiles {
 		text, err := os.ReadFile(f.path())
 		if err != nil {
@@ -124,7 +124,7 @@ func TestTheConfigFilesAreTakenAsTheyAreAndWithEverythingInForce(t *testing.T) {
 	}
 }
 
-func TestTheServersTakeTheConfigFiles(t *testing.T) {
+func TestServersAcceptConfigFiles(t *testing.T) {
 	for _, f := range configFiles {
 		var out, problems bytes.Buffer
 		w := cli.Env{Stdout: &out, Stderr: &problems, Getenv: func(string) string { return "" }, Environ: func() []string { return nil }}

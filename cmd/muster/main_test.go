@@ -62,7 +62,7 @@ func (s *shell) ok(args ...string) string {
 	return a.stdout
 }
 
-func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
+func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 	s := newShell(t)
 	for line, want := range map[string]string{
 		"":            "a command is missing",
@@ -120,7 +120,7 @@ func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 	}
 }
 
-func TestEveryCommandHasHelpAndEveryFlagAWord(t *testing.T) {
+func TestHelpAndCompletionPrintOutput(t *testing.T) {
 	s := newShell(t)
 	for _, line := range []string{"--help", "get -h", "exec --help", "probe history --help", "dev kill --help", "completion bash", "coordinator --help", "agent --help", "loadtest probes --help"} {
 		if out := s.ok(strings.Fields(line)...); len(out) < 40 {
@@ -129,7 +129,7 @@ func TestEveryCommandHasHelpAndEveryFlagAWord(t *testing.T) {
 	}
 }
 
-func TestEveryCommandThatRunsShowsAnExampleOfItself(t *testing.T) {
+func TestEveryCommandHasAnExample(t *testing.T) {
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		for _, below := range c.Commands() {
@@ -153,8 +153,8 @@ func TestEveryCommandThatRunsShowsAnExampleOfItself(t *testing.T) {
 	walk(newRoot(cli.Env{Getenv: func(string) string { return "" }}))
 }
 
-// Every flag that an example shows must be there: each line is parsed, not run.
-func TestExamplesAreOfFlagsThatThereAre(t *testing.T) {
+// The examples are parsed but not run.
+func TestExamplesUseExistingFlags(t *testing.T) {
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
 		for _, below := range c.Commands() {
@@ -185,7 +185,7 @@ func TestExamplesAreOfFlagsThatThereAre(t *testing.T) {
 	walk(newRoot(cli.Env{Getenv: func(string) string { return "" }}))
 }
 
-func TestAServersSettingsAreFlagsElseEnvironmentElseFile(t *testing.T) {
+func TestServerSettingsPrecedence(t *testing.T) {
 	s := newShell(t)
 	file := filepath.Join(t.TempDir(), "c.yaml")
 	if err := os.WriteFile(file, []byte("lease-ttl: 7s\nagent-grace: 8s\nname: from-file\n"), 0o600); err != nil {

@@ -23,7 +23,7 @@ func unitPath(command string) string {
 	return filepath.Join("..", "..", "deploy", "systemd", "muster-"+command+".service")
 }
 
-// unit reads a unit's settings, by "Section.Name".
+// unit returns the settings of a systemd unit, keyed by "Section.Name".
 func unit(t *testing.T, command string) map[string][]string {
 	t.Helper()
 	text, err := os.ReadFile(unitPath(command))
@@ -43,7 +43,7 @@ func unit(t *testing.T, command string) map[string][]string {
 	return settings
 }
 
-// analyze runs systemd-analyze on copies of the units that start this test's program, which is there, unlike muster's.
+// analyze runs systemd-analyze on copies of the units. The copies start the test binary, because ExecStart must exist.
 func analyze(t *testing.T, args ...string) (string, error) {
 	t.Helper()
 	program, err := exec.LookPath("systemd-analyze")
@@ -80,21 +80,21 @@ func analyze(t *testing.T, args ...string) (string, error) {
 
 func TestSystemdUnderstandsTheUnits(t *testing.T) {
 	for _, f := range configFiles {
-		// A misspelt setting is only a warning to it.
+		// systemd-analyze only warns about a misspelled setting, so check its output too.
 		if out, err := analyze(t, "verify", "--man=no", f.command); err != nil || strings.Contains(out, ".service:") {
 			t.Errorf("%s: %v\n%s", f.command, err, out)
 		}
 	}
 }
 
-func TestSystemdCountsTheCoordinatorsUnitAmongTheWellConfined(t *testing.T) {
-	// 10 is a unit without any confinement, 0 one that can do nothing.
+func TestCoordinatorUnitIsHardened(t *testing.T) {
+	// The exposure score ranges from 0 (fully confined) to 100 (unconfined).
 	if out, err := analyze(t, "security", "--offline=true", "--threshold=25", "--no-pager", "coordinator"); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
-func TestTheUnitsStartTheServersWithTheInstalledConfigFilesAndDirectories(t *testing.T) {
+func TestUnitsUseInstalledConfigFilesAndDirectories(t *testing.T) {
 	for _, f := range configFiles {
 		u := unit(t, f.command)
 		start := u["Service.ExecStart"]
@@ -124,8 +124,8 @@ func TestTheUnitsStartTheServersWithTheInstalledConfigFilesAndDirectories(t *tes
 	}
 }
 
-func TestSystemdLeavesAWrongSettingAloneAndRestartsAServerThatPanicked(t *testing.T) {
-	const panicked = 2 // what Go's runtime ends with
+func TestSystemdRestartsAfterPanicButNotAfterConfigError(t *testing.T) {
+	const panicked = 2 // the exit status after a Go panic
 	for _, f := range configFiles {
 		s := newShell(t)
 		byHand := s.run(f.command)
@@ -141,7 +141,7 @@ func TestSystemdLeavesAWrongSettingAloneAndRestartsAServerThatPanicked(t *testin
 	}
 }
 
-func TestADamagedStoreIsReportedOnceAndNotStartedAgain(t *testing.T) {
+func TestDamagedStorePreventsRestartBySystemd(t *testing.T) {
 	s, dir := newShell(t), t.TempDir()
 	mark, err := datadir.Lock(dir, datadir.Coordinator, "")
 	if err == nil {
@@ -162,7 +162,7 @@ func TestPodsOutliveTheAgentsUnit(t *testing.T) {
 	u := unit(t, "agent")
 	for name, want := range map[string]string{
 		"KillMode": "process", "Delegate": "yes", "TasksMax": "infinity", "OOMPolicy": "continue",
-		// What would bind the pods, or make them see another machine.
+		// Pods would inherit these restrictions, so the unit must not set them.
 		"NoNewPrivileges": "", "ProtectSystem": "", "ProtectHome": "", "PrivateTmp": "", "PrivateDevices": "", "CapabilityBoundingSet": "",
 		"SystemCallFilter": "", "RestrictNamespaces": "", "UMask": "", "OOMScoreAdjust": "", "User": "", "RuntimeDirectory": "", "LimitCORE": "",
 	} {

@@ -1,6 +1,5 @@
-// Package clientconfig is the file that tells a client which cluster to speak to and as whom: contexts with a server's
-// address and the certificates, as PEM, in the file itself. The coordinator writes one for its admin, the command line
-// reads it. Where the file is looked for is the command line's business.
+// Package clientconfig reads and writes the client config, muster's equivalent of a kubeconfig, and dials the clusters in it. The
+// file lists contexts, each with a server address and PEM credentials. The caller decides where the file is.
 package clientconfig
 
 import (
@@ -24,31 +23,31 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// maxSize bounds a file that is read.
+// maxSize limits the size of a client config, in bytes.
 const maxSize = 1 << 20
 
-// Config is the content of a file.
+// Config is the content of a client config file.
 type Config struct {
-	// CurrentContext is used where no context is named; empty: the only one there is.
+	// CurrentContext is the name of the default context. It may be empty if the file has only one context.
 	CurrentContext string    `json:"current-context,omitempty"`
 	Contexts       []Context `json:"contexts"`
 }
 
-// Context is one cluster, and who the client is there.
+// Context is the address of a cluster and the client's credentials for it.
 type Context struct {
 	// Name is unique in the file.
 	Name string `json:"name"`
 	// Server is HOST:PORT of a coordinator's API.
 	Server string `json:"server"`
-	// Namespace is used where none is given; empty: "default".
+	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `json:"namespace,omitempty"`
-	// CA signs the server's certificate; Certificate and Key are the client's. All three are PEM.
+	// CA verifies the server. Certificate and Key authenticate the client. All three are PEM-encoded.
 	CA          string `json:"ca"`
 	Certificate string `json:"certificate"`
 	Key         string `json:"key"`
 }
 
-// Load reads a file strictly: an unknown or doubled field is an error, as is a file of more than 1 MiB.
+// Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
 func Load(path string) (*Config, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -60,11 +59,11 @@ func Load(path string) (*Config, error) {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	if len(b) > maxSize {
-		return nil, fmt.Errorf("%s has more than %d bytes: that is no client config", path, maxSize)
+		return nil, fmt.Errorf("%s has more than %d bytes, too many for a client config", path, maxSize)
 	}
 	c := &Config{}
 	if err := yaml.UnmarshalStrict(b, c); err != nil {
-		// The decoder repeats its steps in front and may use several lines.
+		// Drop the decoder's prefix and keep the message on one line.
 		return nil, fmt.Errorf("%s: %s", path, strings.ReplaceAll(strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: "), "\n", " "))
 	}
 	seen := map[string]bool{}
@@ -73,7 +72,7 @@ func Load(path string) (*Config, error) {
 		case ctx.Name == "":
 			return nil, fmt.Errorf("%s: contexts[%d].name: required", path, i)
 		case seen[ctx.Name]:
-			return nil, fmt.Errorf("%s: contexts[%d].name: %q is there twice", path, i, ctx.Name)
+			return nil, fmt.Errorf("%s: contexts[%d].name: duplicate name %q", path, i, ctx.Name)
 		case ctx.Server == "":
 			return nil, fmt.Errorf("%s: contexts[%d].server: required", path, i)
 		}
@@ -82,7 +81,7 @@ func Load(path string) (*Config, error) {
 	return c, nil
 }
 
-// Save replaces the file as a whole, readable by its owner only, and makes its directory where it is missing.
+// Save atomically replaces the file, with mode 0600. It creates the directory if necessary.
 func (c *Config) Save(path string) error {
 	b, err := yaml.Marshal(c)
 	if err != nil {
@@ -91,11 +90,11 @@ func (c *Config) Save(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".client-") // 0600
+	f, err := os.CreateTemp(filepath.Dir(path), ".client-") // mode 0600
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name()) // fails once it is renamed, as it should
+	defer os.Remove(f.Name()) // has no effect after the rename
 	if _, err = f.Write(b); err == nil {
 		err = f.Sync()
 	}
@@ -114,7 +113,7 @@ func (c *Config) Names() []string {
 	return names
 }
 
-// Context returns the named context, or where name is empty the current one, or the only one there is.
+// Context returns the named context. For an empty name, it returns the current context, or else the only context of the file.
 func (c *Config) Context(name string) (Context, error) {
 	if name == "" {
 		name = c.CurrentContext
@@ -128,10 +127,10 @@ func (c *Config) Context(name string) (Context, error) {
 	if i := slices.Index(c.Names(), name); i >= 0 {
 		return c.Contexts[i], nil
 	}
-	return Context{}, fmt.Errorf("no context %q: there is %s", name, strings.Join(c.Names(), ", "))
+	return Context{}, fmt.Errorf("no context %q: want one of %s", name, strings.Join(c.Names(), ", "))
 }
 
-// Set adds the context, or replaces the one of its name.
+// Set adds ctx, replacing any context with the same name.
 func (c *Config) Set(ctx Context) {
 	if i := slices.Index(c.Names(), ctx.Name); i >= 0 {
 		c.Contexts[i] = ctx
@@ -140,7 +139,7 @@ func (c *Config) Set(ctx Context) {
 	c.Contexts = append(c.Contexts, ctx)
 }
 
-// Remove takes the context away and, where it was the current one, leaves none current.
+// Remove deletes the named context. If that was the current context, CurrentContext becomes empty.
 func (c *Config) Remove(name string) {
 	c.Contexts = slices.DeleteFunc(c.Contexts, func(x Context) bool { return x.Name == name })
 	if c.CurrentContext == name {
@@ -148,12 +147,12 @@ func (c *Config) Remove(name string) {
 	}
 }
 
-// TLS is how a client of this context speaks: TLS 1.3, its own certificate shown, and the other side a coordinator of the
-// cluster with this CA, at whatever address.
+// TLS returns the mutual TLS 1.3 configuration of the context. It accepts any coordinator certificate signed by the CA,
+// regardless of the server's address.
 func (c *Context) TLS() (*tls.Config, error) {
 	block, _ := pem.Decode([]byte(c.CA))
 	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, fmt.Errorf("context %q: ca: no certificate in it", c.Name)
+		return nil, fmt.Errorf("context %q: ca: no certificate found", c.Name)
 	}
 	ca, err := x509.ParseCertificate(block.Bytes)
 	if err != nil {
@@ -168,11 +167,11 @@ func (c *Context) TLS() (*tls.Config, error) {
 	return identity.ClientTLS(ca, holder), nil
 }
 
-// window is how many bytes a server may send ahead of what is read here.
+// window is the HTTP/2 flow control window, in bytes.
 const window = 4 << 20
 
-// Dial prepares a connection to the context's server; it connects with the first call. Messages of up to 64 MiB are
-// taken in. A server that has not answered for 25 s while a call is under way counts as gone. The caller closes it.
+// Dial returns a connection to the context's server, which is established on the first call. It accepts messages of up to 64 MiB.
+// Calls fail if the server is silent for 25 s. The caller must close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conf, err := c.TLS()
 	if err != nil {
@@ -181,9 +180,9 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	return grpc.NewClient("passthrough:///"+c.Server, append([]grpc.DialOption{
 		grpc.WithTransportCredentials(credentials.NewTLS(conf)),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
-		// A watch of a large fleet is hundreds of thousands of messages: with the usual 64 KiB under way its pace is that of the round trips.
+		// With the default window of 64 KiB, the round-trip time would limit the throughput of large watches.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
-		// Who only listens would never notice that a machine or the network between has gone.
+		// Without keepalives, a watch would never notice that the server or the network is down.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 	}, opts...)...)
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-func TestWhatIsSavedIsLoadedAndPrivate(t *testing.T) {
+func TestSaveRoundTripsWithMode0600(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "sub", "client.yaml")
 	want := &Config{CurrentContext: "b", Contexts: []Context{{Name: "a", Server: "h:1"}, {Name: "b", Server: "h:2", CA: "x\ny\n"}}}
 	if err := want.Save(path); err != nil {
@@ -47,13 +47,13 @@ func TestWhatIsSavedIsLoadedAndPrivate(t *testing.T) {
 	}
 }
 
-func TestABadFileIsRefusedWithItsFieldInOneLine(t *testing.T) {
+func TestLoadErrorsNameTheField(t *testing.T) {
 	for name, c := range map[string]struct{ text, want string }{
 		"unknown field": {"contexts: [{name: a, server: h:1, sever: x}]", "sever"},
 		"doubled field": {"current-context: a\ncurrent-context: b", "current-context"},
 		"no name":       {"contexts: [{server: h:1}]", "contexts[0].name: required"},
 		"no server":     {"contexts: [{name: a}]", "contexts[0].server: required"},
-		"same name":     {"contexts: [{name: a, server: x}, {name: a, server: y}]", `contexts[1].name: "a" is there twice`},
+		"same name":     {"contexts: [{name: a, server: x}, {name: a, server: y}]", `contexts[1].name: duplicate name "a"`},
 		"not yaml":      {"{", "yaml"},
 		"too large":     {"# " + strings.Repeat("x", maxSize), "more than"},
 	} {
@@ -68,7 +68,7 @@ func TestABadFileIsRefusedWithItsFieldInOneLine(t *testing.T) {
 	}
 }
 
-func TestTheContextIsTheNamedElseTheCurrentElseTheOnlyOne(t *testing.T) {
+func TestContextSelection(t *testing.T) {
 	a, b := Context{Name: "a", Server: "1"}, Context{Name: "b", Server: "2"}
 	for name, c := range map[string]struct {
 		conf   Config
@@ -80,7 +80,7 @@ func TestTheContextIsTheNamedElseTheCurrentElseTheOnlyOne(t *testing.T) {
 		"current":    {conf: Config{CurrentContext: "b", Contexts: []Context{a, b}}, want: "b"},
 		"the only":   {conf: Config{Contexts: []Context{a}}, want: "a"},
 		"none named": {conf: Config{Contexts: []Context{a, b}}, hasErr: "pass --context, one of: a, b"},
-		"unknown":    {conf: Config{Contexts: []Context{a, b}}, ask: "c", hasErr: `no context "c": there is a, b`},
+		"unknown":    {conf: Config{Contexts: []Context{a, b}}, ask: "c", hasErr: `no context "c": want one of a, b`},
 	} {
 		got, err := c.conf.Context(c.ask)
 		if got.Name != c.want || (c.hasErr == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), c.hasErr) {
@@ -89,7 +89,7 @@ func TestTheContextIsTheNamedElseTheCurrentElseTheOnlyOne(t *testing.T) {
 	}
 }
 
-func TestSetReplacesAndRemoveForgets(t *testing.T) {
+func TestSetAndRemove(t *testing.T) {
 	c := Config{CurrentContext: "a"}
 	c.Set(Context{Name: "a", Server: "1"})
 	c.Set(Context{Name: "b", Server: "2"})
@@ -103,7 +103,7 @@ func TestSetReplacesAndRemoveForgets(t *testing.T) {
 	}
 }
 
-// withCertificates is a context that can be dialled.
+// withCertificates returns a context with a self-signed certificate and its key.
 func withCertificates(t *testing.T) Context {
 	t.Helper()
 	key, err := identity.NewKey()
@@ -125,12 +125,12 @@ func withCertificates(t *testing.T) Context {
 	return Context{Name: "a", Server: "h:1", CA: text("CERTIFICATE", cert), Certificate: text("CERTIFICATE", cert), Key: text("PRIVATE KEY", private)}
 }
 
-func TestWhoListensNoticesThatTheServerIsGone(t *testing.T) {
+func TestKeepaliveDetectsSilentServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := withCertificates(t)
 		silent := func(context.Context, string) (net.Conn, error) {
 			ours, theirs := net.Pipe()
-			go func() { _, _ = theirs.Write([]byte{0, 0, 0, 4, 0, 0, 0, 0, 0}) }() // the settings that HTTP/2 begins with, and nothing more
+			go func() { _, _ = theirs.Write([]byte{0, 0, 0, 4, 0, 0, 0, 0, 0}) }() // an empty HTTP/2 SETTINGS frame
 			go func() { _, _ = io.Copy(io.Discard, theirs) }()
 			return ours, nil
 		}

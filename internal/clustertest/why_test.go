@@ -85,7 +85,7 @@ spec:
 		// Just after a back-off, while it is started again, neither that nor the next one is told.
 		c.Eventually(10*time.Second, "the crash is told", func() bool {
 			s := why("crash")
-			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") && (s.has("backoff", "") || s.has("started", "the next failure waits"))
+			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") && (s.has("backoff", "") || s.has("started", "the next back-off is"))
 		})
 		if s := why("unready"); s.Kind != "unready" || !s.has("attempt", "readiness probe failed: not yet") {
 			t.Errorf("unready: %+v", s)

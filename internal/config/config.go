@@ -1,6 +1,7 @@
-// Package config fills a server's flags from four places, each stronger than the one before: the default, a YAML file
-// (--config-file), the environment (MUSTER_AGENT_DATA_DIR for agent's --data-dir), the command line. Every setting is
-// declared once, as a flag; the file and the environment use its name. Nothing that is misspelt is passed over.
+// Package config fills a server's flags from four sources. In increasing precedence, they are the default, a YAML file
+// (--config-file), the environment (MUSTER_AGENT_DATA_DIR for the agent's --data-dir) and the command line.
+//
+// Each setting is declared once, as a flag. Unknown names in the file or in the environment are errors.
 package config
 
 import (
@@ -19,10 +20,10 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// maxFile bounds a config file, in bytes.
+// maxFileSize limits the size of a config file, in bytes.
 const maxFile = 1 << 20
 
-// The flags that are not settings.
+// Names of the flags that [Add] declares.
 const (
 	fileFlag  = "config-file"
 	printFlag = "print-config"
@@ -30,7 +31,7 @@ const (
 
 const secretAnnotation = "muster_secret"
 
-// Settings are the flags of one command, with where each value came from.
+// Settings tracks the flags of one command and the source of each value.
 type Settings struct {
 	command string
 	flags   *pflag.FlagSet
@@ -39,28 +40,25 @@ type Settings struct {
 	source  map[string]string
 }
 
-// Add gives a command's flags the two flags --config-file and --print-config. command is the word in the environment's
-// names: agent, coordinator.
+// Add adds --config-file and --print-config to flags. The names of environment variables start with MUSTER_<COMMAND>_.
 func Add(command string, flags *pflag.FlagSet) *Settings {
 	s := &Settings{command: command, flags: flags, source: map[string]string{}}
-	flags.StringVar(&s.file, fileFlag, "", "YAML file with settings, each under its flag's name")
-	flags.BoolVar(&s.print, printFlag, false, "print every setting and where it comes from, and end")
+	flags.StringVar(&s.file, fileFlag, "", "YAML file with settings; the keys are the flag names")
+	flags.BoolVar(&s.print, printFlag, false, "print all settings with their sources and exit")
 	return s
 }
 
-// Secret marks flags whose values are not to be printed.
+// Secret marks flags whose values must never be printed. It panics if a flag does not exist.
 func Secret(flags *pflag.FlagSet, names ...string) {
 	for _, name := range names {
-		// It fails only where there is no such flag.
 		if err := flags.SetAnnotation(name, secretAnnotation, []string{"true"}); err != nil {
 			panic(err)
 		}
 	}
 }
 
-// Resolve sets every flag that the command line has not set: from the environment (as os.Environ has it), else from the
-// file. It is to be called once, after the command line was parsed. Each error is one line that names the setting and
-// where it stands.
+// Resolve sets each flag that is not on the command line from environ (in the format of os.Environ), or else from the file. Call
+// it once, after parsing the command line. An error is one line that names the setting and its source.
 func (s *Settings) Resolve(environ []string) error {
 	env, err := s.environment(environ)
 	if err != nil {
@@ -87,14 +85,14 @@ func (s *Settings) Resolve(environ []string) error {
 	return nil
 }
 
-// variable is a flag's name in the environment.
+// variable returns the name of a flag's environment variable.
 func (s *Settings) variable(flag string) string {
 	return s.prefix() + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
 func (s *Settings) prefix() string { return "MUSTER_" + strings.ToUpper(s.command) + "_" }
 
-// environment picks this command's variables, by flag.
+// environment returns the values of the command's environment variables, keyed by flag name.
 func (s *Settings) environment(environ []string) (map[string]string, error) {
 	values := map[string]string{}
 	for _, e := range environ {
@@ -112,7 +110,8 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 	return values, nil
 }
 
-// fromFile sets what is in the file and neither in env nor on the command line, and checks the rest all the same.
+// fromFile applies the settings in the file that neither env nor the command line overrides. It checks the names and types of all
+// entries.
 func (s *Settings) fromFile(env map[string]string) error {
 	f, err := os.Open(s.file)
 	if err != nil {
@@ -157,7 +156,7 @@ func (s *Settings) fromFile(env map[string]string) error {
 	return nil
 }
 
-// cause strips what pflag puts in front of an error, and the value of a secret with it.
+// cause removes pflag's prefix from a parse error. For a secret flag, it also hides the value.
 func (s *Settings) cause(name string, err error) error {
 	if s.secret(name) {
 		return errors.New("the value is not valid")
@@ -173,7 +172,7 @@ func (s *Settings) secret(name string) bool {
 	return f != nil && f.Annotations[secretAnnotation] != nil
 }
 
-// decode reads a file: one flat map, each name once.
+// decode parses a YAML map and rejects duplicate keys.
 func decode(b []byte) (map[string]any, error) {
 	j, err := yaml.YAMLToJSONStrict(b)
 	if err != nil {
@@ -188,8 +187,8 @@ func decode(b []byte) (map[string]any, error) {
 	return values, nil
 }
 
-// texts is a value of the file as a flag of that type takes it: lists only for lists, and nothing that YAML may have
-// read differently from how it was written.
+// flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects values whose spelling YAML may have
+// changed, such as an unquoted yes or 0x10 for a string flag.
 func texts(value any, kind string) ([]string, error) {
 	isList := strings.HasSuffix(kind, "Slice") || strings.HasSuffix(kind, "Array")
 	if many, ok := value.([]any); ok {
@@ -232,14 +231,14 @@ func text(value any, kind string) (string, error) {
 	case nil:
 		return "", errors.New("no value")
 	case map[string]any:
-		return "", errors.New("a map: settings are flat")
+		return "", errors.New("a map is not allowed: settings cannot be nested")
 	}
-	return "", fmt.Errorf("%v is not a %s: put it in quotes if it is meant", value, kind)
+	return "", fmt.Errorf("%v is not a %s: put it in quotes to use it literally", value, kind)
 }
 
-// nearest suggests the setting with the most like name.
+// suggest returns a "did you mean" hint with the most similar flag name, or "" if none is similar.
 func (s *Settings) nearest(name string, show func(string) string) string {
-	best, distance := "", 4 // further away is no misspelling
+	best, distance := "", 4 // four or more edits are unlikely to be a typo
 	s.flags.VisitAll(func(f *pflag.Flag) {
 		if d := edits(name, f.Name); d < distance {
 			best, distance = f.Name, d
@@ -251,7 +250,7 @@ func (s *Settings) nearest(name string, show func(string) string) string {
 	return fmt.Sprintf(" (did you mean %s?)", show(best))
 }
 
-// edits counts the letters to change, add or take away between a and b.
+// editDistance returns the Levenshtein distance between a and b.
 func edits(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
@@ -271,10 +270,10 @@ func edits(a, b string) int {
 	return row[len(b)]
 }
 
-// Print tells whether --print-config was given; the caller then writes the settings and ends.
+// PrintRequested reports whether --print-config is set. If so, the caller should call Write and exit.
 func (s *Settings) Print() bool { return s.print }
 
-// Source says where a flag's value came from: default, flag, "file PATH" or "environment NAME".
+// Source returns the origin of a flag's value: "default", "flag", "file PATH" or "environment NAME".
 func (s *Settings) Source(flag string) string {
 	if from := s.source[flag]; from != "" {
 		return from
@@ -282,7 +281,7 @@ func (s *Settings) Source(flag string) string {
 	return "default"
 }
 
-// Write lists every setting, its value and its source, by name. Values of secrets are left out.
+// Write prints each setting with its value and source, sorted by name. It hides secret values.
 func (s *Settings) Write(w io.Writer) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	s.flags.VisitAll(func(f *pflag.Flag) {

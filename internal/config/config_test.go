@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// server is what a server's command declares.
+// server has flags like those of a real server command.
 type server struct {
 	*Settings
 	flags   *pflag.FlagSet
@@ -43,7 +43,7 @@ func newServer(t *testing.T, file string) *server {
 	return s
 }
 
-// resolve parses args as a command line, --config-file added, and resolves.
+// resolve parses args, with --config-file if the server has a file, and calls Resolve.
 func (s *server) resolve(t *testing.T, args ...string) error {
 	t.Helper()
 	if s.file != "" {
@@ -55,7 +55,7 @@ func (s *server) resolve(t *testing.T, args ...string) error {
 	return s.Resolve(s.environ)
 }
 
-func TestEachSourceIsStrongerThanTheOneBefore(t *testing.T) {
+func TestSourcePrecedence(t *testing.T) {
 	const file = "data-dir: from-file\njoin: [a:1, b:2]\nmax-pods: 7\nlease-ttl: 3s\nallow-privileged-pods: true\n"
 	s := newServer(t, file)
 	s.environ = []string{"MUSTER_AGENT_DATA_DIR=from-env", "MUSTER_AGENT_MAX_PODS=8", "MUSTER_COORDINATOR_NAME=other", "PATH=/bin"}
@@ -84,7 +84,7 @@ func TestTheFileMayBeNamedByTheEnvironment(t *testing.T) {
 	}
 }
 
-func TestAListMayBeOneText(t *testing.T) {
+func TestListMayBeCommaSeparated(t *testing.T) {
 	s := newServer(t, "join: a:1,b:2")
 	s.environ = nil
 	if err := s.resolve(t); err != nil || strings.Join(s.join, " ") != "a:1 b:2" {
@@ -97,7 +97,7 @@ func TestAListMayBeOneText(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongIsNamed(t *testing.T) {
+func TestErrorsNameTheSetting(t *testing.T) {
 	for _, row := range []struct{ name, file, env, want string }{
 		{"misspelt in the file", "data-dri: x", "", "data-dri: no such setting (did you mean data-dir?)"},
 		{"nothing like it", "zzzzzzzzzzz: x", "", "zzzzzzzzzzz: no such setting"},
@@ -159,7 +159,7 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 	}
 }
 
-func FuzzFilesFromOutsideDoNoHarm(f *testing.F) {
+func FuzzConfigFile(f *testing.F) {
 	f.Add("data-dir: x\njoin: [a, 1, null]\n")
 	f.Add("a: &a [*a]")
 	f.Fuzz(func(t *testing.T, file string) {

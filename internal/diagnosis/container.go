@@ -25,7 +25,7 @@ func (t *builder) note(format string, args ...any) {
 	t.out.Notes = append(t.out.Notes, fmt.Sprintf(format, args...))
 }
 
-// containers are those that the story is about, in the order of the spec.
+// containers returns the containers selected by Input.Container, in the order of the spec.
 func (t *builder) containers() []*spec.Container {
 	return slices.DeleteFunc(t.Pod.Spec.AllContainers(), func(c *spec.Container) bool { return t.Container != "" && c.Name != t.Container })
 }
@@ -39,7 +39,8 @@ func (t *builder) history(name string) *spec.ContainerHistory {
 	return &spec.ContainerHistory{Container: name}
 }
 
-// terminations are those of a container, oldest first: as its agent kept them, else the ones that its status has.
+// terminations returns the termination records of a container, oldest first. Without records from the agent, it derives them from
+// the pod status.
 func (t *builder) terminations(name string) []spec.TerminationRecord {
 	if e := t.history(name); len(e.Terminations) > 0 {
 		return e.Terminations
@@ -51,7 +52,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	var ends []spec.TerminationRecord
 	last := st.Restarts - 1
 	if st.State.Running == nil && st.State.Terminated == nil {
-		last = st.Restarts // it waits: the newest instance is the one that has ended
+		last = st.Restarts // a waiting container has no instance after the terminated one
 	}
 	if st.Last.Terminated != nil {
 		ends = append(ends, spec.TerminationRecord{Terminated: *st.Last.Terminated, Attempt: max(last, 0)})
@@ -62,7 +63,7 @@ func (t *builder) terminations(name string) []spec.TerminationRecord {
 	return ends
 }
 
-// lastTermination is the newest end of a container, of those that end by design but for failures.
+// lastTermination returns the most recent termination of any container, or nil. It ignores init containers that succeeded.
 func (t *builder) lastTermination() (c *spec.Container, last *spec.TerminationRecord) {
 	for _, sc := range t.containers() {
 		ends := t.terminations(sc.Name)
@@ -80,7 +81,7 @@ func (t *builder) lastTermination() (c *spec.Container, last *spec.TerminationRe
 	return c, last
 }
 
-// isInit tells whether a container is one that runs to its end before the next starts.
+// isInit reports whether sc is an init container other than a sidecar.
 func (t *builder) isInit(sc *spec.Container) bool {
 	for i := range t.Pod.Spec.InitContainers {
 		if c := &t.Pod.Spec.InitContainers[i]; c.Name == sc.Name {
@@ -90,7 +91,7 @@ func (t *builder) isInit(sc *spec.Container) bool {
 	return false
 }
 
-// explainProblem tells of the first container that is not well, or of the gates; false when all is well.
+// explainProblem diagnoses the first unhealthy container, or else an unmet readiness gate. It reports whether it found a problem.
 func (t *builder) explainProblem() bool {
 	for _, sc := range t.containers() {
 		st := t.Status.Container(sc.Name)
@@ -128,27 +129,27 @@ func (t *builder) explainProblem() bool {
 		}
 	}
 	if c := t.Status.Condition(spec.ConditionReady); c != nil && c.Status != spec.ConditionTrue && t.Container == "" {
-		t.conclude(Unready, c.TransitionTime, "the pod is not ready: "+cmp.Or(c.Message, c.Reason, "its agent has not said why"))
+		t.conclude(Unready, c.TransitionTime, "the pod is not ready: "+cmp.Or(c.Message, c.Reason, "the agent reported no reason"))
 		t.step(Step{Time: c.TransitionTime, Kind: State, Text: "not ready: " + cmp.Or(c.Message, c.Reason)})
 		return true
 	}
 	return false
 }
 
-// routineWaitReasons are the reasons of containers that only wait for their turn; others say what is wrong.
+// routineWaitReasons are the waiting reasons that do not explain a failure. The previous termination explains it instead.
 var routineWaitReasons = []string{"CrashLoopBackOff", "ContainerCreating", "PodInitializing", "LeaseExpired"}
 
 func (t *builder) explainWaiting(sc *spec.Container, w *spec.Waiting) {
-	why := "its agent has not said anything of it yet"
+	why := "the agent has not reported its status yet"
 	if w != nil {
 		why = w.Reason
 		if w.Message != "" {
 			why += ": " + w.Message
 		}
 	}
-	t.conclude(Starting, t.Status.StartTime, "container "+sc.Name+" is not started: "+why)
-	t.step(Step{Time: t.Status.StartTime, Kind: State, Text: "node " + t.Node + " took the pod"})
-	t.step(Step{Kind: State, Container: sc.Name, Text: "waits: " + why})
+	t.conclude(Starting, t.Status.StartTime, "container "+sc.Name+" has not started: "+why)
+	t.step(Step{Time: t.Status.StartTime, Kind: State, Text: "node " + t.Node + " accepted the pod"})
+	t.step(Step{Kind: State, Container: sc.Name, Text: "waiting: " + why})
 }
 
 func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus) {
@@ -156,22 +157,22 @@ func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus
 	t.step(Step{Time: at, Kind: Started, Container: sc.Name, Text: startedText(st.Restarts)})
 	results := t.resultsOf(sc, spec.Startup, st.ID)
 	if sc.Startup == nil || len(results) == 0 && sc.PostStart != nil {
-		t.conclude(Hook, at, "container "+sc.Name+" has not started: its postStart hook has not ended")
-		t.step(Step{Kind: State, Container: sc.Name, Text: "its postStart hook has not ended"})
+		t.conclude(Hook, at, "container "+sc.Name+" has not started: its postStart hook is still running")
+		t.step(Step{Kind: State, Container: sc.Name, Text: "the postStart hook is still running"})
 		return
 	}
 	t.conclude(Startup, at, "container "+sc.Name+" has not started: its startup probe has not succeeded yet")
 	t.addResults(sc, spec.Startup, st.ID)
-	t.step(Step{Kind: State, Container: sc.Name, Text: fmt.Sprintf("%s so far: %s have it killed", count(consecutiveFailures(results), "failure"), thresholdText(sc.Startup))})
+	t.step(Step{Kind: State, Container: sc.Name, Text: fmt.Sprintf("%s so far; the container is killed after %s", count(consecutiveFailures(results), "failure"), thresholdText(sc.Startup))})
 }
 
 func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	since := time.Time{}
-	why := "it is not ready"
+	why := "no reason was reported"
 	if p := t.probe(sc.Name, spec.Readiness); p != nil {
 		since = p.Since
 		if p.ErroredReason != "" {
-			t.note("its readiness probe could not be asked: %s", p.ErroredReason)
+			t.note("the readiness probe could not run: %s", p.ErroredReason)
 		}
 	}
 	if c := t.Status.Condition(spec.ConditionReady); since.IsZero() && c != nil {
@@ -185,7 +186,7 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 		why = "its readiness probe fails"
 		results := t.resultsOf(sc, spec.Readiness, st.ID)
 		if len(results) == 0 {
-			why = "its readiness probe was not asked yet"
+			why = "its readiness probe has not run yet"
 		} else if consecutiveFailures(results) == 0 {
 			why = "its readiness probe has not succeeded yet"
 		}
@@ -194,7 +195,7 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	t.conclude(Unready, since, "container "+sc.Name+" is not ready: "+why)
 	text := "not ready"
 	if sc.Readiness != nil {
-		text += ": " + thresholdText(sc.Readiness) + " make it unready, " + count(int(max(sc.Readiness.SuccessThreshold, 1)), "success") + " ready again"
+		text += ": " + thresholdText(sc.Readiness) + "; ready again after " + count(int(max(sc.Readiness.SuccessThreshold, 1)), "success")
 	}
 	t.step(Step{Time: since, Kind: State, Container: sc.Name, Text: text})
 	slices.SortStableFunc(t.out.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })
@@ -209,7 +210,7 @@ func (t *builder) probe(name string, kind spec.ProbeKind) *spec.ProbeState {
 	return nil
 }
 
-// resultsOf are the newest results of a container's probes: of one kind, or with 0 of all; of one instance, or with "" of any.
+// resultsOf returns the recent probe attempts of a container. A kind of 0 matches all probes, and an empty instance all instances.
 func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	return slices.DeleteFunc(slices.Clone(t.history(sc.Name).Results), func(a spec.ProbeAttempt) bool {
 		return kind != 0 && a.ID.Kind != kind || instance != "" && a.Instance != "" && a.Instance != instance
@@ -226,7 +227,7 @@ func (t *builder) addAttempt(sc *spec.Container, a spec.ProbeAttempt) {
 	t.step(Step{Time: a.Start, Kind: Attempt, Container: sc.Name, Text: attemptText(sc.Probe(a.ID.Kind), &a), Attempt: &a})
 }
 
-// explainTermination tells how an instance ended, as what the story is about.
+// explainTermination makes termination e the conclusion, and adds steps for it and for earlier terminations.
 func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	kind, what := classify(e)
 	if e.Reason == "StartError" && e.Message != "" {
@@ -244,7 +245,7 @@ func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationReco
 	t.addTermination(sc, e)
 }
 
-// addTermination tells how one instance ended, step by step.
+// addTermination adds the steps of one container instance, from its start to its termination.
 func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) {
 	if e.Hint != "" {
 		t.note("%s", e.Hint)
@@ -254,7 +255,7 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 	}
 	p := sc.Probe(e.Probe)
 	attempts := e.Attempts
-	if e.Probe == 0 && !t.FromAgent { // the coordinator does not know what killed it, but has seen its probes fail
+	if e.Probe == 0 && !t.FromAgent { // the cause is unknown without the agent, so show the failed probes
 		for _, a := range t.resultsOf(sc, 0, "") {
 			if a.Start.Before(e.FinishedAt) && a.Result == spec.ResultFailure {
 				t.addAttempt(sc, a)
@@ -268,25 +269,25 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 		why := e.Why
 		switch {
 		case p != nil:
-			why = fmt.Sprintf("its %s probe failed: %s have it killed", e.Probe, thresholdText(p))
+			why = fmt.Sprintf("its %s probe failed: %s", e.Probe, thresholdText(p))
 		case e.HookFailed:
-			why = "its postStart hook failed; the agent's log says why"
+			why = "its postStart hook failed; see the agent's log"
 		}
 		signal := "SIGTERM"
 		if sc.Image != "" {
 			signal = "its stop signal"
 		}
 		t.step(Step{Time: e.StopTime, Kind: Kill, Container: sc.Name, Duration: e.Grace,
-			Text: fmt.Sprintf("asked to end (%s, and SIGKILL after %s): %s", cmp.Or(sc.StopSignal, signal), durationText(e.Grace), why)})
+			Text: fmt.Sprintf("stopping (%s, then SIGKILL after %s): %s", cmp.Or(sc.StopSignal, signal), durationText(e.Grace), why)})
 	}
 	if e.Reason == "OOMKilled" && e.MemoryBytes > 0 {
-		t.step(Step{Time: e.MemoryTime, Kind: State, Container: sc.Name, Text: "was last measured with " + bytesText(e.MemoryBytes) + " of memory in use"})
+		t.step(Step{Time: e.MemoryTime, Kind: State, Container: sc.Name, Text: "used " + bytesText(e.MemoryBytes) + " of memory when last measured"})
 	}
 	t.step(Step{Time: e.FinishedAt, Kind: Ended, Container: sc.Name, Text: t.terminationText(sc, e), Terminated: &e.Terminated})
 	if own := t.terminations(sc.Name); e.StopTime.IsZero() && len(own) > 0 && own[len(own)-1].ID == e.ID {
 		for line := range strings.Lines(string(t.history(sc.Name).Log)) {
 			if line = strings.TrimRight(line, "\r\n"); line != "" {
-				t.step(Step{Time: e.FinishedAt, Kind: Output, Container: sc.Name, Text: "wrote last: " + line})
+				t.step(Step{Time: e.FinishedAt, Kind: Output, Container: sc.Name, Text: "last output: " + line})
 			}
 		}
 	}
@@ -296,18 +297,18 @@ func (t *builder) terminationText(sc *spec.Container, e *spec.TerminationRecord)
 	_, what := classify(e)
 	text := what + exitNote(e)
 	if e.Reason == "OOMKilled" {
-		text = "the kernel killed it for want of memory" + exitNote(e)
+		text = "was killed by the kernel: out of memory" + exitNote(e)
 		if limit := sc.Resources.Limits.MemoryBytes; limit > 0 {
 			text += "; its limit is " + bytesText(limit)
 		}
 	}
 	if !e.StopTime.IsZero() {
 		took := e.FinishedAt.Sub(e.StopTime)
-		text = "ended" + exitNote(e)
+		text = "exited" + exitNote(e)
 		if e.Signal == 9 && took >= e.Grace {
-			text += fmt.Sprintf(": it did not end by itself within its grace of %s", durationText(e.Grace))
+			text += fmt.Sprintf(": the grace period of %s expired", durationText(e.Grace))
 		} else {
-			text += fmt.Sprintf(", %s after it was asked, of a grace of %s", durationText(took), durationText(e.Grace))
+			text += fmt.Sprintf(" after %s (grace period %s)", durationText(took), durationText(e.Grace))
 		}
 	}
 	if e.Message != "" {
@@ -316,7 +317,7 @@ func (t *builder) terminationText(sc *spec.Container, e *spec.TerminationRecord)
 	return text
 }
 
-// addRestart tells what came after the newest end of a container: that it waits, runs, or is not ready yet.
+// addRestart adds the steps after the last termination of a container: the back-off, or the restart and its probe attempts.
 func (t *builder) addRestart(sc *spec.Container) {
 	st, e := t.Status.Container(sc.Name), t.history(sc.Name)
 	ends := t.terminations(sc.Name)
@@ -324,19 +325,19 @@ func (t *builder) addRestart(sc *spec.Container) {
 	if st == nil || st.State.Running == nil {
 		switch {
 		case !e.RestartTime.IsZero():
-			t.out.Summary += " and waits to be started again"
-			t.step(Step{Time: e.RestartTime, Kind: Backoff, Container: sc.Name, Duration: e.Backoff, Text: "is to start again, after a back-off of " + durationText(e.Backoff)})
+			t.out.Summary += " and is waiting to restart"
+			t.step(Step{Time: e.RestartTime, Kind: Backoff, Container: sc.Name, Duration: e.Backoff, Text: "restarts after a back-off of " + durationText(e.Backoff)})
 		case st != nil && st.State.Waiting != nil:
-			t.out.Summary += " and waits to be started again"
-			t.step(Step{Kind: Backoff, Container: sc.Name, Text: "waits: " + cmp.Or(st.State.Waiting.Message, st.State.Waiting.Reason)})
+			t.out.Summary += " and is waiting to restart"
+			t.step(Step{Kind: Backoff, Container: sc.Name, Text: "waiting: " + cmp.Or(st.State.Waiting.Message, st.State.Waiting.Reason)})
 		}
 		return
 	}
 	started := st.State.Running.StartedAt
-	t.out.Summary += " and was started again"
-	text := fmt.Sprintf("%s, %s after the end", startedText(st.Restarts), durationText(started.Sub(last.FinishedAt)))
+	t.out.Summary += " and was restarted"
+	text := fmt.Sprintf("%s, %s after the exit", startedText(st.Restarts), durationText(started.Sub(last.FinishedAt)))
 	if e.Backoff > 0 {
-		text += "; the next failure waits " + durationText(e.Backoff)
+		text += "; the next back-off is " + durationText(e.Backoff)
 	}
 	t.step(Step{Time: started, Kind: Started, Container: sc.Name, Text: text})
 	if !st.Ready {
@@ -349,7 +350,7 @@ func (t *builder) addRestart(sc *spec.Container) {
 	}
 }
 
-// classify is what an end was, and words for it.
+// classify returns the kind of a termination and a phrase that follows "container NAME".
 func classify(e *spec.TerminationRecord) (Kind, string) {
 	switch {
 	case e.Probe == spec.Liveness:
@@ -359,21 +360,21 @@ func classify(e *spec.TerminationRecord) (Kind, string) {
 	case e.HookFailed:
 		return Hook, "was killed because its postStart hook failed"
 	case e.Reason == "OOMKilled":
-		return OOMKilled, "took more memory than it may"
+		return OOMKilled, "ran out of memory"
 	case e.Why != "":
 		return Stopped, "was stopped: " + e.Why
 	case e.Reason == "LeaseExpired":
-		return Stopped, "was stopped: the lease of its node ran out"
+		return Stopped, "was stopped: the lease of its node expired"
 	case e.Reason == "SupervisorDied":
 		return Stopped, "was stopped: the supervisor of its pod died"
 	case e.Reason == "StartError":
 		return Crashed, "could not be started"
 	case e.Reason == "ContainerStatusUnknown":
-		return Stopped, "is gone without a trace"
+		return Stopped, "could not be found"
 	case e.Signal != 0:
 		return Crashed, "was killed by a signal"
 	case e.ExitCode == 0:
-		return Crashed, "ended by itself"
+		return Crashed, "exited"
 	}
 	return Crashed, "crashed"
 }

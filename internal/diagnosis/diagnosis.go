@@ -1,5 +1,7 @@
-// Package story tells what led to where a pod stands: its last restart, unreadiness or move. It is pure: facts in, steps out. Who
-// gathers the facts is coordinator/api; who prints the steps is internal/cli.
+// Package diagnosis explains the state of a pod for "muster why": the cause of its last restart, unreadiness or move.
+//
+// [Diagnose] is a pure function from an [Input] to a summary and a timeline. diagnosis.go chooses what to explain, container.go
+// explains containers, and text.go describes probe attempts and moves. Package coordinator/api collects the input.
 package diagnosis
 
 import (
@@ -9,40 +11,40 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxSteps bounds the steps of a story; of a longer one the oldest are left out.
+// MaxSteps limits the length of a timeline. The oldest steps are dropped.
 const MaxSteps = 64
 
-// Input are what a story is told from.
+// Input is the information about a pod that a diagnosis is based on.
 type Input struct {
 	Now time.Time
 	Pod *spec.Pod
 	// Node is the node that the pod is bound to, empty for none.
 	Node string
-	// Status is the one to show.
+	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
-	// Stop is set while its holder is asked to stop it.
+	// Stop is set while the pod's agent has a request to stop the pod.
 	Stop *spec.Stop
-	// Refusal says why the pod is bound to no node, or why it does not leave a lost one.
+	// Refusal is the reason why the pod is not scheduled, or why it stays on a lost node.
 	Refusal string
-	// NodeStatus is what is believed of the node; nil when nothing is.
+	// NodeStatus is the status of the pod's node, or nil if it is unknown.
 	NodeStatus *spec.NodeStatus
-	// Moves are the pod's, oldest first.
+	// Moves are the pod's failovers, oldest first.
 	Moves []spec.Failover
-	// Probes are what is believed of its probes.
+	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Histories is what is known of its containers: by the agent, or without its Ends, by what the coordinator has.
+	// Histories has the recent past of each container. It includes termination records only if it comes from the agent.
 	Histories []spec.ContainerHistory
-	// FromAgent: the agent was asked. Otherwise Unasked says why it could not be.
+	// FromAgent is true if the agent supplied Histories. Otherwise AgentError is the reason why it did not.
 	FromAgent  bool
 	AgentError string
-	// Container chooses one; empty: all.
+	// Container, if set, limits the diagnosis to one container.
 	Container string
 }
 
-// Kind is what a story is about.
+// Kind classifies the conclusion of a diagnosis.
 type Kind uint8
 
-// The kinds of stories, as the API's StoryKind has them.
+// The values match the API's StoryKind enum.
 const (
 	Healthy Kind = iota + 1
 	Pending
@@ -60,10 +62,10 @@ const (
 	Finished
 )
 
-// StepKind is what a step tells of.
+// StepKind classifies a step of the timeline.
 type StepKind uint8
 
-// The kinds of steps, as the API's StoryStepKind has them.
+// The values match the API's StoryStepKind enum.
 const (
 	Started StepKind = iota + 1
 	Attempt
@@ -76,52 +78,52 @@ const (
 	Requested
 )
 
-// Diagnosis is what led to where a pod stands.
+// Diagnosis explains the current state of a pod with a summary and a timeline.
 type Diagnosis struct {
 	Pod  spec.ObjectName
 	UID  string
 	Node string
 	Kind Kind
-	// Summary is one sentence without times.
+	// Summary is the conclusion in one sentence, without timestamps.
 	Summary string
-	// Since is when that happened; zero when it is not known.
+	// Since is the time of the event in Summary, or zero if it is unknown.
 	Since time.Time
 	Steps []Step
-	// Notes say what limits the story.
+	// Notes are hints for the user and caveats, such as missing data.
 	Notes     []string
 	FromAgent bool
 	Time      time.Time
 }
 
-// Step is one step.
+// Step is one event of the timeline.
 type Step struct {
-	// Time is zero where it is not known.
+	// Time is zero if it is unknown.
 	Time      time.Time
 	Kind      StepKind
 	Container string
 	Text      string
-	// Attempt is set for Attempt, Terminated for Ended, Phase for Phase.
+	// Attempt, Terminated and Phase are set for the kinds Attempt, Ended and Phase, respectively.
 	Attempt    *spec.ProbeAttempt
 	Terminated *spec.Terminated
 	Phase      string
-	// Duration is that of a Phase or a Backoff, or the grace of a Kill.
+	// Duration is the length of a Phase or Backoff, or the grace period of a Kill.
 	Duration time.Duration
 }
 
-// Diagnose makes the story.
+// Diagnose returns the diagnosis of a pod. It needs only Input.Now and Input.Pod, and works with any other data that is present.
 func Diagnose(f *Input) Diagnosis {
 	t := &builder{Input: f, out: Diagnosis{Pod: f.Pod.Key(), UID: f.Pod.UID, Node: f.Node, FromAgent: f.FromAgent, Time: f.Now}}
 	t.build()
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
-		t.note("the story has %d more steps before these", n-MaxSteps)
+		t.note("%d earlier steps are omitted", n-MaxSteps)
 	}
 	return t.out
 }
 
 func (t *builder) build() {
 	if !t.FromAgent && t.Node != "" {
-		t.note("the agent of node %s was not asked: %s; what follows is what the coordinator last had", t.Node, t.AgentError)
+		t.note("the agent of node %s could not be queried: %s; showing the last state known to the coordinator", t.Node, t.AgentError)
 	}
 	verdict := spec.Verdict("")
 	if t.NodeStatus != nil {
@@ -146,7 +148,7 @@ func (t *builder) build() {
 func (t *builder) explainDeleting() {
 	since := t.Pod.DeleteTime
 	t.conclude(Deleting, since, "the pod is being deleted")
-	t.step(Step{Time: since, Kind: Requested, Text: "deletion was asked for, with a grace of " + durationText(t.Pod.DeleteGrace), Duration: t.Pod.DeleteGrace})
+	t.step(Step{Time: since, Kind: Requested, Text: "deletion requested with a grace period of " + durationText(t.Pod.DeleteGrace), Duration: t.Pod.DeleteGrace})
 	if c, e := t.lastTermination(); e != nil {
 		t.addTermination(c, e)
 	}
@@ -155,15 +157,15 @@ func (t *builder) explainDeleting() {
 func (t *builder) explainPending() {
 	why := t.Refusal
 	if why == "" {
-		why = "it was not placed yet"
+		why = "the scheduler has not placed it yet"
 	}
 	since := t.Pod.CreateTime
 	if m := t.lastMove(); m != nil && m.To == "" {
 		since = m.Time
 		t.addMove(m)
 	}
-	t.conclude(Pending, since, "the pod is on no node: "+why)
-	t.step(Step{Time: since, Kind: State, Text: "waits for a node: " + why})
+	t.conclude(Pending, since, "the pod is not scheduled: "+why)
+	t.step(Step{Time: since, Kind: State, Text: "waiting for a node: " + why})
 }
 
 func (t *builder) explainNode() {
@@ -181,7 +183,7 @@ func (t *builder) explainNode() {
 	}
 	t.step(Step{Time: n.Since, Kind: State, Text: what})
 	if t.Refusal != "" {
-		t.step(Step{Time: n.Since, Kind: State, Text: "stays there: " + t.Refusal})
+		t.step(Step{Time: n.Since, Kind: State, Text: "stays on the node: " + t.Refusal})
 	}
 	if m := t.lastMove(); m != nil && m.From == t.Node {
 		t.addMove(m)
@@ -193,7 +195,7 @@ func (t *builder) explainFinished() {
 	if t.Status.Phase == spec.PhaseFailed {
 		word = "failed"
 	}
-	what := "the pod has " + word + " and is not started again"
+	what := "the pod has " + word + " and will not be restarted"
 	if t.Status.Reason != "" {
 		what += ": " + t.Status.Reason
 	}
@@ -207,7 +209,7 @@ func (t *builder) explainFinished() {
 	}
 }
 
-// explainDeferredRestart is for a pod whose liveness fails and whose restart is held; false for others.
+// explainDeferredRestart diagnoses a liveness failure whose restart the restart limiter defers. It reports whether that is the case.
 func (t *builder) explainDeferredRestart() bool {
 	c := t.Status.Condition(spec.ConditionRestartHeld)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {
@@ -224,7 +226,7 @@ func (t *builder) explainDeferredRestart() bool {
 	return true
 }
 
-// explainHealthy is for a pod that is well: the last thing that has happened to it.
+// explainHealthy diagnoses a healthy pod by its last move or restart, if it has had one.
 func (t *builder) explainHealthy() {
 	m := t.lastMove()
 	c, e := t.lastTermination()

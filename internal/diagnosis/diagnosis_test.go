@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Whatever is known of a pod, and whatever is not, there is a story: of a known kind, with a sentence, within its bound.
-func TestThereIsAlwaysAStory(t *testing.T) {
+// Any combination of missing data must still give a valid kind, a summary and at most MaxSteps steps.
+func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 	now := time.Unix(1e6, 0)
 	moment := rapid.Custom(func(t *rapid.T) time.Time {
 		return now.Add(-time.Duration(rapid.IntRange(0, 5000).Draw(t, "ago")) * time.Second)
@@ -75,7 +75,7 @@ func TestThereIsAlwaysAStory(t *testing.T) {
 			}
 		}
 		if f.Node != "" && !f.FromAgent && len(s.Notes) == 0 {
-			t.Fatal("that the agent was not asked is not said")
+			t.Fatal("no note that the agent was not queried")
 		}
 	})
 }

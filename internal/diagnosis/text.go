@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// notableLag is how late an attempt may begin before it is said; a twentieth of its time-out counts too.
+// notableLag is the start delay from which an attempt is shown as late. A twentieth of the probe's timeout also counts as late.
 const notableLag = 20 * time.Millisecond
 
 func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
@@ -22,9 +22,9 @@ func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	text := ""
 	switch a.Outcome {
 	case spec.OutcomeInconclusive:
-		return fmt.Sprintf("%s probe got no answer in %s, but the agent was %s late: the result did not count", kind, durationText(a.Duration), durationText(max(a.Lag, 0)))
+		return fmt.Sprintf("%s probe got no response in %s, but the agent was %s late: the result did not count", kind, durationText(a.Duration), durationText(max(a.Lag, 0)))
 	case spec.OutcomeErrored:
-		return kind + " probe could not be asked" + output
+		return kind + " probe could not run" + output
 	case spec.OutcomeFailure:
 		text = kind + " probe failed" + output
 	case spec.OutcomeWarning:
@@ -39,7 +39,7 @@ func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	return text + ")"
 }
 
-// consecutiveFailures counts the failures in a row at the end; what did not count does not break the row.
+// consecutiveFailures counts the failures since the last success. It skips unknown results.
 func consecutiveFailures(results []spec.ProbeAttempt) (n int) {
 	for _, r := range slices.Backward(results) {
 		switch r.Result {
@@ -52,9 +52,9 @@ func consecutiveFailures(results []spec.ProbeAttempt) (n int) {
 	return n
 }
 
-// thresholdText is the number of failures that make a verdict, and when it is asked.
+// thresholdText describes the failure threshold, period and timeout of a probe.
 func thresholdText(p *spec.Probe) string {
-	return fmt.Sprintf("%s in a row, asked every %s with a time-out of %s,", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period), durationText(p.Timeout))
+	return fmt.Sprintf("%s in a row (period %s, timeout %s)", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period), durationText(p.Timeout))
 }
 
 func count(n int, what string) string {
@@ -74,7 +74,7 @@ func startedText(attempt int32) string {
 	return fmt.Sprintf("started (restart %d)", attempt)
 }
 
-// durationText is a duration with about three digits.
+// durationText formats a duration with about three significant digits.
 func durationText(d time.Duration) string {
 	switch {
 	case d < 0:
@@ -103,17 +103,17 @@ func bytesText(n int64) string {
 	return fmt.Sprint(n)
 }
 
-// causeText says why a pod left its node.
+// causeText returns the reason why a pod left its node.
 func causeText(m *spec.Failover) string {
 	switch m.Cause {
 	case string(spec.VerdictLost):
 		return "node " + m.From + " was lost"
 	case string(spec.VerdictAgentDown):
-		return "the agent of node " + m.From + " was down for longer than its grace"
+		return "the agent of node " + m.From + " was down for longer than its grace period"
 	case "drain":
 		return "node " + m.From + " was drained"
 	case "move":
-		return "somebody asked for it"
+		return "a user requested the move"
 	case "taint":
 		return "a taint keeps it off node " + m.From
 	}
@@ -127,11 +127,11 @@ func (t *builder) lastMove() *spec.Failover {
 	return nil
 }
 
-// addMove tells a move, phase by phase.
+// addMove adds a step for each completed phase of a move.
 func (t *builder) addMove(m *spec.Failover) {
-	first := "node " + m.From + " was last heard of"
+	first := "node " + m.From + " was last seen"
 	if m.Cause != string(spec.VerdictLost) && m.Cause != string(spec.VerdictAgentDown) {
-		first = "it was to leave node " + m.From + ": " + causeText(m)
+		first = "move started from node " + m.From + ": " + causeText(m)
 	}
 	t.step(Step{Time: m.Time, Kind: State, Text: first})
 	at, ph := m.Time, &m.Phases
@@ -141,12 +141,12 @@ func (t *builder) addMove(m *spec.Failover) {
 		text string
 	}{
 		{"detect", ph.Detect, "node " + m.From + " stopped being Ready"},
-		{"confirm", ph.Confirm, "its pods could leave: " + causeText(m)},
+		{"confirm", ph.Confirm, "move confirmed: " + causeText(m)},
 		{"fence", ph.Fence, fenceText(m)},
 		{"place", ph.Place, "bound to node " + cmp.Or(m.To, "<none>")},
-		{"deliver", ph.Deliver, "the agent of node " + m.To + " had it"},
-		{"start", ph.Start, "its containers ran there"},
-		{"ready", ph.Ready, "ready there"},
+		{"deliver", ph.Deliver, "the agent of node " + m.To + " received the pod"},
+		{"start", ph.Start, "containers started on the new node"},
+		{"ready", ph.Ready, "ready on the new node"},
 	} {
 		if p.took < 0 {
 			continue
@@ -158,7 +158,7 @@ func (t *builder) addMove(m *spec.Failover) {
 
 func fenceText(m *spec.Failover) string {
 	if m.Class == spec.Fast {
-		return "its class is fast: nothing to wait for"
+		return "no fencing needed for failover class fast"
 	}
-	return "its old instance was certainly dead"
+	return "the old instance is guaranteed to have stopped"
 }

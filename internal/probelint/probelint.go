@@ -1,5 +1,5 @@
-// Package probelint finds what is unwise about a pod's probes: what is valid, and will hurt all the same. It is pure, and would
-// rather miss something than cry wolf.
+// Package probelint finds probe settings that are valid but likely to cause problems, for "muster probe lint". It is pure. Its
+// rules prefer missing a problem to raising a false alarm.
 package probelint
 
 import (
@@ -14,38 +14,39 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Finding is one thing that is unwise.
+// Warning is one violation of a rule.
 type Finding struct {
-	// Rule is the name of what was found, Path the field by its Kubernetes path.
+	// Rule is the name of the rule. Path is the Kubernetes path of the field.
 	Rule, Path string
-	// Container is whose it is.
-	Container string
-	// Message says what will happen, Fix what to do.
+	Container  string
+	// Message describes the problem, and Fix the remedy.
 	Message, Fix string
 }
 
-// String is the finding on one line.
+// String formats the warning as one line.
 func (f Finding) String() string { return f.Path + ": " + f.Message + " (" + f.Rule + "): " + f.Fix }
 
-// The bounds of the rules.
+// The thresholds of the rules.
 const (
-	// longDelay is an initial delay that a startup probe should replace, manyFailures a threshold that hides one.
+	// An initial delay above longDelay, or a failure threshold of manyFailures or more, suggests a missing startup probe.
 	longDelay    = 30 * time.Second
 	manyFailures = 10
-	// slowRestart is how long a dead container may go unnoticed.
+	// slowRestart is the longest acceptable time until a hung container is restarted.
 	slowRestart = 10 * time.Minute
-	// dearShare is the part of a container's CPU limit that its probes may take.
+	// maxCPUShare is the fraction of a container's CPU limit that a probe may use.
 	dearShare = 0.1
 )
 
-// Measured is what a live pod's probe has shown.
+// Measured contains observations of a probe in a running pod.
 type Measured struct {
-	// Output is that of the last attempt; LimitShare the part of the container's CPU limit that the probe takes, negative when unknown.
+	// Output is the output of the last attempt. LimitShare is the fraction of the container's CPU limit that the probe uses, or
+	// negative if unknown.
 	Output     string
 	LimitShare float64
 }
 
-// Pod looks at the probes of a pod's containers; at is the path of its spec. measured is by container and kind, and may be nil.
+// Pod checks all probes of a pod spec, whose field path is at. For a running pod, measured returns the observations of a probe.
+// It may be nil.
 func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Finding {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
@@ -73,14 +74,14 @@ func (l *linter) add(c *spec.Container, at, rule, message, fix string) {
 	l.found = append(l.found, Finding{Rule: rule, Path: at, Container: c.Name, Message: message, Fix: fix})
 }
 
-// container looks at one container; longRunning is one that is to run for ever.
+// container checks one container. longRunning is true if the container is not expected to exit.
 func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	if longRunning && c.Liveness == nil {
-		l.add(c, at, "no-liveness", "nothing finds out when it hangs", "add a livenessProbe that asks the process itself, and nothing behind it")
+		l.add(c, at, "no-liveness", "a hang of this container is never detected", "add a livenessProbe that checks the process but not its dependencies")
 	}
 	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) && found(c.Liveness) <= found(c.Readiness) {
-		l.add(c, at+".livenessProbe", "same-question", "liveness and readiness ask the same, and liveness is no more patient: what should only take it out of traffic restarts it, too",
-			"have liveness ask whether the process lives, or wait for longer")
+		l.add(c, at+".livenessProbe", "same-question", "liveness and readiness use the same check, and liveness fails no later: a container that is only unready gets restarted",
+			"use a simpler liveness check, or raise its failureThreshold")
 	}
 	for _, kind := range spec.ProbeKinds {
 		p := c.Probe(kind)
@@ -88,9 +89,9 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // a second is the least that there is of both
+		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // one second is the minimum for both
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period", fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
-				"a time-out well below the period")
+				"set the timeout well below the period")
 		}
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
@@ -102,10 +103,10 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	}
 }
 
-// found is how long a probe fails before it has a consequence.
+// timeToFail returns how long a probe must fail until its verdict changes.
 func found(p *spec.Probe) time.Duration { return time.Duration(max(p.FailureThreshold, 1)) * p.Period }
 
-// dependencies are names of paths that ask for more than the process itself.
+// dependencies are URL path segments that suggest a check of other services.
 var dependencies = []string{"ready", "readyz", "readiness", "db", "database", "deps", "dependencies", "backend", "upstream", "downstream",
 	"redis", "postgres", "mysql", "mongo", "kafka", "deep", "full"}
 
@@ -119,15 +120,15 @@ func (l *linter) liveness(at string, c *spec.Container) {
 		host, given = p.TCP.Host, at+".tcpSocket"
 	}
 	if host != "" && host != "localhost" && !strings.HasPrefix(host, "127.") && host != "::1" {
-		l.add(c, given+".host", "liveness-elsewhere", "liveness asks "+host+": when that is down this container is restarted, which helps nobody",
-			"leave host out: the pod's own address is asked")
+		l.add(c, given+".host", "liveness-elsewhere", "liveness checks "+host+": an outage of that host restarts this container",
+			"omit host to check the pod's own address")
 	}
 	if p.HTTP != nil {
 		where, _, _ := strings.Cut(p.HTTP.Path, "?")
 		for part := range strings.SplitSeq(where, "/") {
 			if slices.Contains(dependencies, strings.ToLower(part)) {
-				l.add(c, at+".httpGet.path", "liveness-asks-dependencies", fmt.Sprintf("%q sounds like more than the process: when a dependency is down all replicas are restarted", p.HTTP.Path),
-					"ask a path that only says that the process answers; dependencies are readiness' business")
+				l.add(c, at+".httpGet.path", "liveness-asks-dependencies", fmt.Sprintf("%q seems to check dependencies: if one of them is down, all replicas are restarted", p.HTTP.Path),
+					"use a path that checks only the process; check dependencies in the readinessProbe")
 				break
 			}
 		}
@@ -135,19 +136,19 @@ func (l *linter) liveness(at string, c *spec.Container) {
 	threshold := max(p.FailureThreshold, 1)
 	switch {
 	case found(p) > slowRestart:
-		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a container that hangs is restarted after %v", found(p)), "a lower failureThreshold or period")
+		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", found(p)), "lower failureThreshold or periodSeconds")
 	case threshold >= manyFailures && c.Startup == nil:
-		l.add(c, at+".failureThreshold", "threshold-for-start", fmt.Sprintf("%d failures are let pass, at the start and ever after", threshold),
-			"a startupProbe for the start, and a threshold of 3 for the rest")
+		l.add(c, at+".failureThreshold", "threshold-for-start", fmt.Sprintf("a restart takes %d failures, not only during startup", threshold),
+			"add a startupProbe and set failureThreshold to 3")
 	}
 	if p.InitialDelay > longDelay && c.Startup == nil {
-		l.add(c, at+".initialDelaySeconds", "delay-for-start", fmt.Sprintf("for %v after each start nobody looks, however quick it was", p.InitialDelay),
-			"a startupProbe: it ends when the container has started")
+		l.add(c, at+".initialDelaySeconds", "delay-for-start", fmt.Sprintf("liveness is not checked for %v after each start, even after a fast one", p.InitialDelay),
+			"use a startupProbe instead, which ends as soon as the container has started")
 	}
 }
 
 var (
-	// clients are programs that ask what a handler asks without a process.
+	// clients maps network client programs to the built-in handler that can replace them.
 	clients = map[string]string{"curl": "httpGet", "wget": "httpGet", "nc": "tcpSocket", "ncat": "tcpSocket", "netcat": "tcpSocket", "telnet": "tcpSocket",
 		"grpc_health_probe": "grpc", "grpc-health-probe": "grpc"}
 	heavy = regexp.MustCompile(`^(java|jshell|jcmd|python[0-9.]*|node|nodejs|ruby|php[0-9.]*|dotnet|groovy|scala|kotlin)$`)
@@ -155,7 +156,7 @@ var (
 	shell = regexp.MustCompile(`^(sh|bash|ash|dash|zsh|busybox)$`)
 )
 
-// programs are the names of what a script runs.
+// programs returns the names of the programs that a shell script runs. It is a heuristic, not a shell parser.
 func programs(script string) (names []string) {
 	for command := range strings.FieldsFuncSeq(script, func(r rune) bool { return strings.ContainsRune(";&|(){}\n`", r) }) {
 		words := strings.Fields(command)
@@ -175,7 +176,7 @@ func programs(script string) (names []string) {
 	return names
 }
 
-// exec looks at a command, and into the script of a shell.
+// exec checks the command of an exec probe, including a script passed to "sh -c".
 func (l *linter) exec(at string, c *spec.Container, command []string) {
 	if len(command) == 0 {
 		return
@@ -189,22 +190,22 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 	}
 	for _, name := range names {
 		if handler := clients[name]; handler != "" {
-			l.add(c, at, "exec-of-a-client", name+" starts a process for each attempt, which the container pays for, and has to be in it", "use "+handler)
+			l.add(c, at, "exec-of-a-client", name+" must be installed in the container and costs it a new process for each attempt", "use "+handler)
 			break
 		}
 	}
 	for _, name := range names {
 		if heavy.MatchString(name) {
-			l.add(c, at, "heavy-runtime", name+" starts a runtime of its own for each attempt, which the container pays for", "let the process answer for itself: httpGet, tcpSocket or grpc")
+			l.add(c, at, "heavy-runtime", name+" starts a language runtime for each attempt, using the container's CPU and memory", "probe the running process with httpGet, tcpSocket or grpc")
 			break
 		}
 	}
 	if loops.MatchString(text) {
-		l.add(c, at, "retry-loop", "it tries again by itself, so that an attempt says what was true for a while", "ask once: failureThreshold is for trying again")
+		l.add(c, at, "retry-loop", "the command retries, which hides failures", "check once, and use failureThreshold for retries")
 	}
 }
 
-// look is about what a live pod's probe has shown.
+// measurements applies the rules that need observations from a running pod.
 func (l *linter) look(at string, c *spec.Container, kind spec.ProbeKind) {
 	if l.measured == nil {
 		return
@@ -214,9 +215,9 @@ func (l *linter) look(at string, c *spec.Container, kind spec.ProbeKind) {
 		return
 	}
 	if kind == spec.Liveness && (strings.HasSuffix(m.Output, "statuscode: 401") || strings.HasSuffix(m.Output, "statuscode: 403")) {
-		l.add(c, at+".httpGet", "needs-credentials", "it was answered "+m.Output[len(m.Output)-3:]+": it is restarted for ever", "a path that needs no credentials, or an Authorization header in httpHeaders")
+		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}
 	if m.LimitShare > dearShare {
-		l.add(c, at, "dear", fmt.Sprintf("it takes %.0f %% of the container's CPU limit", 100*m.LimitShare), "a cheaper handler, or a longer period")
+		l.add(c, at, "dear", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare), "use a cheaper handler or a longer period")
 	}
 }

@@ -21,10 +21,10 @@ func command(words ...string) *spec.Probe {
 
 func sh(script string) *spec.Probe { return command("sh", "-c", script) }
 
-// with is a probe with other times; the defaults are Kubernetes'.
+// with applies change to p and returns p.
 func with(p *spec.Probe, change func(*spec.Probe)) *spec.Probe { change(p); return p }
 
-func TestWhatIsUnwiseIsFoundAndNothingElse(t *testing.T) {
+func TestRules(t *testing.T) {
 	live := func(p *spec.Probe) func(*spec.Pod) {
 		return func(pod *spec.Pod) { pod.Spec.Containers[0].Liveness = p }
 	}
@@ -34,7 +34,7 @@ func TestWhatIsUnwiseIsFoundAndNothingElse(t *testing.T) {
 	}{
 		"a good one":                       {live(get("/healthz")), nil},
 		"no liveness":                      {live(nil), []string{"no-liveness"}},
-		"no liveness of what ends":         {func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil},
+		"no liveness with restartPolicy Never":         {func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil},
 		"no liveness of an init container": {func(p *spec.Pod) { p.Spec.InitContainers = []spec.Container{{Name: "i"}} }, nil},
 		"no liveness of a sidecar": {func(p *spec.Pod) {
 			p.Spec.InitContainers = []spec.Container{{Name: "i", RestartPolicy: spec.RestartAlways}}
@@ -61,13 +61,13 @@ func TestWhatIsUnwiseIsFoundAndNothingElse(t *testing.T) {
 		"a loop":                 {live(sh("until test -f /tmp/up; do sleep 1; done")), []string{"retry-loop"}},
 		"a loop without a pause": {live(sh("for f in a b; do test -f $f || exit 1; done")), nil},
 		"many failures":          {live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 30 })), []string{"threshold-for-start"}},
-		"many failures beside startup": {func(p *spec.Pod) {
+		"many failures with a startup probe": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.FailureThreshold, c.Startup = 30, get("/healthz")
 		}, nil},
 		"so many that it takes ten minutes": {live(with(get("/healthz"), func(p *spec.Probe) { p.FailureThreshold = 61 })), []string{"slow-restart"}},
 		"a long delay":                      {live(with(get("/healthz"), func(p *spec.Probe) { p.InitialDelay = 120 * time.Second })), []string{"delay-for-start"}},
-		"a long delay beside startup": {func(p *spec.Pod) {
+		"a long delay with a startup probe": {func(p *spec.Pod) {
 			c := &p.Spec.Containers[0]
 			c.Liveness.InitialDelay, c.Startup = time.Minute, get("/healthz")
 		}, nil},
@@ -91,7 +91,7 @@ func TestWhatIsUnwiseIsFoundAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestWhatALivePodHasShownIsTold(t *testing.T) {
+func TestRulesForRunningPods(t *testing.T) {
 	p := &spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c", Liveness: get("/admin"), Readiness: sh("true")}}}}
 	spec.DefaultPod(p)
 	var got []string
@@ -108,7 +108,7 @@ func TestWhatALivePodHasShownIsTold(t *testing.T) {
 	}
 }
 
-func TestAnyPodCanBeLookedAt(t *testing.T) {
+func TestLintNeverPanics(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := spectest.Draw[spec.Pod](t)
 		Pod("spec", &p.Spec, nil)

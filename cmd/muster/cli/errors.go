@@ -72,33 +72,33 @@ func (e *ServerError) Error() string              { return status.Convert(e.Err)
 func (e *ServerError) Unwrap() error              { return e.Err }
 func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err) }
 
-// hints are the next steps by the reason that the coordinator gives; reasons are part of the API.
+// hints maps the reason of an API error to the next step for the user.
 var hints = map[string]string{
-	"NOT_FOUND":            `"muster get TYPE -A" lists what there is`,
-	"REVISION_CONFLICT":    "it was changed at the same moment; run the command again",
-	"OUTCOME_UNKNOWN":      "look whether it was done, then run the command again",
-	"STORE_FULL":           "the store takes no writes until it is compacted or given more room",
+	"NOT_FOUND":            `"muster get TYPE -A" lists the existing objects`,
+	"REVISION_CONFLICT":    "the object was modified concurrently; run the command again",
+	"OUTCOME_UNKNOWN":      "check whether the change was made before you run the command again",
+	"STORE_FULL":           "the store rejects writes until it is compacted or its quota is raised",
 	"NODE_IN_USE":          "stop its agent and let its pods move first",
-	"NOT_BOUND":            `"muster describe pod NAME" says why it is not placed`,
-	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows how the cluster is doing`,
-	"NOT_HELD":             `there is nothing to resume: "muster get deployments -o wide" shows whose restarts are held`,
-	"NODE_UNREACHABLE":     `"muster get nodes" shows where it stands; try again once it is Ready`,
+	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
+	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
+	"NOT_HELD":             `there is nothing to resume: "muster get deployments -o wide" shows held restarts`,
+	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,
 	"SECOND_INSTANCE_RISK": "pass --accept-risk if you know that the old instance is dead",
 	reason.NoOtherNode:     "uncordon or add a node, or delete the pod",
 	reason.ImageInUse:      "delete or move the pods that use it first",
-	"NOT_RUNNING":          `"muster describe pod NAME" says why it does not run`,
+	"NOT_RUNNING":          `"muster describe pod NAME" shows why it is not running`,
 	"CANNOT_CONNECT":       `"muster get pod NAME -o wide" shows whether it is ready`,
-	"TOO_MANY_REQUESTS":    "end some of what is under way on that node, or try again later",
-	"NOT_LEADER":           "no coordinator leads just now; run the command again",
+	"TOO_MANY_REQUESTS":    "close other logs, exec or port-forward sessions to that node, or try again later",
+	"NOT_LEADER":           "the cluster has no leader at the moment; run the command again",
 	"STOPPING":             "the coordinator is stopping; run the command again",
-	"TOKEN_USED":           `make another with "muster token create"`,
-	"TOKEN_EXPIRED":        `make another with "muster token create"`,
-	"TOKEN_UNKNOWN":        `make another with "muster token create"`,
+	"TOKEN_USED":           `create a new one with "muster token create"`,
+	"TOKEN_EXPIRED":        `create a new one with "muster token create"`,
+	"TOKEN_UNKNOWN":        `create a new one with "muster token create"`,
 	"DENIED":               "use a context with more rights (--context)",
 	"TOO_LARGE":            "make the object smaller",
 }
 
-// FieldErrors are the field violations of a refused request, one line each.
+// FieldErrors returns the field violations of a rejected request, one line each.
 func FieldErrors(err error) []string {
 	s, ok := status.FromError(err)
 	if !ok {
@@ -119,7 +119,7 @@ func FieldErrors(err error) []string {
 	return lines
 }
 
-// Explain is what a person reads of err: what went wrong, and the next step.
+// Explain returns the message that the user sees for err: the cause and, if possible, the next step.
 func Explain(err error) string {
 	s, ok := status.FromError(err)
 	if !ok {
@@ -127,7 +127,7 @@ func Explain(err error) string {
 			return context.DeadlineExceeded.Error() + ": pass a longer --timeout"
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			return err.Error() + ": stop what has it, or choose another port (0: any free one)"
+			return err.Error() + ": stop the process that uses the port, or choose another port (0 picks a free one)"
 		}
 		return err.Error()
 	}
@@ -148,22 +148,23 @@ func Explain(err error) string {
 	switch s.Code() {
 	case codes.Unavailable:
 		if strings.Contains(s.Message(), "handshake failed") || strings.Contains(s.Message(), "tls:") {
-			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): take the client.yaml of its data directory", server, transportCause(s.Message()))
+			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
+				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}
 		return fmt.Sprintf(`cannot reach %s: %s: is it running? start one with "muster dev", or pass --context`, server, transportCause(s.Message()))
 	case codes.DeadlineExceeded:
-		return fmt.Sprintf("%s did not answer in time: try again, or pass a longer --timeout", server)
+		return fmt.Sprintf("%s did not respond in time: try again, or pass a longer --timeout", server)
 	case codes.Unimplemented:
-		return fmt.Sprintf("%s does not know this call (%s): it is of another version than this client (%s)", server, s.Message(), version.Version)
+		return fmt.Sprintf("%s does not support this call (%s): its version differs from this client's (%s)", server, s.Message(), version.Version)
 	case codes.Unauthenticated, codes.PermissionDenied:
 		return msg + ": use a context with more rights (--context)"
 	case codes.Internal, codes.Unknown:
-		return fmt.Sprintf("%s failed: %s: its log has the cause", server, msg)
+		return fmt.Sprintf("%s failed: %s: see its log for the cause", server, msg)
 	}
 	return msg
 }
 
-// transportCause is the last part of gRPC's words about a connection, the one that says why.
+// transportCause extracts the root cause, such as "connection refused", from a gRPC connection error.
 func transportCause(msg string) string {
 	parts := strings.Split(strings.Trim(msg, `"`), ": ")
 	return strings.Trim(parts[len(parts)-1], `"`)

@@ -223,7 +223,7 @@ func TestTheClientConfigIsViewedWithoutKeysAndExportedForOthers(t *testing.T) {
 			t.Errorf("%s: mode %v, %v, want 0600", name, fi.Mode(), err)
 		}
 	}
-	if a := s.run("config", "use-context", "nope"); a.status != 1 || !strings.Contains(a.stderr, `no context "nope": there is test`) {
+	if a := s.run("config", "use-context", "nope"); a.status != 1 || !strings.Contains(a.stderr, `no context "nope": want one of test`) {
 		t.Errorf("use-context of an unknown one: %d %q", a.status, a.stderr)
 	}
 	if out := s.ok("config", "use-context", "test"); out != "current context is now \"test\"\n" {
@@ -261,10 +261,10 @@ func TestAnUnreachableClusterIsOneLineWithTheNextStep(t *testing.T) {
 		t.Errorf("a broken key: %d %q", a.status, a.stderr)
 	}
 	set(target)
-	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, "failed: internal error: its log has the cause") {
+	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, "failed: internal error: see its log for the cause") {
 		t.Errorf("an internal error: %d %q", a.status, a.stderr)
 	}
-	if a := s.run("get", "event/x"); a.status != 1 || !strings.Contains(a.stderr, "does not know this call") {
+	if a := s.run("get", "event/x"); a.status != 1 || !strings.Contains(a.stderr, "does not support this call") {
 		t.Errorf("an unknown call: %d %q", a.status, a.stderr)
 	}
 }

@@ -299,7 +299,7 @@ func TestWhatIsAnsweredToWrongInput(t *testing.T) {
 
 // nextStep are the words that say what to do, what is wanted, or which field is meant.
 var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported value|supported values|not built yet|Not built yet|a manifest is|` +
-	`Required value|unknown field|Duplicate value|there is |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
+	`Required value|unknown field|Duplicate value|there is |want one of |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
 
 func tellsMore(text string) bool {
 	for line := range strings.Lines(text) {

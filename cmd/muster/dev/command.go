@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server"
 )
 
-// defaultDir is where "muster dev" keeps its data.
+// defaultDir returns the default of --data-dir, or "" if the environment names no home or state directory.
 func defaultDir(env cli.Env) string {
 	if state := env.Getenv("XDG_STATE_HOME"); filepath.IsAbs(state) {
 		return filepath.Join(state, "muster", "dev")
@@ -31,16 +31,15 @@ func Command(env cli.Env) *cobra.Command {
 	var images server.ImageFlags
 	noContext, ports, serviceCIDR := false, "default", ""
 	cmd := &cobra.Command{
-		Use:     "dev",
-		Short:   "Run a whole cluster on this machine",
-		Example: "  muster dev\n  muster dev --nodes 5 -f web.yaml\n  muster dev --data-dir /tmp/cluster --no-context     # beside another",
-		Long: "Run one coordinator and some agents (node-1, node-2, …) on loopback, each as its own process. Says \"muster is ready\"\n" +
-			"on stdout once all nodes are Ready. Ctrl-C or SIGTERM stops everything, pods included. Nothing is restarted:\n" +
-			"killing a part (muster dev kill NODE) is how to see a failover.",
-		Args: cli.UnknownCommand,
+		Use: "dev", Args: cli.UnknownCommand, Short: "Run a whole cluster on this machine",
+		Long: `Run a coordinator and several agents (node-1, node-2, …) on loopback, each as a separate process.
+The command prints "muster is ready" once all nodes are Ready. Ctrl-C or SIGTERM stops everything, including pods.
+Servers that exit are not restarted, so you can watch a failover with "muster dev kill NODE".`,
+		Example: `  muster dev --nodes 5 -f web.yaml
+  muster dev --data-dir /tmp/cluster --no-context   # a second cluster`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if cfg.Dir == "" {
-				return cli.Usagef("--data-dir is required where there is no HOME")
+				return cli.Usagef("--data-dir is required if HOME is not set")
 			}
 			switch ports {
 			case "default", "free":
@@ -77,24 +76,25 @@ func Command(env cli.Env) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("how many agents, 1 to %d", MaxNodes))
+	f.IntVar(&cfg.Nodes, "nodes", cfg.Nodes, fmt.Sprintf("number of nodes, 1 to %d", MaxNodes))
 	f.StringSliceVarP(&cfg.Files, "filename", "f", nil, "apply this file or directory once the cluster is ready (may be repeated)")
 	images.Add(f)
 	server.ServiceCIDRFlag(f, &serviceCIDR)
-	f.BoolVar(&noContext, "no-context", false, "leave the user's client config alone")
-	f.StringVar(&ports, "ports", ports, "default: 7700 to 7702 where they are free; free: any free ones")
-	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "the cluster's directory")
+	f.BoolVar(&noContext, "no-context", false, "do not add the cluster to ~/.config/muster/config.yaml")
+	f.StringVar(&ports, "ports", ports, "ports of the coordinator: default (7700 to 7702 if available) or free (any free ports)")
+	cmd.PersistentFlags().StringVar(&cfg.Dir, "data-dir", cfg.Dir, "directory for the cluster's state")
 
 	kill := &cobra.Command{
-		Use: "kill NODE", Short: "End a node as a machine that loses its power: agent, guard, supervisors and containers", Args: cobra.ExactArgs(1),
-		Example: "  muster dev kill node-2\n  muster get pods -w        # see them move",
+		Use: "kill NODE", Args: cobra.ExactArgs(1), Short: "Kill all processes of a node to simulate a power failure",
+		Example: `  muster dev kill node-2
+  muster get pods -w   # watch its pods move`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			n, err := Kill(cmd.Context(), cfg.Dir, args[0])
 			if err != nil {
 				return err
 			}
 			if n == 0 {
-				fmt.Fprintf(env.Stderr, "nothing of %s was running\n", args[0])
+				fmt.Fprintf(env.Stderr, "%s has no running processes\n", args[0])
 				return nil
 			}
 			fmt.Fprintf(env.Stdout, "%s killed: %d processes\n", args[0], n)
@@ -102,15 +102,15 @@ func Command(env cli.Env) *cobra.Command {
 		},
 	}
 	cleanup := &cobra.Command{
-		Use: "cleanup --data-dir DIR", Short: "Take away what a killed muster dev has left: its processes and its directory", Args: cobra.NoArgs,
+		Use: "cleanup --data-dir DIR", Args: cobra.NoArgs, Short: "Remove the processes and data left by a killed muster dev",
 		Example: "  muster dev cleanup --data-dir ~/.local/state/muster/dev",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("data-dir") {
-				return cli.Usagef("--data-dir is required, since everything in it is deleted")
+				return cli.Usagef("--data-dir is required, because the directory is deleted")
 			}
 			n, err := Cleanup(cmd.Context(), cfg.Dir, env.DefaultConfigPath())
 			if err == nil {
-				fmt.Fprintf(env.Stdout, "%s is gone, and %d processes\n", cfg.Dir, n)
+				fmt.Fprintf(env.Stdout, "%s removed, %d processes killed\n", cfg.Dir, n)
 			}
 			return err
 		},

@@ -1,8 +1,8 @@
-// Package dev runs a whole cluster on one machine for people who try or develop things: one coordinator and some agents,
-// each a process of its own, on loopback. It can also end a node the way a machine loses its power, and take away what a
-// killed cluster has left.
+// Package dev implements "muster dev", which runs a coordinator and several agents as child processes on one machine.
 //
-// It knows the parts by their command lines and data directories only; what they do is theirs. It restarts nothing.
+// [Cluster] starts and stops them and never restarts one. [Kill] simulates a power failure of a node, and [Cleanup] removes the
+// remains of a killed cluster. [Machines] is a variant for the failover load test. The flags are in command.go. processes.go
+// finds the processes of a node in /proc.
 package dev
 
 import (
@@ -34,61 +34,62 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-// ContextName is the context that a cluster on this machine gets.
+// ContextName is the name of the cluster's context in the client config.
 const ContextName = "dev"
 
-// MaxNodes is as many nodes as one machine takes: each needs a network of its own in 127.77.0.0/16.
+// MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
 const MaxNodes = 100
 
-// Config says what cluster to run.
+// Config describes the cluster to run.
 type Config struct {
-	// Program is the muster to run the parts with.
+	// Program is the path of the muster binary.
 	Program string
-	// Dir has the parts' data directories: coordinator, node-1, ….
+	// Dir contains the data directories of the servers: coordinator, node-1, ….
 	Dir string
-	// Nodes is 1 to MaxNodes.
+	// Nodes is the number of agents, 1 to MaxNodes.
 	Nodes int
 	// AgentFlags are added to the arguments of every agent, CoordinatorFlags to those of the coordinator.
 	AgentFlags, CoordinatorFlags []string
-	// FreePorts never takes a default port.
+	// FreePorts picks free ports even if the default ports are available.
 	FreePorts bool
-	// Host gives every part a host of its own, when Machines runs them; see hosts.New. Empty: all are on loopback.
+	// Host is the command for hosts.New, with which [Machines] runs each server on a simulated host. If it is empty, all servers
+	// use loopback.
 	Host []string
-	// ContextFile is the client config that gets the cluster as its current context; empty: none.
+	// ContextFile, if set, is a client config in which the cluster becomes the current context.
 	ContextFile string
-	// Files are applied once the cluster is ready.
+	// Files are manifests to apply once the cluster is ready.
 	Files []string
-	// Color tells the parts' logs apart by colours.
+	// Color gives each server's log prefix a different color.
 	Color bool
 }
 
-// Apply applies files to the cluster that the client config tells of.
+// Apply applies manifest files to the cluster of the given client config.
 type Apply func(ctx context.Context, clientConfig string, files []string) error
 
-// Cluster is one cluster.
+// Cluster is a coordinator and its agents, run as child processes.
 type Cluster struct {
 	cfg            Config
 	apply          Apply
 	stdout, stderr *prefixWriter
-	// exited gets every part that has ended.
+	// exited receives each child when it exits.
 	exited   chan *child
 	children []*child
-	// waiters are the goroutines that tell ended.
+	// waiters tracks the goroutines that send on exited.
 	waiters sync.WaitGroup
-	// hosts has one of each part's name; nil on loopback.
+	// hosts has one simulated host per server. It is nil if the servers use loopback.
 	hosts *hosts.Net
 }
 
-// child is one server.
+// child is the process of a coordinator or agent.
 type child struct {
 	name string
 	cmd  *exec.Cmd
-	// err is how it ended; to be read once done is closed.
+	// err is the result of cmd.Wait. It is valid once done is closed.
 	err  error
 	done chan struct{}
 }
 
-// New checks cfg. The word that the cluster is ready goes to stdout, everything else to stderr.
+// New validates cfg and returns a cluster. The cluster writes "muster is ready" to stdout and all other output to stderr.
 func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	if cfg.Nodes < 1 || cfg.Nodes > MaxNodes {
 		return nil, fmt.Errorf("--nodes %d: want 1 to %d", cfg.Nodes, MaxNodes)
@@ -110,8 +111,8 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	}, nil
 }
 
-// Run starts the cluster and returns once ctx has ended, or the process was told to stop, and everything is gone: parts,
-// pods, supervisors and guards. Told twice, it kills. An error is a cluster that did not come up, or did not go.
+// Run starts the cluster and runs it until ctx is canceled or a signal arrives. It then stops all servers, pods, supervisors and
+// guards. A second signal kills them without a grace period. Run returns an error if the cluster fails to start or to stop.
 func (d *Cluster) Run(ctx context.Context) error {
 	lock, err := datadir.Lock(d.cfg.Dir, datadir.Dev, "")
 	if err != nil {
@@ -125,12 +126,12 @@ func (d *Cluster) Run(ctx context.Context) error {
 	}
 	runErr := d.run(ctx, lock)
 	if ctx.Err() != nil {
-		runErr = nil // it was told to stop, and what that broke is no news
+		runErr = nil // errors caused by the shutdown are expected
 	}
 	return errors.Join(runErr, d.stop(force))
 }
 
-// signals ends ctx with the first signal and hurry with the second.
+// signals returns two contexts. The first signal cancels ctx, and the second cancels force.
 func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, release func()) {
 	ctx, cancel := context.WithCancel(parent)
 	force, forceNow := context.WithCancel(context.WithoutCancel(parent))
@@ -146,7 +147,7 @@ func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, r
 				return
 			}
 			if n == 1 {
-				d.logf("stopping; once more kills at once")
+				d.logf("stopping; press Ctrl-C again to kill all processes")
 				cancel()
 			} else {
 				forceNow()
@@ -162,16 +163,15 @@ func (d *Cluster) signals(parent context.Context) (ctx, force context.Context, r
 	}
 }
 
-// killLeftovers ends what a killed dev has left in this directory.
+// killLeftovers kills the remaining processes of an earlier cluster in the same directory.
 func (d *Cluster) killLeftovers(ctx context.Context) error {
 	n, err := kill(ctx, d.processes)
 	if n > 0 {
-		d.logf("ended %d processes that an earlier muster dev has left", n)
+		d.logf("killed %d processes left by an earlier muster dev", n)
 	}
 	return err
 }
 
-// logf tells people something, on stderr.
 func (d *Cluster) logf(format string, args ...any) {
 	fmt.Fprintf(d.stderr, format+"\n", args...)
 }
@@ -211,29 +211,29 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	}
 	if len(d.cfg.Files) > 0 {
 		if err := d.apply(ctx, d.clientConfig(), d.cfg.Files); err != nil {
-			// The cluster is there all the same, and the manifests can be mended.
+			// Keep the cluster running, so that the user can fix the manifests and apply them again.
 			d.logf("%v", err)
 		}
 	}
 	return d.watch(ctx)
 }
 
-// watch says which parts have ended, until ctx does or there are none left.
+// watch logs each child that exits, until ctx is canceled or no child is left.
 func (d *Cluster) watch(ctx context.Context) error {
 	for left := len(d.children); left > 0; left-- {
 		select {
 		case <-ctx.Done():
 			return nil
 		case p := <-d.exited:
-			d.logf("%s has ended (%v) and is not started again", p.name, p.exitStatus())
+			d.logf("%s exited (%v) and will not be restarted", p.name, p.exitStatus())
 		}
 	}
-	return errors.New("every part has ended")
+	return errors.New("all servers have exited")
 }
 
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
-// address is where a part listens.
+// address returns the IP address of the named server.
 func (d *Cluster) address(name string) string {
 	if d.hosts != nil {
 		return d.hosts.Address(name)
@@ -245,24 +245,24 @@ func (d *Cluster) dir(name string) string { return filepath.Join(d.cfg.Dir, name
 
 func (d *Cluster) clientConfig() string { return filepath.Join(d.cfg.Dir, "client.yaml") }
 
-// startCoordinator starts it and returns where it listens, once it does.
+// startCoordinator starts the coordinator, waits until it listens, and returns its addresses.
 func (d *Cluster) startCoordinator(ctx context.Context) (datadir.Addresses, error) {
 	dir := d.dir("coordinator")
 	args := append([]string{"coordinator", "--data-dir", dir, "--lease-ttl", "5s", "--agent-grace", "5s"}, d.cfg.CoordinatorFlags...)
 	for _, l := range []struct {
 		flag, what, port string
 		udp              bool
-	}{{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "the gossip", "7702", true}} {
+	}{{"--listen", "the API", "7700", false}, {"--http-listen", "HTTPS", "7701", false}, {"--gossip-listen", "gossip", "7702", true}} {
 		port := l.port
 		if d.cfg.FreePorts {
 			port = "0"
 		} else if portInUse(l.port, l.udp) {
-			d.logf("port %s is taken: %s gets a free one (%s)", l.port, l.what, filepath.Join(dir, "addresses.json"))
+			d.logf("port %s is taken: %s uses a free port instead (see %s)", l.port, l.what, filepath.Join(dir, "addresses.json"))
 			port = "0"
 		}
 		args = append(args, l.flag, net.JoinHostPort(d.address("coordinator"), port))
 	}
-	// What a killed coordinator has left names a port that this one may not have.
+	// A killed coordinator leaves this file behind with stale ports.
 	if err := os.Remove(filepath.Join(dir, "addresses.json")); ignore(err, fs.ErrNotExist) != nil {
 		return datadir.Addresses{}, err
 	}
@@ -287,7 +287,7 @@ func ignore(err, which error) error {
 	return err
 }
 
-// portInUse tells whether somebody listens on the port already.
+// portInUse reports whether the loopback port is in use for TCP or, if udp is set, for UDP.
 func portInUse(port string, udp bool) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", port))
 	if err != nil {
@@ -317,7 +317,7 @@ func (d *Cluster) startAgent(name, join, token string) error {
 	if os.Geteuid() == 0 {
 		args = append(args, "--run-as", "root")
 	}
-	// Not among the arguments, which everybody on the machine can read.
+	// The token goes into the environment, because all users of the machine can read the arguments.
 	_, err := d.start(name, []string{"MUSTER_AGENT_TOKEN=" + token}, args...)
 	return err
 }
@@ -325,18 +325,18 @@ func (d *Cluster) startAgent(name, join, token string) error {
 func (d *Cluster) start(name string, env []string, args ...string) (*child, error) {
 	cmd := exec.Command(d.cfg.Program, args...)
 	cmd.Env = append(os.Environ(), env...)
-	// In a group of its own: Ctrl-C is for dev, which stops the parts in their order.
+	// A separate process group keeps Ctrl-C from the children, so that stop can terminate them in order.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	log := d.stderr.named(name, len(d.children), d.cfg.Color)
 	cmd.Stdout, cmd.Stderr = log, log
-	// What an agent leaves behind may hold its stderr open.
+	// Processes that outlive an agent may keep its stderr open.
 	cmd.WaitDelay = 200 * time.Millisecond
 	if err := d.launch(name, cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
 	p := &child{name: name, cmd: cmd, done: make(chan struct{})}
 	d.children = append(d.children, p)
-	d.waiters.Go(func() { // ends with the part, for which stop waits
+	d.waiters.Go(func() {
 		p.err = cmd.Wait()
 		log.flush()
 		close(p.done)
@@ -345,7 +345,7 @@ func (d *Cluster) start(name string, env []string, args ...string) (*child, erro
 	return p, nil
 }
 
-// launch starts a part's command where the part is. Its host gets power if need be.
+// launch starts cmd locally, or on the server's simulated host, which it boots if necessary.
 func (d *Cluster) launch(name string, cmd *exec.Cmd) error {
 	if d.hosts == nil {
 		return cmd.Start()
@@ -353,11 +353,10 @@ func (d *Cluster) launch(name string, cmd *exec.Cmd) error {
 	if err := d.hosts.Boot(name); err != nil {
 		return err
 	}
-	cmd.Env = append(cmd.Env, "NO_PROXY=*") // none is reached from there
+	cmd.Env = append(cmd.Env, "NO_PROXY=*") // a simulated host cannot reach any proxy
 	return d.hosts.Start(name, cmd)
 }
 
-// exitStatus is how it ended.
 func (p *child) exitStatus() string {
 	if p.err == nil || errors.Is(p.err, exec.ErrWaitDelay) {
 		return "exit status 0"
@@ -365,7 +364,7 @@ func (p *child) exitStatus() string {
 	return p.err.Error()
 }
 
-// poll polls until cond holds, the part ends, or ctx does.
+// poll calls cond until it returns true or an error. It fails if p exits or ctx is canceled first.
 func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error)) error {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -377,13 +376,13 @@ func (d *Cluster) poll(ctx context.Context, p *child, cond func() (bool, error))
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-p.done:
-			return fmt.Errorf("%s did not start (%s): its last lines say why", p.name, p.exitStatus())
+			return fmt.Errorf("%s did not start (%s): see its log above", p.name, p.exitStatus())
 		case <-tick.C:
 		}
 	}
 }
 
-// writeContext hands the coordinator's client config on.
+// writeContext copies the coordinator's admin context to DIR/client.yaml and to Config.ContextFile, and returns it.
 func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(filepath.Join(d.dir("coordinator"), "client.yaml"))
 	if err != nil {
@@ -410,11 +409,11 @@ func (d *Cluster) writeContext() (clientconfig.Context, error) {
 	if err := users.Save(d.cfg.ContextFile); err != nil {
 		return target, err
 	}
-	d.logf("context %q in %s is the current one", ContextName, d.cfg.ContextFile)
+	d.logf("switched to context %q in %s", ContextName, d.cfg.ContextFile)
 	return target, nil
 }
 
-// createToken makes one token for all agents, as soon as there is a leader.
+// createToken creates one join token for all agents. It retries until the coordinator is the leader.
 func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClient) (token string, err error) {
 	return token, d.poll(ctx, d.children[0], func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -430,7 +429,7 @@ func (d *Cluster) createToken(ctx context.Context, c musterv1.ClusterServiceClie
 	})
 }
 
-// waitForNodes waits until every node is Ready with a session of this run.
+// waitForNodes waits until every node is Ready.
 func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient) error {
 	for _, p := range d.children[1:] {
 		if err := d.waitForNode(ctx, c, p); err != nil {
@@ -440,7 +439,7 @@ func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient
 	return nil
 }
 
-// waitForNode waits for the node of one agent.
+// waitForNode waits until the agent's node is Ready and connected. The verdict alone could be from an earlier run.
 func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient, agent *child) error {
 	return d.poll(ctx, agent, func() (bool, error) {
 		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -457,25 +456,25 @@ func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient,
 	})
 }
 
-// checkRunning is an error once the part has ended.
+// checkRunning returns an error if p has exited.
 func (d *Cluster) checkRunning(p *child) error {
 	select {
 	case <-p.done:
-		return fmt.Errorf("%s has ended (%s)", p.name, p.exitStatus())
+		return fmt.Errorf("%s exited (%s)", p.name, p.exitStatus())
 	default:
 		return nil
 	}
 }
 
-// Times that stopping may take before what is left is killed: together well below 10 s.
+// Grace periods of the shutdown steps. Their sum must stay below the 10 s within which "muster dev" stops.
 const (
 	agentStopTime       = 4 * time.Second
 	podStopTime         = 2 * time.Second
 	coordinatorStopTime = 2 * time.Second
 )
 
-// stop ends everything: the agents, so that nothing is restarted, then the pods, then the coordinator and what is left.
-// What does not end in time, or once hurry has ended, is killed.
+// stop terminates the agents first, so that they do not restart containers, then the pods, then the coordinator. Finally it kills
+// all remaining processes. Canceling force skips the grace periods.
 func (d *Cluster) stop(force context.Context) error {
 	agents := d.children
 	if len(d.children) > 0 {
@@ -497,15 +496,15 @@ func (d *Cluster) stop(force context.Context) error {
 	return cleanKernel(d.cfg.Dir)
 }
 
-// terminate sends SIGTERM and waits, at most as long as that.
+// terminate sends SIGTERM to the servers and waits up to timeout for them to exit.
 func terminate(force context.Context, servers []*child, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(force, timeout)
 	defer cancel()
 	for _, p := range servers {
 		select {
-		case <-p.done: // its number may be somebody else's by now
+		case <-p.done: // its PID may have been reused
 		default:
-			_ = p.cmd.Process.Signal(syscall.SIGTERM) // it has ended in between
+			_ = p.cmd.Process.Signal(syscall.SIGTERM) // fails only if the process has just exited
 		}
 	}
 	for _, p := range servers {
@@ -516,7 +515,7 @@ func terminate(force context.Context, servers []*child, timeout time.Duration) {
 	}
 }
 
-// stopPods asks the containers to end, through their inits, and waits for a while.
+// stopPods sends SIGTERM to the init process of each container and waits up to podStopTime for them to exit.
 func (d *Cluster) stopPods(force context.Context) {
 	ctx, cancel := context.WithTimeout(force, podStopTime)
 	defer cancel()
@@ -524,7 +523,7 @@ func (d *Cluster) stopPods(force context.Context) {
 	for {
 		found, err := d.processes()
 		if err != nil {
-			return // kill, which comes next, meets the same error and tells it
+			return // the following kill gets the same error and reports it
 		}
 		supervisors := map[int]bool{}
 		for _, p := range found {
@@ -538,7 +537,7 @@ func (d *Cluster) stopPods(force context.Context) {
 			left++
 			if !signaled[p.pid] {
 				signaled[p.pid] = true
-				_ = p.signal(syscall.SIGTERM) // what cannot be asked is killed
+				_ = p.signal(syscall.SIGTERM) // on failure, stop kills the process
 			}
 		}
 		if left == 0 {
@@ -552,7 +551,7 @@ func (d *Cluster) stopPods(force context.Context) {
 	}
 }
 
-// isSupervisor tells whether the process supervises a pod.
+// isSupervisor reports whether the process is a pod's supervisor.
 func (p process) isSupervisor() bool {
 	for i := 1; i <= 2 && i < len(p.argv); i++ {
 		if p.argv[i] == "pod" {
@@ -562,10 +561,9 @@ func (p process) isSupervisor() bool {
 	return false
 }
 
-// processes finds the processes of all parts below the directory.
 func (d *Cluster) processes() ([]process, error) { return clusterProcesses(d.cfg.Dir) }
 
-// clusterProcesses finds the processes of every server whose data directory is directly below dir.
+// clusterProcesses returns the processes of all servers whose data directory is directly below dir.
 func clusterProcesses(dir string) ([]process, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -577,7 +575,7 @@ func clusterProcesses(dir string) ([]process, error) {
 	return findProcesses(subdirsOf(dir), servers...)
 }
 
-// serverNames names the servers that have a data directory directly below dir.
+// serverNames returns the names of the servers that have a data directory in dir.
 func serverNames(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -592,7 +590,7 @@ func serverNames(dir string) ([]string, error) {
 	return servers, nil
 }
 
-// cleanKernel removes the control groups, routes and nftables rules that the nodes have left.
+// cleanKernel removes the cgroups, routes and nftables rules that the nodes have left behind.
 func cleanKernel(dir string) error {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -615,8 +613,8 @@ func cleanKernel(dir string) error {
 	return nil
 }
 
-// Kill ends a node of the cluster in dir as a machine that loses its power: agent, guard, supervisors and containers at
-// once, without a word. It returns how many processes that were.
+// Kill simulates a power failure of a node of the cluster in dir. It sends SIGKILL to the agent, guard, supervisors and
+// containers, and returns the number of killed processes.
 func Kill(ctx context.Context, dir, node string) (int, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -637,17 +635,17 @@ func Kill(ctx context.Context, dir, node string) (int, error) {
 	if len(nodes) == 0 {
 		return 0, fmt.Errorf("no nodes in %s: pass the directory of a running muster dev with --data-dir", dir)
 	}
-	return 0, fmt.Errorf("no node %q in %s: there is %s", node, dir, strings.Join(nodes, ", "))
+	return 0, fmt.Errorf("no node %q in %s: want one of %s", node, dir, strings.Join(nodes, ", "))
 }
 
-// Cleanup takes away what a killed dev has left: its processes, its directory, and its context in contextFile (empty:
-// none). It refuses while a dev runs there, and leaves files that are not muster's.
+// Cleanup removes the remains of a killed cluster: its processes, its directory and, if contextFile is set, its context. It fails
+// if "muster dev" still runs in dir. It keeps files that muster did not create.
 func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err error) {
 	if _, err := os.Stat(dir); err != nil {
 		return 0, ignore(err, fs.ErrNotExist)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "muster.json")); err != nil {
-		return 0, fmt.Errorf("%s is no directory of muster dev: nothing was touched", dir)
+		return 0, fmt.Errorf("%s is not a muster dev directory: nothing was touched", dir)
 	}
 	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if errors.Is(err, datadir.ErrInUse) {
@@ -681,7 +679,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	return processes, nil
 }
 
-// removeContext takes the cluster's context out of the user's config, where it is this cluster's.
+// removeContext removes the "dev" context from the user's client config if it belongs to the cluster in dir.
 func removeContext(dir, contextFile string) error {
 	own, err := clientconfig.Load(filepath.Join(dir, "client.yaml"))
 	if err != nil || contextFile == "" {
@@ -696,7 +694,7 @@ func removeContext(dir, contextFile string) error {
 		return err
 	}
 	if theirs, err := users.Context(ContextName); err != nil || theirs.CA != mine.CA {
-		return nil // another cluster's, or none
+		return nil
 	}
 	users.Remove(ContextName)
 	return users.Save(contextFile)

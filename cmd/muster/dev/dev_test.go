@@ -35,7 +35,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// fakeEnv makes this test binary play a part of a cluster, with the command line of the real one.
+// fakeEnv is the environment variable that makes the test binary act as a fake muster binary.
 const fakeEnv = "MUSTER_DEV_TEST_PART"
 
 func TestMain(m *testing.M) {
@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runFake is a coordinator, an agent that leaves a supervisor behind, a supervisor, or a container.
+// runFake acts as a coordinator, agent, supervisor, guard or container, depending on args.
 func runFake(how string, args []string) error {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM)
@@ -89,7 +89,7 @@ func runFake(how string, args []string) error {
 			return err
 		}
 		c := exec.Command(self, "container")
-		// In a session and with a parent of its own, as a daemon is: only its environment says whose it is.
+		// The container starts a new session, like a daemon. Its environment identifies its pod.
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		c.Env = append(os.Environ(), "MUSTER_POD_DIR="+args[2])
 		if err := c.Run(); err != nil {
@@ -101,7 +101,7 @@ func runFake(how string, args []string) error {
 			return err
 		}
 		<-stop
-		// It says that it was asked to end, and not just killed.
+		// The file proves that the container received SIGTERM before SIGKILL.
 		return os.WriteFile(os.Getenv("MUSTER_POD_DIR")+"-ended", nil, 0o644)
 	default: // a guard, or a bystander
 		signal.Ignore(syscall.SIGTERM)
@@ -123,7 +123,7 @@ func (fakeAPI) CreateToken(_ context.Context, r *musterv1.CreateTokenRequest) (*
 	return &musterv1.CreateTokenResponse{Token: "the-token"}, nil
 }
 
-// GetNode finds a node Ready once its agent is up.
+// GetNode reports a node as Ready once its fake agent is running.
 func (f fakeAPI) GetNode(_ context.Context, r *musterv1.GetNodeRequest) (*musterv1.GetNodeResponse, error) {
 	if _, err := os.Stat(filepath.Join(filepath.Dir(f.dir), r.GetName(), "up")); err != nil {
 		return nil, status.Error(codes.NotFound, "no such node")
@@ -193,7 +193,7 @@ func fakeCoordinator(dir string, stop chan os.Signal) error {
 	return errors.Join(<-served, lock.Close())
 }
 
-// buffer is a bytes.Buffer that two goroutines may use.
+// buffer is a bytes.Buffer that is safe for concurrent use.
 type buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -211,7 +211,7 @@ func (b *buffer) String() string {
 	return b.b.String()
 }
 
-// testCluster is a dev under test.
+// testCluster runs a Cluster of fake servers.
 type testCluster struct {
 	t              *testing.T
 	dir            string
@@ -301,7 +301,7 @@ func (c *testCluster) untilReady() {
 	})
 }
 
-func TestDevStartsEveryPartAsItsOwnProcessAndLeavesNone(t *testing.T) {
+func TestDevStartsAndStopsAllProcesses(t *testing.T) {
 	c := newCluster(t, "good")
 	file := filepath.Join(t.TempDir(), "x.yaml")
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
@@ -340,7 +340,7 @@ func TestDevStartsEveryPartAsItsOwnProcessAndLeavesNone(t *testing.T) {
 	}
 }
 
-func TestContainersAreAskedToEndBeforeTheyAreKilled(t *testing.T) {
+func TestContainersGetSIGTERMBeforeSIGKILL(t *testing.T) {
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()
@@ -360,12 +360,12 @@ func TestContainersAreAskedToEndBeforeTheyAreKilled(t *testing.T) {
 	}
 }
 
-func TestKillEndsOneNodeAndTouchesNothingElse(t *testing.T) {
+func TestKillAffectsOnlyOneNode(t *testing.T) {
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
-	// Somebody looks at the node's files, and somebody else has words like a supervisor's in the command line.
+	// Start unrelated processes whose command lines resemble those of the node.
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -376,7 +376,7 @@ func TestKillEndsOneNodeAndTouchesNothingElse(t *testing.T) {
 		b := exec.Command(self, argv...)
 		b.Env = append(os.Environ(), "MUSTER_AGENT_TOKEN=the-token")
 		if argv[0] == "agent" {
-			b.Args[1] = "agents" // no agent, only called like one
+			b.Args[1] = "agents"
 		}
 		if err := b.Start(); err != nil {
 			t.Fatal(err)
@@ -397,15 +397,15 @@ func TestKillEndsOneNodeAndTouchesNothingElse(t *testing.T) {
 		if err := b.Process.Kill(); err != nil {
 			t.Error(err)
 		}
-		_ = b.Wait() // killed, as it says
+		_ = b.Wait()
 	}
 	eventually(t, "dev says so", func() bool {
-		return strings.Contains(c.stderr.String(), "node-1 has ended (signal: killed) and is not started again")
+		return strings.Contains(c.stderr.String(), "node-1 exited (signal: killed) and will not be restarted")
 	})
 	if n, err := Kill(t.Context(), c.dir, "node-1"); n != 0 || err != nil {
 		t.Errorf("Kill of a dead node = %d, %v", n, err)
 	}
-	if _, err := Kill(t.Context(), c.dir, "node-9"); err == nil || !strings.Contains(err.Error(), "there is node-1, node-2") {
+	if _, err := Kill(t.Context(), c.dir, "node-9"); err == nil || !strings.Contains(err.Error(), "want one of node-1, node-2") {
 		t.Errorf("Kill of an unknown node: %v", err)
 	}
 	if _, err := Kill(t.Context(), t.TempDir(), "node-1"); err == nil || !strings.Contains(err.Error(), "no nodes in") {
@@ -416,7 +416,7 @@ func TestKillEndsOneNodeAndTouchesNothingElse(t *testing.T) {
 	}
 }
 
-func TestAPartThatDoesNotStartIsToldAndEverythingIsTakenDown(t *testing.T) {
+func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
 	c := newCluster(t, "broken")
 	c.start()
 	err := <-c.done
@@ -439,18 +439,17 @@ func TestStoppingDuringTheStartLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestWhatAKilledDevHasLeftIsTakenAway(t *testing.T) {
+func TestLeftoverProcessesAreKilled(t *testing.T) {
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()
 	eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
-	// The lock of a killed dev is gone, its parts are not. Another dev cannot take the lock while this one has it, so
-	// only the search and the killing are looked at.
+	// Cleanup cannot lock the directory while the cluster runs, so call its kill step directly.
 	n, err := kill(t.Context(), func() ([]process, error) { return clusterProcesses(c.dir) })
 	if n != 9 || err != nil {
 		t.Errorf("kill = %d, %v, want 9", n, err)
 	}
-	if err := <-c.done; err == nil || !strings.Contains(err.Error(), "every part has ended") {
+	if err := <-c.done; err == nil || !strings.Contains(err.Error(), "all servers have exited") {
 		t.Errorf("Run = %v", err)
 	}
 	if _, err := Cleanup(t.Context(), t.TempDir(), ""); err == nil || !strings.Contains(err.Error(), "nothing was touched") {
@@ -461,7 +460,7 @@ func TestWhatAKilledDevHasLeftIsTakenAway(t *testing.T) {
 	}
 }
 
-func TestProcessesAreKnownByTheirCommandLine(t *testing.T) {
+func TestRoleIsDerivedFromCommandLine(t *testing.T) {
 	one, all := singleDir("/d/node-1"), subdirsOf("/d")
 	for _, c := range []struct {
 		argv string
@@ -492,8 +491,8 @@ func TestProcessesAreKnownByTheirCommandLine(t *testing.T) {
 	}
 }
 
-// As a part in another PID namespace does, and one that has died and whose number is another's by now.
-func TestAProcessIsNoPartBecauseADirectoryHasItsNumber(t *testing.T) {
+// A PID file can name an unrelated process if its writer runs in another PID namespace or the PID was reused.
+func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
 	dir := t.TempDir()
 	lock, err := datadir.Lock(dir, datadir.Dev, "")
 	if err != nil {
@@ -506,7 +505,7 @@ func TestAProcessIsNoPartBecauseADirectoryHasItsNumber(t *testing.T) {
 	}
 	defer func() {
 		_ = other.Process.Kill()
-		_ = other.Wait() // it was killed
+		_ = other.Wait()
 	}()
 	if err := os.WriteFile(filepath.Join(dir, "pid"), fmt.Appendln(nil, other.Process.Pid), 0o600); err != nil {
 		t.Fatal(err)

@@ -19,27 +19,27 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-// Machines is a cluster whose nodes can be lost and come back, for a program that measures that: on loopback, or with a host for
-// each part. One goroutine at a time may use it.
+// Machines is a cluster whose nodes the failover load test can kill, pause, disconnect and restore. The servers run on loopback
+// or on simulated hosts. Machines is not safe for concurrent use.
 type Machines struct {
 	d       *Cluster
 	join    string
 	conn    *grpc.ClientConn
 	drained sync.WaitGroup
-	// agents are those that nobody has killed, by their node.
+	// agents maps node names to their agents. Kill removes the entry.
 	agents map[string]startedAgent
 }
 
-// startedAgent is an agent and when it was.
+// startedAgent is an agent process and its start time.
 type startedAgent struct {
 	*child
 	at time.Time
 }
 
-// maxConcurrentStarts is how many agents start at a time: more would take the processors from each other, and from those that run.
+// maxConcurrentStarts limits how many agents start at the same time, so that they do not starve the running ones of CPU.
 func maxConcurrentStarts() int { return max(4, 2*runtime.NumCPU()) }
 
-// NewMachines checks cfg, of which Program, Dir, Nodes and Host count: nothing else is touched. Logs go to log.
+// NewMachines validates cfg, of which it uses only Program, Dir, Nodes and Host. The servers write their logs to log.
 func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	d, err := New(Config{
 		Program: cfg.Program, Dir: cfg.Dir, Nodes: cfg.Nodes, AgentFlags: []string{"--images", "ignore"}, FreePorts: true, Host: cfg.Host,
@@ -50,10 +50,10 @@ func NewMachines(cfg Config, log io.Writer) (*Machines, error) {
 	return &Machines{d: d, agents: map[string]startedAgent{}}, nil
 }
 
-// Start starts the cluster and returns, once every node is Ready, an admin's connection, which Stop closes. Stop must follow, also
-// after an error.
+// Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
+// after an error. Stop closes the connection.
 func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
-	m.drained.Go(func() { // ends with Stop: that a part has ended is no news here
+	m.drained.Go(func() { // exits are expected, so discard them until Stop
 		for range m.d.exited {
 		}
 	})
@@ -97,7 +97,7 @@ func (m *Machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	return m.conn, m.d.waitForNodes(ctx, nodes)
 }
 
-// dialer has a connection to the coordinator begin on its own host, if it has one: this process is on none.
+// dialer returns options to dial from inside the coordinator's simulated host, to which this process has no route.
 func (m *Machines) dialer() []grpc.DialOption {
 	if m.d.hosts == nil {
 		return nil
@@ -119,13 +119,13 @@ func (m *Machines) start(node, token string) error {
 	return nil
 }
 
-// nodeProcesses finds the processes of a node, in the order in which they should die.
+// nodeProcesses returns the processes of a node in kill order.
 func (m *Machines) nodeProcesses(node string) ([]process, error) {
 	dir := m.d.dir(node)
 	return findProcesses(singleDir(dir), dir)
 }
 
-// Kill ends all processes of a node, as a machine that loses its power. It calls first just before the first of them.
+// Kill kills all processes of a node, like a power failure. It calls first just before it sends the first signal.
 func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
 	delete(m.agents, node)
 	n, err := kill(ctx, func() ([]process, error) {
@@ -137,12 +137,12 @@ func (m *Machines) Kill(ctx context.Context, node string, first func()) error {
 		return found, err
 	})
 	if err == nil && n == 0 {
-		return fmt.Errorf("nothing of %s was running", node)
+		return fmt.Errorf("%s has no running processes", node)
 	}
 	return err
 }
 
-// Hang stops all processes of a node, as a machine that stands still. It calls first just before the first of them.
+// Hang pauses all processes of a node with SIGSTOP. It calls first just before it sends the first signal.
 func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
 	stopped := map[processID]bool{}
 	for ctx.Err() == nil {
@@ -165,9 +165,9 @@ func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
 				return fmt.Errorf("stop process %d: %w", p.pid, err)
 			}
 		}
-		switch { // what was about to be started when its parent was stopped is found the next time
+		switch { // repeat, because a process may have forked just before it was stopped
 		case len(stopped) == 0:
-			return fmt.Errorf("nothing of %s was running", node)
+			return fmt.Errorf("%s has no running processes", node)
 		case fresh == 0:
 			return nil
 		}
@@ -175,13 +175,13 @@ func (m *Machines) Hang(ctx context.Context, node string, first func()) error {
 	return ctx.Err()
 }
 
-// processID names a process for good.
+// processID identifies a process even if its PID is reused.
 type processID struct {
 	pid   int
 	start string
 }
 
-// Wake has the processes of a node that hangs go on.
+// Wake undoes Hang.
 func (m *Machines) Wake(node string) error {
 	found, err := m.nodeProcesses(node)
 	if err != nil {
@@ -195,11 +195,10 @@ func (m *Machines) Wake(node string) error {
 	return nil
 }
 
-// Cut takes a node's network away: nothing comes or goes, and all there runs on. It calls first just before. Only nodes with hosts
-// have one of their own.
+// Cut calls first and then disconnects a node from the network. Its processes keep running. Cut requires Config.Host.
 func (m *Machines) Cut(_ context.Context, node string, first func()) error {
 	if m.d.hosts == nil {
-		return fmt.Errorf("%s has no network of its own", node)
+		return fmt.Errorf("%s has no separate network", node)
 	}
 	first()
 	return m.d.hosts.Cut(node)
@@ -208,18 +207,18 @@ func (m *Machines) Cut(_ context.Context, node string, first func()) error {
 // Heal undoes Cut.
 func (m *Machines) Heal(node string) error { return m.d.hosts.Heal(node) }
 
-// Boot starts the agent of a node that was killed, with the data that it had.
+// Boot starts the agent of a killed node with its old data directory.
 func (m *Machines) Boot(node string) error { return m.start(node, "") }
 
-// restartAfter is how soon after its start an agent that has ended is started again.
+// restartAfter is the minimum time between two starts of an agent.
 const restartAfter = 500 * time.Millisecond
 
-// Mend starts agents again that have ended by themselves, as a machine's service manager does: another process of this machine may
-// have got the port that a killed agent had, for as long as it needs it.
+// RestartExited restarts agents that exited without being killed, as a service manager would. An agent can exit after Boot
+// because another process temporarily uses its old port.
 func (m *Machines) Mend() error {
 	for node, a := range m.agents {
 		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {
-			m.d.logf("%s has ended (%s) and is started again", node, a.exitStatus())
+			m.d.logf("%s exited (%s); restarting it", node, a.exitStatus())
 			if err := m.start(node, ""); err != nil {
 				return err
 			}
@@ -228,14 +227,14 @@ func (m *Machines) Mend() error {
 	return nil
 }
 
-// Stop kills whatever of the cluster runs, at once.
+// Stop kills all processes of the cluster without a grace period.
 func (m *Machines) Stop(ctx context.Context) error {
 	if m.conn != nil {
 		m.conn.Close()
 	}
 	var err error
 	if m.d.hosts != nil {
-		err = m.d.hosts.Close() // with all that runs on them
+		err = m.d.hosts.Close() // also kills the processes on the hosts
 	}
 	_, killed := kill(context.WithoutCancel(ctx), m.d.processes)
 	for _, p := range m.d.children {
@@ -247,7 +246,7 @@ func (m *Machines) Stop(ctx context.Context) error {
 	return errors.Join(err, killed)
 }
 
-// Discard kills what a cluster in dir has left, and takes dir away with all that is in it.
+// Discard kills the remaining processes of the cluster in dir and removes dir with all its contents.
 func Discard(ctx context.Context, dir string) error {
 	dir, err := filepath.Abs(dir)
 	if err != nil {

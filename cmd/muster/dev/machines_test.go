@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAnAgentThatEndsByItselfIsStartedAgainAndAKilledOneIsNot(t *testing.T) {
+func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 	program, err := exec.LookPath("true")
 	if err != nil {
 		t.Skip(err)
@@ -28,8 +28,8 @@ func TestAnAgentThatEndsByItselfIsStartedAgainAndAKilledOneIsNot(t *testing.T) {
 	for _, p := range m.d.children {
 		<-p.done
 	}
-	if err := m.Kill(t.Context(), "node-2", nil); err == nil { // its agent had ended
-		t.Error("a node of which nothing runs is killed")
+	if err := m.Kill(t.Context(), "node-2", nil); err == nil { // the agent has already exited
+		t.Error("Kill succeeded for a node without processes")
 	}
 	restart := func(after time.Duration) int {
 		for node, a := range m.agents {

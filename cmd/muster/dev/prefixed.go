@@ -7,12 +7,12 @@ import (
 	"sync"
 )
 
-// maxLine is where an overlong line is broken.
+// maxLine limits the bytes that are buffered for an incomplete line.
 const maxLine = 64 << 10
 
-// prefixWriter is one writer of several that share an output: it passes on whole lines only, each with its prefix.
+// prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
 type prefixWriter struct {
-	mu     *sync.Mutex // of the output
+	mu     *sync.Mutex // guards out; shared by all its writers
 	out    io.Writer
 	prefix string
 
@@ -20,10 +20,10 @@ type prefixWriter struct {
 	pending   []byte
 }
 
-// colors are those of the terminal that tell best on dark and light.
+// colors are ANSI colors that are readable on dark and light backgrounds.
 var colors = []int{36, 33, 32, 35, 34, 31}
 
-// named is a writer to the same output whose lines begin with the name.
+// named returns a writer to the same output with name as its prefix. n selects the color.
 func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
 	prefix := fmt.Sprintf("%-11s | ", name)
 	if color {
@@ -32,7 +32,7 @@ func (p *prefixWriter) named(name string, n int, color bool) *prefixWriter {
 	return &prefixWriter{mu: p.mu, out: p.out, prefix: prefix}
 }
 
-// Write never fails: a log that nobody reads must not stop a cluster.
+// Write never fails, because a closed log output must not stop the cluster.
 func (p *prefixWriter) Write(b []byte) (int, error) {
 	p.pendingMu.Lock()
 	defer p.pendingMu.Unlock()
@@ -51,7 +51,7 @@ func (p *prefixWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// emit writes what is pending as a line.
+// emit writes the pending bytes as one line.
 func (p *prefixWriter) emit() {
 	line := append(append([]byte(p.prefix), p.pending...), '\n')
 	p.pending = p.pending[:0]
@@ -60,7 +60,7 @@ func (p *prefixWriter) emit() {
 	_, _ = p.out.Write(line) // see Write
 }
 
-// flush ends a last line without a newline.
+// flush writes the last line if it did not end in a newline.
 func (p *prefixWriter) flush() {
 	p.pendingMu.Lock()
 	defer p.pendingMu.Unlock()

@@ -17,26 +17,27 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 )
 
-// process is one process as /proc shows it.
+// process is an entry of /proc.
 type process struct {
 	pid, parent int
-	// start is when it began, in the kernel's ticks: with the pid it names a process for good.
+	// start is the start time in clock ticks. It distinguishes processes with the same PID.
 	start string
 	argv  []string
 }
 
-// role says in which order the parts of a node die: what would notice the death of the others goes first.
+// role is the function of a process on a node. Processes are killed in this order, so that none can react to the death of a
+// process that it monitors.
 type role int
 
 const (
 	roleNone role = iota
 	roleServer
 	roleGuard
-	rolePod // supervisors and the inits of containers
+	rolePod // supervisors and container init processes
 	roleContainer
 )
 
-// listProcesses lists the living processes.
+// listProcesses returns all processes except zombies.
 func listProcesses() ([]process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -55,13 +56,13 @@ func listProcesses() ([]process, error) {
 	return all, nil
 }
 
-// readProcess looks at one process; false when it is gone or only waits to be reaped.
+// readProcess returns the process with the given PID, or false if it does not exist or is a zombie.
 func readProcess(pid int) (process, bool) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return process{}, false
 	}
-	// The name in parentheses may have any character in it, so what counts begins after the last one.
+	// The command name may contain any character, so parsing starts after the last parenthesis.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(fields) < 20 || fields[0] == "Z" || fields[0] == "X" {
 		return process{}, false
@@ -77,26 +78,26 @@ func readProcess(pid int) (process, bool) {
 	return p, true
 }
 
-// dirSet says which data directories are meant: those that is accepts.
+// dirSet selects servers by their data directories.
 type dirSet struct {
 	contains func(dataDir string) bool
-	// roots are written in front of every path below those directories.
+	// roots are the path prefixes of all files in those directories.
 	roots []string
 }
 
-// singleDir means one server's directory.
+// singleDir selects the server with the data directory dir.
 func singleDir(dir string) dirSet {
 	dirs := pathSpellings(dir)
 	return dirSet{func(d string) bool { return slices.Contains(dirs, d) }, dirs}
 }
 
-// subdirsOf means every directory directly below dir, whether it is still there or not.
+// subdirsOf selects the servers with a data directory directly below dir, even if it has been deleted.
 func subdirsOf(dir string) dirSet {
 	dirs := pathSpellings(dir)
 	return dirSet{func(d string) bool { return slices.Contains(dirs, filepath.Dir(d)) }, dirs}
 }
 
-// role is what the process is to the servers that are meant, by its command line alone.
+// role classifies the process by its command line. It returns roleNone if that names none of the servers in c.
 func (p process) role(c dirSet) role {
 	for i, a := range p.argv {
 		if i+1 >= len(p.argv) {
@@ -123,15 +124,15 @@ func (p process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod tells whether the process's environment says that it belongs to a pod of the servers that are meant. It finds
-// the containers of nodes without namespaces, whose processes may have left their supervisor.
+// inPod reports whether the process has the environment of a pod of a server in c. On nodes without namespaces, this finds
+// container processes that have detached from their supervisor.
 func (p process) inPod(c dirSet) bool {
 	env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.pid))
 	if err != nil {
-		return false // another user's, so not one of ours
+		return false // the process belongs to another user
 	}
 	for v := range bytes.SplitSeq(env, []byte{0}) {
-		// In an image MUSTER_POD_DIR is a path of the container, and MUSTER_SANDBOX has the host's.
+		// For a container with an image, MUSTER_POD_DIR is a path inside the container and MUSTER_SANDBOX is the host path.
 		name, path, _ := strings.Cut(string(v), "=")
 		if (name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX") &&
 			slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
@@ -141,21 +142,21 @@ func (p process) inPod(c dirSet) bool {
 	return false
 }
 
-// hasLockOpen tells whether the process has the lock of a data directory open. Who wrote its number there may be in another PID
-// namespace, and meant another process.
+// hasLockOpen reports whether the process has the lock file of dir open. The PID file alone is not reliable, because its writer
+// may run in another PID namespace.
 func (p process) hasLockOpen(dir string) bool {
 	lock, err := os.Stat(filepath.Join(dir, "lock"))
 	if err != nil {
 		return false
 	}
-	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid)) // the pattern is sound
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", p.pid)) // the pattern is valid
 	return slices.ContainsFunc(files, func(f string) bool {
 		open, err := os.Stat(f)
 		return err == nil && os.SameFile(lock, open)
 	})
 }
 
-// pathSpellings are the ways in which a directory may be written.
+// pathSpellings returns dir as given, as an absolute path, and with symlinks resolved.
 func pathSpellings(dir string) []string {
 	dirs := []string{filepath.Clean(dir)}
 	if abs, err := filepath.Abs(dir); err == nil {
@@ -170,9 +171,8 @@ func pathSpellings(dir string) []string {
 	return slices.Compact(dirs)
 }
 
-// findProcesses finds the processes of the servers that are meant: themselves, their guards, supervisors and containers, and
-// everything below those. holders are data directories whose holder is one of them, whatever it is called. They are in
-// the order in which they should die. This process is never one.
+// findProcesses returns the servers in c with their guards, supervisors, containers and all descendants, in kill order. A process
+// that has locked one of the directories in holders also counts as a server. The calling process is never included.
 func findProcesses(c dirSet, holders ...string) ([]process, error) {
 	all, err := listProcesses()
 	if err != nil {
@@ -217,7 +217,7 @@ func findProcesses(c dirSet, holders ...string) ([]process, error) {
 	return found, nil
 }
 
-// signal sends s to this very process, never to another that got its number since.
+// signal sends s to the process. It does nothing if the process has exited, even if its PID has been reused.
 func (p process) signal(s unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.pid, 0)
 	if err != nil {
@@ -237,10 +237,9 @@ func gone(err error) error {
 	return err
 }
 
-// killTimeout bounds how long killing takes.
 const killTimeout = 10 * time.Second
 
-// kill ends the processes that find finds until there are none left, and returns how many there were.
+// kill sends SIGKILL to the processes that find returns until it returns none. The result is the number of killed processes.
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
@@ -263,7 +262,7 @@ func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return len(seen), fmt.Errorf("processes %s do not end: %w", strings.Join(left, ", "), ctx.Err())
+			return len(seen), fmt.Errorf("processes %s did not exit: %w", strings.Join(left, ", "), ctx.Err())
 		case <-time.After(5 * time.Millisecond):
 		}
 	}

@@ -1,3 +1,5 @@
+// Package load implements "muster loadtest": its flags, progress line and output. Package loadtest does the measuring.
+// Hidden subcommands are the child processes that the tests start.
 package load
 
 import (
@@ -27,55 +29,56 @@ import (
 // Command returns "muster loadtest".
 func Command(env cli.Env) *cobra.Command {
 	o := &options{env: env}
-	c := cli.Parent("loadtest", "Measure how much muster does on this machine, and what it costs",
-		loadtestProbesCommand(o), loadtestIngestCommand(o), loadtestFleetCommand(o), loadtestTargetCommand(o),
-		loadtestPart(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			tuning.ReduceGCPercent(o.env) // as an agent is
-			tuning.RaiseTimerSlack(o.env) // as an agent's threads are
+	c := cli.Parent("loadtest", "Measure muster's performance on this machine",
+		probesCommand(o), ingestCommand(o), fleetCommand(o), targetCommand(o),
+		childCommand(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			tuning.ReduceGCPercent(o.env) // same tuning as in an agent
+			tuning.RaiseTimerSlack(o.env)
 			return loadtest.Engine(ctx, in, out)
 		}),
-		loadtestPart(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			return loadtest.CoordinatorPart(ctx, in, out, &tuning.Heap{Env: o.env}) // as a coordinator is
-		}), loadtestPart(o.env, "agents", loadtest.Fleet))
-	c.AddCommand(loadtestFailoverCommand(o), loadtestMachines(o), loadtestHost(), loadtestWriter(o.env))
+		childCommand(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			return loadtest.CoordinatorPart(ctx, in, out, &tuning.Heap{Env: o.env})
+		}), childCommand(o.env, "agents", loadtest.Fleet))
+	c.AddCommand(failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(o.env))
 	return c
 }
 
-func loadtestProbesCommand(o *options) *cobra.Command {
+func probesCommand(o *options) *cobra.Command {
 	cfg := loadtest.Config{Kind: loadtest.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1, SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
 	address, page := "", &report{}
 	cmd := &cobra.Command{
-		Use: "probes", Short: "Measure the probing of one agent", Args: cobra.NoArgs,
-		Long: "Measure what an agent's probing costs and how punctual it is: the agent's own engine with all its work on a result but\n" +
-			"sending it, in a process of its own. What it probes is started as another process, each probe with an address of its own\n" +
-			"in 127.0.0.0/8, or given with --address.\n\n" +
-			"With a period, each probe is due once a period, whether or not the engine keeps up: lag is from then to the attempt's start,\n" +
-			"an attempt that has not begun a period later is missed. With --period 0 the loop is closed: every probe has the shortest\n" +
-			"period that the API allows (100 ms) and there are so many that the engine is never without one to make;\n" +
-			"nothing is due, so lag and missed are null, and latencies are corrected for coordinated omission.\n\n" +
-			"cpu_us_per_probe is user and system time of the engine's process over the attempts of the window; rss_bytes and anon_bytes\n" +
-			"are all that it has (anon_empty_bytes before it had a probe). Of several runs each figure's median is shown, but missed\n" +
-			"and failed are sums, and max is that of all; runs and spread tell the rest. Ctrl-C ends early with the figures so far, and the exit status is 1.",
+		Use: "probes", Args: cobra.NoArgs, Short: "Measure the cost and punctuality of an agent's probing",
+		Long: `Measure the cost and punctuality of an agent's probe engine. The engine runs in a separate process and does all its
+usual work except sending results. The targets run in another process, at one address in 127.0.0.0/8 per probe.
+
+Each probe is due once per period, even if the engine falls behind. Lag is the delay from the due time to the start.
+An attempt is missed if it has not started one period later. With --period 0, the loop is closed: enough probes run
+at the minimum period (100ms) to keep the engine busy. Lag and missed are then null, and latencies are corrected
+for coordinated omission.
+
+cpu_us_per_probe is the engine's user and system time per attempt. rss_bytes and anon_bytes are its total memory,
+and anon_empty_bytes is its memory without probes. With several runs, figures are medians, except for missed and
+failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and exits with status 1.`,
 		Example: "  muster loadtest probes --kind http --period 0 --cores 1\n" +
 			"  muster loadtest probes --kind http --targets 10000 --period 10s --cores 1 --runs 5 --report report.html",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return runLoadtestProbes(cmd.Context(), o, cfg, address, page)
+			return runProbes(cmd.Context(), o, cfg, address, page)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&cfg.Kind, "kind", cfg.Kind, "what probes ask: "+strings.Join(loadtest.Kinds, ", ")+" (exec runs \"true\" in real pods, as root)")
-	f.IntVar(&cfg.Targets, "targets", 0, fmt.Sprintf("how many probes, 1 to %d; 0: 1000 (exec 100), and in a closed loop 5000 (exec 1000) for each processor", loadtest.MaxTargets))
-	f.DurationVar(&cfg.Period, "period", cfg.Period, "each probe's period, 100ms to 1h; 0: a closed loop")
-	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long to measure, 100ms to 24h")
-	f.DurationVar(&cfg.Warmup, "warmup", -1, "how long to probe before that, 0 to 24h; negative: a period and 2s")
-	f.IntVar(&cfg.Cores, "cores", 0, "pin the engine to so many processors, and the targets to the others; 0: neither")
-	f.StringVar(&address, "address", "", "probe this HOST:PORT, an IP address; one of 127.0.0.0/8 is the first probe's, and the others' follow it")
-	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("how often to measure, 1 to %d", loadtest.MaxRuns))
-	f.IntVar(&cfg.Slow, "slow", 0, "percentage of HTTP probes whose target answers late, 0 to 100")
-	f.IntVar(&cfg.Failing, "failing", 0, "percentage of HTTP probes whose target answers with status 500, 0 to 100")
-	f.DurationVar(&cfg.SlowBy, "slow-by", cfg.SlowBy, "how late those targets answer, 0 to 1m")
-	f.IntVar(&cfg.Body, "body", cfg.Body, fmt.Sprintf("how many bytes HTTP and HTTPS targets answer, 0 to %d", loadtest.MaxBody))
-	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number lays the probes at other moments of their period")
+	f.StringVar(&cfg.Kind, "kind", cfg.Kind, "probe handler: "+strings.Join(loadtest.Kinds, ", ")+" (exec runs \"true\" in real pods and needs root)")
+	f.IntVar(&cfg.Targets, "targets", 0, fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", loadtest.MaxTargets))
+	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h; 0 runs a closed loop")
+	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 100ms to 24h")
+	f.DurationVar(&cfg.Warmup, "warmup", -1, "warm-up time, 0 to 24h; negative means one period plus 2s")
+	f.IntVar(&cfg.Cores, "cores", 0, "pin the engine to this many CPUs and the targets to the others; 0 disables pinning")
+	f.StringVar(&address, "address", "", "probe an existing server at IP:PORT; in 127.0.0.0/8, each further probe uses the next address")
+	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", loadtest.MaxRuns))
+	f.IntVar(&cfg.Slow, "slow", 0, "percentage of HTTP probes whose target responds late, 0 to 100")
+	f.IntVar(&cfg.Failing, "failing", 0, "percentage of HTTP probes whose target responds with status 500, 0 to 100")
+	f.DurationVar(&cfg.SlowBy, "slow-by", cfg.SlowBy, "response delay of the --slow targets, 0 to 1m")
+	f.IntVar(&cfg.Body, "body", cfg.Body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", loadtest.MaxBody))
+	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	page.flag(cmd, "plots")
 	f.StringVar(&cfg.Profile, "profile", "", "write a CPU profile of the last run's engine to this file, for go tool pprof")
 	o.outputFlag(cmd)
@@ -94,7 +97,7 @@ func targetAddress(text string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), nil
 }
 
-func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, address string, page *report) (err error) {
+func runProbes(ctx context.Context, o *options, cfg loadtest.Config, address string, page *report) (err error) {
 	if cfg.Address, err = targetAddress(address); err != nil {
 		return err
 	}
@@ -121,7 +124,7 @@ func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, add
 	}
 	line := newLiveLine(o.env.Stderr)
 	result, err := test.Run(ctx, func(p loadtest.Progress) {
-		line.show(bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + liveText(p))
+		line.show(bar(float64(p.Run-1)+p.Sample.At/(p.Warmup+cfg.Duration).Seconds(), p.Runs) + probesProgress(p))
 	})
 	line.clear()
 	err = o.tested(ctx, "probes", err)
@@ -131,15 +134,15 @@ func runLoadtestProbes(ctx context.Context, o *options, cfg loadtest.Config, add
 	return errors.Join(err, page.show(o, result, func(w io.Writer) error { return loadtest.Report(w, result) }), ctx.Err())
 }
 
-// bar shows how much of so many steps is done.
+// bar returns a progress bar for done out of steps.
 func bar(done float64, steps int) string {
 	const width = 20
 	n := int(width * min(done/float64(steps), 1))
 	return "[" + strings.Repeat("#", n) + strings.Repeat("-", width-n) + "]  "
 }
 
-// liveText is how a test goes, in one line.
-func liveText(p loadtest.Progress) string {
+// probesProgress returns the progress line of the probes test.
+func probesProgress(p loadtest.Progress) string {
 	s := p.Sample
 	phase := "measuring"
 	if s.WarmUp {
@@ -189,12 +192,12 @@ func showResult(o *options, r interface{ Table() [][]string }) error {
 	return printTable(o.env.Stdout, r.Table())
 }
 
-func loadtestTargetCommand(o *options) *cobra.Command {
+func targetCommand(o *options) *cobra.Command {
 	kinds, port, delay, body, driven := loadtest.TargetKinds, 0, 250*time.Millisecond, 3, false
 	cmd := &cobra.Command{
-		Use: "target", Short: "Be something to probe, at every address of 127.0.0.0/8", Args: cobra.NoArgs,
-		Long: "Be something to probe, at every address of 127.0.0.0/8, until it is stopped; other machines do not reach it. It says where:\n" +
-			"a line for each kind. slow answers HTTP after --delay, failing answers it with status 500.",
+		Use: "target", Args: cobra.NoArgs, Short: "Run servers for probes to check",
+		Long: `Serve probe requests on all addresses of 127.0.0.0/8 until stopped, and print the address of each kind of server.
+Other machines cannot connect. Kind slow responds to HTTP after --delay, and kind failing with status 500.`,
 		Example: "  muster loadtest target --kind http --port 8080\n  muster loadtest probes --address 127.0.0.1:8080",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var targets []loadtest.Target
@@ -223,16 +226,16 @@ func loadtestTargetCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&kinds, "kind", kinds, "what to be")
-	f.IntVar(&port, "port", 0, "the port, for one kind; 0: a free one")
-	f.IntVar(&body, "body", body, fmt.Sprintf("how many bytes http, https, slow and failing answer, 0 to %d", loadtest.MaxBody))
-	f.DurationVar(&delay, "delay", delay, "after how long slow targets answer, 0 to 1m")
-	f.BoolVar(&driven, "driven", false, "end with stdin, and answer each line of it with the connections so far")
+	f.StringSliceVar(&kinds, "kind", kinds, "kinds of servers to run")
+	f.IntVar(&port, "port", 0, "port to listen on, for a single --kind; 0 picks a free port")
+	f.IntVar(&body, "body", body, fmt.Sprintf("size of HTTP response bodies in bytes, 0 to %d", loadtest.MaxBody))
+	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
+	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
 	o.outputFlag(cmd)
 	return cmd
 }
 
-// showPorts says where targets are.
+// showPorts prints the address of each target.
 func showPorts(o *options, all []*loadtest.Listening) error {
 	ports, rows := map[string]int{}, [][]string{{"KIND", "ADDRESS"}}
 	for _, l := range all {
@@ -245,8 +248,8 @@ func showPorts(o *options, all []*loadtest.Listening) error {
 	return printTable(o.env.Stdout, rows)
 }
 
-// loadtestPart is a process of a load test. People never call it: its error is told as it is, for the test's own process to hand on.
-func loadtestPart(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
+// childCommand returns a hidden command for a child process of a test. It flattens errors to text, so that they get no hints.
+func childCommand(env cli.Env, name string, run func(ctx context.Context, in io.Reader, out io.Writer) error) *cobra.Command {
 	return &cobra.Command{
 		Use: name, Hidden: true, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -258,20 +261,20 @@ func loadtestPart(env cli.Env, name string, run func(ctx context.Context, in io.
 	}
 }
 
-func loadtestIngestCommand(o *options) *cobra.Command {
+func ingestCommand(o *options) *cobra.Command {
 	cfg := loadtest.IngestConfig{Agents: 100, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: 5 * time.Second, Cores: -1, Runs: 1, Seed: 1}
 	page := &report{}
 	cmd := &cobra.Command{
-		Use: "ingest", Short: "Measure how many results of probes a coordinator takes in", Args: cobra.NoArgs,
-		Long: "Measure what a coordinator spends on the results of its agents' probes. A coordinator is started, in a process and a\n" +
-			"temporary directory of its own, and in another process simulated agents: each with a certificate, a session and renewals as\n" +
-			"an agent has them, over TLS, but with pods that it only says to run and results that it makes up.\n\n" +
-			"results_per_second is what the coordinator has taken in, by its own count; cpu_us_per_result is all that its process\n" +
-			"used over that, store and renewals included. Results come with an agent's next renewal, once a second: a short run's rate is that\n" +
-			"inexact. change_to_watcher_ms is from an agent's word that a verdict has changed, ten a second in all, until a client that watches\n" +
-			"all probes has it. Of several runs, on the same fleet, medians are shown. Ctrl-C ends early with the runs so far, and the exit status\n" +
-			"is 1.\n\n" + givenHelp,
-		Example: "  muster loadtest ingest --agents 100 --cores 1\n  muster loadtest ingest --agents 10 --context staging\n  muster loadtest ingest --agents 50 --pods 100 --period 100ms --cores 1 --report report.html",
+		Use: "ingest", Args: cobra.NoArgs, Short: "Measure how many probe results a coordinator can process",
+		Long: `Measure the cost of probe results for a coordinator. The test starts a coordinator in a temporary directory, and
+simulated agents in another process. They have real certificates, sessions and leases, but fake pods and results.
+
+results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
+cpu_us_per_result is the coordinator's total CPU time per result, including the store and lease renewals.
+change_to_watcher_ms is the time from an agent's report of a changed verdict (ten per second) to a watching client.
+With several runs, figures are medians. Ctrl-C prints the completed runs and exits with status 1.` + runningHelp,
+		Example: `  muster loadtest ingest --agents 50 --pods 100 --period 100ms --cores 1 --report report.html
+  muster loadtest ingest --agents 10 --context staging`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			program, err := os.Executable()
 			if err != nil {
@@ -289,7 +292,7 @@ func loadtestIngestCommand(o *options) *cobra.Command {
 				return err
 			}
 			line := newLiveLine(o.env.Stderr)
-			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestText(&cfg, p)) })
+			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestProgress(&cfg, p)) })
 			line.clear()
 			err = o.tested(cmd.Context(), "ingest", err)
 			if result == nil {
@@ -299,45 +302,49 @@ func loadtestIngestCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("how many agents, 1 to %d", loadtest.MaxAgents))
-	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("how many pods each of them has, 1 to %d", loadtest.MaxAgentPods))
-	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("how many probes each pod has, 1 to 3; %d in all at most", loadtest.MaxAllProbes))
-	f.DurationVar(&cfg.Period, "period", cfg.Period, "each probe's period, 100ms to 1h")
-	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long to measure, 1s to 24h")
-	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "how long results come before that, 0 to 24h")
-	f.IntVar(&cfg.Cores, "cores", cfg.Cores, "pin the coordinator to so many processors, and the agents to the others; 0: neither; negative: half of them")
-	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("how often to measure, 1 to %d", loadtest.MaxRuns))
-	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number lays the probes at other moments of their period")
+	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, 1 to %d", loadtest.MaxAgents))
+	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("pods per agent, 1 to %d", loadtest.MaxAgentPods))
+	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("probes per pod, 1 to 3; at most %d in total", loadtest.MaxAllProbes))
+	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h")
+	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 1s to 24h")
+	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "warm-up time, 0 to 24h")
+	f.IntVar(&cfg.Cores, "cores", cfg.Cores, "pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
+	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", loadtest.MaxRuns))
+	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	page.flag(cmd, "plots")
 	o.givenFlags(cmd)
 	o.outputFlag(cmd)
 	return cmd
 }
 
-// givenHelp is what loadtest ingest and fleet say of a coordinator that they do not start.
-const givenHelp = "With --config or --context a coordinator that runs already is measured, as its admin. Its processor time and memory come from its\n" +
-	"/metrics, read once a second; where they can't be read they are null. The agents are nodes loadtest-N, tainted before they take a\n" +
-	"pod, and their pods are in the namespace loadtest: both must be free. All that was made is taken away at the end, after Ctrl-C too;\n" +
-	"events stay for their hour, and what a cluster keeps of every token and node. Meanwhile the brake on failover counts these nodes\n" +
-	"among the others, and one that is late for more than a second is lost, for nobody hears it. Should all be killed at once, failover may\n" +
-	"freeze, and the next test tells how to take away what is left: measure no cluster that others depend on."
+// runningHelp is the part of the help of "loadtest ingest" and "loadtest fleet" about --config and --context.
+const runningHelp = `
 
-func loadtestFleetCommand(o *options) *cobra.Command {
+With --config or --context, the test measures a running coordinator and needs the admin role. CPU time and memory
+come from /metrics and are null if it cannot be read. The test creates tainted nodes loadtest-N and pods in the
+namespace loadtest; these names must be unused. It deletes them at the end, even after Ctrl-C. Events (for an hour)
+and the records of used tokens and deleted nodes remain.
+
+Do not use a production cluster. The simulated nodes do not gossip, so they count as lost when one second late.
+Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
+
+func fleetCommand(o *options) *cobra.Command {
 	cfg := loadtest.IngestConfig{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: 10 * time.Second, Runs: 1, Seed: 1}
 	page := &report{}
 	cmd := &cobra.Command{
-		Use: "fleet", Short: "Measure a coordinator with thousands of agents, and restart it under them", Args: cobra.NoArgs,
-		Long: "Measure what a coordinator spends on a large fleet. It is started as loadtest ingest starts it, with simulated agents: each with a\n" +
-			"certificate, a session and renewals as an agent has them, but they run nothing and take no part in the gossip.\n\n" +
-			"First the fleet is steady: no write to the store is meant to happen then. Then there is churn, for as long as one run: each second one\n" +
-			"pod in a thousand is deleted and another created, and one agent in a thousand loses its connection. A Deployment is rolled out, and one\n" +
-			"node in a hundred is lost, whose pods are placed again once their lease is over. Then the coordinator is killed (SIGKILL) and started\n" +
-			"again, and all agents come back at once. Each must have an acknowledgement within its lease, and who asks must be told the right verdict\n" +
-			"of every probe within a period, both counted from the kill; none may flip. Whatever is not so is told, and the exit status is 1: with\n" +
-			"--lease-ttl you find the lease that your fleet needs.\n\n" +
-			"The figures are those of loadtest ingest.\n\n" +
-			givenHelp + "\nNo connection is cut there, and the coordinator is not killed: that is left out. Writes to the store are anyone's, and no failure.",
-		Example: "  muster loadtest fleet --agents 1000\n  muster loadtest fleet --report fleet.html\n  muster loadtest fleet --agents 100 --context staging",
+		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
+		Long: `Measure a coordinator with a large fleet. Setup and figures are those of "muster loadtest ingest". The phases are:
+
+  1. Steady state, which must not write to the store.
+  2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
+  3. A Deployment rolls out. Then 1% of the nodes are lost, and their pods are rescheduled after the leases expire.
+  4. The coordinator is killed and restarted. Counted from the kill, every agent must renew within the lease TTL,
+     and the API must show all correct probe verdicts within one period. No verdict may flip.
+
+Violations are reported with exit status 1. Vary --lease-ttl to find the value that your fleet needs.` + runningHelp + `
+A running coordinator is not killed, no connections are cut, and store writes do not count as violations.`,
+		Example: `  muster loadtest fleet --agents 1000 --report fleet.html
+  muster loadtest fleet --agents 100 --context staging`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			program, err := os.Executable()
 			if err != nil {
@@ -348,7 +355,7 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 				return err
 			}
 			if cfg.Given != nil && cmd.Flags().Changed("lease-ttl") {
-				return cli.Usagef("--lease-ttl: a given coordinator has its own")
+				return cli.Usagef("--lease-ttl: cannot be set for a running coordinator")
 			}
 			test, err := loadtest.NewFleet(cfg)
 			if err != nil {
@@ -358,7 +365,7 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 				return err
 			}
 			line := newLiveLine(o.env.Stderr)
-			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestText(&cfg, p)) })
+			result, err := test.Run(cmd.Context(), func(p loadtest.IngestProgress) { line.show(ingestProgress(&cfg, p)) })
 			line.clear()
 			err = o.tested(cmd.Context(), "fleet", err)
 			if result == nil {
@@ -372,15 +379,15 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("how many agents, 1 to %d", loadtest.MaxFleetAgents))
-	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("how many pods each of them has, 1 to %d", loadtest.MaxAgentPods))
-	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("how many probes each pod has, 1 to 3; %d in all at most", loadtest.MaxFleetProbes))
-	f.DurationVar(&cfg.Period, "period", cfg.Period, "each probe's period, 100ms to 1h")
-	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "how long to measure, 1s to 24h")
-	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "how long results come before that, 0 to 24h")
-	f.IntVar(&cfg.Cores, "cores", 0, "pin the coordinator to so many processors, and the agents to the others; 0: neither; negative: half of them")
-	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("how often to measure the steady fleet, 1 to %d", loadtest.MaxRuns))
-	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "another number lays the probes at other moments of their period")
+	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, 1 to %d", loadtest.MaxFleetAgents))
+	f.IntVar(&cfg.Pods, "pods", cfg.Pods, fmt.Sprintf("pods per agent, 1 to %d", loadtest.MaxAgentPods))
+	f.IntVar(&cfg.Probes, "probes", cfg.Probes, fmt.Sprintf("probes per pod, 1 to 3; at most %d in total", loadtest.MaxFleetProbes))
+	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h")
+	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 1s to 24h")
+	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "warm-up time, 0 to 24h")
+	f.IntVar(&cfg.Cores, "cores", 0, "pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
+	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs the steady fleet, 1 to %d", loadtest.MaxRuns))
+	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	f.DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
 	page.flag(cmd, "plots")
 	o.givenFlags(cmd)
@@ -388,14 +395,14 @@ func loadtestFleetCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// ingestText is how a test of ingest goes, in one line.
-func ingestText(cfg *loadtest.IngestConfig, p loadtest.IngestProgress) string {
+// ingestProgress returns the progress line of the ingest and fleet tests.
+func ingestProgress(cfg *loadtest.IngestConfig, p loadtest.IngestProgress) string {
 	s := p.Sample
 	if s == nil {
 		return p.Doing
 	}
 	text := ""
-	if s.WarmUp || s.Run > 0 { // how long the rest of a fleet's test takes nobody knows
+	if s.WarmUp || s.Run > 0 { // the later phases of the fleet test have no known duration
 		text = bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
 	text += fmt.Sprintf("run %d/%d  %s  %.0f results/s offered", p.Run, p.Runs, s.Phase, s.Offered/s.Seconds)

@@ -32,8 +32,8 @@ func (r *report) check() error {
 	return nil
 }
 
-// writable leaves a file as it is, and none where there is none. What is no regular file is not opened: who reads a pipe would take
-// that for its end.
+// writable checks that path can be written, without changing or leaving a file. It does not open special files,
+// because the reader of a pipe would see EOF.
 func writable(path string) error {
 	fi, err := os.Stat(path)
 	if err == nil && !fi.Mode().IsRegular() && !fi.IsDir() {
@@ -66,8 +66,8 @@ func (r *report) show(o *options, result interface{ Table() [][]string }, page f
 	return errors.Join(showResult(o, result), failed)
 }
 
-// replace replaces a file in one step, so that an older page stays where there is no room for the new one. What is no regular file, or may be
-// written but not replaced, as one that is mounted, is written to.
+// replace replaces a file atomically, so that a full disk does not destroy the previous report. It writes in place to
+// special files and to files that cannot be renamed over, such as mount points.
 func replace(path string, data []byte) error {
 	perm := fs.FileMode(0o644)
 	if fi, err := os.Lstat(path); err == nil {

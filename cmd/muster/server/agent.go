@@ -19,20 +19,22 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ImageFlags are the settings for images that "muster agent" and "muster dev" share.
+// ImageFlags are the image settings that "muster agent" and "muster dev" share.
 type ImageFlags struct {
 	mode, registryConfig, registryAuth string
 	insecureRegistries                 []string
 }
 
+// Add declares the flags.
 func (s *ImageFlags) Add(f *pflag.FlagSet) {
-	f.StringVar(&s.mode, "images", "", "what to do with a container's image: run it, ignore it and run the command on the host, "+
-		"or refuse the pod (default: run where that works, else refuse)")
-	f.StringVar(&s.registryConfig, "registry-config", "", "directory with mirrors and CAs of registries, as containerd's HOST/hosts.toml")
-	f.StringVar(&s.registryAuth, "registry-auth", "", "file with registry credentials for all pods of the node, as Docker's config.json")
-	f.StringSliceVar(&s.insecureRegistries, "insecure-registry", nil, "registries, HOST or HOST:PORT, that may be reached by plain HTTP")
+	f.StringVar(&s.mode, "images", "", "how to treat container images: run, ignore (run the command on the host) "+
+		"or refuse (default: run if the node supports it, otherwise refuse)")
+	f.StringVar(&s.registryConfig, "registry-config", "", "directory with registry mirrors and CAs, in containerd's HOST/hosts.toml format")
+	f.StringVar(&s.registryAuth, "registry-auth", "", "Docker config.json file with registry credentials for all pods of the node")
+	f.StringSliceVar(&s.insecureRegistries, "insecure-registry", nil, "registries (HOST or HOST:PORT) that may be reached over plain HTTP")
 }
 
+// Check validates the flags.
 func (s *ImageFlags) Check() error {
 	switch s.mode {
 	case "", spec.ImagesRun, spec.ImagesIgnore, spec.ImagesRefuse:
@@ -41,7 +43,7 @@ func (s *ImageFlags) Check() error {
 	return cli.Usagef("--images %s: want run, ignore or refuse", s.mode)
 }
 
-// args returns the settings that are set, as arguments of "muster agent".
+// Args returns the flags that are set, as arguments for "muster agent".
 func (s *ImageFlags) Args() (args []string) {
 	for _, f := range [][2]string{
 		{"--images", s.mode}, {"--registry-config", s.registryConfig}, {"--registry-auth", s.registryAuth},
@@ -70,26 +72,27 @@ type agentFlags struct {
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7703")
-	f.StringVar(&s.advertise, "advertise", "", "a fixed address that others reach this node at (default: that of the connection to the coordinator, also after it has changed)")
-	f.StringVar(&s.node, "node", "", "the node's name, a DNS-1123 subdomain (required)")
+	f.StringVar(&s.advertise, "advertise", "", "fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
+	f.StringVar(&s.node, "node", "", "name of the node, a DNS-1123 subdomain (required)")
 	f.StringSliceVar(&s.join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
-	f.StringVar(&s.token, "token", "", "a join token; needed the first time only")
-	f.StringVar(&s.guardListen, "guard-listen", ":7704", "where the guard answers, TCP, HOST:PORT; port 0: any free one")
-	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "the node's runtimes: process (cri is not built yet)")
+	f.StringVar(&s.token, "token", "", "join token from \"muster token create\"; needed only for the first start")
+	f.StringVar(&s.guardListen, "guard-listen", ":7704", "HOST:PORT of the node's guard process (TCP); port 0 picks a free port")
+	f.StringSliceVar(&s.runtimes, "runtime", []string{"process"}, "container runtimes of the node; only process is supported")
 	s.images.Add(f)
-	f.StringSliceVar(&s.labels, "labels", nil, "the node's labels, k=v, besides kubernetes.io/hostname, os and arch")
-	f.StringVar(&s.runAs, "run-as", "", "the user that containers without an image run as unless they say otherwise "+
-		"(default: nobody as root, else the agent's own)")
-	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false, "pods may ask for user and group 0, for capabilities besides NET_BIND_SERVICE, for the host's namespaces, and for any hostPath; their set-user-ID programs work")
-	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil, "directories that every pod's hostPath may be in")
-	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "processes and threads that a pod may have, where the agent may make control groups; 0: no limit")
-	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10, fmt.Sprintf("percent of its CPU limit that a container's probes may take over a minute before a warning event says so, 0 to %d; 0: no event", agent.MaxProbeCPUWarning))
-	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64, fmt.Sprintf("MiB on disk for results of probes, of which the oldest are overwritten, %d to %d; 0: they are kept in memory only", agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
-	f.StringVar(&s.network, "network", "", "host-gw: pods have addresses in the cluster's flat network; none: they share the node's, each with an address of its own where that can be (default: host-gw as root where the node's address is not loopback)")
+	f.StringSliceVar(&s.labels, "labels", nil, "node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch")
+	f.StringVar(&s.runAs, "run-as", "", "default user for containers without an image "+
+		"(default: \"nobody\" if the agent runs as root, otherwise the agent's user)")
+	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false, "allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
+	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil, "host directories that any pod may mount as a hostPath, with their subdirectories")
+	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "maximum processes and threads per pod (needs cgroups); 0 means no limit")
+	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10, fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; 0 disables it", agent.MaxProbeCPUWarning))
+	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64, fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only", agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
+	f.StringVar(&s.network, "network", "", "pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
+		"(default: host-gw if the agent runs as root on a non-loopback address)")
 	config.Secret(f, "token")
 }
 
-// checkAgent finds what is wrong with the settings that only agents have.
+// checkAgent validates the flags that only the agent has.
 func (s *agentFlags) checkAgent() error {
 	switch {
 	case s.node == "":
@@ -126,7 +129,7 @@ func (s *agentFlags) nodeLabels() (map[string]string, error) {
 			return nil, cli.Usagef("--labels %s: want k=v", l)
 		}
 		if _, twice := labels[k]; twice {
-			return nil, cli.Usagef("--labels: %s is there twice", k)
+			return nil, cli.Usagef("--labels: duplicate key %s", k)
 		}
 		labels[k] = v
 	}
@@ -137,9 +140,11 @@ func (s *agentFlags) nodeLabels() (map[string]string, error) {
 func AgentCommand(env cli.Env) *cobra.Command {
 	var s agentFlags
 	cmd := &cobra.Command{
-		Use: "agent --data-dir DIR --node NAME --join HOST:PORT[,…]", Short: "Run a node's agent", Args: cobra.NoArgs,
-		Example: "  muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700 --token TOKEN\n  muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700     # from the second time on",
-		Long:    "Run a node's agent, in the foreground. Stopping it leaves its pods alive; started again with the same directory it\ntakes them up.",
+		Use: "agent --data-dir DIR --node NAME --join HOST:PORT[,…]", Args: cobra.NoArgs, Short: "Run the agent of a node",
+		Long: `Run the agent, which runs and probes the pods of a node, in the foreground.
+Pods keep running when the agent stops. The agent adopts them when it restarts with the same data directory.`,
+		Example: `  # Join a cluster; later starts need no token
+  muster agent --data-dir /var/lib/muster/agent --node node-1 --join 10.0.0.1:7700 --token TOKEN`,
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
@@ -175,18 +180,17 @@ func AgentCommand(env cli.Env) *cobra.Command {
 		Example: "  muster agent cleanup --data-dir /var/lib/muster/agent",
 		RunE: func(*cobra.Command, []string) error {
 			if s.dataDir == "" {
-				return cli.Usage(errors.New("no data directory: pass --data-dir DIR"))
+				return cli.Usagef("--data-dir is required")
 			}
 			return agent.CleanNetwork(s.dataDir)
 		},
 	}
-	cleanup.Flags().StringVar(&s.dataDir, "data-dir", "", "the agent's data directory")
+	cleanup.Flags().StringVar(&s.dataDir, "data-dir", "", "data directory of the agent (required)")
 	cmd.AddCommand(cleanup)
 	return cmd
 }
 
-// SupervisorCommand is the tiny binary's code in this one, for builds that do not carry the tiny binary. People never
-// call it.
+// SupervisorCommand returns the hidden command that replaces the supervisor binary in builds that do not embed that binary.
 func SupervisorCommand() *cobra.Command {
 	self := []string{"muster", "pod-supervisor"}
 	return &cobra.Command{

@@ -31,27 +31,27 @@ type coordinatorFlags struct {
 
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7701")
-	f.StringVar(&s.advertise, "advertise", "", "the host that agents reach this coordinator at (default: the listen host, else the default route's address, else the machine's only one)")
-	f.StringVar(&s.listen, "listen", ":7700", "where the API and the agents' sessions are served, HOST:PORT; port 0: any free one")
-	f.StringVar(&s.name, "name", "", "this coordinator's name in the gossip (default: coordinator-HOSTNAME)")
-	f.DurationVar(&s.leaseTTL, "lease-ttl", 10*time.Second, "how long a node's acknowledged renewal lasts, 3s to 10m")
-	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second, "how long a dead agent's pods stay where they run while their machine lives, 0 to 1h")
-	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default, "the IPv4 network, /8 to /24, that pods have addresses of: a /24 for each node; nodes keep what they have")
+	f.StringVar(&s.advertise, "advertise", "", "host at which agents reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
+	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients and agents; port 0 picks a free port")
+	f.StringVar(&s.name, "name", "", "name of this coordinator among the gossip members (default: coordinator-HOSTNAME)")
+	f.DurationVar(&s.leaseTTL, "lease-ttl", 10*time.Second, "time for which a node's lease is valid after each renewal, 3s to 10m")
+	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second, "time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
+	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default, "IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
-	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "networks, as CIDR, that probes may reach besides the pod's own address")
-	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an etcd of your own, https://HOST:PORT or http://HOST:PORT (default: one inside the coordinator)")
-	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file of who has signed the certificates of --etcd-endpoints (default: whom this machine trusts)")
-	f.StringVar(&s.etcd.Cert, "etcd-cert", "", "PEM file of the certificate to show to --etcd-endpoints; needs --etcd-key")
-	f.StringVar(&s.etcd.Key, "etcd-key", "", "PEM file of the key of --etcd-cert")
-	f.StringVar(&s.etcd.User, "etcd-user", "", "the user of --etcd-endpoints, where they ask for one; needs --etcd-password-file")
+	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
+	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
+	f.StringVar(&s.etcd.CA, "etcd-ca", "", "PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)")
+	f.StringVar(&s.etcd.Cert, "etcd-cert", "", "PEM file with the client certificate for --etcd-endpoints; requires --etcd-key")
+	f.StringVar(&s.etcd.Key, "etcd-key", "", "PEM file with the private key of --etcd-cert")
+	f.StringVar(&s.etcd.User, "etcd-user", "", "user name for --etcd-endpoints; requires --etcd-password-file")
 	f.StringVar(&s.etcd.PasswordFile, "etcd-password-file", "", "file with the password of --etcd-user")
 }
 
-// externalEtcd is the cluster of one's own; nil without one.
+// externalEtcd returns the validated --etcd-* flags, or nil if the embedded etcd is used.
 func (s *coordinatorFlags) externalEtcd() (*etcd.ClientConfig, error) {
 	if len(s.etcd.Endpoints) == 0 {
 		if s.etcd.CA+s.etcd.Cert+s.etcd.Key+s.etcd.User+s.etcd.PasswordFile != "" {
-			return nil, cli.Usagef("--etcd-ca, --etcd-cert, --etcd-key, --etcd-user and --etcd-password-file are for --etcd-endpoints")
+			return nil, cli.Usagef("--etcd-ca, --etcd-cert, --etcd-key, --etcd-user and --etcd-password-file require --etcd-endpoints")
 		}
 		return nil, nil
 	}
@@ -78,9 +78,11 @@ func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
 func CoordinatorCommand(env cli.Env) *cobra.Command {
 	var s coordinatorFlags
 	cmd := &cobra.Command{
-		Use: "coordinator --data-dir DIR", Short: "Run a coordinator", Args: cobra.NoArgs,
-		Example: "  muster coordinator --data-dir /var/lib/muster/coordinator --listen :7700 --advertise 10.0.0.1",
-		Long:    "Run a coordinator with an etcd of its own, in the foreground. It writes a client config for an admin to\nDIR/client.yaml: MUSTER_CONFIG=DIR/client.yaml muster status",
+		Use: "coordinator --data-dir DIR", Args: cobra.NoArgs, Short: "Run a coordinator",
+		Long: `Run the coordinator, which stores the cluster's state and schedules pods, in the foreground.
+It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin client config to DIR/client.yaml.`,
+		Example: `  muster coordinator --data-dir /var/lib/muster/coordinator --advertise 10.0.0.1
+  MUSTER_CONFIG=/var/lib/muster/coordinator/client.yaml muster status`,
 	}
 	s.add(cmd.Flags())
 	s.setRun(cmd, env, func(ctx context.Context, log *slog.Logger) error {
@@ -119,11 +121,13 @@ func CoordinatorCommand(env cli.Env) *cobra.Command {
 	return cmd
 }
 
+// ServiceCIDRFlag declares --service-cidr, which "muster dev" also has.
 func ServiceCIDRFlag(f *pflag.FlagSet, to *string) {
-	f.StringVar(to, "service-cidr", "", "the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later "+
+	f.StringVar(to, "service-cidr", "", "IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later "+
 		"(default: "+servicenet.Default+"; on loopback a /19 in 127.128.0.0/9)")
 }
 
+// ParseServiceCIDR parses --service-cidr. An empty value gives the zero prefix, which selects the default.
 func ParseServiceCIDR(text string) (netip.Prefix, error) {
 	cidr, err := netip.ParsePrefix(text)
 	if err != nil && text != "" {

@@ -21,14 +21,14 @@ type serverFlags struct {
 }
 
 func (s *serverFlags) add(f *pflag.FlagSet, http string) {
-	f.StringVar(&s.dataDir, "data-dir", "", "this server's directory (required)")
-	f.StringVar(&s.gossipListen, "gossip-listen", ":7702", "where the gossip is, TCP and UDP, HOST:PORT; port 0: any free one")
-	f.StringVar(&s.httpListen, "http-listen", http, "where HTTPS is served (metrics, health), HOST:PORT; port 0: any free one")
-	f.StringVar(&s.metricsAuth, "metrics-auth", "required", "required: metrics and health need a client certificate; none: they are open")
+	f.StringVar(&s.dataDir, "data-dir", "", "directory for the server's state (required)")
+	f.StringVar(&s.gossipListen, "gossip-listen", ":7702", "HOST:PORT for gossip (TCP and UDP); port 0 picks a free port")
+	f.StringVar(&s.httpListen, "http-listen", http, "HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port")
+	f.StringVar(&s.metricsAuth, "metrics-auth", "required", "whether metrics and health checks need a client certificate: required or none")
 	s.log.AddFlags(f)
 }
 
-// check finds what is wrong with the settings that both servers have.
+// check validates the flags that both servers have.
 func (s *serverFlags) check() error {
 	switch {
 	case s.dataDir == "":

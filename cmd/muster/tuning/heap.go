@@ -1,3 +1,5 @@
+// Package tuning adjusts a server's process for lower memory and CPU use: the garbage collector and huge pages (heap.go),
+// and the kernel's timer slack (slack.go). These settings are process-wide, so only commands may change them.
 package tuning
 
 import (
@@ -15,11 +17,11 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// steadyGCPercent is how much the heap of an agent or coordinator may grow between collections, in percent: a calm one leaves little
-// garbage, so that it collects seldom, and what it keeps of its probes and pods costs half as much besides itself, not as much again.
+// steadyGCPercent is the GOGC value of a running agent or coordinator. They produce little garbage, so half of Go's default saves
+// memory at almost no CPU cost.
 const steadyGCPercent = 50
 
-// ReduceGCPercent has this process hold less memory for a little more processor time, unless GOGC says otherwise.
+// ReduceGCPercent lowers the memory use of the process at a small CPU cost. It does nothing if GOGC is set.
 func ReduceGCPercent(env cli.Env) {
 	if env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(steadyGCPercent)
@@ -27,26 +29,27 @@ func ReduceGCPercent(env cli.Env) {
 }
 
 const (
-	// startupGCPercent is steadyGCPercent while a coordinator reads its store and its agents come back: a fleet waits, and each collection goes
-	// through all that has been read.
+	// startupGCPercent is the GOGC value while a coordinator loads its store and agents reconnect. Each collection scans all
+	// loaded data and delays the whole fleet, so collections should be rare.
 	startupGCPercent = 200
-	// heapPerStoreByte is how much heap there is at most for each byte of the store's file, until a coordinator is calm.
+	// heapPerStoreByte is the peak heap size during startup, per byte of the store file.
 	heapPerStoreByte = 14
-	// minHugePageStore is how large a store's file is, in bytes, that is worth the trouble.
+	// minHugePageStore is the smallest store file, in bytes, for which huge pages are worthwhile.
 	minHugePageStore = 16 << 20
 )
 
-// Heap is a coordinator's: coordinator.Config has it.
+// Heap implements coordinator.Heap. It tunes the Go heap for speed while a coordinator starts, and for size afterwards.
 type Heap struct {
 	Env cli.Env
 
 	mu sync.Mutex
-	// addr is where huge pages were asked for: no object, for what is there belongs to the heap.
+	// addr and size are the address range for which huge pages were requested. addr is not a pointer, because the garbage
+	// collector must be able to reuse the range.
 	addr, size uintptr
 }
 
-// Read implements coordinator.Heap. It has the heap that will be needed made of huge pages. Go leaves that to the system, and most give
-// them only to who asks; with pages of 4 KiB, a third of the time that a large store takes is spent on getting them.
+// Read prepares the heap for loading a store of the given size in bytes. It requests huge pages, which neither Go nor most
+// kernels do by default. With 4 KiB pages, page faults take a third of the time to load a large store.
 func (h *Heap) Read(store int64) {
 	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(startupGCPercent)
@@ -55,12 +58,13 @@ func (h *Heap) Read(store int64) {
 		return
 	}
 	size := int(store) * heapPerStoreByte
-	// Memory that there isn't would be the end of the process.
+	// Check that the memory is available, because a failed Go allocation is fatal.
 	probe, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil || unix.Munmap(probe) != nil {
 		return
 	}
-	// The heap gets addresses for it and no memory, and keeps them when it is collected. A builder's room is not zeroed, as a slice's may be.
+	// Grow the heap's address space without touching its pages. The heap keeps the range after the next collection. A
+	// strings.Builder is used because make may zero the memory.
 	var reserve strings.Builder
 	reserve.Grow(size)
 	reserve.WriteByte(0)
@@ -75,17 +79,17 @@ func (h *Heap) Read(store int64) {
 	runtime.GC()
 }
 
-// hugePagesOnRequest tells whether the kernel gives huge pages to who asks, and to nobody else.
+// hugePagesOnRequest reports whether transparent huge pages are in madvise mode.
 func hugePagesOnRequest() bool {
 	b, err := os.ReadFile("/sys/kernel/mm/transparent_hugepage/enabled")
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// Calm implements coordinator.Heap. What the heap gives back from here on is not to be made into huge pages again.
+// Calm ends the startup tuning. It stops the kernel from merging released heap memory into huge pages again.
 func (h *Heap) Calm() {
 	h.mu.Lock()
 	if h.size > 0 {
-		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // it goes on as well with them
+		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // a failure only costs memory
 		h.size = 0
 	}
 	h.mu.Unlock()

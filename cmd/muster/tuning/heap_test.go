@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 )
 
-// vmFlags are those of the mapping that has the address, as /proc/self/smaps says.
+// vmFlags returns the VmFlags of the mapping in /proc/self/smaps that contains the address.
 func vmFlags(t *testing.T, address uintptr) []string {
 	t.Helper()
 	f, err := os.Open("/proc/self/smaps")
@@ -47,26 +47,26 @@ func resident(t *testing.T) int64 {
 	return pages * int64(os.Getpagesize())
 }
 
-func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *testing.T) {
+func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
 	h.Read(minHugePageStore - 1)
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)
 	}
-	for range 40 { // a heap that has been used has room that is not clean
+	for range 40 { // dirty the heap, so that an ordinary allocation would have to zero pages
 		_ = strings.Repeat("x", 10<<20)
 	}
 	runtime.GC()
 	before := resident(t)
 	const store = 64 << 20
 	h.Read(store)
-	if more := resident(t) - before; more > store && !testing.Short() { // the race detector, which notes all addresses, tests shortly
+	if more := resident(t) - before; more > store && !testing.Short() { // race builds run with -short and use extra shadow memory
 		t.Errorf("%d bytes more are resident", more)
 	}
 	if !hugePagesOnRequest() {
 		if h.size != 0 {
-			t.Errorf("%d bytes were asked for where the kernel does not wait to be asked", h.size)
+			t.Errorf("requested huge pages for %d bytes, but the kernel is not in madvise mode", h.size)
 		}
 		return
 	}
@@ -75,7 +75,7 @@ func TestRoomForALargeStoreTakesNoMemoryAndIsMadeOfHugePagesUntilItIsCalm(t *tes
 		t.Errorf("%d bytes with the flags %v", h.size, flags)
 	}
 	h.Calm()
-	h.Calm() // of another run
+	h.Calm() // a second call is harmless
 	if flags := vmFlags(t, address); strings.Contains(strings.Join(flags, " "), "hg") {
 		t.Errorf("calm, with the flags %v", flags)
 	}

@@ -11,17 +11,16 @@ import (
 )
 
 const (
-	// agentSlack is the timer slack of an agent's threads: no timer of an agent has to be kept better than to a millisecond.
-	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; with the usual slack of 50 µs that is a quarter
-	// of what an agent uses.
+	// agentSlack is the timer slack of the agent's threads. No agent timer needs more than millisecond precision. With the
+	// default of 50 µs, the 20 µs sleeps of Go's sysmon thread take a quarter of the agent's CPU time.
 	agentSlack = time.Millisecond
-	// envSlack tells the agent which slack it was started with, in ns: its pods have that.
+	// envSlack passes the original timer slack, in nanoseconds, to the re-executed agent. Pods run with that value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
-// calm gives every thread of this process a coarse timer slack, and returns the one that the process was started with.
-// Threads inherit it, so the program is started anew with it: its process id stays. Where that can not be, all stays as it
-// was, and 0 is returned.
+// RaiseTimerSlack sets the timer slack of all threads to 1 ms and returns the original value. Only new threads inherit the slack,
+// so the function re-executes the program and returns when the new program calls it again. If that is impossible or unnecessary,
+// it changes nothing and returns 0.
 func RaiseTimerSlack(env cli.Env) time.Duration {
 	if given, err := strconv.Atoi(env.Getenv(envSlack)); err == nil && given > 0 {
 		return time.Duration(given)
@@ -33,7 +32,7 @@ func RaiseTimerSlack(env cli.Env) time.Duration {
 	if err != nil || time.Duration(original) >= agentSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(agentSlack), 0, 0, 0) != nil {
 		return 0
 	}
-	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(original))) // returns only when it fails
+	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(original))) // returns only on failure
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(original), 0, 0, 0)
 	return 0
 }
