@@ -3,11 +3,14 @@ package main
 import (
 	"bytes"
 	"flag"
+	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -62,11 +65,8 @@ func (f configFile) settings() (*pflag.FlagSet, *config.Settings) {
 
 func TestConfigFilesAreUpToDate(t *testing.T) {
 	for _, f := range configFiles {
-		_, settings := f.settings()
 		var want bytes.Buffer
-		if err := settings.Example(&want, f.head, f.given...); err != nil {
-			t.Fatal(err)
-		}
+		f.write(&want)
 		if *update {
 			if err := os.WriteFile(f.path(), want.Bytes(), 0o644); err != nil {
 				t.Fatal(err)
@@ -145,5 +145,57 @@ func TestServersAcceptConfigFiles(t *testing.T) {
 				t.Errorf("%s: %s is not from the file:\n%s", f.command, name, &out)
 			}
 		}
+	}
+}
+
+// write generates the file from the flags and their help: first the given settings, then all others commented out.
+func (f configFile) write(w io.Writer) {
+	flags, _ := f.settings()
+	comment(w, f.head)
+	done := map[string]bool{"config-file": true, "print-config": true}
+	for _, g := range f.given {
+		done[g[0]] = true
+		fmt.Fprintln(w)
+		comment(w, flags.Lookup(g[0]).Usage)
+		fmt.Fprintf(w, "%s: %s\n", g[0], g[1])
+	}
+	flags.VisitAll(func(flag *pflag.Flag) {
+		if !done[flag.Name] {
+			fmt.Fprintln(w)
+			comment(w, flag.Usage)
+			fmt.Fprintf(w, "#%s: %s\n", flag.Name, exampleValue(flag))
+		}
+	})
+}
+
+// comment writes text as a YAML comment, wrapped at 100 columns.
+func comment(w io.Writer, text string) {
+	for paragraph := range strings.SplitSeq(text, "\n") {
+		line := "#"
+		for word := range strings.FieldsSeq(paragraph) {
+			if len(line)+1+len(word) > 100 {
+				fmt.Fprintln(w, line)
+				line = "#"
+			}
+			line += " " + word
+		}
+		fmt.Fprintln(w, line)
+	}
+}
+
+// exampleValue returns a flag's default as YAML.
+func exampleValue(f *pflag.Flag) string {
+	if many, ok := f.Value.(pflag.SliceValue); ok {
+		var quoted []string
+		for _, v := range many.GetSlice() {
+			quoted = append(quoted, strconv.Quote(v))
+		}
+		return "[" + strings.Join(quoted, ", ") + "]"
+	}
+	switch kind := f.Value.Type(); {
+	case kind == "string":
+		return strconv.Quote(f.DefValue)
+	default:
+		return f.DefValue
 	}
 }

@@ -40,7 +40,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		}
 		return nil, invalid("container", fmt.Sprintf("pod %s has no container %q: it has %s", name, c, strings.Join(has, ", ")))
 	}
-	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Stop: p.Stop, Container: req.GetContainer()}
+	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
 	f.Moves = movesOf(v, p.UID)
 	if p.Binding == nil {

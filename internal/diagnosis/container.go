@@ -83,12 +83,7 @@ func (t *builder) lastTermination() (c *spec.Container, last *spec.TerminationRe
 
 // isInit reports whether sc is an init container other than a sidecar.
 func (t *builder) isInit(sc *spec.Container) bool {
-	for i := range t.Pod.Spec.InitContainers {
-		if c := &t.Pod.Spec.InitContainers[i]; c.Name == sc.Name {
-			return !c.Sidecar()
-		}
-	}
-	return false
+	return !sc.Sidecar() && slices.ContainsFunc(t.Pod.Spec.InitContainers, func(c spec.Container) bool { return c.Name == sc.Name })
 }
 
 // explainProblem diagnoses the first unhealthy container, or else an unmet readiness gate. It reports whether it found a problem.
@@ -106,27 +101,23 @@ func (t *builder) explainProblem() bool {
 		w := st.State.Waiting
 		switch {
 		case st.Ready && st.State.Terminated == nil, t.isInit(sc) && st.State.Terminated != nil && st.State.Terminated.ExitCode == 0:
+			continue
 		case st.State.Terminated != nil && last != nil:
 			t.explainTermination(sc, last)
-			return true
 		case st.State.Running == nil && last != nil && (w == nil || w.Reason == last.Reason || slices.Contains(routineWaitReasons, w.Reason)):
 			t.explainTermination(sc, last)
 			t.addRestart(sc)
-			return true
 		case st.State.Running == nil:
 			t.explainWaiting(sc, w)
-			return true
 		case last != nil && t.Now.Sub(st.State.Running.StartedAt) < time.Minute:
 			t.explainTermination(sc, last)
 			t.addRestart(sc)
-			return true
 		case !st.Started:
 			t.explainNotStarted(sc, st)
-			return true
 		default:
 			t.explainUnready(sc, st)
-			return true
 		}
+		return true
 	}
 	if c := t.Status.Condition(spec.ConditionReady); c != nil && c.Status != spec.ConditionTrue && t.Container == "" {
 		t.conclude(Unready, c.TransitionTime, "the pod is not ready: "+cmp.Or(c.Message, c.Reason, "the agent reported no reason"))

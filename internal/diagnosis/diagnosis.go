@@ -5,6 +5,7 @@
 package diagnosis
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -22,8 +23,6 @@ type Input struct {
 	Node string
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
-	// Stop is set while the pod's agent has a request to stop the pod.
-	Stop *spec.Stop
 	// Refusal is the reason why the pod is not scheduled, or why it stays on a lost node.
 	Refusal string
 	// NodeStatus is the status of the pod's node, or nil if it is unknown.
@@ -125,10 +124,6 @@ func (t *builder) build() {
 	if !t.FromAgent && t.Node != "" {
 		t.note("the agent of node %s could not be queried: %s; showing the last state known to the coordinator", t.Node, t.AgentError)
 	}
-	verdict := spec.Verdict("")
-	if t.NodeStatus != nil {
-		verdict = t.NodeStatus.Verdict
-	}
 	switch {
 	case t.Pod.Deleting():
 		t.explainDeleting()
@@ -136,7 +131,7 @@ func (t *builder) build() {
 		t.explainPending()
 	case t.Status.Phase.Final():
 		t.explainFinished()
-	case verdict != "" && verdict != spec.VerdictReady:
+	case t.NodeStatus != nil && t.NodeStatus.Verdict != "" && t.NodeStatus.Verdict != spec.VerdictReady:
 		t.explainNode()
 	case t.explainDeferredRestart():
 	case t.explainProblem():
@@ -155,10 +150,7 @@ func (t *builder) explainDeleting() {
 }
 
 func (t *builder) explainPending() {
-	why := t.Refusal
-	if why == "" {
-		why = "the scheduler has not placed it yet"
-	}
+	why := cmp.Or(t.Refusal, "the scheduler has not placed it yet")
 	since := t.Pod.CreateTime
 	if m := t.lastMove(); m != nil && m.To == "" {
 		since = m.Time

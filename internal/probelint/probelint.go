@@ -3,6 +3,7 @@
 package probelint
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"reflect"
@@ -56,10 +57,7 @@ func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.P
 	}
 	for i := range s.Containers {
 		c := &s.Containers[i]
-		policy := s.RestartPolicy
-		if c.RestartPolicy != "" {
-			policy = c.RestartPolicy
-		}
+		policy := cmp.Or(c.RestartPolicy, s.RestartPolicy)
 		l.container(fmt.Sprintf("%s.containers[%d]", at, i), c, policy == spec.RestartAlways || policy == "")
 	}
 	return l.found

@@ -32,10 +32,10 @@ func TestRules(t *testing.T) {
 		change func(*spec.Pod)
 		want   []string
 	}{
-		"a good one":                       {live(get("/healthz")), nil},
-		"no liveness":                      {live(nil), []string{"no-liveness"}},
-		"no liveness with restartPolicy Never":         {func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil},
-		"no liveness of an init container": {func(p *spec.Pod) { p.Spec.InitContainers = []spec.Container{{Name: "i"}} }, nil},
+		"a good one":                           {live(get("/healthz")), nil},
+		"no liveness":                          {live(nil), []string{"no-liveness"}},
+		"no liveness with restartPolicy Never": {func(p *spec.Pod) { p.Spec.RestartPolicy, p.Spec.Containers[0].Liveness = spec.RestartNever, nil }, nil},
+		"no liveness of an init container":     {func(p *spec.Pod) { p.Spec.InitContainers = []spec.Container{{Name: "i"}} }, nil},
 		"no liveness of a sidecar": {func(p *spec.Pod) {
 			p.Spec.InitContainers = []spec.Container{{Name: "i", RestartPolicy: spec.RestartAlways}}
 		}, []string{"no-liveness"}},

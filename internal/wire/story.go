@@ -21,8 +21,8 @@ var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 	diagnosis.Started: musterv1.StoryStepKind_STORY_STEP_KIND_STARTED, diagnosis.Attempt: musterv1.StoryStepKind_STORY_STEP_KIND_ATTEMPT,
 	diagnosis.Kill: musterv1.StoryStepKind_STORY_STEP_KIND_KILL, diagnosis.Ended: musterv1.StoryStepKind_STORY_STEP_KIND_ENDED,
 	diagnosis.Output: musterv1.StoryStepKind_STORY_STEP_KIND_OUTPUT, diagnosis.Backoff: musterv1.StoryStepKind_STORY_STEP_KIND_BACKOFF,
-	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.Standing: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
-	diagnosis.Asked: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
+	diagnosis.Phase: musterv1.StoryStepKind_STORY_STEP_KIND_PHASE, diagnosis.State: musterv1.StoryStepKind_STORY_STEP_KIND_STANDING,
+	diagnosis.Requested: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
 }
 
 // DiagnosisToProto converts a story.

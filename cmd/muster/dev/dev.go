@@ -16,6 +16,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -32,6 +33,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/hosts"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // ContextName is the name of the cluster's context in the client config.
@@ -501,17 +503,10 @@ func terminate(force context.Context, servers []*child, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(force, timeout)
 	defer cancel()
 	for _, p := range servers {
-		select {
-		case <-p.done: // its PID may have been reused
-		default:
-			_ = p.cmd.Process.Signal(syscall.SIGTERM) // fails only if the process has just exited
-		}
+		_ = p.cmd.Process.Signal(syscall.SIGTERM) // fails only if the process has exited
 	}
 	for _, p := range servers {
-		select {
-		case <-p.done:
-		case <-ctx.Done():
-		}
+		wake.Wait(ctx, p.done)
 	}
 }
 
@@ -540,25 +535,15 @@ func (d *Cluster) stopPods(force context.Context) {
 				_ = p.signal(syscall.SIGTERM) // on failure, stop kills the process
 			}
 		}
-		if left == 0 {
+		if left == 0 || !wake.Sleep(ctx, 20*time.Millisecond) {
 			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
 // isSupervisor reports whether the process is a pod's supervisor.
 func (p process) isSupervisor() bool {
-	for i := 1; i <= 2 && i < len(p.argv); i++ {
-		if p.argv[i] == "pod" {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(p.argv[min(1, len(p.argv)):min(3, len(p.argv))], "pod")
 }
 
 func (d *Cluster) processes() ([]process, error) { return clusterProcesses(d.cfg.Dir) }
@@ -620,17 +605,9 @@ func Kill(ctx context.Context, dir, node string) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	var nodes []string
-	for _, p := range servers {
-		if p == "coordinator" {
-			continue
-		}
-		nodes = append(nodes, p)
-		if p == node {
-			return kill(ctx, func() ([]process, error) {
-				return findProcesses(singleDir(filepath.Join(dir, node)), filepath.Join(dir, node))
-			})
-		}
+	nodes := slices.DeleteFunc(servers, func(name string) bool { return name == "coordinator" })
+	if nodeDir := filepath.Join(dir, node); slices.Contains(nodes, node) {
+		return kill(ctx, func() ([]process, error) { return findProcesses(singleDir(nodeDir), nodeDir) })
 	}
 	if len(nodes) == 0 {
 		return 0, fmt.Errorf("no nodes in %s: pass the directory of a running muster dev with --data-dir", dir)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // process is an entry of /proc.
@@ -186,7 +187,7 @@ func findProcesses(c dirSet, holders ...string) ([]process, error) {
 		}
 		holding[pid] = dir
 	}
-	roles := map[int]role{}
+	roles, parents := map[int]role{}, map[int]int{}
 	for _, p := range all {
 		r := p.role(c)
 		switch {
@@ -196,11 +197,7 @@ func findProcesses(c dirSet, holders ...string) ([]process, error) {
 		case p.inPod(c):
 			r = roleContainer
 		}
-		roles[p.pid] = r
-	}
-	parents := map[int]int{}
-	for _, p := range all {
-		parents[p.pid] = p.parent
+		roles[p.pid], parents[p.pid] = r, p.parent
 	}
 	var found []process
 	for _, p := range all {
@@ -221,20 +218,13 @@ func findProcesses(c dirSet, holders ...string) ([]process, error) {
 func (p process) signal(s unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.pid, 0)
 	if err != nil {
-		return gone(err)
+		return ignore(err, unix.ESRCH)
 	}
 	defer unix.Close(fd)
 	if now, ok := readProcess(p.pid); !ok || now.start != p.start {
 		return nil
 	}
-	return gone(unix.PidfdSendSignal(fd, s, nil, 0))
-}
-
-func gone(err error) error {
-	if errors.Is(err, unix.ESRCH) {
-		return nil
-	}
-	return err
+	return ignore(unix.PidfdSendSignal(fd, s, nil, 0), unix.ESRCH)
 }
 
 const killTimeout = 10 * time.Second
@@ -243,27 +233,22 @@ const killTimeout = 10 * time.Second
 func kill(ctx context.Context, find func() ([]process, error)) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	seen := map[string]bool{}
+	seen := map[processID]bool{}
 	for {
 		found, err := find()
-		if err != nil {
+		if err != nil || len(found) == 0 {
 			return len(seen), err
-		}
-		if len(found) == 0 {
-			return len(seen), nil
 		}
 		var left []string
 		for _, p := range found {
-			seen[strconv.Itoa(p.pid)+" "+p.start] = true
+			seen[processID{p.pid, p.start}] = true
 			left = append(left, strconv.Itoa(p.pid))
 			if err := p.signal(unix.SIGKILL); err != nil {
 				return len(seen), fmt.Errorf("kill process %d: %w", p.pid, err)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, 5*time.Millisecond) {
 			return len(seen), fmt.Errorf("processes %s did not exit: %w", strings.Join(left, ", "), ctx.Err())
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }

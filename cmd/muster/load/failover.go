@@ -18,7 +18,6 @@ import (
 
 func failoverCommand(o *options) *cobra.Command {
 	cfg := loadtest.FailoverConfig{Agents: loadtest.LeastFailoverAgents, Rounds: 5, Seed: 1}
-	page := &report{}
 	cmd := &cobra.Command{
 		Use: "failover", Args: cobra.NoArgs, Short: "Measure how fast pods move off lost nodes",
 		Long: `Measure the downtime of pods whose node is lost. The test starts a temporary cluster like "muster dev" (lease and
@@ -36,7 +35,7 @@ busy is the CPU utilization; near 100%, the figures show the limits of this mach
 Ctrl-C prints the completed rounds and exits with status 1. The cluster is removed even if the test is killed.`,
 		Example: "  muster loadtest failover\n  muster loadtest failover --agents 10 --rounds 5 --kinds kill,cut --report report.html",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return runFailover(cmd.Context(), o, cfg, page)
+			return runFailover(cmd, o, cfg)
 		},
 	}
 	f := cmd.Flags()
@@ -45,12 +44,12 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", loadtest.MaxFailoverRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "kinds of loss: "+strings.Join(loadtest.Losses, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
-	page.flag(cmd, "plots and every move")
+	o.reportFlag(cmd)
 	o.outputFlag(cmd)
 	return cmd
 }
 
-func runFailover(ctx context.Context, o *options, cfg loadtest.FailoverConfig, page *report) error {
+func runFailover(cmd *cobra.Command, o *options, cfg loadtest.FailoverConfig) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
@@ -61,23 +60,15 @@ func runFailover(ctx context.Context, o *options, cfg loadtest.FailoverConfig, p
 	if err != nil {
 		return cli.Usage(err)
 	}
-	if err := page.check(); err != nil {
-		return err
-	}
-	line := newLiveLine(o.env.Stderr)
-	result, err := test.Run(ctx, func(p loadtest.FailoverProgress) {
+	result, err := measure(cmd, o, test.Run, func(p loadtest.FailoverProgress) string {
 		if p.Round == 0 {
-			line.show(p.Doing)
-			return
+			return p.Doing
 		}
-		line.show(bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Doing))
-	})
-	line.clear()
-	err = o.tested(ctx, "failover", err)
+		return bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Doing)
+	}, loadtest.FailoverReport)
 	if result == nil {
 		return err
 	}
-	err = errors.Join(err, page.show(o, result, func(w io.Writer) error { return loadtest.FailoverReport(w, result) }), ctx.Err())
 	if o.output != "json" {
 		_, writeErr := io.WriteString(o.env.Stdout, result.About())
 		err = errors.Join(err, writeErr)
