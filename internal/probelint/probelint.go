@@ -16,7 +16,7 @@ import (
 )
 
 // Warning is one violation of a rule.
-type Finding struct {
+type Warning struct {
 	// Rule is the name of the rule. Path is the Kubernetes path of the field.
 	Rule, Path string
 	Container  string
@@ -25,7 +25,7 @@ type Finding struct {
 }
 
 // String formats the warning as one line.
-func (f Finding) String() string { return f.Path + ": " + f.Message + " (" + f.Rule + "): " + f.Fix }
+func (f Warning) String() string { return f.Path + ": " + f.Message + " (" + f.Rule + "): " + f.Fix }
 
 // The thresholds of the rules.
 const (
@@ -35,7 +35,7 @@ const (
 	// slowRestart is the longest acceptable time until a hung container is restarted.
 	slowRestart = 10 * time.Minute
 	// maxCPUShare is the fraction of a container's CPU limit that a probe may use.
-	dearShare = 0.1
+	maxCPUShare = 0.1
 )
 
 // Measured contains observations of a probe in a running pod.
@@ -48,7 +48,7 @@ type Measured struct {
 
 // Pod checks all probes of a pod spec, whose field path is at. For a running pod, measured returns the observations of a probe.
 // It may be nil.
-func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Finding {
+func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.ProbeKind) (Measured, bool)) []Warning {
 	l := &linter{measured: measured}
 	for i := range s.InitContainers {
 		if c := &s.InitContainers[i]; c.Sidecar() {
@@ -60,16 +60,16 @@ func Pod(at string, s *spec.PodSpec, measured func(container string, kind spec.P
 		policy := cmp.Or(c.RestartPolicy, s.RestartPolicy)
 		l.container(fmt.Sprintf("%s.containers[%d]", at, i), c, policy == spec.RestartAlways || policy == "")
 	}
-	return l.found
+	return l.warnings
 }
 
 type linter struct {
 	measured func(container string, kind spec.ProbeKind) (Measured, bool)
-	found    []Finding
+	warnings []Warning
 }
 
 func (l *linter) add(c *spec.Container, at, rule, message, fix string) {
-	l.found = append(l.found, Finding{Rule: rule, Path: at, Container: c.Name, Message: message, Fix: fix})
+	l.warnings = append(l.warnings, Warning{Rule: rule, Path: at, Container: c.Name, Message: message, Fix: fix})
 }
 
 // container checks one container. longRunning is true if the container is not expected to exit.
@@ -77,7 +77,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	if longRunning && c.Liveness == nil {
 		l.add(c, at, "no-liveness", "a hang of this container is never detected", "add a livenessProbe that checks the process but not its dependencies")
 	}
-	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) && found(c.Liveness) <= found(c.Readiness) {
+	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) && timeToFail(c.Liveness) <= timeToFail(c.Readiness) {
 		l.add(c, at+".livenessProbe", "same-question", "liveness and readiness use the same check, and liveness fails no later: a container that is only unready gets restarted",
 			"use a simpler liveness check, or raise its failureThreshold")
 	}
@@ -94,7 +94,7 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
 		}
-		l.look(field, c, kind)
+		l.measurements(field, c, kind)
 	}
 	if c.Liveness != nil {
 		l.liveness(at+".livenessProbe", c)
@@ -102,7 +102,9 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 }
 
 // timeToFail returns how long a probe must fail until its verdict changes.
-func found(p *spec.Probe) time.Duration { return time.Duration(max(p.FailureThreshold, 1)) * p.Period }
+func timeToFail(p *spec.Probe) time.Duration {
+	return time.Duration(max(p.FailureThreshold, 1)) * p.Period
+}
 
 // dependencies are URL path segments that suggest a check of other services.
 var dependencies = []string{"ready", "readyz", "readiness", "db", "database", "deps", "dependencies", "backend", "upstream", "downstream",
@@ -133,8 +135,8 @@ func (l *linter) liveness(at string, c *spec.Container) {
 	}
 	threshold := max(p.FailureThreshold, 1)
 	switch {
-	case found(p) > slowRestart:
-		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", found(p)), "lower failureThreshold or periodSeconds")
+	case timeToFail(p) > slowRestart:
+		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", timeToFail(p)), "lower failureThreshold or periodSeconds")
 	case threshold >= manyFailures && c.Startup == nil:
 		l.add(c, at+".failureThreshold", "threshold-for-start", fmt.Sprintf("a restart takes %d failures, not only during startup", threshold),
 			"add a startupProbe and set failureThreshold to 3")
@@ -204,7 +206,7 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 }
 
 // measurements applies the rules that need observations from a running pod.
-func (l *linter) look(at string, c *spec.Container, kind spec.ProbeKind) {
+func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind) {
 	if l.measured == nil {
 		return
 	}
@@ -215,7 +217,7 @@ func (l *linter) look(at string, c *spec.Container, kind spec.ProbeKind) {
 	if kind == spec.Liveness && (strings.HasSuffix(m.Output, "statuscode: 401") || strings.HasSuffix(m.Output, "statuscode: 403")) {
 		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}
-	if m.LimitShare > dearShare {
+	if m.LimitShare > maxCPUShare {
 		l.add(c, at, "dear", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare), "use a cheaper handler or a longer period")
 	}
 }

@@ -69,7 +69,7 @@ type unwise struct {
 	Fix       string `json:"fix"`
 }
 
-func unwiseOf(ref string, found []probelint.Finding) (all []unwise) {
+func unwiseOf(ref string, found []probelint.Warning) (all []unwise) {
 	for _, f := range found {
 		all = append(all, unwise{ref, f.Path, f.Container, f.Rule, f.Message, f.Fix})
 	}
@@ -77,7 +77,7 @@ func unwiseOf(ref string, found []probelint.Finding) (all []unwise) {
 }
 
 // lint looks at the probes of an object of a manifest; one that makes no pods has none.
-func (x object) lint() []probelint.Finding {
+func (x object) lint() []probelint.Warning {
 	pod, err := x.plainPod()
 	if err != nil {
 		return nil // which is told elsewhere
@@ -175,7 +175,7 @@ const mostTold = 5
 // warnOfProbes tells, after an apply, what is unwise about an object's probes. That there is no liveness is left to "probe lint":
 // most manifests begin without.
 func (o *options) warnOfProbes(x *object) {
-	found := slices.DeleteFunc(x.lint(), func(f probelint.Finding) bool { return f.Rule == "no-liveness" })
+	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {
 		if i == mostTold {
 			fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i, strings.SplitN(x.source, ":document", 2)[0])
