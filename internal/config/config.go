@@ -21,7 +21,7 @@ import (
 )
 
 // maxFileSize limits the size of a config file, in bytes.
-const maxFile = 1 << 20
+const maxFileSize = 1 << 20
 
 // Names of the flags that [Add] declares.
 const (
@@ -103,7 +103,7 @@ func (s *Settings) environment(environ []string) (map[string]string, error) {
 		}
 		name := strings.ToLower(strings.ReplaceAll(rest, "_", "-"))
 		if f := s.flags.Lookup(name); f == nil || name == printFlag || s.variable(name) != variable {
-			return nil, fmt.Errorf("environment variable %s: no such setting%s", variable, s.nearest(name, s.variable))
+			return nil, fmt.Errorf("environment variable %s: no such setting%s", variable, s.suggest(name, s.variable))
 		}
 		values[name] = value
 	}
@@ -118,12 +118,12 @@ func (s *Settings) fromFile(env map[string]string) error {
 		return fmt.Errorf("--%s: %w", fileFlag, err)
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
+	b, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.file, err)
 	}
-	if len(b) > maxFile {
-		return fmt.Errorf("%s has more than %d bytes", s.file, maxFile)
+	if len(b) > maxFileSize {
+		return fmt.Errorf("%s has more than %d bytes", s.file, maxFileSize)
 	}
 	values, err := decode(b)
 	if err != nil {
@@ -132,9 +132,9 @@ func (s *Settings) fromFile(env map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		flag := s.flags.Lookup(name)
 		if flag == nil || name == fileFlag || name == printFlag || name == "help" {
-			return fmt.Errorf("%s: %s: no such setting%s", s.file, name, s.nearest(name, func(n string) string { return n }))
+			return fmt.Errorf("%s: %s: no such setting%s", s.file, name, s.suggest(name, func(n string) string { return n }))
 		}
-		list, err := texts(values[name], flag.Value.Type())
+		list, err := flagValues(values[name], flag.Value.Type())
 		if err != nil {
 			return fmt.Errorf("%s: %s: %w", s.file, name, err)
 		}
@@ -189,7 +189,7 @@ func decode(b []byte) (map[string]any, error) {
 
 // flagValues converts a YAML value to strings for a flag of the given pflag type. It rejects values whose spelling YAML may have
 // changed, such as an unquoted yes or 0x10 for a string flag.
-func texts(value any, kind string) ([]string, error) {
+func flagValues(value any, kind string) ([]string, error) {
 	isList := strings.HasSuffix(kind, "Slice") || strings.HasSuffix(kind, "Array")
 	if many, ok := value.([]any); ok {
 		if !isList {
@@ -197,7 +197,7 @@ func texts(value any, kind string) ([]string, error) {
 		}
 		list := []string{}
 		for _, v := range many {
-			one, err := text(v, strings.TrimSuffix(strings.TrimSuffix(kind, "Slice"), "Array"))
+			one, err := flagValue(v, strings.TrimSuffix(strings.TrimSuffix(kind, "Slice"), "Array"))
 			if err != nil {
 				return nil, err
 			}
@@ -205,7 +205,7 @@ func texts(value any, kind string) ([]string, error) {
 		}
 		return list, nil
 	}
-	one, err := text(value, kind)
+	one, err := flagValue(value, kind)
 	if err != nil {
 		return nil, err
 	}
@@ -215,7 +215,7 @@ func texts(value any, kind string) ([]string, error) {
 	return []string{one}, nil
 }
 
-func text(value any, kind string) (string, error) {
+func flagValue(value any, kind string) (string, error) {
 	numeric := strings.HasPrefix(kind, "int") || strings.HasPrefix(kind, "uint") || strings.HasPrefix(kind, "float") || kind == "count"
 	switch v := value.(type) {
 	case string:
@@ -237,10 +237,10 @@ func text(value any, kind string) (string, error) {
 }
 
 // suggest returns a "did you mean" hint with the most similar flag name, or "" if none is similar.
-func (s *Settings) nearest(name string, show func(string) string) string {
+func (s *Settings) suggest(name string, show func(string) string) string {
 	best, distance := "", 4 // four or more edits are unlikely to be a typo
 	s.flags.VisitAll(func(f *pflag.Flag) {
-		if d := edits(name, f.Name); d < distance {
+		if d := editDistance(name, f.Name); d < distance {
 			best, distance = f.Name, d
 		}
 	})
@@ -251,7 +251,7 @@ func (s *Settings) nearest(name string, show func(string) string) string {
 }
 
 // editDistance returns the Levenshtein distance between a and b.
-func edits(a, b string) int {
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -271,7 +271,7 @@ func edits(a, b string) int {
 }
 
 // PrintRequested reports whether --print-config is set. If so, the caller should call Write and exit.
-func (s *Settings) Print() bool { return s.print }
+func (s *Settings) PrintRequested() bool { return s.print }
 
 // Source returns the origin of a flag's value: "default", "flag", "file PATH" or "environment NAME".
 func (s *Settings) Source(flag string) string {

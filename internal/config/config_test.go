@@ -116,7 +116,7 @@ func TestErrorsNameTheSetting(t *testing.T) {
 		{"bad although overridden", "max-pods: [1]", "MUSTER_AGENT_MAX_PODS=2", "max-pods: a list"},
 		{"a file in the file", "config-file: x", "", "config-file: no such setting"},
 		{"not YAML", "a: b: c", "", "agent.yaml"},
-		{"too large", "# " + strings.Repeat("x", maxFile), "", "more than"},
+		{"too large", "# " + strings.Repeat("x", maxFileSize), "", "more than"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			s := newServer(t, row.file)
@@ -138,7 +138,7 @@ func TestErrorsNameTheSetting(t *testing.T) {
 func TestSecretsAreNotPrinted(t *testing.T) {
 	s := newServer(t, "")
 	s.environ = []string{"MUSTER_AGENT_TOKEN=hush"}
-	if err := s.resolve(t, "--print-config"); err != nil || !s.Print() {
+	if err := s.resolve(t, "--print-config"); err != nil || !s.PrintRequested() {
 		t.Fatal(err)
 	}
 	var b strings.Builder

@@ -47,7 +47,7 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 		if err := settings.Resolve(env.Environ()); err != nil {
 			return cli.Usage(err)
 		}
-		if settings.Print() {
+		if settings.PrintRequested() {
 			return settings.Write(env.Stdout)
 		}
 		if err := s.check(); err != nil {
