@@ -53,8 +53,8 @@ type Machines interface {
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
-	// Mend starts agents again that have ended by themselves.
-	Mend() error
+	// RestartExited starts agents again that have ended by themselves.
+	RestartExited() error
 	// Stop ends everything, also where Start has failed.
 	Stop(ctx context.Context) error
 }
@@ -352,7 +352,7 @@ func (f *failover) until(ctx context.Context, limit time.Duration, what string, 
 func (f *failover) settle(ctx context.Context, pods int) error {
 	return f.until(ctx, readyLimit, "all nodes and pods are Ready", func() (string, error) {
 		var amiss []string
-		if err := f.machines.Mend(); err != nil {
+		if err := f.machines.RestartExited(); err != nil {
 			return "", err
 		}
 		ready := 0

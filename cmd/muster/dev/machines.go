@@ -215,7 +215,7 @@ const restartAfter = 500 * time.Millisecond
 
 // RestartExited restarts agents that exited without being killed, as a service manager would. An agent can exit after Boot
 // because another process temporarily uses its old port.
-func (m *Machines) Mend() error {
+func (m *Machines) RestartExited() error {
 	for node, a := range m.agents {
 		if m.d.checkRunning(a.child) != nil && time.Since(a.at) > restartAfter {
 			m.d.logf("%s exited (%s); restarting it", node, a.exitStatus())

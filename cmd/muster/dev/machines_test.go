@@ -36,7 +36,7 @@ func TestRestartExitedSkipsKilledAgents(t *testing.T) {
 			a.at = a.at.Add(-after)
 			m.agents[node] = a
 		}
-		if err := m.Mend(); err != nil {
+		if err := m.RestartExited(); err != nil {
 			t.Fatal(err)
 		}
 		return len(m.d.children)
