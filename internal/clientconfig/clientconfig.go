@@ -64,7 +64,8 @@ func Load(path string) (*Config, error) {
 	c := &Config{}
 	if err := yaml.UnmarshalStrict(b, c); err != nil {
 		// Drop the decoder's prefix and keep the message on one line.
-		return nil, fmt.Errorf("%s: %s", path, strings.ReplaceAll(strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: "), "\n", " "))
+		return nil, fmt.Errorf("%s: %s", path,
+			strings.ReplaceAll(strings.TrimPrefix(err.Error(), "error unmarshaling JSON: while decoding JSON: "), "\n", " "))
 	}
 	seen := map[string]bool{}
 	for i, ctx := range c.Contexts {

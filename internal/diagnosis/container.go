@@ -154,7 +154,8 @@ func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus
 	}
 	t.conclude(Startup, at, "container "+sc.Name+" has not started: its startup probe has not succeeded yet")
 	t.addResults(sc, spec.Startup, st.ID)
-	t.step(Step{Kind: State, Container: sc.Name, Text: fmt.Sprintf("%s so far; the container is killed after %s", count(consecutiveFailures(results), "failure"), thresholdText(sc.Startup))})
+	t.step(Step{Kind: State, Container: sc.Name, Text: fmt.Sprintf("%s so far; the container is killed after %s",
+		count(consecutiveFailures(results), "failure"), thresholdText(sc.Startup))})
 }
 
 func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
@@ -231,7 +232,8 @@ func (t *builder) explainTermination(sc *spec.Container, e *spec.TerminationReco
 			break
 		}
 		_, what := classify(&ends[i])
-		t.step(Step{Time: ends[i].FinishedAt, Kind: Ended, Container: sc.Name, Text: "earlier: it " + what + exitNote(&ends[i]), Terminated: &ends[i].Terminated})
+		t.step(Step{Time: ends[i].FinishedAt, Kind: Ended, Container: sc.Name, Text: "earlier: it " + what + exitNote(&ends[i]),
+			Terminated: &ends[i].Terminated})
 	}
 	t.addTermination(sc, e)
 }
@@ -272,7 +274,8 @@ func (t *builder) addTermination(sc *spec.Container, e *spec.TerminationRecord) 
 			Text: fmt.Sprintf("stopping (%s, then SIGKILL after %s): %s", cmp.Or(sc.StopSignal, signal), durationText(e.Grace), why)})
 	}
 	if e.Reason == "OOMKilled" && e.MemoryBytes > 0 {
-		t.step(Step{Time: e.MemoryTime, Kind: State, Container: sc.Name, Text: "used " + bytesText(e.MemoryBytes) + " of memory when last measured"})
+		t.step(Step{Time: e.MemoryTime, Kind: State, Container: sc.Name,
+			Text: "used " + bytesText(e.MemoryBytes) + " of memory when last measured"})
 	}
 	t.step(Step{Time: e.FinishedAt, Kind: Ended, Container: sc.Name, Text: t.terminationText(sc, e), Terminated: &e.Terminated})
 	if own := t.terminations(sc.Name); e.StopTime.IsZero() && len(own) > 0 && own[len(own)-1].ID == e.ID {
@@ -317,7 +320,8 @@ func (t *builder) addRestart(sc *spec.Container) {
 		switch {
 		case !e.RestartTime.IsZero():
 			t.out.Summary += " and is waiting to restart"
-			t.step(Step{Time: e.RestartTime, Kind: Backoff, Container: sc.Name, Duration: e.Backoff, Text: "restarts after a back-off of " + durationText(e.Backoff)})
+			t.step(Step{Time: e.RestartTime, Kind: Backoff, Container: sc.Name, Duration: e.Backoff,
+				Text: "restarts after a back-off of " + durationText(e.Backoff)})
 		case st != nil && st.State.Waiting != nil:
 			t.out.Summary += " and is waiting to restart"
 			t.step(Step{Kind: Backoff, Container: sc.Name, Text: "waiting: " + cmp.Or(st.State.Waiting.Message, st.State.Waiting.Reason)})

@@ -143,7 +143,8 @@ func (t *builder) build() {
 func (t *builder) explainDeleting() {
 	since := t.Pod.DeleteTime
 	t.conclude(Deleting, since, "the pod is being deleted")
-	t.step(Step{Time: since, Kind: Requested, Text: "deletion requested with a grace period of " + durationText(t.Pod.DeleteGrace), Duration: t.Pod.DeleteGrace})
+	t.step(Step{Time: since, Kind: Requested, Text: "deletion requested with a grace period of " + durationText(t.Pod.DeleteGrace),
+		Duration: t.Pod.DeleteGrace})
 	if c, e := t.lastTermination(); e != nil {
 		t.addTermination(c, e)
 	}

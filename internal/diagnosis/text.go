@@ -22,7 +22,8 @@ func attemptText(p *spec.Probe, a *spec.ProbeAttempt) string {
 	text := ""
 	switch a.Outcome {
 	case spec.OutcomeInconclusive:
-		return fmt.Sprintf("%s probe got no response in %s, but the agent was %s late: the result did not count", kind, durationText(a.Duration), durationText(max(a.Lag, 0)))
+		return fmt.Sprintf("%s probe got no response in %s, but the agent was %s late: the result did not count", kind,
+			durationText(a.Duration), durationText(max(a.Lag, 0)))
 	case spec.OutcomeErrored:
 		return kind + " probe could not run" + output
 	case spec.OutcomeFailure:
@@ -54,7 +55,8 @@ func consecutiveFailures(results []spec.ProbeAttempt) (n int) {
 
 // thresholdText describes the failure threshold, period and timeout of a probe.
 func thresholdText(p *spec.Probe) string {
-	return fmt.Sprintf("%s in a row (period %s, timeout %s)", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period), durationText(p.Timeout))
+	return fmt.Sprintf("%s in a row (period %s, timeout %s)", count(int(max(p.FailureThreshold, 1)), "failure"), durationText(p.Period),
+		durationText(p.Timeout))
 }
 
 func count(n int, what string) string {
@@ -152,7 +154,8 @@ func (t *builder) addMove(m *spec.Failover) {
 			continue
 		}
 		at = at.Add(p.took)
-		t.step(Step{Time: at, Kind: Phase, Phase: p.name, Duration: p.took, Text: fmt.Sprintf("%s (%s %s)", p.text, p.name, durationText(p.took))})
+		t.step(Step{Time: at, Kind: Phase, Phase: p.name, Duration: p.took,
+			Text: fmt.Sprintf("%s (%s %s)", p.text, p.name, durationText(p.took))})
 	}
 }
 

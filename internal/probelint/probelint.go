@@ -75,10 +75,13 @@ func (l *linter) add(c *spec.Container, at, rule, message, fix string) {
 // container checks one container. longRunning is true if the container is not expected to exit.
 func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 	if longRunning && c.Liveness == nil {
-		l.add(c, at, "no-liveness", "a hang of this container is never detected", "add a livenessProbe that checks the process but not its dependencies")
+		l.add(c, at, "no-liveness", "a hang of this container is never detected",
+			"add a livenessProbe that checks the process but not its dependencies")
 	}
-	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) && timeToFail(c.Liveness) <= timeToFail(c.Readiness) {
-		l.add(c, at+".livenessProbe", "same-question", "liveness and readiness use the same check, and liveness fails no later: a container that is only unready gets restarted",
+	if c.Liveness != nil && c.Readiness != nil && reflect.DeepEqual(c.Liveness.Handler, c.Readiness.Handler) &&
+		timeToFail(c.Liveness) <= timeToFail(c.Readiness) {
+		l.add(c, at+".livenessProbe", "same-question",
+			"liveness and readiness use the same check, and liveness fails no later: a container that is only unready gets restarted",
 			"use a simpler liveness check, or raise its failureThreshold")
 	}
 	for _, kind := range spec.ProbeKinds {
@@ -88,7 +91,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		}
 		field := at + "." + kind.String() + "Probe"
 		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second { // one second is the minimum for both
-			l.add(c, field+".timeoutSeconds", "timeout-not-below-period", fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
+			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
+				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")
 		}
 		if p.Exec != nil {
@@ -127,7 +131,8 @@ func (l *linter) liveness(at string, c *spec.Container) {
 		where, _, _ := strings.Cut(p.HTTP.Path, "?")
 		for part := range strings.SplitSeq(where, "/") {
 			if slices.Contains(dependencies, strings.ToLower(part)) {
-				l.add(c, at+".httpGet.path", "liveness-asks-dependencies", fmt.Sprintf("%q seems to check dependencies: if one of them is down, all replicas are restarted", p.HTTP.Path),
+				l.add(c, at+".httpGet.path", "liveness-asks-dependencies",
+					fmt.Sprintf("%q seems to check dependencies: if one of them is down, all replicas are restarted", p.HTTP.Path),
 					"use a path that checks only the process; check dependencies in the readinessProbe")
 				break
 			}
@@ -136,20 +141,23 @@ func (l *linter) liveness(at string, c *spec.Container) {
 	threshold := max(p.FailureThreshold, 1)
 	switch {
 	case timeToFail(p) > slowRestart:
-		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", timeToFail(p)), "lower failureThreshold or periodSeconds")
+		l.add(c, at+".failureThreshold", "slow-restart", fmt.Sprintf("a hung container is restarted only after %v", timeToFail(p)),
+			"lower failureThreshold or periodSeconds")
 	case threshold >= manyFailures && c.Startup == nil:
 		l.add(c, at+".failureThreshold", "threshold-for-start", fmt.Sprintf("a restart takes %d failures, not only during startup", threshold),
 			"add a startupProbe and set failureThreshold to 3")
 	}
 	if p.InitialDelay > longDelay && c.Startup == nil {
-		l.add(c, at+".initialDelaySeconds", "delay-for-start", fmt.Sprintf("liveness is not checked for %v after each start, even after a fast one", p.InitialDelay),
+		l.add(c, at+".initialDelaySeconds", "delay-for-start",
+			fmt.Sprintf("liveness is not checked for %v after each start, even after a fast one", p.InitialDelay),
 			"use a startupProbe instead, which ends as soon as the container has started")
 	}
 }
 
 var (
 	// clients maps network client programs to the built-in handler that can replace them.
-	clients = map[string]string{"curl": "httpGet", "wget": "httpGet", "nc": "tcpSocket", "ncat": "tcpSocket", "netcat": "tcpSocket", "telnet": "tcpSocket",
+	clients = map[string]string{"curl": "httpGet", "wget": "httpGet", "nc": "tcpSocket", "ncat": "tcpSocket", "netcat": "tcpSocket",
+		"telnet":            "tcpSocket",
 		"grpc_health_probe": "grpc", "grpc-health-probe": "grpc"}
 	heavy = regexp.MustCompile(`^(java|jshell|jcmd|python[0-9.]*|node|nodejs|ruby|php[0-9.]*|dotnet|groovy|scala|kotlin)$`)
 	loops = regexp.MustCompile(`\b(while|until|for)\b[\s\S]*\bdo\b[\s\S]*\bsleep\b|--retry[ =]`)
@@ -165,7 +173,8 @@ func programs(script string) (names []string) {
 			case w == "timeout" && len(words) > 1:
 				words = words[2:]
 				continue
-			case slices.Contains([]string{"if", "then", "else", "elif", "while", "until", "do", "!", "exec", "sudo", "env"}, w), strings.Contains(w, "="):
+			case slices.Contains([]string{"if", "then", "else", "elif", "while", "until", "do", "!", "exec", "sudo", "env"}, w),
+				strings.Contains(w, "="):
 				words = words[1:]
 				continue
 			}
@@ -183,7 +192,9 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 	}
 	names, text := []string{path.Base(command[0])}, strings.Join(command, " ")
 	if shell.MatchString(names[0]) {
-		if i := slices.IndexFunc(command, func(a string) bool { return strings.HasPrefix(a, "-") && strings.HasSuffix(a, "c") }); i >= 0 && i+1 < len(command) {
+		if i := slices.IndexFunc(command, func(a string) bool {
+			return strings.HasPrefix(a, "-") && strings.HasSuffix(a, "c")
+		}); i >= 0 && i+1 < len(command) {
 			text = command[i+1]
 			names = append(names, programs(text)...)
 		}
@@ -196,7 +207,8 @@ func (l *linter) exec(at string, c *spec.Container, command []string) {
 	}
 	for _, name := range names {
 		if heavy.MatchString(name) {
-			l.add(c, at, "heavy-runtime", name+" starts a language runtime for each attempt, using the container's CPU and memory", "probe the running process with httpGet, tcpSocket or grpc")
+			l.add(c, at, "heavy-runtime", name+" starts a language runtime for each attempt, using the container's CPU and memory",
+				"probe the running process with httpGet, tcpSocket or grpc")
 			break
 		}
 	}
@@ -215,9 +227,11 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 		return
 	}
 	if kind == spec.Liveness && (strings.HasSuffix(m.Output, "statuscode: 401") || strings.HasSuffix(m.Output, "statuscode: 403")) {
-		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
+		l.add(c, at+".httpGet", "needs-credentials", "the probe gets HTTP status "+m.Output[len(m.Output)-3:]+
+			", so the container restarts endlessly", "use a path that needs no credentials, or add an Authorization header to httpHeaders")
 	}
 	if m.LimitShare > maxCPUShare {
-		l.add(c, at, "dear", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare), "use a cheaper handler or a longer period")
+		l.add(c, at, "dear", fmt.Sprintf("the probe uses %.0f%% of the container's CPU limit", 100*m.LimitShare),
+			"use a cheaper handler or a longer period")
 	}
 }

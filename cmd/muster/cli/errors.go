@@ -151,11 +151,13 @@ func Explain(err error) string {
 			return fmt.Sprintf("%s does not accept this context's certificates, or is another cluster (%s): "+
 				"use the client.yaml in its data directory", server, transportCause(s.Message()))
 		}
-		return fmt.Sprintf(`cannot reach %s: %s: is it running? start one with "muster dev", or pass --context`, server, transportCause(s.Message()))
+		return fmt.Sprintf(`cannot reach %s: %s: is it running? start one with "muster dev", or pass --context`, server,
+			transportCause(s.Message()))
 	case codes.DeadlineExceeded:
 		return fmt.Sprintf("%s did not respond in time: try again, or pass a longer --timeout", server)
 	case codes.Unimplemented:
-		return fmt.Sprintf("%s does not support this call (%s): its version differs from this client's (%s)", server, s.Message(), version.Version)
+		return fmt.Sprintf("%s does not support this call (%s): its version differs from this client's (%s)", server,
+			s.Message(), version.Version)
 	case codes.Unauthenticated, codes.PermissionDenied:
 		return msg + ": use a context with more rights (--context)"
 	case codes.Internal, codes.Unknown:

@@ -15,7 +15,8 @@ import (
 )
 
 func ingestCommand(o *options) *cobra.Command {
-	cfg := loadtest.IngestConfig{Agents: 100, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: 5 * time.Second, Cores: -1, Runs: 1, Seed: 1}
+	cfg := loadtest.IngestConfig{Agents: 100, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
+		Warmup: 5 * time.Second, Cores: -1, Runs: 1, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "ingest", Args: cobra.NoArgs, Short: "Measure how many probe results a coordinator can process",
 		Long: `Measure the cost of probe results for a coordinator. The test starts a coordinator in a temporary directory, and
@@ -55,7 +56,8 @@ Do not use a production cluster. The simulated nodes do not gossip, so they coun
 Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
 
 func fleetCommand(o *options) *cobra.Command {
-	cfg := loadtest.IngestConfig{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: 10 * time.Second, Runs: 1, Seed: 1}
+	cfg := loadtest.IngestConfig{Agents: 5000, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
+		Warmup: 10 * time.Second, Runs: 1, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "fleet", Args: cobra.NoArgs, Short: "Measure a coordinator with thousands of simulated agents",
 		Long: `Measure a coordinator with a large fleet. Setup and figures are those of "muster loadtest ingest". The phases are:
@@ -119,7 +121,8 @@ func (o *options) ingestFlags(cmd *cobra.Command, cfg *loadtest.IngestConfig, ma
 	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 1s to 24h")
 	f.DurationVar(&cfg.Warmup, "warmup", cfg.Warmup, "warm-up time, 0 to 24h")
-	f.IntVar(&cfg.Cores, "cores", cfg.Cores, "pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
+	f.IntVar(&cfg.Cores, "cores", cfg.Cores,
+		"pin the coordinator to this many CPUs and the agents to the others; 0 disables pinning; negative means half of the CPUs")
 	f.IntVar(&cfg.Runs, "runs", cfg.Runs, fmt.Sprintf("number of runs, 1 to %d", loadtest.MaxRuns))
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the offsets of probes within their period")
 	o.reportFlag(cmd)

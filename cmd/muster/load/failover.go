@@ -39,8 +39,10 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&cfg.Agents, "agents", cfg.Agents, fmt.Sprintf("number of agents, %d to %d", loadtest.LeastFailoverAgents, loadtest.MaxFailoverAgents))
-	f.IntVar(&cfg.Pods, "pods", 0, fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", loadtest.MaxFailoverPods))
+	f.IntVar(&cfg.Agents, "agents", cfg.Agents,
+		fmt.Sprintf("number of agents, %d to %d", loadtest.LeastFailoverAgents, loadtest.MaxFailoverAgents))
+	f.IntVar(&cfg.Pods, "pods", 0,
+		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", loadtest.MaxFailoverPods))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", loadtest.MaxFailoverRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "kinds of loss: "+strings.Join(loadtest.Losses, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")

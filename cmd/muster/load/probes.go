@@ -18,7 +18,8 @@ import (
 )
 
 func probesCommand(o *options) *cobra.Command {
-	cfg := loadtest.Config{Kind: loadtest.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1, SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
+	cfg := loadtest.Config{Kind: loadtest.KindHTTP, Period: 10 * time.Second, Duration: 20 * time.Second, Warmup: -1, Runs: 1,
+		SlowBy: 250 * time.Millisecond, Body: 3, Seed: 1}
 	var address string
 	cmd := &cobra.Command{
 		Use: "probes", Args: cobra.NoArgs, Short: "Measure the cost and punctuality of an agent's probing",
@@ -40,8 +41,10 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&cfg.Kind, "kind", cfg.Kind, "probe handler: "+strings.Join(loadtest.Kinds, ", ")+" (exec runs \"true\" in real pods and needs root)")
-	f.IntVar(&cfg.Targets, "targets", 0, fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", loadtest.MaxTargets))
+	f.StringVar(&cfg.Kind, "kind", cfg.Kind,
+		"probe handler: "+strings.Join(loadtest.Kinds, ", ")+" (exec runs \"true\" in real pods and needs root)")
+	f.IntVar(&cfg.Targets, "targets", 0,
+		fmt.Sprintf("number of probes, 1 to %d (default: 1000, exec 100; in a closed loop 5000 per CPU, exec 1000)", loadtest.MaxTargets))
 	f.DurationVar(&cfg.Period, "period", cfg.Period, "period of each probe, 100ms to 1h; 0 runs a closed loop")
 	f.DurationVar(&cfg.Duration, "duration", cfg.Duration, "duration of each run, 100ms to 24h")
 	f.DurationVar(&cfg.Warmup, "warmup", -1, "warm-up time, 0 to 24h; negative means one period plus 2s")

@@ -71,7 +71,8 @@ type agentFlags struct {
 
 func (s *agentFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7703")
-	f.StringVar(&s.advertise, "advertise", "", "fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
+	f.StringVar(&s.advertise, "advertise", "",
+		"fixed address at which other nodes reach this node (default: the current local address of the coordinator connection)")
 	f.StringVar(&s.node, "node", "", "name of the node, a DNS-1123 subdomain (required)")
 	f.StringSliceVar(&s.join, "join", nil, "API addresses of coordinators, HOST:PORT (required)")
 	f.StringVar(&s.token, "token", "", "join token from \"muster token create\"; needed only for the first start")
@@ -81,13 +82,20 @@ func (s *agentFlags) add(f *pflag.FlagSet) {
 	f.StringSliceVar(&s.labels, "labels", nil, "node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch")
 	f.StringVar(&s.runAs, "run-as", "", "default user for containers without an image "+
 		"(default: \"nobody\" if the agent runs as root, otherwise the agent's user)")
-	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false, "allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
-	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil, "host directories that any pod may mount as a hostPath, with their subdirectories")
+	f.BoolVar(&s.allowPrivilegedPods, "allow-privileged-pods", false,
+		"allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and setuid programs in pods")
+	f.StringSliceVar(&s.hostPathAllow, "host-path-allow", nil,
+		"host directories that any pod may mount as a hostPath, with their subdirectories")
 	f.Int64Var(&s.podPIDs, "pod-pids-limit", 8192, "maximum processes and threads per pod (needs cgroups); 0 means no limit")
-	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10, fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; 0 disables it", agent.MaxProbeCPUWarning))
-	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64, fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only", agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
-	f.StringVar(&s.network, "network", "", "pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
-		"(default: host-gw if the agent runs as root on a non-loopback address)")
+	f.IntVar(&s.probeCPUWarning, "probe-cpu-warning", 10,
+		fmt.Sprintf("emit a warning event if probes use more than this percentage of a container's CPU limit over a minute, up to %d; "+
+			"0 disables it", agent.MaxProbeCPUWarning))
+	f.IntVar(&s.probeHistoryMiB, "probe-history-mib", 64,
+		fmt.Sprintf("disk space for probe history in MiB, %d to %d; the oldest results are overwritten; 0 keeps the history in memory only",
+			agent.MinProbeHistoryMiB, agent.MaxProbeHistoryMiB))
+	f.StringVar(&s.network, "network", "",
+		"pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate addresses if possible) "+
+			"(default: host-gw if the agent runs as root on a non-loopback address)")
 	config.Secret(f, "token")
 }
 

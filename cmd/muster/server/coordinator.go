@@ -31,12 +31,15 @@ type coordinatorFlags struct {
 
 func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 	s.serverFlags.add(f, ":7701")
-	f.StringVar(&s.advertise, "advertise", "", "host at which agents reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
+	f.StringVar(&s.advertise, "advertise", "",
+		"host at which agents reach the coordinator (default: the host of --listen, the default route's address, or the only address)")
 	f.StringVar(&s.listen, "listen", ":7700", "HOST:PORT of the API for clients and agents; port 0 picks a free port")
 	f.StringVar(&s.name, "name", "", "name of this coordinator among the gossip members (default: coordinator-HOSTNAME)")
 	f.DurationVar(&s.leaseTTL, "lease-ttl", 10*time.Second, "time for which a node's lease is valid after each renewal, 3s to 10m")
-	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second, "time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
-	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default, "IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
+	f.DurationVar(&s.agentGrace, "agent-grace", 10*time.Second,
+		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
+	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
+		"IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
