@@ -9,11 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// syscallList are system calls that are prepared before a fork and made after it. Only then does a Go program have a single thread,
-// which is needed to join a user namespace and to confine a whole process. syscall.ForkExec has no place for such calls.
+// syscallList is a list of system calls that is prepared before a fork and executed in the child. Joining a user namespace and
+// dropping the privileges of a whole process require a single thread, which a Go program has only after a fork. syscall.ForkExec
+// has no hook for such calls.
 type syscallList struct {
 	calls []plannedSyscall
-	// memory keeps the arguments on the heap, where they don't move.
+	// memory keeps pointer arguments alive on the heap, where the garbage collector does not move them.
 	memory []unsafe.Pointer
 }
 
@@ -21,12 +22,12 @@ type plannedSyscall struct {
 	op   string
 	trap uintptr
 	args [5]uintptr
-	// tolerate is an error that counts as success. If a condition fails, the next call is skipped.
+	// tolerate is an errno that counts as success. If condition is set, a failure skips the next call instead of aborting.
 	tolerate  syscall.Errno
 	condition bool
 }
 
-// failTrap is a trap that always fails.
+// failTrap is a pseudo system call number that always fails.
 const failTrap = ^uintptr(0)
 
 // The kernel's signal set has one bit for each of 64 signals.
@@ -35,7 +36,7 @@ const (
 	allSignals    = ^uint64(0)
 )
 
-// add appends a call; what names it in the error if it fails. An argument is an int, a string or an unsafe.Pointer.
+// add appends a system call. op describes it in error messages. Each argument must be an int, a string or an unsafe.Pointer.
 func (c *syscallList) add(op string, trap uintptr, args ...any) *plannedSyscall {
 	call := plannedSyscall{op: op, trap: trap}
 	for i, arg := range args {
@@ -81,7 +82,7 @@ func (c *syscallList) resetSignals() {
 	}
 }
 
-// closeOthers closes all descriptors except the standard streams and keep.
+// closeOthers closes all file descriptors except the standard streams and those in keep.
 func (c *syscallList) closeOthers(keep ...int) {
 	slices.Sort(keep)
 	next := unix.Stderr + 1
@@ -93,7 +94,7 @@ func (c *syscallList) closeOthers(keep ...int) {
 	}
 }
 
-// childFailure is what a child reports when a call fails.
+// childFailure is the message that the forked child sends to its parent when a system call fails.
 type childFailure struct {
 	errno syscall.Errno
 	op    [512]byte

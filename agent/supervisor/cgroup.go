@@ -8,22 +8,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CgroupDir is where a container with an image sees its own control groups.
+// CgroupDir is the mount point of the container's own cgroups inside an image.
 const CgroupDir = "/sys/fs/cgroup"
 
-// joinCgroups moves the child into the container's control groups.
+// joinCgroups adds the calls that move the child into the container's cgroups.
 func (c *initConfig) joinCgroups(child *syscallList) error {
 	for _, f := range c.Cgroups {
 		fd, err := unix.Open(f, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
-			return errors.New("enter control group " + f + ": " + err.Error())
+			return errors.New("join cgroup " + f + ": " + err.Error())
 		}
-		child.add("enter control group "+f, unix.SYS_WRITE, fd, "0", 1)
+		child.add("join cgroup "+f, unix.SYS_WRITE, fd, "0", 1)
 	}
 	return nil
 }
 
-// oomKills reads how many processes of a group the kernel has killed for want of memory; 0 where nothing tells.
+// oomKills returns the oom_kill counter from a cgroup file, or 0 if it is unavailable.
 func oomKills(file string) int64 {
 	if file == "" {
 		return 0

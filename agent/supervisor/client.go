@@ -13,18 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Client speaks to the supervisor of one pod. It holds no connection between calls, and each call is bounded by its
-// context, so that a stopped supervisor blocks nobody for longer.
+// Client sends requests to the supervisor of one pod. Each call opens a new connection and honors its context, so a suspended
+// supervisor cannot block the caller indefinitely.
 type Client struct {
-	// Dir is the pod's directory; its path may be of any length.
+	// Dir is the pod's directory. The path may be of any length.
 	Dir string
 }
 
 // ErrVersion means that the supervisor is too old or too new for this build.
-var ErrVersion = errors.New("supervisor speaks a version that this agent does not drive")
+var ErrVersion = errors.New("supervisor's protocol version is not supported by this agent")
 
-// Dial connects a unix socket by a path of any length: sun_path has room for 107 bytes, so the directory is opened
-// and the socket reached through the descriptor.
+// Dial connects to the Unix socket name in dir. It addresses the socket through /proc/self/fd, because the full path may exceed
+// the 107 bytes that fit in sun_path.
 func Dial(ctx context.Context, dir, name string) (*net.UnixConn, error) {
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -39,7 +39,7 @@ func Dial(ctx context.Context, dir, name string) (*net.UnixConn, error) {
 	return c.(*net.UnixConn), nil
 }
 
-// call sends one request on its own connection and reads the answer.
+// call sends one request on a new connection and returns the response.
 func (c *Client) call(ctx context.Context, kind byte, req []byte) (frame, error) {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {
@@ -49,7 +49,7 @@ func (c *Client) call(ctx context.Context, kind byte, req []byte) (frame, error)
 	return roundTrip(ctx, conn, conn, kind, req)
 }
 
-// roundTrip is one request and its answer; the end of ctx ends it and spoils the connection.
+// roundTrip sends a request and reads the response. If ctx is cancelled, the connection becomes unusable.
 func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req []byte) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -62,7 +62,7 @@ func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req 
 	return readResponse(ctx, conn, in)
 }
 
-// readResponse reads an answer; the end of ctx ends that and spoils the connection.
+// readResponse reads one response, and returns an error response as an *Error. If ctx is cancelled, the connection becomes unusable.
 func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, error) {
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -85,7 +85,7 @@ func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, erro
 	return frame{}, errFrame
 }
 
-// State asks what the supervisor sees.
+// State returns the current state of the pod.
 func (c *Client) State(ctx context.Context) (State, error) {
 	f, err := c.call(ctx, reqState, nil)
 	if err != nil {
@@ -95,7 +95,8 @@ func (c *Client) State(ctx context.Context) (State, error) {
 	return st, st.decode(f.body)
 }
 
-// Start starts a new instance of a container. It returns once the command runs, or cannot (CodeCannotStart).
+// Start starts a new instance of a container and waits until its command is running. It fails with CodeCannotStart if the command
+// cannot be executed.
 func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, error) {
 	var w body
 	cfg.encode(&w)
@@ -118,21 +119,21 @@ func encodeTarget(name, instance string, grace time.Duration) []byte {
 	return w.b
 }
 
-// Stop sends the stop signal, waits for grace, kills, and returns when no process of the instance lives. When ctx ends before,
-// the stop goes on without the caller.
+// Stop sends the stop signal, kills the instance after grace, and waits until all its processes have exited. If ctx is cancelled,
+// the supervisor still completes the stop.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
 	_, err := c.call(ctx, reqStop, encodeTarget(name, instance, grace))
 	return err
 }
 
-// Remove kills everything and ends the supervisor.
+// Remove kills all containers and makes the supervisor exit.
 func (c *Client) Remove(ctx context.Context) error {
 	_, err := c.call(ctx, reqRemove, nil)
 	return err
 }
 
-// Watch calls changed at once and after each change with the state, until ctx or the connection ends. A state whose Changes is 0
-// says nothing else: State does.
+// Watch calls changed with the current state and again after every change, until ctx is done or the connection closes. Older
+// supervisors send an empty state whose Changes is 0. The caller must then call State.
 func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	conn, err := Dial(ctx, c.Dir, SocketFile)
 	if err != nil {
@@ -160,7 +161,7 @@ func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	}
 }
 
-// ExecConn runs commands in one container instance, one after another. Not for concurrent use.
+// ExecConn runs commands in one container instance, one at a time. It is not safe for concurrent use.
 type ExecConn struct {
 	conn *net.UnixConn
 	in   *bufio.Reader
@@ -179,8 +180,7 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 	return &ExecConn{conn, bufio.NewReaderSize(conn, 1024)}, nil
 }
 
-// Exec runs a command and waits for it. After an error that is not an *Error the connection is of no use any more:
-// Close it, which also kills the command should it still run.
+// Exec runs a command and waits for it to exit. After any error other than an *Error, the caller must close the connection.
 func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error) {
 	var w body
 	req.encode(&w)
@@ -195,5 +195,5 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 	return r, r.decode(f.body)
 }
 
-// Close lets go of the connection.
+// Close closes the connection, which kills the command if it is still running.
 func (e *ExecConn) Close() error { return e.conn.Close() }

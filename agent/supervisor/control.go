@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The packets between a supervisor and a container's setup, init and exec server begin with a letter. The supervisor does not trust
-// the last two.
+// The packet types of the control socket, which connects the supervisor with a container's setup, init and exec server. The type
+// is the packet's first byte. The init and the exec server run inside the container, so their packets are untrusted.
 const (
-	ctlForked  = 'F' // from the init, which has set its PDEATHSIG
+	ctlForked  = 'F' // from the init: the parent death signal is set
 	ctlGo      = 'G' // to the init: start the command
-	ctlMain    = 'M' // from the process of the command, before its exec
-	ctlStarted = 'S' // from the setup
-	ctlRefused = 'R' // from the setup, followed by the reason
-	ctlConn    = 'C' // to the exec server, with a connection to serve
-	ctlExited  = 'X' // from the init: see exitPacket
+	ctlMain    = 'M' // from the command's process just before exec, to report its PID
+	ctlStarted = 'S' // from the setup: the command is running
+	ctlRefused = 'R' // from the setup: the start failed; the error message follows
+	ctlConn    = 'C' // to the exec server: serve the attached connection
+	ctlExited  = 'X' // from the init: the command exited; see exitPacket
 	maxCtl     = 1 << 10
 )
 
-// The descriptors of a setup process. The init inherits the first two.
+// The file descriptors passed to a setup process. The init inherits the first two.
 const (
 	initCtlFD = 3 + iota
 	initConfFD
@@ -31,17 +31,17 @@ const (
 	hostPathUsersFD
 )
 
-// killTimeout limits the wait for killed processes.
+// killTimeout is how long to wait for killed processes to exit.
 const killTimeout = 5 * time.Second
 
-// initConfig is the input of the setup and the exec server, in a memory file.
+// initConfig configures a container's setup process and exec server. The supervisor passes it in a memfd.
 type initConfig struct {
 	StartConfig
 	isolation     Isolation
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// slack is the timer slack in ns that containers get: the init itself lives with more of it.
+	// slack is the timer slack of the container's commands in nanoseconds. The init itself uses TimerSlack.
 	slack int
 }
 
@@ -115,21 +115,22 @@ func sendControl(kind byte, text string) {
 	unix.Send(initCtlFD, append([]byte{kind}, text...), unix.MSG_NOSIGNAL)
 }
 
-// controlPacket is a packet of the control socket.
+// controlPacket is a packet received on the control socket.
 type controlPacket struct {
 	kind byte
 	body []byte
-	// A socket with SO_PASSCRED receives the pid of the sender. Any other can receive a descriptor; fd is -1 for none.
+	// sender is the sender's PID if the socket has SO_PASSCRED. Otherwise fd is the received file descriptor, or -1 if there is none.
 	fd, sender int
 }
 
 // readControl reads one packet into buf. It fails with io.EOF once the other end is closed.
 func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) {
-	// The credentials leave no room, so the kernel drops any descriptor that a container sends. Even closing one could block.
+	// The buffer has room only for the credentials, so the kernel drops any descriptor that a container sends to the supervisor.
+	// This is deliberate, since even closing such a descriptor could block.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	rerr := conn.Read(func(fd uintptr) bool {
-		// ECONNRESET means that the peer has ended with unread packets. Its own packets can still be read.
+		// ECONNRESET means that the peer exited with unread packets. The packets that it sent can still be read.
 		for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
 			n, oobn, _, _, err = syscall.Recvmsg(int(fd), buf, oob[:], unix.MSG_CMSG_CLOEXEC)
 		}
@@ -152,7 +153,8 @@ func readControl(conn syscall.RawConn, buf []byte) (p controlPacket, err error) 
 	return p, nil
 }
 
-// takeFD returns the descriptor in a control message, closed on exec, or -1.
+// takeFD returns the first file descriptor in a socket control message, or -1. It marks that descriptor close-on-exec and closes
+// all others.
 func takeFD(oob []byte) int {
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {

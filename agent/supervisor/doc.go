@@ -1,33 +1,35 @@
-// Package supervisor is the code of the tiny binary: the supervisor of each pod, and the processes that it starts for each container.
-// It imports the standard library (without net/http, crypto and encoding/gob), golang.org/x/sys and internal/fence only, so that a
-// supervisor starts in milliseconds and needs less than a megabyte.
+// Package supervisor implements the process that runs the containers of one pod, and the [Client] through which the agent controls it.
 //
-// The supervisor outlives the agent. It is parent and reaper of its containers' inits, owns their log pipes and exit
-// codes, and carries the fence: a POSIX timer with SIGKILL on itself. It decides nothing: agent/container/process drives
-// it over a unix socket with the messages of wire.go, through Client.
+// A supervisor outlives the agent, so pods survive agent restarts. It starts and reaps containers, writes their logs, and records
+// their exit codes. For a fenced pod it also arms a POSIX timer that kills the supervisor, and with it the pod, when the node's
+// lease expires (fence.go). It has no restart policy: agent/container/process sends it requests over a Unix socket (wire.go).
 //
-//	agent ──socket── supervisor (session leader, subreaper, outside the namespaces; fence timer on itself)
-//	                   ├─ holder: PID 1 of the pod, outside all limits; dies with the supervisor, and the pod with it (holder.go)
-//	                   ├─ setup: makes a container's mounts, forks the init, and exits (setup.go, mounts.go, image.go)
-//	                   ├─ init: PID 1 of the container, with the container's user, rights and limits (init.go)
-//	                   │    ├─ the command: when it ends, everything else in the container is killed
-//	                   │    └─ exec server: runs probes, hooks and "muster exec"; starts with the first of them (exec.go)
-//	                   └─ init …
+// A pod consists of these processes:
 //
-// An ordinary user's pod has no holder: its inits die with the supervisor. Where the kernel refuses namespaces, an init is an ordinary
-// process and a subreaper; see Isolation for what that does and does not guarantee.
+//	supervisor            serves the agent; runs outside the pod's PID namespace (pod.go, instance.go)
+//	 ├─ holder            PID 1 of the pod; when it dies, the kernel kills the whole pod (holder.go)
+//	 ├─ setup             creates a container's mounts, forks its init, and exits (setup.go, mounts.go, image.go)
+//	 └─ init              PID 1 of a container, with the container's user, privileges and limits (init.go)
+//	     ├─ command       the container's main process; when it exits, all its other processes are killed
+//	     └─ exec server   runs probes, hooks and "muster exec"; started on first use (exec.go)
+//
+// Pods of a non-root agent have no holder. Their inits die with the supervisor. Without namespaces, an init is an ordinary
+// process that acts as a subreaper. See [Isolation] for the guarantees of each mode.
+//
+// A supervisor must start in milliseconds and use less than a megabyte of memory. This package therefore avoids large imports
+// such as net/http, crypto and encoding/gob.
 //
 // # Files of a pod
 //
-// All live in the pod's directory, DATA/pods/UID-EPOCH:
+// The pod's directory DATA/pods/UID-EPOCH contains:
 //
-//	pod           what the agent wants (PodRecord), written before the supervisor is started
-//	supervisor    who supervises it (SupervisorRecord)
-//	lock          flocked by the supervisor as long as it lives
-//	sock          the socket, bound by relative name because a path may be longer than sun_path
-//	fenced        exists once the fence has begun to stop the pod
-//	work/         MUSTER_POD_DIR: epoch, home/, tmp/
-//	c/NAME_INSTANCE/{state,log,log.1,termination-log}
-//	c/NAME_INSTANCE/upper/   the writable layer of an image
-//	c/NAME_INSTANCE/tmp/     the work directory of overlayfs; without an image, the private /tmp
+//	pod                     the PodRecord, written by the agent before it starts the supervisor
+//	supervisor              the SupervisorRecord
+//	lock                    locked by the supervisor for its whole lifetime
+//	sock                    the supervisor's socket
+//	fenced                  created when the lease expires
+//	work/                   MUSTER_POD_DIR, with epoch, home/ and tmp/
+//	c/NAME_INSTANCE/        a container instance's state, log, log.1 and termination-log
+//	c/NAME_INSTANCE/upper/  the writable layer of an image
+//	c/NAME_INSTANCE/tmp/    the overlayfs work directory, or the private /tmp if there is no image
 package supervisor

@@ -19,14 +19,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxExecs bounds the execs of a container at any moment; more are refused.
+// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
 const maxExecs = 64
 
-// envExec marks the processes of one exec.
+// envExec is the environment variable that identifies all processes of one exec.
 const envExec = "MUSTER_EXEC"
 
-// execServer runs probes, hooks and "muster exec" in a container. It is a child of the init, and has the container's namespaces, limits
-// and rights, so an exec costs only a fork.
+// execServer runs probes, hooks and "muster exec" in a container. As a child of the init it already has the container's
+// namespaces, limits and privileges, so an exec costs only a fork.
 type execServer struct {
 	conf initConfig
 
@@ -35,7 +35,7 @@ type execServer struct {
 	execSeq int
 }
 
-// runExecServer serves the connections that the supervisor passes, and kills the container when the supervisor is gone.
+// runExecServer serves the connections that the supervisor passes to it. When the supervisor exits, it kills the container.
 func runExecServer() int {
 	p := &execServer{}
 	unix.SetNonblock(initCtlFD, true)
@@ -53,9 +53,10 @@ func runExecServer() int {
 			go p.serve(packet.fd)
 		}
 	}
-	// In a PID namespace of the container or the pod, the kernel does this. The init stays until the end, to keep the orphans.
+	// Without a PID namespace the kernel does not kill the container, so do it here. The init is killed last, so that orphans
+	// remain its descendants and can be found.
 	init := os.Getppid()
-	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // otherwise the init has ended
+	if group, _ := unix.Getpgid(init); p.conf.pids == pidsOfNode && group == unix.Getpgrp() { // a different process group means that the init has exited
 		unix.Kill(init, unix.SIGSTOP)
 		killUntilNone(killTimeout, func() iter.Seq[int] { return descendants(init) })
 		unix.Kill(init, unix.SIGKILL)
@@ -63,11 +64,11 @@ func runExecServer() int {
 	return 1
 }
 
-// resetSIGCHLD leaves SIGCHLD to the kernel, which does nothing with it: who waits for a child needs no signal, and the main
-// thread would be woken by it for each exec.
+// resetSIGCHLD restores the default action of SIGCHLD, which discards the signal. Go's handler would needlessly wake the main
+// thread after every exec.
 func resetSIGCHLD() {
 	var defaultAction [4]uintptr // a struct sigaction: handler, flags, restorer, mask
-	// A handler that stays costs time, nothing else.
+	// A failure only costs some CPU time.
 	_, _, _ = syscall.RawSyscall6(unix.SYS_RT_SIGACTION, uintptr(unix.SIGCHLD), uintptr(unsafe.Pointer(&defaultAction)), 0, 8, 0, 0)
 }
 
@@ -82,7 +83,7 @@ func (p *execServer) fork(argv, env []string, files [3]uintptr, sys *syscall.Sys
 	if err != nil {
 		return 0, err
 	}
-	// The slack is the thread's, and a child has that of the thread that forked it.
+	// Timer slack is set per thread, and a child inherits it from the thread that forks.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(c.slack), 0, 0, 0)
@@ -98,7 +99,7 @@ func (p *execServer) fork(argv, env []string, files [3]uintptr, sys *syscall.Sys
 
 const notInPath = ": executable file not found in $PATH"
 
-// searchPath returns the files that a command without a slash can mean, in the order of PATH.
+// searchPath returns the candidate files for a command name, in PATH order. Relative PATH entries are resolved against dir.
 func searchPath(name, dir string, env []string) (files []string) {
 	for _, e := range env {
 		if path, ok := strings.CutPrefix(e, "PATH="); ok {
@@ -114,7 +115,7 @@ func searchPath(name, dir string, env []string) (files []string) {
 	return files
 }
 
-// lookPath finds a command that this process may execute.
+// lookPath is like exec.LookPath, but uses the given working directory and environment.
 func lookPath(name, dir string, env []string) (string, error) {
 	if strings.Contains(name, "/") {
 		return name, nil // the kernel resolves it in the working directory
@@ -127,8 +128,8 @@ func lookPath(name, dir string, env []string) (string, error) {
 	return "", errors.New("exec " + strconv.Quote(name) + notInPath)
 }
 
-// serve answers ExecRequests on a connection from the agent, one after another, until it ends. The end of the
-// connection kills a command that still runs.
+// serve handles the ExecRequests on one connection from the agent, one at a time. If the connection closes, the running command
+// is killed.
 func (p *execServer) serve(fd int) {
 	unix.SetNonblock(fd, true)
 	conn := os.NewFile(uintptr(fd), "exec")
@@ -183,11 +184,10 @@ func (p *execServer) serve(fd int) {
 	}
 }
 
-// outputPollDelay is how long a command's output is left in its pipes: most have ended by then, and are waited for once only.
+// outputPollDelay is how long to wait before polling a command's output pipes. Most probes exit sooner, and so need only one poll.
 const outputPollDelay = 20 * time.Millisecond
 
-// exec runs one command and returns as soon as it has ended, whoever still holds its pipes. It waits in one system call
-// for the command's end, its output, and the end of the connection.
+// exec runs a command and captures its output. It returns when the command exits, even if a child process keeps the pipes open.
 func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	start := time.Now()
 	var out, errs capture
@@ -214,7 +214,7 @@ func (p *execServer) exec(req *ExecRequest, conn int) (ExecReply, error) {
 	return reply, err
 }
 
-// newMarker is a new mark for the processes of an exec.
+// newMarker returns a unique envExec entry for the environment of an exec.
 func (p *execServer) newMarker() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -222,17 +222,17 @@ func (p *execServer) newMarker() string {
 	return envExec + "=" + strconv.Itoa(os.Getpid()) + "-" + strconv.Itoa(p.execSeq)
 }
 
-// execProcess is a command that has been started for an exec.
+// execProcess is the running command of an exec.
 type execProcess struct {
 	pid, pidfd int
 	marker     string
-	conn       int // its end kills the command
+	conn       int // the command is killed if this connection closes
 	timeout    time.Duration
 	outputs    []*capture
 	start      time.Time
 }
 
-// wait waits for the end of a command, and kills it when its time is over or nobody waits any more.
+// wait collects a command's output until it exits. It kills the command if it times out or the connection closes.
 func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 	defer unix.Close(run.pidfd)
 	if run.start.IsZero() {
@@ -262,15 +262,15 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 		if n > 0 && wait[0].Revents != 0 && wait[1].Revents == 0 {
 			break
 		}
-		// Only a look that began after its time tells that a command has not ended: this process may have stood still meanwhile.
+		// Report a timeout only if the poll started after the deadline. If this process was stalled, the command may have exited in time.
 		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
 			p.killExec(run.pid, run.marker)
-			go syscall.Wait4(run.pid, nil, 0, nil) // at once, but for uninterruptible I/O
+			go syscall.Wait4(run.pid, nil, 0, nil) // can block if the command is in uninterruptible I/O
 			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
 		for i, c := range run.outputs {
 			if f := &wait[2+i]; n > 0 && f.Revents != 0 && c.drain() == 0 {
-				f.Fd = -1 // nobody holds it any more
+				f.Fd = -1 // EOF, so stop polling this pipe
 			}
 		}
 	}
@@ -290,9 +290,8 @@ func (p *execServer) wait(run *execProcess) (ExecReply, error) {
 	return ExecReply{ExitCode: s.code, Duration: time.Since(run.start), CPU: s.cpu}, nil
 }
 
-// killExec kills a command and what came from it: its descendants, its session, and whatever carries its marker in its
-// environment. Only a process that left all three (a daemon that also replaced its environment by an exec) goes on; it
-// ends with the container.
+// killExec kills a command, its descendants, its session, and all processes that have its marker in their environment. A daemon
+// that also replaced its environment escapes, and runs until the container exits.
 func (p *execServer) killExec(pid int, marker string) {
 	unix.Kill(-pid, unix.SIGKILL)
 	killUntilNone(killTimeout, func() iter.Seq[int] {
@@ -319,7 +318,7 @@ func (p *execServer) killExec(pid int, marker string) {
 	})
 }
 
-// mergeEnv is base with extra on top: a name stands once, with its last value.
+// mergeEnv combines two environments. If a name occurs more than once, its last value wins.
 func mergeEnv(base, extra []string) []string {
 	out := make([]string, 0, len(base)+len(extra))
 	at := make(map[string]int, len(base)+len(extra))
@@ -337,7 +336,7 @@ func mergeEnv(base, extra []string) []string {
 	return out
 }
 
-// capture is a pipe of which the first bytes are kept.
+// capture is a pipe that saves the first limit bytes of a command's output and discards the rest.
 type capture struct {
 	r, w  int
 	limit int
@@ -350,7 +349,7 @@ func (c *capture) open(limit int) error {
 		return os.NewSyscallError("pipe", err)
 	}
 	c.r, c.w, c.limit = fds[0], fds[1], limit
-	unix.SetNonblock(c.r, true) // the reading end alone: ends have their own flags
+	unix.SetNonblock(c.r, true) // the write end stays blocking
 	return nil
 }
 
@@ -366,7 +365,7 @@ func (c *capture) close() {
 	unix.Close(c.r)
 }
 
-// drain takes what is in the pipe, at most its capacity at a time, and returns how much that was.
+// drain reads up to one pipe buffer without blocking, and returns the number of bytes read.
 func (c *capture) drain() int {
 	var buf [4096]byte
 	total := 0

@@ -13,21 +13,21 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// guardTimeout is how long the guard may take to hand out the page.
+// guardTimeout limits the wait for the guard to send the fence page.
 const guardTimeout = 5 * time.Second
 
-// podFence keeps a pod from executing past its deadline: it does what fence.Supervisor says. The kernel's timer is armed
-// at every moment at which anything of the pod executes, and never for later than the page has said.
+// podFence stops a pod at its lease deadline by performing the steps of fence.Supervisor. The kill timer is armed whenever a
+// process of the pod is running, and never for a later time than the fence page allowed.
 type podFence struct {
 	pod   *pod
 	page  *MappedPage
 	timer *killTimer
 
-	mu    sync.Mutex // held while a step is done: what steps believes to be armed is armed
+	mu    sync.Mutex // held during each step, so that the state machine and the timer agree
 	steps *fence.Supervisor
 }
 
-// startFence gets the page and arms the timer. It refuses with CodeFenced when there is under a second.
+// startFence maps the fence page and arms the kill timer. It fails with CodeFenced if less than fence.StartLead remains.
 func startFence(p *pod) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -36,7 +36,7 @@ func startFence(p *pod) (*podFence, error) {
 		return nil, errors.New("get the fence page from the guard: " + err.Error())
 	}
 	if p.rec.FenceSlot < 1 || p.rec.FenceSlot >= PageBytes/8/slotWords {
-		return nil, errors.New("fence slot is not in the page")
+		return nil, errors.New("fence slot is out of range")
 	}
 	f := &podFence{pod: p, page: page, steps: fence.NewSupervisor(p.rec.Grace)}
 	if f.timer, err = newKillTimer(); err != nil {
@@ -56,7 +56,7 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.pod.rec.FenceSlot, f.pod.rec.Epoch)
 }
 
-// advance does one step after the other, each from what the page says then, until there is nothing to do but wait or end.
+// advance performs steps until the next one is Wait or Term. It rereads the page before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,7 +76,7 @@ func (f *podFence) advance() (fence.Step, error) {
 	}
 }
 
-// mayStart refuses with under a second left.
+// mayStart fails with CodeFenced if less than fence.StartLead remains.
 func (f *podFence) mayStart() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,11 +86,11 @@ func (f *podFence) mayStart() error {
 	return nil
 }
 
-// run follows the page, and asks the pod to end when no more comes.
+// run rearms the timer whenever the deadline changes. If the deadline is about to pass, it sends the stop signal to all containers.
 func (f *podFence) run() {
 	for {
 		step, err := f.advance()
-		if err != nil { // what is armed is not known any more
+		if err != nil { // the timer's state is unknown, so the only safe choice is to die
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 		if step.Action == fence.Term {
@@ -110,5 +110,5 @@ func (f *podFence) run() {
 	for _, in := range all {
 		in.term()
 	}
-	atomicfile.Write(FencedFile, nil, 0o600) // a sign only: the page says the same
+	atomicfile.Write(FencedFile, nil, 0o600) // best effort, since the agent can also read this from the page
 }

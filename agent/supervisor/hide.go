@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountInfo is a line of /proc/self/mountinfo: the directory root of a file system is seen at point.
+// mountInfo is one line of /proc/self/mountinfo. root is the directory within the file system that is mounted at point.
 type mountInfo struct {
 	id          uint64
 	device      string
@@ -39,7 +39,7 @@ func mountTable() ([]mountInfo, error) {
 	return all, nil
 }
 
-// location is where a file or directory is: in a file system, and by its path here.
+// location identifies a file by its path in this mount namespace, and by its device and its path within that file system (root).
 type location struct {
 	device, root string
 	path         string
@@ -61,21 +61,21 @@ func locate(path string, table []mountInfo) (location, error) {
 	return location{}, errors.New(path + " is on no known mount")
 }
 
-// within reports whether a path is dir or below it.
+// within reports whether path equals dir or is below it.
 func within(path, dir string) bool {
 	return path == dir || dir == "/" || strings.HasPrefix(path, dir+"/")
 }
 
-// hider keeps directories of muster from a container, wherever its mounts show them.
+// hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data are those of dirs that are data directories. What a mount shows from inside of one is hidden, too, but for the pod's own.
+	// data marks the entries of dirs that are data directories. Bind mounts of their contents are hidden too, except for the
+	// pod's own directory.
 	data map[string]bool
 	pod  location
 }
 
-// newHider finds the directories while they are all in sight. Those that do not exist, or that an ordinary user can't reach, need no
-// hiding.
+// newHider locates dirs. It must be called before any mount covers them. Directories that are missing or inaccessible are skipped.
 func newHider(dirs []string, podDir string) (*hider, error) {
 	h := &hider{data: map[string]bool{}}
 	if len(dirs) == 0 {
@@ -107,7 +107,7 @@ func newHider(dirs []string, podDir string) (*hider, error) {
 	return h, nil
 }
 
-// outermost is the outermost hidden directory that has the pods' directories, or pods itself.
+// outermost returns the topmost hidden directory that contains the path pods, or that path itself if there is none.
 func (h *hider) outermost(pods string) string {
 	for _, d := range h.dirs {
 		if within(pods, d.path) {
@@ -117,8 +117,8 @@ func (h *hider) outermost(pods string) string {
 	return pods
 }
 
-// hideInVolumes covers the directories in the trees of the node's volumes. It mounts them below scratch for that: the paths of their
-// targets are unreliable, because the image and the pod's other containers control them.
+// hideInVolumes masks the hidden directories inside volumes from the host. To do so it temporarily mounts the volumes below
+// scratch. Their final mount points cannot be trusted, because the image and the pod's other containers control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -130,7 +130,7 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 		return nil
 	}
 	if err := unix.Mount("tmpfs", scratch, "tmpfs", noExecFlags, ""); err != nil {
-		return os.NewSyscallError("mount memory", err)
+		return os.NewSyscallError("mount tmpfs", err)
 	}
 	for at, m := range staged {
 		if err := errors.Join(makePath(at, m.isDir, 0), attachTree(m.tree, at)); err != nil {
@@ -146,10 +146,10 @@ func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 			return err
 		}
 	}
-	return os.NewSyscallError("unmount memory", unix.Unmount(scratch, unix.MNT_DETACH))
+	return os.NewSyscallError("unmount tmpfs", unix.Unmount(scratch, unix.MNT_DETACH))
 }
 
-// hide covers what the mounts within top show of the directories.
+// hide masks every path at or below top through which a hidden directory is visible.
 func (h *hider) hide(top string) error {
 	if len(h.dirs) == 0 {
 		return nil
@@ -174,7 +174,7 @@ func (h *hider) hide(top string) error {
 				}
 				at = filepath.Join(m.point, strings.TrimPrefix(d.root, m.root))
 			}
-			// Something else may be mounted over it.
+			// Skip the path if another mount already covers it.
 			seen, err := locate(at, table)
 			if err != nil || seen.mount != m.id || !inside && seen.inode != d.inode {
 				continue
@@ -187,7 +187,7 @@ func (h *hider) hide(top string) error {
 	return nil
 }
 
-// maskPath puts an empty read-only directory over a directory, and /dev/null over anything else.
+// maskPath mounts an empty read-only tmpfs over a directory, or /dev/null over any other file.
 func maskPath(path string) error {
 	fi, err := os.Stat(path)
 	if err != nil {
@@ -199,11 +199,11 @@ func maskPath(path string) error {
 	return unix.Mount("tmpfs", path, "tmpfs", unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0755")
 }
 
-// hideOtherPods covers a directory that has those of all pods by an empty one with room for this pod's. Their modes keep nobody out, for
-// most pods run as the same user.
+// hideOtherPods mounts a tmpfs over an ancestor of all pod directories, and creates the mount point for this pod's workDir in it.
+// File permissions would not be enough, because most pods run as the same user.
 func hideOtherPods(around, workDir string) error {
 	if err := unix.Mount("tmpfs", around, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=0711"); err != nil {
-		return os.NewSyscallError("mount memory", err)
+		return os.NewSyscallError("mount tmpfs", err)
 	}
 	return os.MkdirAll(workDir, 0o755)
 }

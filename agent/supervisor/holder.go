@@ -12,18 +12,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// holder is PID 1 of a pod's PID namespace, which the containers either share or have their own namespaces in. The kernel kills it
-// with the supervisor, and with it every process of the pod. It is outside the pod's control groups, so no CPU limit delays that.
-// It starts with the first container, and again if it was killed.
+// holder is PID 1 of the pod's PID namespace. Containers either share this namespace or have nested ones. When the supervisor
+// dies, the kernel kills the holder and therefore every process of the pod. The holder runs outside the pod's cgroups, so CPU
+// limits cannot delay this.
+//
+// It is started when a container starts and no holder is running.
 type holder struct {
-	pid          int // 0 for none; under pod.mu
-	lifeline     int // our end of the pipe that tells it that the supervisor is gone
-	podNS        int // its namespace
-	supervisorNS int // the supervisor's
+	pid          int // 0 if not running; guarded by pod.mu
+	lifeline     int // write end of a pipe; the holder exits when it is closed
+	podNS        int // descriptor of the pod's PID namespace
+	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// fork has a process started in the namespace. It runs on the main thread, whose children are in the namespace only for that
-// time: the kernel starts no thread from a thread whose children are elsewhere.
+// fork calls start so that the new process is created in the pod's PID namespace. It must run on the main thread. It switches
+// back afterwards, because a thread cannot create threads while its children go to another PID namespace.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -35,7 +37,7 @@ func (h *holder) fork(self []string, shared bool, start func() (int, error)) (in
 	}
 	pid, err := start()
 	if back := unix.Setns(h.supervisorNS, unix.CLONE_NEWPID); back != nil {
-		unix.Kill(os.Getpid(), unix.SIGKILL) // the next thread could not be started
+		unix.Kill(os.Getpid(), unix.SIGKILL) // the Go runtime could no longer create threads
 	}
 	return pid, err
 }
@@ -50,7 +52,7 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// Only a shared namespace has orphans for its holder to reap.
+	// The holder has to run only in a shared namespace, where it must reap orphans.
 	h.pid, h.lifeline, err = startHolder(self, &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID, Ptrace: !shared})
 	if err != nil {
 		return errors.New("start the holder of the PID namespace: " + err.Error())
@@ -59,8 +61,9 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
-// startHolder starts a process that keeps namespaces alive. It ends with the calling thread. With sys.Ptrace it stops before its first
-// instruction, which saves the time and memory of a Go runtime. Otherwise, and where tracing is forbidden, it runs until life is closed.
+// startHolder starts a process that keeps new namespaces alive, and that dies with the calling thread. With sys.Ptrace the
+// process stops before its first instruction, which saves the time and memory of a Go runtime. Without it, or if tracing is
+// forbidden, the process runs until the descriptor life is closed.
 func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
@@ -81,7 +84,7 @@ func startHolder(self []string, sys *syscall.SysProcAttr) (pid, life int, err er
 	return pid, pipe[1], nil
 }
 
-// close lets go of a holder that has been reaped, or was never made.
+// close releases the descriptors of a holder that has been reaped or failed to start.
 func (h *holder) close() {
 	for _, fd := range []int{h.lifeline, h.podNS, h.supervisorNS} {
 		if fd >= 0 {
@@ -91,7 +94,7 @@ func (h *holder) close() {
 	*h = holder{lifeline: -1, podNS: -1, supervisorNS: -1}
 }
 
-// killHolder kills the holder and waits until it is reaped, which another goroutine does.
+// killHolder kills the holder and waits until the main loop has reaped it.
 func (p *pod) killHolder() {
 	for end := time.Now().Add(killTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
 		p.mu.Lock()
@@ -106,7 +109,7 @@ func (p *pod) killHolder() {
 	}
 }
 
-// runHolder reaps zombies until the supervisor ends. It catches all signals, since containers may send it any.
+// runHolder reaps orphans until the supervisor exits. It catches all signals, because containers in a shared PID namespace can signal it.
 func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// noExecFlags are the flags of a mount that has no programs and no devices.
+// noExecFlags are the mount flags for a file system without executables or devices.
 const noExecFlags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 
 // The devices of a container are those of the OCI runtime specification. The protected paths are Kubernetes' defaults.
@@ -26,8 +26,8 @@ var (
 	maskedSys = []string{"/sys/firmware", "/sys/devices/virtual/powercap"}
 )
 
-// imageMounts makes the image the root of this mount namespace, and mounts everything else into it. The image is untrusted: its
-// paths are resolved only after the host's root is gone, and before /proc is there, whose links lead back to the host.
+// imageMounts makes the image the root of this mount namespace, and mounts everything else into it. The image is untrusted, so
+// its paths are resolved only after the host's root is detached. /proc is mounted last, because its links point back to the host.
 func imageMounts(c *initConfig) error {
 	var hide []string
 	if slices.ContainsFunc(c.Mounts, func(m Mount) bool { return m.HostPath }) {
@@ -60,12 +60,13 @@ func imageMounts(c *initConfig) error {
 	if err := reopenStdin(); err != nil {
 		return err
 	}
-	// The container's own /proc covers this one. In a user namespace the kernel mounts a /proc only where another one is visible.
+	// The container's own /proc is later mounted on top. In a user namespace, the kernel allows that only if a /proc is already visible.
 	return attachTree(proc, "/proc")
 }
 
-// reopenStdin replaces the node's /dev/null, whose owner and mode root could change through /dev/stdin, with the container's. No volume
-// may have replaced that device, because it also masks the files of /proc.
+// reopenStdin reopens stdin from the container's /dev/null. Otherwise the container's root user could change the owner and mode
+// of the host's /dev/null through /dev/stdin. It fails if a volume has replaced the device, which is also used to mask files in
+// /proc.
 func reopenStdin() error {
 	var st unix.Stat_t
 	if err := unix.Lstat(os.DevNull, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR || st.Rdev != unix.Mkdev(1, 3) {
@@ -78,8 +79,8 @@ func reopenStdin() error {
 	return os.NewSyscallError("open "+os.DevNull, err)
 }
 
-// asRoot runs f with the file system ids of the image's root, which then owns the files that f creates. The thread keeps its
-// capabilities.
+// asRoot runs f with the file system UID and GID of the image's root user, so that this user owns the files that f creates. The
+// thread keeps its capabilities.
 func (i *Image) asRoot(f func() error) error {
 	if i.Users.Size == 0 {
 		return f()
@@ -96,8 +97,8 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount creates a writable layer in an instance's dir, mounts it with the image's layers over dir, and makes that the working directory. users is
-// the user namespace for Image.Users.
+// mount creates a writable layer in the instance directory dir, mounts the overlay on dir, and changes the working directory to
+// it. users is the descriptor of the user namespace for Image.Users.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -130,7 +131,8 @@ func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if err := errors.Join(unix.Chown(upper, int(top.Uid), int(top.Gid)), unix.Chmod(upper, top.Mode&0o7777|0o755)); err != nil {
 		return os.NewSyscallError("set the owner of /", err)
 	}
-	// Without "volatile" the end of each container syncs the whole file system. A writable layer is never used again after a crash.
+	// Without "volatile", every container exit would sync the whole file system. It is safe because a writable layer is never
+	// reused after a crash.
 	options := "volatile,index=off,lowerdir=" + strings.Join(i.Layers, ":") + ",upperdir=" + upper + ",workdir=" + work
 	if isolation == IsolationUser {
 		options += ",userxattr"
@@ -162,13 +164,14 @@ func (c *initConfig) systemMounts() error {
 	return nil
 }
 
-// mountDev gives the container the standard devices. Every file system on which it could create others is mounted nodev.
+// mountDev creates /dev with the standard devices. The container cannot add usable devices, because its writable file systems are
+// mounted nodev.
 func (c *initConfig) mountDev() error {
 	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755,size=64m"); err != nil {
 		return err
 	}
 	for _, name := range devices {
-		device, err := readOnlyTree("/dev/" + name) // protects the owner and the mode; the device can be written
+		device, err := readOnlyTree("/dev/" + name) // prevents chown and chmod, but not writes to the device
 		if err != nil {
 			return err
 		}
@@ -218,13 +221,13 @@ func (c *initConfig) mountSys() error {
 	return nil
 }
 
-// protectProc masks the entries of /proc that reveal the node, and makes those read-only that change it.
+// protectProc masks the entries of /proc that leak host information, and mounts those that configure the host read-only.
 func (c *syscallList) protectProc() {
 	readOnly := &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}
 	for _, name := range slices.Concat(readOnlyProc, maskedProc) {
 		path := "/proc/" + name
 		switch fi, err := os.Lstat(path); {
-		case err != nil: // this kernel lacks it
+		case err != nil: // not present in this kernel
 		case slices.Contains(readOnlyProc, name):
 			c.add("protect "+path, unix.SYS_MOUNT, path, path, 0, unix.MS_BIND|unix.MS_REC, 0)
 			c.add("protect "+path, unix.SYS_MOUNT_SETATTR, unix.AT_FDCWD, path, 0, unsafe.Pointer(readOnly), unix.MOUNT_ATTR_SIZE_VER0)
@@ -236,14 +239,14 @@ func (c *syscallList) protectProc() {
 	}
 }
 
-// volumeMounts mounts the volumes into the image, which is the root by now, and creates the directories that the container expects.
+// volumeMounts mounts the volumes and creates the directories that the container expects. The image must already be the root.
 func (c *initConfig) volumeMounts(mounts []openMount) error {
 	if err := mkdirSticky(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	for _, dir := range c.Image.Volumes {
 		err := makePath(dir, true, maxLinks)
-		if err == nil && c.ReadOnlyRoot { // a mount of its own stays writable
+		if err == nil && c.ReadOnlyRoot { // a separate bind mount stays writable
 			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
 		}
 		if err != nil {
@@ -271,7 +274,7 @@ func (c *initConfig) volumeMounts(mounts []openMount) error {
 	return nil
 }
 
-// mkdirSticky creates a directory in which any user may write, like /tmp.
+// mkdirSticky creates a world-writable directory with the sticky bit, like /tmp.
 func mkdirSticky(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
@@ -312,7 +315,8 @@ func makePath(path string, isDir bool, links int) error {
 	return os.NewSyscallError("create "+path, err)
 }
 
-// tryImage mounts an empty image in dir, and prints the reason if this machine can't. It runs in the namespaces of a setup process.
+// tryImage tests whether this machine can run images by mounting an empty image in dir. It prints the error, if any. It runs in
+// the same namespaces as a setup process.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
 	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))

@@ -19,45 +19,46 @@ import (
 // The init is a fork of the setup that never calls exec, so it has no working Go runtime, and it discards the memory that it has
 // inherited. The functions marked nosplit run in it. They must not allocate, lock, store pointers or use global variables.
 
-// initPlan is what the init does before its main loop.
+// initPlan lists the system calls that the init makes before it enters its main loop.
 type initPlan struct {
 	// flags are for clone(2).
 	flags uintptr
-	// confine runs in the init, then command in its child.
+	// The init executes the calls in confine and then forks. Its child executes those in command.
 	confine, command syscallList
-	// commandIsInit swaps the two: process 1 executes the command, and its child only starts the exec server.
+	// commandIsInit swaps the roles after the fork. PID 1 executes the command, and its child only starts the exec server.
 	commandIsInit bool
-	// report is a pipe for failure. It closes when the command runs.
+	// report is the pipe on which a failure is sent to the setup. It closes without data when the command has been executed.
 	report  [2]int
 	failure childFailure
 }
 
-// initState is all that the init uses in its main loop. It is in a mapping of its own, outside the Go heap.
+// initState contains all data that the init's main loop uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// main and server are the pids of the children, 0 for none.
+	// main and server are the PIDs of the command and the exec server, or 0.
 	main, server uintptr
 	// program, argv and env are the arguments of execveat(2) for the exec server.
 	program, argv, env uintptr
-	// events are a signalfd and the control socket.
+	// events lists the polled descriptors: a signalfd and the control socket.
 	events   [2]unix.PollFd
 	signal   unix.SignalfdSiginfo
 	exit     exitPacket
 	pause    unix.Timespec
-	zero     uint64 // an empty string, and an empty signal set
+	zero     uint64 // used as both an empty C string and an empty signal set
 	pageSize uintptr
-	// garbage are the address ranges of the Go runtime.
+	// garbage lists the address ranges of the inherited Go heap and runtime.
 	garbage [32][2]uintptr
 }
 
-// exitPacket is ctlExited.
+// exitPacket is the layout of a ctlExited packet. status is the command's wait status.
 type exitPacket struct {
 	kind   [4]byte
 	status uint32
 }
 
-// newInitState prepares the state. maps is this process's /proc/self/maps, read before this call.
+// newInitState allocates the init's state. maps is the content of /proc/self/maps. It must have been read earlier, so that the
+// new mapping is not counted as garbage.
 func newInitState(server *program, maps string) (*initState, error) {
-	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" stands for a null pointer
+	lists := slices.Concat(server.argv, []string{""}, server.env, []string{""}) // "" becomes a null pointer
 	const word = int(unsafe.Sizeof(uintptr(0)))
 	head := int(unsafe.Sizeof(initState{}))
 	text := head + word*len(lists)
@@ -86,7 +87,7 @@ func newInitState(server *program, maps string) (*initState, error) {
 	return s, nil
 }
 
-// anonymousRanges returns the writable mappings without a name, which leaves out the stack with the command line.
+// anonymousRanges returns the writable, unnamed mappings. This excludes the main stack, which contains the command line.
 func anonymousRanges(maps string) (all [][2]uintptr) {
 	for line := range strings.Lines(maps) {
 		if f := strings.Fields(line); len(f) == 5 && f[1] == "rw-p" {
@@ -99,7 +100,7 @@ func anonymousRanges(maps string) (all [][2]uintptr) {
 	return all
 }
 
-// start forks the init. It returns when the command runs, or with the reason why it can't.
+// start forks the init, and waits until the command is running or has failed to start.
 func (p *initPlan) start(s *initState) error {
 	errno := p.fork(s)
 	runtime.KeepAlive(p)
@@ -114,7 +115,7 @@ func (p *initPlan) start(s *initState) error {
 	return nil
 }
 
-// fork returns in the setup only.
+// fork creates the init and runs its main loop. It returns only in the parent, the setup process.
 //
 //go:nosplit
 //go:norace
@@ -129,7 +130,7 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 		p.fail("start the command", errno)
 	}
 	if s.main = pid; (pid == 0) != p.commandIsInit {
-		p.run(&p.command) // ends with an exec or a failure
+		p.run(&p.command) // does not return
 	}
 	raw(unix.SYS_CLOSE, uintptr(p.report[1]), 0, 0, 0, 0)
 	s.discardGarbage()
@@ -138,7 +139,7 @@ func (p *initPlan) fork(s *initState) syscall.Errno {
 	}
 }
 
-// run makes the calls, and exits if one fails.
+// run executes the system calls, and exits the process if one fails.
 //
 //go:nosplit
 //go:norace
@@ -235,14 +236,14 @@ func (s *initState) startServer() {
 	} else if pid == 0 {
 		zero := uintptr(unsafe.Pointer(&s.zero))
 		raw(unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, zero, 0, signalSetSize, 0)
-		raw(unix.SYS_DUP3, 0, 1, 0, 0, 0) // nothing of the server goes to the container's log
+		raw(unix.SYS_DUP3, 0, 1, 0, 0, 0) // keep the exec server's output out of the container's log
 		raw(unix.SYS_DUP3, 0, 2, 0, 0, 0)
 		raw(unix.SYS_EXECVEAT, s.program, zero, s.argv, s.env, unix.AT_EMPTY_PATH)
 		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 	}
 }
 
-// serverFailed pauses, so that a container at its limit of memory or processes causes no busy loop.
+// serverFailed sleeps before the next attempt, to avoid a busy loop in a container that has reached its memory or PID limit.
 //
 //go:nosplit
 //go:norace

@@ -12,12 +12,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An interactive command has the descriptors of whoever asks for it as its own: pipes, or a terminal. They come after the
-// request, with one byte, once the exec server has said that it knows the request; their order is that of the command's.
+// numStreams is the number of file descriptors passed for an interactive command: stdin, stdout and stderr. The client sends them
+// with a one-byte message after the exec server has accepted the request.
 const numStreams = 3
 
-// interact runs one command on the descriptors that come over the connection, and returns once it has ended, whoever still
-// holds them. The end of the connection kills it with all that came from it.
+// interact runs a command with the standard streams that the client sends, and returns when the command exits. If the connection
+// closes, the command and its descendants are killed.
 func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (ExecReply, error) {
 	if err := writeFrame(conn, msgOK, nil); err != nil {
 		return ExecReply{}, err
@@ -37,7 +37,7 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
 	run.pid, err = p.fork(req.Argv, env, [3]uintptr{uintptr(files[0]), uintptr(files[1]), uintptr(files[2])}, sys)
 	for _, fd := range held {
-		unix.Close(fd) // who reads the other end sees the end once the command has ended
+		unix.Close(fd) // so that the client sees EOF when the command exits
 	}
 	held = nil
 	if err != nil {
@@ -46,7 +46,7 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 	return p.wait(&run)
 }
 
-// receiveStreams takes the descriptors.
+// receiveStreams receives the descriptors for stdin, stdout and stderr.
 func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -81,8 +81,8 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 	return [numStreams]int(got), nil
 }
 
-// Interact runs a command on the given descriptors, which stay the caller's, and waits for it; started is called once it has
-// them. The connection is of no use afterwards: Close it, which kills the command should it still run.
+// Interact runs a command with files as its standard streams and waits for it to exit. It calls started after sending the
+// descriptors. The caller must close files and the connection, which cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
 	var w body
 	req.encode(&w)
@@ -92,7 +92,7 @@ func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStre
 	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, w.b); err != nil {
 		var refused *Error
 		if errors.As(err, &refused) && refused.Code == CodeUnsupported {
-			return ExecReply{}, newError(CodeUnsupported, "the pod's supervisor is of an older muster: it can be done once the pod has been made anew")
+			return ExecReply{}, newError(CodeUnsupported, "the pod was started by an older version of muster: recreate the pod and try again")
 		}
 		return ExecReply{}, err
 	}

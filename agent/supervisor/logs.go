@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// MaxLogLine is how much of a line stands in one entry, in bytes; a longer line is cut into parts marked P.
+	// MaxLogLine is the maximum text of one log entry in bytes. Longer lines are split into partial entries with the tag P.
 	MaxLogLine = 16 << 10
-	// MaxLogFile is when a log is rotated, in bytes. One older file is kept, so an instance's logs take at most twice
-	// this and an entry.
+	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an instance's logs use about twice
+	// this size at most.
 	MaxLogFile = 10 << 20
 )
 
-// logFile writes the output of one container instance in CRI form: "TIME stdout|stderr F|P TEXT". What cannot be
-// written, because the disk is full, is dropped and counted: a container never waits for its log.
+// logFile writes the output of one container instance in the CRI log format, "TIME stdout|stderr F|P TEXT". If a write fails, for
+// example on a full disk, the entries are dropped and counted instead of blocking the container.
 type logFile struct {
 	path, old string
 	max       int64
@@ -28,24 +28,24 @@ type logFile struct {
 	f       *os.File
 	size    int64
 	dropped int64
-	// unreported is how many of the dropped lines no entry has told of yet.
+	// unreported counts the dropped lines that the log does not mention yet.
 	unreported int64
 	buf        []byte
 }
 
-// logStream is stdout or stderr on its way to the file.
+// logStream splits stdout or stderr into log entries.
 type logStream struct {
 	log  *logFile
 	name string
-	// part is a line's beginning, at most MaxLogLine bytes.
+	// part buffers an incomplete line of at most MaxLogLine bytes.
 	part []byte
 }
 
-// maxFinalReads take what a pipe holds: 64 KiB, unless its writer has made it larger.
+// maxFinalReads is enough reads to empty a pipe of the default size, 64 KiB.
 const maxFinalReads = 3
 
-// consume copies a pipe into the log until it ends. At a deadline, when somebody may hold it open for ever, it still takes what is in
-// it: the last words of a container are those that matter.
+// consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,
+// because a container's last output often explains its exit.
 func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	defer pipe.Close()
 	rc, err := pipe.SyscallConn()
@@ -86,13 +86,13 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	}
 }
 
-// readBuffer is shared by all pipes of a supervisor, so that an idle one costs no memory.
+// readBuffer is shared by all pipes of a supervisor, so that idle pipes use no memory.
 type readBuffer struct {
 	mu sync.Mutex
 	b  [32 << 10]byte
 }
 
-// write takes what came at a time.
+// write logs the complete lines in b and buffers the rest.
 func (s *logStream) write(now time.Time, b []byte) {
 	s.log.mu.Lock()
 	defer s.log.mu.Unlock()
@@ -122,7 +122,7 @@ func (s *logStream) write(now time.Time, b []byte) {
 	s.log.flush()
 }
 
-// entry adds an entry to what flush will write.
+// entry buffers one log entry for the next flush.
 func (s *logStream) entry(now time.Time, tag byte, text []byte) {
 	l := s.log
 	if len(l.buf) > 0 && len(l.buf)+len(text) > 64<<10 {
@@ -140,7 +140,7 @@ func appendEntry(b []byte, now time.Time, stream string, tag byte, text []byte) 
 	return append(b, '\n')
 }
 
-// flush writes the gathered entries whole, or drops them.
+// flush writes the buffered entries. If the write fails, all of them are dropped.
 func (l *logFile) flush() {
 	if len(l.buf) == 0 {
 		return
@@ -185,7 +185,7 @@ func (l *logFile) write(b []byte) error {
 		l.f, l.size = f, fi.Size()
 	}
 	if _, err := l.f.Write(b); err != nil {
-		l.f.Truncate(l.size) // half an entry is worse than none
+		l.f.Truncate(l.size) // remove a partially written entry
 		return err
 	}
 	l.size += int64(len(b))
@@ -207,17 +207,17 @@ func (l *logFile) close() {
 	}
 }
 
-// LogEntry is one entry of a log in CRI form.
+// LogEntry is one entry in the CRI log format.
 type LogEntry struct {
 	Time time.Time
 	// Stream is stdout or stderr.
 	Stream string
-	// Full is false for a part of a line that goes on in the stream's next entry.
+	// Full is false if the line continues in the stream's next entry.
 	Full bool
 	Text []byte
 }
 
-// ParseLogEntry reads an entry, its newline included or not, and tells whether it is one. Text is of b.
+// ParseLogEntry parses an entry with an optional trailing newline, and reports whether it is valid. The returned Text aliases b.
 func ParseLogEntry(b []byte) (LogEntry, bool) {
 	b = bytes.TrimSuffix(b, []byte{'\n'})
 	when, rest, ok1 := bytes.Cut(b, []byte{' '})

@@ -6,29 +6,29 @@ import (
 	"strconv"
 )
 
-// Subcommand is under which the muster binary offers the tiny binary's commands.
+// Subcommand is the muster subcommand that acts as the supervisor binary.
 const Subcommand = "pod-supervisor"
 
-// The main goroutine starts on the process's main thread and must stay there; only the process that is to be a
-// supervisor or an init pays for it.
+// A supervisor's main goroutine must stay on the main thread, which requires locking it during initialization. Other muster
+// commands do not need this.
 func init() {
 	if len(os.Args) > 1 && os.Args[1] == Subcommand {
 		runtime.LockOSThread()
 	}
 }
 
-// Main runs one of the tiny binary's commands and returns its exit status. self is how this binary is called up to
-// args, such as os.Args[:1] or {"muster", "pod-supervisor"}; it starts its children with it, from /proc/self/exe.
+// Main runs a subcommand of the supervisor binary and returns its exit status. self is the part of the command line before args,
+// such as {"muster", "pod-supervisor"}. Child processes execute /proc/self/exe with the same prefix.
 //
-//	pod DATA POD_DIR            supervise one pod; says "ok" or what is wrong on descriptor 3 and closes it
-//	init DATA POD_UID NAME      set up a container instance and fork its init; only the supervisor calls it
-//	exec DATA POD_UID NAME      be its exec server; only the init calls it
-//	hold                        keep a namespace of a pod; only the supervisor calls it
-//	image DIR ISOLATION ID IDS  print why images can't run here, or nothing; see TryImageCommand
-//	isolation                   print full, user or none
+//	pod DATA POD_DIR            supervise a pod; report "ok" or an error on file descriptor 3
+//	init DATA POD_UID NAME      set up a container instance and fork its init
+//	exec DATA POD_UID NAME      run a container's exec server
+//	hold                        keep a pod's namespace alive
+//	image DIR ISOLATION ID IDS  test whether images can run; see TryImageCommand
+//	isolation                   print the best available isolation: full, user or none
 //
-// DATA is there to be seen in the command line. It is called on the main goroutine, which must have been locked to its
-// thread in an init function.
+// The arguments of init and exec only identify the process in ps output. Main must be called on the main goroutine, which an init
+// function must have locked to its thread.
 func Main(self, args []string) int {
 	runtime.LockOSThread()
 	switch {

@@ -11,15 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// privateTmp is where every container instance has a directory of its own.
+// privateTmp is the mount point of a container instance's private temporary directory.
 const privateTmp = "/tmp"
 
-// maxShadowEntries bounds the entries of a directory that is made anew for a mount point that it lacks.
+// maxShadowEntries limits the size of a directory that is shadowed with a tmpfs to create a missing mount point.
 const maxShadowEntries = 4096
 
-// hostMounts makes the view of a container without an image: the host's files, a private /tmp, the pod's own directory and the
-// volumes. A volume that lacks a mount point gets it. Nothing else is created on the host: any other directory that lacks one is
-// covered by a copy in memory.
+// hostMounts sets up the mounts of a container without an image: the host's files, a private /tmp, the pod's directory and the
+// volumes. Missing mount points inside a volume are created in that volume. All others are created in a tmpfs (see shadowDir), so
+// the host is not modified.
 func hostMounts(c *initConfig) error {
 	podDir := filepath.Dir(c.workDir)
 	hidden, err := newHider(c.Hidden, podDir)
@@ -51,12 +51,12 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // for a moment: it may cover what the other one is below
+		scratch = privateTmp // preferred, because this mount may cover the pods directory
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	if err := hidden.hide("/"); err != nil { // before ensureMountPoint can copy a hidden directory
+	if err := hidden.hide("/"); err != nil { // must happen before ensureMountPoint can copy a hidden directory
 		return err
 	}
 	for _, m := range mounts {
@@ -78,16 +78,17 @@ func hostMounts(c *initConfig) error {
 	return nil
 }
 
-// openMount is a mount whose source is open.
+// openMount is a mount whose source has been opened as a detached mount tree.
 type openMount struct {
 	Mount
 	tree  int
 	isDir bool
-	// resolved is the target with all links resolved, named the same except for its last element.
+	// resolved is Target with all symlinks resolved. In parentResolved, the last path element is left unresolved.
 	resolved, parentResolved string
 }
 
-// openMounts opens the sources of all mounts, before anything covers them. The first is the pod's own directory, for podTarget.
+// openMounts opens the sources of all mounts before other mounts can cover them. The first result is the pod's work directory, to
+// be mounted at podTarget.
 func (c *initConfig) openMounts(podTarget string, hidden *hider) (all []openMount, err error) {
 	for _, m := range append([]Mount{{Source: c.workDir, Target: podTarget}}, c.Mounts...) {
 		open, err := c.openMount(m)
@@ -110,7 +111,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	}
 	switch {
 	case m.HostPath && c.mapped():
-		// A file system without id mapping, such as NFS, stores the node's ids.
+		// File systems such as NFS do not support ID-mapped mounts. Files on them get the host's IDs.
 		if err = mapIDs(fd, hostPathUsersFD); errors.Is(err, unix.EINVAL) {
 			err = nil
 		}
@@ -120,7 +121,7 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
 }
 
-// arrange sorts the mounts so that each comes after the volume that it is in, and creates its mount point there.
+// arrange sorts the mounts so that outer volumes come first, and creates the mount points of nested mounts.
 func (c *initConfig) arrange(mounts []openMount) error {
 	for i := range mounts {
 		m := &mounts[i]
@@ -129,7 +130,7 @@ func (c *initConfig) arrange(mounts []openMount) error {
 	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.resolved) - depth(b.resolved) })
 	for i := range mounts {
 		if err := makeNestedMountPoint(&mounts[i], mounts[:i]); err != nil {
-			return errors.New("mount " + mounts[i].Target + ": make it in the volume around it: " + err.Error())
+			return errors.New("mount " + mounts[i].Target + ": create the mount point in the enclosing volume: " + err.Error())
 		}
 	}
 	return nil
@@ -153,7 +154,7 @@ func stopPropagation() error {
 	return os.NewSyscallError("mount / as slave", unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""))
 }
 
-// setMountAttrs sets attributes on all mounts of a tree.
+// setMountAttrs sets attributes on all mounts of a detached tree.
 func setMountAttrs(tree int, attributes uint64) error {
 	err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: attributes})
 	return os.NewSyscallError("mount_setattr", err)
@@ -187,7 +188,8 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
-// resolveTarget is where links lead a mount's target. Those below another mount's target do not count, for it covers them.
+// resolveTarget resolves the symlinks in a mount target. It ignores symlinks below another mount's target, because that mount
+// will cover them.
 func resolveTarget(path string, all []Mount) string {
 	if !slices.ContainsFunc(all, func(m Mount) bool { return below(path, m.Target) }) {
 		if at, err := filepath.EvalSymlinks(path); err == nil {
@@ -197,7 +199,7 @@ func resolveTarget(path string, all []Mount) string {
 	return filepath.Join(resolveTarget(filepath.Dir(path), all), filepath.Base(path))
 }
 
-// cloneTree is a copy, mounted nowhere yet, of what is mounted at and below the mount's source.
+// cloneTree returns a descriptor of a detached, recursive bind mount of m's source.
 func cloneTree(m *Mount) (int, error) {
 	fd, err := openSource(m)
 	if err != nil {
@@ -262,7 +264,7 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 			err = unix.Mknodat(fd, file, unix.S_IFREG|0o644, 0)
 		}
 	}
-	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // the last: a link leads out of the volume
+	for _, left := range []error{unix.EEXIST, unix.EROFS, unix.EACCES, unix.EPERM, unix.EXDEV} { // EXDEV: a symlink leaves the volume
 		if errors.Is(err, left) {
 			return nil
 		}
@@ -270,11 +272,10 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	return err
 }
 
-// beneath opens a path that no link may lead out of its directory.
+// beneath makes openat2 fail if a path escapes from the starting directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
-// openSubPath opens a path below a directory, which no link may leave, and makes directories that are missing, with the
-// directory's own mode.
+// openSubPath opens path below dir, and fails if a symlink escapes from dir. Missing directories are created with the mode of dir.
 func openSubPath(dir int, path string) (int, error) {
 	fd, err := unix.Openat2(dir, path, &beneath)
 	if !errors.Is(err, unix.ENOENT) {
@@ -305,8 +306,8 @@ func openSubPath(dir int, path string) (int, error) {
 	return at, nil
 }
 
-// makeDir makes a directory and opens it. Whoever else may write there can put something else in its place meanwhile:
-// only a directory of that very name is given the mode.
+// makeDir creates and opens a directory. Another container could replace it with a symlink between the two steps, so the mode is
+// set through a descriptor that was opened without following symlinks.
 func makeDir(at int, name string, mode uint32) (int, error) {
 	if err := unix.Mkdirat(at, name, 0o700); err != nil && !errors.Is(err, unix.EEXIST) {
 		return -1, err
@@ -324,7 +325,7 @@ func makeDir(at int, name string, mode uint32) (int, error) {
 	return fd, nil
 }
 
-// ensureMountPoint sees to it that there is something to mount over at path, without making anything on the host.
+// ensureMountPoint creates path if it is missing, without modifying the host's file systems.
 func ensureMountPoint(path string, isDir bool, scratch string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err == nil {
@@ -332,18 +333,18 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	}
 	parent, inTmp := privateTmp, below(path, privateTmp)
 	if !inTmp {
-		// The deepest directory that there is: a new one takes its place.
+		// Shadow the deepest ancestor that exists.
 		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
 			parent = filepath.Dir(parent)
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-			return errors.New(parent + " is no directory")
+			return errors.New(parent + " is not a directory")
 		}
 		if err := shadowDir(parent, scratch, &st); err != nil {
-			return errors.New("make room in " + parent + ": " + err.Error())
+			return errors.New("create a mount point in " + parent + ": " + err.Error())
 		}
 	}
-	// The path can have links of a volume, which other containers can change at any time. So the rest works on a descriptor.
+	// The path may contain symlinks in a volume, which other containers can change at any time. Use a descriptor from here on.
 	dir, err := unix.Open(parent, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -357,14 +358,14 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 		if _, isCopy := shadows[st.Dev]; !isCopy {
 			return errors.New("a link in " + parent + " leads to a directory of the host")
 		}
-		// A link may lead to what a volume has covered, as /etc/resolv.conf to /run: in the copy it gives way.
+		// Remove a dangling symlink from the shadow copy. For example, /etc/resolv.conf may point into /run, which a volume has covered.
 		missing, _, _ := strings.Cut(rest, "/")
 		unix.Unlinkat(dir, missing, 0)
 	}
 	return makeBeneath(dir, rest, isDir)
 }
 
-// makeBeneath creates a missing directory or empty file below dir, with its parents. No link may lead out of dir.
+// makeBeneath creates a missing directory or empty file below dir, with its parents. It fails if a symlink escapes from dir.
 func makeBeneath(dir int, path string, isDir bool) (err error) {
 	if parent := filepath.Dir(path); parent != "." {
 		if err := makeBeneath(dir, parent, true); err != nil {
@@ -388,15 +389,15 @@ func makeBeneath(dir int, path string, isDir bool) (err error) {
 	return os.NewSyscallError("create "+path, err)
 }
 
-// hostDevices is the host's /dev inside a copy of /dev. Every container needs that copy for /dev/termination-log, and a link for each of
-// a hundred devices is much cheaper than a mount.
+// hostDevices is the mount point of the host's /dev inside a shadowed /dev. Every container shadows /dev to add
+// /dev/termination-log, and one symlink per device is much cheaper than one mount per device.
 const hostDevices = ".host"
 
-// shadowDir covers a directory by one in memory with the same entries. It is put together over scratch, another
-// directory.
+// shadowDir covers dir with a tmpfs that has bind mounts of all its entries, so that entries can be added without modifying the
+// host. The tmpfs is assembled at scratch and then moved.
 func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	if _, done := shadows[st.Dev]; done {
-		return nil // it is such a copy, or was made in one
+		return nil // dir is already on a shadow tmpfs
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
@@ -438,7 +439,7 @@ func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	}
 	mode := "mode=" + strconv.FormatUint(uint64(st.Mode&0o7777), 8)
 	if err := unix.Mount("tmpfs", scratch, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, mode); err != nil {
-		return os.NewSyscallError("mount memory", err)
+		return os.NewSyscallError("mount tmpfs", err)
 	}
 	var memory unix.Stat_t
 	if err := unix.Stat(scratch, &memory); err != nil {
@@ -472,11 +473,12 @@ func shadowDir(dir, scratch string, st *unix.Stat_t) error {
 	return pivotRoot()
 }
 
-// shadow is a directory that renew has covered, and whether it is read-only, as its copy is to be.
+// shadow is a directory that shadowDir has covered. If the original was read-only, the tmpfs is made read-only after all mounts are done.
 type shadow struct {
 	dir      string
 	readOnly bool
 }
 
-// shadows are the renewals by the device of their copy; each container has a setup process of its own.
+// shadows maps the device number of each shadow tmpfs to its directory. It can be global because a setup process handles only one
+// container.
 var shadows = map[uint64]shadow{}

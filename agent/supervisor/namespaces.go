@@ -8,9 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enterNamespaces gives this process's main thread the namespaces that the pod's containers share: whatever is forked
-// from it inherits them, and they last as long as it does. The other threads stay outside, and so does this process's
-// PID: the fence kills it from there.
+// enterNamespaces moves the main thread into new namespaces that the pod's containers share. Processes forked from this thread
+// inherit them. The supervisor's other threads and its PID namespace are unaffected.
 func enterNamespaces(rec *PodRecord) error {
 	if rec.Isolation != IsolationFull {
 		return nil
@@ -41,8 +40,9 @@ func enterNamespaces(rec *PodRecord) error {
 	return mountMemoryDirs(rec.Memory)
 }
 
-// allowLowPortsAndPing lets any user of the pod's network bind ports below 1024 and use ICMP echo sockets, as containerd 2 does. The
-// root of a user namespace needs this too. An agent in a container may be unable to: its pods keep the kernel's defaults.
+// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ICMP echo sockets, as
+// containerd 2 does. The root user of a user namespace needs this too. If the agent itself runs in a container and cannot write
+// the sysctls, the kernel's defaults stay.
 func allowLowPortsAndPing() error {
 	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
 		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)
@@ -67,7 +67,7 @@ func loopbackUp() error {
 	return os.NewSyscallError("set up lo", unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, lo))
 }
 
-// mountMemoryDirs mounts the pod's directories in memory where only its containers see them, with their owners and modes on disk.
+// mountMemoryDirs mounts a tmpfs on each directory, with the directory's owner and mode. The mounts are visible only to the pod.
 func mountMemoryDirs(dirs []MemoryDir) error {
 	if len(dirs) == 0 {
 		return nil
@@ -86,7 +86,7 @@ func mountMemoryDirs(dirs []MemoryDir) error {
 			options += ",size=" + strconv.FormatInt(d.Size, 10)
 		}
 		if err := unix.Mount("tmpfs", d.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
-			return errors.New("mount memory at " + d.Path + ": " + err.Error())
+			return errors.New("mount tmpfs at " + d.Path + ": " + err.Error())
 		}
 	}
 	return nil

@@ -15,16 +15,17 @@ import (
 )
 
 const (
-	// PageName is the memory file's name.
+	// PageName is the name of the fence page's memfd.
 	PageName = "muster-fence"
-	// PageBytes is its size.
+	// PageBytes is the size of the fence page.
 	PageBytes = 64 << 10
-	// GuardSocket is where a guard hands out the page, in the data directory.
+	// GuardSocket is the name of the guard's Unix socket in the data directory.
 	GuardSocket = "guard.sock"
 )
 
-// MappedPage is a node's fence page in this process's memory. Its methods are single atomic loads and stores: nothing
-// in them can block. For concurrent use, by any number of processes.
+// MappedPage is a mapping of the node's fence page, the shared memory through which the agent passes lease deadlines to
+// supervisors. Each fenced pod has one slot. Slots are accessed with atomic loads and stores, so access never blocks and is safe
+// across goroutines and processes.
 type MappedPage struct {
 	words *[PageBytes / 8]uint64
 	mem   []byte
@@ -32,7 +33,7 @@ type MappedPage struct {
 	ino   uint64
 }
 
-// A slot is eight words; slot 0 is the page's own: the boot that it belongs to.
+// The layout of a slot, in 64-bit words. Slot 0 is reserved for the boot tag.
 const (
 	slotWords    = 8
 	wordEpoch    = 0
@@ -40,31 +41,31 @@ const (
 	wordArmed    = 2
 )
 
-// MapPage maps a page, which is tagged with this boot if it has no tag yet, and keeps the descriptor. It is locked into
-// memory where that is allowed.
+// MapPage maps the fence page fd, and takes ownership of fd on success. It tags a new page with the current boot, and rejects a
+// page from another boot.
 func MapPage(fd int) (*MappedPage, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, os.NewSyscallError("fstat page", err)
 	}
 	if st.Size != PageBytes {
-		return nil, errors.New("fence page: not of its size")
+		return nil, errors.New("fence page has the wrong size")
 	}
 	mem, err := unix.Mmap(fd, 0, PageBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap page", err)
 	}
-	unix.Mlock(mem) // an ordinary user's limit may forbid it
+	unix.Mlock(mem) // best effort, since RLIMIT_MEMLOCK may forbid it
 	p := &MappedPage{words: (*[PageBytes / 8]uint64)(unsafe.Pointer(&mem[0])), mem: mem, fd: fd, ino: st.Ino}
 	tag := bootTag()
 	if !atomic.CompareAndSwapUint64(&p.words[0], 0, tag) && atomic.LoadUint64(&p.words[0]) != tag {
 		unix.Munmap(mem)
-		return nil, errors.New("fence page: of another boot")
+		return nil, errors.New("fence page belongs to another boot")
 	}
 	return p, nil
 }
 
-// bootTag is a hash of the boot id, never 0.
+// bootTag returns a nonzero hash of the boot ID.
 func bootTag() uint64 {
 	var tag uint64
 	for _, c := range strings.ReplaceAll(BootID(), "-", "") {
@@ -73,7 +74,7 @@ func bootTag() uint64 {
 	return tag | 1
 }
 
-// CheckPage tells whether fd is a page of this boot.
+// CheckPage returns an error unless fd is a fence page of the current boot.
 func CheckPage(fd int) error {
 	p, err := MapPage(fd)
 	if err != nil {
@@ -82,13 +83,13 @@ func CheckPage(fd int) error {
 	return unix.Munmap(p.mem)
 }
 
-// FD is the page's descriptor.
+// FD returns the page's file descriptor.
 func (p *MappedPage) FD() int { return p.fd }
 
-// Same tells whether both are one page.
+// Same reports whether p and q map the same page.
 func (p *MappedPage) Same(q *MappedPage) bool { return p.ino == q.ino }
 
-// Close unmaps the page and closes its descriptor; the page must not be used any more.
+// Close unmaps the page and closes its descriptor. The page must not be used afterwards.
 func (p *MappedPage) Close() {
 	unix.Munmap(p.mem)
 	unix.Close(p.fd)
@@ -96,8 +97,8 @@ func (p *MappedPage) Close() {
 
 func (p *MappedPage) word(slot, w int) *uint64 { return &p.words[slot*slotWords+w] }
 
-// Assign gives a slot to an epoch, without any time. Only the agent calls it, and only when no process of an epoch
-// that had the slot is left.
+// Assign gives a slot to an epoch and clears its deadline. Only the agent may call it, and only after all processes of the slot's
+// previous epoch have exited.
 func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), 0)
 	atomic.StoreUint64(p.word(slot, wordDeadline), 0)
@@ -105,12 +106,12 @@ func (p *MappedPage) Assign(slot int, epoch int64) {
 	atomic.StoreUint64(p.word(slot, wordEpoch), uint64(epoch))
 }
 
-// SetDeadline says until when the slot's epoch may execute, as a reading of Boottime. Only the agent calls it.
+// SetDeadline sets the Boottime until which the slot's pod may run. Only the agent may call it.
 func (p *MappedPage) SetDeadline(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordDeadline), uint64(at))
 }
 
-// Deadline is what SetDeadline said for that epoch; 0 when the slot is another's, which allows nothing.
+// Deadline returns the slot's deadline. It returns 0 if the slot belongs to another epoch, in which case the pod must not run.
 func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	at := time.Duration(atomic.LoadUint64(p.word(slot, wordDeadline)))
 	if int64(atomic.LoadUint64(p.word(slot, wordEpoch))) != epoch {
@@ -119,13 +120,12 @@ func (p *MappedPage) Deadline(slot int, epoch int64) time.Duration {
 	return at
 }
 
-// Armed is the latest deadline that the epoch's supervisor may have armed; 0 before it has any. The agent tells the
-// coordinator the later one of Armed and Deadline.
+// Armed returns an upper bound for the deadline that the slot's supervisor has armed, or 0 if it has armed none.
 func (p *MappedPage) Armed(slot int) time.Duration {
 	return time.Duration(atomic.LoadUint64(p.word(slot, wordArmed)))
 }
 
-// Latest is the latest deadline that any slot has or any supervisor may have armed, known to the agent or not.
+// Latest returns the latest granted or armed deadline of all slots, including slots of pods that the agent does not know.
 func (p *MappedPage) Latest() time.Duration {
 	latest := uint64(0)
 	for slot := 1; slot < PageBytes/8/slotWords; slot++ {
@@ -134,18 +134,18 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish says what will be armed; only the slot's supervisor calls it.
+// publish records the deadline that is about to be armed. Only the slot's supervisor may call it.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }
 
-// Expired tells whether the time is over that the epoch's supervisor had armed.
+// Expired reports whether the slot belongs to epoch and its supervisor's kill timer is due.
 func (p *MappedPage) Expired(slot int, epoch int64) bool {
 	armed := p.Armed(slot)
 	return int64(atomic.LoadUint64(p.word(slot, wordEpoch))) == epoch && armed > 0 && Boottime() >= armed-fence.KillLead
 }
 
-// FetchPage gets the page from the guard of a data directory.
+// FetchPage requests the fence page from the guard of dataDir and maps it.
 func FetchPage(ctx context.Context, dataDir string) (*MappedPage, error) {
 	conn, err := Dial(ctx, dataDir, GuardSocket)
 	if err != nil {

@@ -21,24 +21,25 @@ import (
 )
 
 const (
-	// MaxContainers bounds the containers of a pod.
+	// MaxContainers is the maximum number of containers in a pod.
 	MaxContainers = 64
-	// maxConns bounds the connections that a supervisor serves at a moment; more are closed at once.
+	// maxConns limits a supervisor's concurrent connections. Further connections are closed immediately.
 	maxConns = 256
-	// startTimeout is how long an init may take before its container has started or been refused.
+	// startTimeout is how long a container's setup and init may take to start the command.
 	startTimeout = 10 * time.Second
-	// drainTimeout is how long after a container's end its output is waited for.
+	// drainTimeout is how long to wait for EOF on a container's output after it has exited.
 	drainTimeout = 200 * time.Millisecond
 )
 
-// pod is a supervisor's state.
+// pod is the state of a supervisor process.
 type pod struct {
 	self  []string
 	data  string
 	dir   string
 	rec   PodRecord
 	fence *podFence // nil for a pod that is not fenced
-	// forks are run on the main goroutine's thread, which never ends: an init dies with the thread that started it.
+	// forks carries functions to run on the main thread. The parent death signal fires when the forking thread exits, so inits
+	// must be forked from a thread that never does.
 	forks chan func()
 	read  readBuffer
 	slack int // the timer slack of containers, in ns
@@ -50,48 +51,49 @@ type pod struct {
 	children map[int]*instance // setups and inits by pid, until they are reaped
 	holder   holder
 	watchers map[chan struct{}]bool
-	changes  int64 // of what state tells
+	changes  int64 // see State.Changes
 	removing bool
 	fenced   bool
 }
 
-// instance is one container instance and its init.
+// instance is one run of a container.
 type instance struct {
 	pod *pod
 	rec ContainerRecord
 	ctl *net.UnixConn
 	log *logFile
-	// oomFile counts the OOM kills of the container's group, oomBefore is how many there were before this instance.
+	// oomFile is the cgroup file that counts OOM kills. oomBefore is the count when this instance started.
 	oomFile   string
 	oomBefore int64
-	// started is closed once the container runs, or will not; refused is why.
+	// started is closed when the start has succeeded, or has failed with startErr.
 	started  chan struct{}
 	startErr error
-	// done is closed once the record says the end.
+	// done is closed when the instance has exited and rec is final.
 	done chan struct{}
-	// unreaped counts the setup and the init, streams the readers of the pipes.
+	// unreaped waits for the setup and the init to be reaped. streams waits for the goroutines that read the pipes.
 	unreaped, streams sync.WaitGroup
 	pipes             [2]*os.File
 	stopSignal        syscall.Signal
 
-	// Under pod.mu.
-	// starting is set until the command runs. Until then the state shows before, the previous instance or nil.
+	// The remaining fields are guarded by pod.mu.
+	//
+	// starting is set until the command runs. During that time State reports the previous instance, if any.
 	starting       bool
 	previous       *instance
-	setup          int // pid of the setup, and so the session and process group of the init
-	pid            int // of the init; 0 before it has reported and after the reap
-	main           int // pid of the command; it may have been reused
+	setup          int // PID of the setup, which is also the init's session and process group
+	pid            int // PID of the init; 0 before ctlForked and after it is reaped
+	main           int // PID of the command; may have been reused
 	killed         bool
 	status         exitStatus
-	statusReported bool // by the init: status is the main process's
+	statusReported bool // status is the command's, as reported by the init
 	stopRequested  bool
 	stored         bool
 }
 
 func runPod(self []string, data, dir string) int {
 	ready := os.NewFile(3, "ready")
-	// SIGTERM and its kin are for containers: a supervisor ends by Remove, or by SIGKILL, and then its containers end
-	// with it. They are caught, not ignored, because that would be inherited.
+	// A supervisor exits only on Remove or SIGKILL. Other termination signals are caught and discarded. They must not be set to
+	// SIG_IGN, because containers would inherit that.
 	chld, caught := make(chan os.Signal, 1), make(chan os.Signal, 1)
 	signal.Notify(chld, unix.SIGCHLD)
 	signal.Notify(caught, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
@@ -115,7 +117,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	if err := os.Chdir(dir); err != nil {
 		return nil, nil, err
 	}
-	// Held until this process ends. Who cleans up takes the lock first, and takes the record away.
+	// The lock is held until this process exits. The agent removes the pod record under the same lock, so a supervisor cannot
+	// start for a removed pod.
 	lock, err := unix.Open(LockFile, unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, err
@@ -166,7 +169,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	return p, l, nil
 }
 
-// loop forks and reaps, on the main thread.
+// loop runs on the main thread. It forks and reaps children, and retries failed record writes.
 func (p *pod) loop(chld, caught <-chan os.Signal) int {
 	retry := time.NewTimer(time.Hour)
 	for {
@@ -181,25 +184,25 @@ func (p *pod) loop(chld, caught <-chan os.Signal) int {
 		if p.storeAll() {
 			retry.Reset(time.Hour)
 		} else {
-			retry.Reset(time.Second) // the disk is full, perhaps not for ever
+			retry.Reset(time.Second) // the disk may be full, so retry soon
 		}
 	}
 }
 
-// reap collects every zombie. A child that is no init has lost its own init, so it is killed.
+// reap reaps all exited children. If an init without a private PID namespace has exited, reap also kills its remaining processes.
 func (p *pod) reap() {
 	orphans := false
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
-		p.mu.Lock() // a pid in children must not be free for another process
+		p.mu.Lock() // reap under the lock, so that a PID in children cannot have been reused
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
 		if err != nil || pid <= 0 {
 			p.mu.Unlock()
 			break
 		}
 		switch in := p.children[pid]; {
-		case ws.Stopped(): // the traced holder
+		case ws.Stopped(): // the holder has stopped under ptrace
 		case pid == p.holder.pid:
 			p.holder.close()
 		case in != nil:
@@ -210,7 +213,7 @@ func (p *pod) reap() {
 					in.status = statusOf(ws, &ru)
 				}
 			}
-			defer in.unreaped.Done() // after its orphans
+			defer in.unreaped.Done() // only after the orphans have been killed
 		}
 		p.mu.Unlock()
 	}
@@ -219,19 +222,19 @@ func (p *pod) reap() {
 	}
 }
 
-// orphans are the processes below the supervisor, or its pod's holder, that no living init answers for.
+// orphans returns the descendants of the supervisor and the holder that do not belong to a live init.
 func (p *pod) orphans() iter.Seq[int] {
 	all := Stats()
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A process whose parent is in another namespace has parent 0, as the pod's holder while there is none.
+	// Do not add PID 0 if there is no holder. It is the PPID of every process whose parent is in another PID namespace.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
 	}
 	for _, in := range p.newest {
-		if in.starting { // its init may not have reported yet
+		if in.starting { // its init may not be in children yet
 			all = slices.DeleteFunc(all, func(s Stat) bool { return s.Session == in.setup })
 		}
 	}
@@ -249,7 +252,7 @@ func (p *pod) orphans() iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// storeAll writes what has changed to disk and tells whether all is there.
+// storeAll writes all unsaved container records and reports whether it succeeded.
 func (p *pod) storeAll() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -277,12 +280,12 @@ func (p *pod) changedLocked() {
 	}
 }
 
-// accept serves the agent.
+// accept accepts and serves connections from the agent.
 func (p *pod) accept(l *net.UnixListener) {
 	for {
 		c, err := l.AcceptUnix()
 		if err != nil {
-			time.Sleep(100 * time.Millisecond) // out of descriptors
+			time.Sleep(100 * time.Millisecond) // probably out of file descriptors
 			continue
 		}
 		select {
@@ -325,7 +328,7 @@ func (p *pod) serve(c *net.UnixConn) {
 			os.Exit(0)
 		case reqAttach:
 			if err = p.attach(f.body, c); err == nil {
-				return // the exec server has it now
+				return // the exec server now owns the connection
 			}
 		case reqWatch:
 			p.watch(c)
@@ -368,7 +371,7 @@ func (p *pod) state() State {
 	return st
 }
 
-// watch tells the state now and after each change, until the connection ends.
+// watch sends the current state, and sends it again after every change until the connection closes.
 func (p *pod) watch(c *net.UnixConn) {
 	w := make(chan struct{}, 1)
 	w <- struct{}{}
@@ -401,7 +404,7 @@ func (p *pod) watch(c *net.UnixConn) {
 	}
 }
 
-// validName keeps names that become parts of a path to what the agent makes them of.
+// validName reports whether a container or instance name is safe to use in a path.
 func validName(s string) bool {
 	if s == "" || len(s) > 128 {
 		return false
@@ -414,7 +417,7 @@ func validName(s string) bool {
 	return true
 }
 
-// start makes a new instance of a container and returns once its command runs, or cannot.
+// start creates a new instance of a container, and waits until its command is running or has failed to start.
 func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if !validName(cfg.Name) || !validName(cfg.Instance) {
 		return ContainerRecord{}, newError(CodeOther, "name or instance: want lower-case letters, digits and dashes")
@@ -427,7 +430,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		pod: p, started: make(chan struct{}), done: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
-		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // of an init that never reports
+		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if the init never reports
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
 	if cfg.Image != nil {
@@ -452,7 +455,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		return before.rec, before.startErr
 	case before != nil && (before.starting || before.rec.Running):
 		p.mu.Unlock()
-		return ContainerRecord{}, newError(CodeOther, "container "+cfg.Name+" runs already, as instance "+before.rec.Instance)
+		return ContainerRecord{}, newError(CodeOther, "container "+cfg.Name+" is already running as instance "+before.rec.Instance)
 	case before == nil && len(p.newest) >= MaxContainers:
 		p.mu.Unlock()
 		return ContainerRecord{}, newError(CodeOther, "pod has "+strconv.Itoa(MaxContainers)+" containers already")
@@ -520,14 +523,14 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	}, in.rec.Write(".")
 }
 
-// launch starts the instance's setup, and the goroutines that follow it.
+// launch starts the setup process, and the goroutines that copy the instance's output and wait for its exit.
 func (in *instance) launch(cfg StartConfig) error {
 	p := in.pod
 	conf, err := in.prepare(cfg)
 	if err != nil {
 		return err
 	}
-	var opened []int // the init's ends
+	var opened []int // descriptors passed to the child
 	closeOpened := func() {
 		for _, fd := range opened {
 			unix.Close(fd)
@@ -573,7 +576,7 @@ func (in *instance) launch(cfg StartConfig) error {
 	forked := make(chan error)
 	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
 	err = <-forked
-	closeOpened() // so that the end of the init is the end of what it held
+	closeOpened() // so that the pipes and the control socket reach EOF when the container exits
 	if err != nil {
 		in.closePipes()
 		in.ctl.Close()
@@ -605,8 +608,8 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Go's own monitor thread sleeps 20 µs at a time while anything goes on; an exec server with coarse timers spends half as
-	// much on an exec. The container gets the slack that this process was given.
+	// Go's sysmon thread wakes every 20 µs while the process is busy. A large timer slack halves the CPU time that the exec
+	// server needs per exec. The container's own commands get p.slack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
 	p.mu.Lock()
@@ -628,7 +631,7 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 	return nil
 }
 
-// admit records the pid of the init, and lets it start the command if the pod may still run.
+// admit records the init's PID. It lets the init start the command, unless the lease is about to expire or the instance was killed.
 func (in *instance) admit(pid int) error {
 	p := in.pod
 	var err error
@@ -638,7 +641,7 @@ func (in *instance) admit(pid int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
-		return nil // it has been reaped already; the setup reports why
+		return nil // the init was already reaped, and the setup reports the error
 	}
 	in.pid, p.children[pid] = pid, in
 	in.unreaped.Add(1)
@@ -650,7 +653,7 @@ func (in *instance) admit(pid int) error {
 	return err
 }
 
-// markerEnv are the variables by which the pod's processes are found again.
+// markerEnv returns the environment variables by which KillPod finds the pod's processes.
 func (p *pod) markerEnv(image *Image) []string {
 	if image != nil {
 		return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + image.PodDir, EnvSandbox + "=" + p.rec.WorkDir}
@@ -658,22 +661,22 @@ func (p *pod) markerEnv(image *Image) []string {
 	return []string{EnvPodUID + "=" + p.rec.UID, EnvPodDir + "=" + p.rec.WorkDir}
 }
 
-// TimerSlack is the timer slack that supervisors and inits are started with: no timer of theirs has to be kept better, but those of the
-// kernel that fence, which know no slack. Threads that start a command take on the container's. EnvTimerSlack tells a supervisor which
-// that is, in ns; without it, it is the one that it was started with.
+// TimerSlack is the timer slack of supervisors and inits. It saves wakeups, and does not delay the fence because POSIX timers
+// have no slack. EnvTimerSlack passes the containers' timer slack to a supervisor, in nanoseconds. If it is unset, containers
+// inherit the supervisor's initial slack.
 const (
 	TimerSlack    = 10 * time.Millisecond
 	EnvTimerSlack = "MUSTER_TIMER_SLACK"
 )
 
-// RuntimeEnv is the environment of the tiny binary: one thread of Go code, whatever control groups say, a small heap, and nothing
-// kept for profiles that nobody takes or for who reads the names of its mappings.
+// RuntimeEnv is the environment of the supervisor binary. It minimizes the Go runtime's footprint by using one CPU and a small
+// heap, and by disabling profiling and names for memory mappings.
 var RuntimeEnv = []string{
 	"GOMAXPROCS=1", "GOGC=25",
 	"GODEBUG=containermaxprocs=0,updatemaxprocs=0,memprofilerate=0,profstackdepth=1,decoratemappings=0",
 }
 
-// listen handles the packets of the setup and the init.
+// listen handles the control packets from the setup and the init.
 func (in *instance) listen() {
 	p := in.pod
 	conn, err := in.ctl.SyscallConn()
@@ -681,7 +684,7 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 4 { // forked, main, started, exited: the container can write here too, so no more is read
+	for i := range 4 { // forked, main, started, exited; the limit stops a container from flooding the socket
 		packet, err := readControl(conn, buf)
 		if err != nil {
 			return
@@ -711,13 +714,13 @@ func (in *instance) listen() {
 	}
 }
 
-// watch follows an instance to its end.
+// watch waits for the instance to exit, records its exit status, and removes its temporary files.
 func (in *instance) watch() {
 	p := in.pod
 	in.listen()
 	in.unreaped.Wait()
 	in.ctl.Close()
-	in.finishStart(newError(CodeOther, "its init ended before it could start"))
+	in.finishStart(newError(CodeOther, "the container's init exited before the command started"))
 	drained := make(chan struct{})
 	go func() {
 		in.streams.Wait()
@@ -725,7 +728,7 @@ func (in *instance) watch() {
 	}()
 	select {
 	case <-drained:
-	case <-time.After(drainTimeout): // a process that escaped holds them
+	case <-time.After(drainTimeout): // an escaped process keeps the pipes open
 		for _, f := range in.pipes {
 			f.SetReadDeadline(time.Now())
 		}
@@ -752,7 +755,7 @@ func (in *instance) watch() {
 	close(in.done)
 	p.mu.Unlock()
 	select {
-	case p.forks <- func() {}: // have the loop try again should the disk be full
+	case p.forks <- func() {}: // wake the main loop, which retries if the record could not be written
 	case <-time.After(time.Second):
 	}
 	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
@@ -785,7 +788,7 @@ func (in *instance) closePipes() {
 	}
 }
 
-// term sends the stop signal, once. A container that is starting gets it when it has started.
+// term sends the stop signal at most once. If the container is still starting, the signal is sent after the start.
 func (in *instance) term() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
@@ -800,7 +803,8 @@ func (in *instance) term() {
 	}
 }
 
-// termLocked signals the main process directly: the init may lack the right, after the entry point has switched to another user.
+// termLocked signals the main process directly. The init may lack permission to forward the signal if the entrypoint has switched
+// to another user.
 func (in *instance) termLocked() {
 	if in.pid == 0 {
 		return
@@ -812,10 +816,10 @@ func (in *instance) termLocked() {
 			return
 		}
 	}
-	unix.Kill(in.pid, in.stopSignal) // the command is process 1, or has ended
+	unix.Kill(in.pid, in.stopSignal) // the command is PID 1 or has exited
 }
 
-// kill ends the init. The other processes end with its PID namespace, or as orphans in reap.
+// kill kills the init. The other processes die with its PID namespace, or are killed as orphans by reap.
 func (in *instance) kill() {
 	in.pod.mu.Lock()
 	defer in.pod.mu.Unlock()
@@ -857,7 +861,7 @@ func decodeTarget(b []byte) (name, inst string, grace time.Duration, err error) 
 	return name, inst, grace, f.err
 }
 
-// stop ends an instance. Each call has its own grace, so the shortest one counts.
+// stop handles reqStop. Each concurrent call has a separate timer, so the earliest deadline wins.
 func (p *pod) stop(b []byte) error {
 	name, inst, grace, err := decodeTarget(b)
 	if err != nil {
@@ -887,7 +891,7 @@ func (p *pod) stop(b []byte) error {
 	return nil
 }
 
-// remove kills all that is left; the caller ends the process.
+// remove kills all containers and the holder. The caller then exits the process.
 func (p *pod) remove() {
 	p.mu.Lock()
 	p.removing = true
@@ -911,7 +915,7 @@ func (p *pod) remove() {
 	p.killHolder()
 }
 
-// attach hands the connection to the instance's exec server. It waits for an instance that is starting.
+// attach passes the connection to the instance's exec server. If the instance is still starting, attach waits for it.
 func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	name, inst, _, err := decodeTarget(b)
 	if err != nil {
@@ -923,14 +927,14 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}
 	select {
 	case <-in.done:
-	case <-in.started: // within startTimeout
+	case <-in.started: // bounded by startTimeout
 	}
 	select {
 	case <-in.done:
 		return newError(CodeNotRunning, "container "+name+" has ended")
 	default:
 	}
-	if in.startErr != nil { // it may have no control socket
+	if in.startErr != nil { // in.ctl may be nil
 		return newError(CodeNotRunning, "container "+name+" did not start")
 	}
 	rc, err := c.SyscallConn()
@@ -941,7 +945,7 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	// This must not wait for a stuck exec server: its probes would use up maxConns, and the agent could not stop the container.
+	// Do not block on a stuck exec server. Waiting probes would use up maxConns, and the agent could no longer stop the container.
 	serr := net.ErrClosed
 	if err := rc.Control(func(fd uintptr) {
 		ctl.Control(func(to uintptr) {

@@ -16,27 +16,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Stat is what /proc/PID/stat says of a process.
+// Stat contains selected fields of /proc/PID/stat.
 type Stat struct {
 	PID, PPID, Session int
-	// State is one letter: R S D T t Z X ….
+	// State is the state letter from proc_pid_stat(5), such as R, S, T or Z.
 	State byte
-	// StartTime is in clock ticks since the boot.
+	// StartTime is in clock ticks since boot.
 	StartTime uint64
-	// CPU is the user and system time of the process, WaitedCPU that of the children it has waited for, with theirs.
+	// CPU is the user and system time of the process. WaitedCPU is the total of its reaped descendants.
 	CPU, WaitedCPU time.Duration
 
-	// hasEnviron is whether it has an environment, or will have one once it has executed the program that it is about to.
+	// hasEnviron is true if the process has a nonempty environment, or is in the middle of an exec and may get one.
 	hasEnviron bool
 }
 
 // clockTick is the unit of times in /proc: USER_HZ is 100 on every architecture that Go runs on.
 const clockTick = 10 * time.Millisecond
 
-// Dead tells whether the process runs no more, a zombie included.
+// Dead reports whether the process has exited. A zombie counts as dead.
 func (s Stat) Dead() bool { return s.State == 'Z' || s.State == 'X' }
 
-// Stopped tells whether a signal or a debugger has stopped the process.
+// Stopped reports whether a signal or a debugger has suspended the process.
 func (s Stat) Stopped() bool { return s.State == 'T' || s.State == 't' }
 
 var errNoStat = errors.New("unexpected form of /proc/PID/stat")
@@ -51,7 +51,7 @@ func ReadStat(pid int) (Stat, error) {
 	return parseStat(buf[:n])
 }
 
-// parseStat looks from the last parenthesis on, for a process's name may hold anything.
+// parseStat parses /proc/PID/stat. It splits fields after the last ')', because the process name may contain any character.
 func parseStat(b []byte) (Stat, error) {
 	open, end := bytes.IndexByte(b, '('), bytes.LastIndexByte(b, ')')
 	if open < 1 || end < 0 || end+2 > len(b) {
@@ -78,19 +78,19 @@ func parseStat(b []byte) (Stat, error) {
 	}
 	s.CPU, s.WaitedCPU = time.Duration(ticks[0]+ticks[1])*clockTick, time.Duration(ticks[2]+ticks[3])*clockTick
 	const (
-		flags, codeStart, envStart, envEnd = 9 - 3, 26 - 3, 50 - 3, 51 - 3 // fields of proc_pid_stat(5), without the first two
+		flags, codeStart, envStart, envEnd = 9 - 3, 26 - 3, 50 - 3, 51 - 3 // field numbers from proc_pid_stat(5); f starts at field 3
 
 		exiting, kernelThread = 0x4, 0x200000 // PF_EXITING, PF_KTHREAD
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		// An exec sets the start of the code last: before that, the environment may seem to be empty.
+		// The kernel sets startcode last during an exec. Until then the environment may appear empty.
 		s.hasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
 	}
 	return s, nil
 }
 
-// readSmall reads a file of /proc into buf with two system calls and a close.
+// readSmall reads a small /proc or cgroup file into buf with a single read call.
 func readSmall(path string, buf []byte) (int, error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -100,7 +100,7 @@ func readSmall(path string, buf []byte) (int, error) {
 	return unix.Read(fd, buf)
 }
 
-// readText reads a whole file. Unlike os.ReadFile it does not start Go's poller, which a short-lived process can do without.
+// readText reads a whole file. Unlike os.ReadFile it does not initialize Go's network poller, which saves time in a short-lived process.
 func readText(path string) (string, error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -116,7 +116,7 @@ func readText(path string) (string, error) {
 	}
 }
 
-// BootID is the kernel's id of this boot.
+// BootID returns the kernel's boot ID, or "unknown" if it cannot be read.
 var BootID = sync.OnceValue(func() string {
 	var buf [64]byte
 	n, err := readSmall("/proc/sys/kernel/random/boot_id", buf[:])
@@ -126,8 +126,8 @@ var BootID = sync.OnceValue(func() string {
 	return strings.TrimSpace(string(buf[:n]))
 })
 
-// CloseInheritedOnExec keeps the descriptors that this process has from its parent from the processes that it starts. Call it before
-// any is started.
+// CloseInheritedOnExec marks all file descriptors above stderr close-on-exec, so that inherited descriptors do not leak to child
+// processes. Call it before starting any child.
 func CloseInheritedOnExec() {
 	if unix.CloseRange(3, math.MaxInt32, unix.CLOSE_RANGE_CLOEXEC) == nil { // since Linux 5.11
 		return
@@ -139,7 +139,7 @@ func CloseInheritedOnExec() {
 	}
 }
 
-// numericEntries lists the entries of a directory that are numbers: the processes in /proc, the descriptors in /proc/self/fd.
+// numericEntries returns the entries of dir that are numbers, such as the PIDs in /proc.
 func numericEntries(dir string) []int {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -156,7 +156,7 @@ func numericEntries(dir string) []int {
 	return out
 }
 
-// Stats reads the stat of every process that /proc shows.
+// Stats returns the Stat of every process in /proc.
 func Stats() []Stat {
 	var all []Stat
 	for _, pid := range numericEntries("/proc") {
@@ -167,7 +167,7 @@ func Stats() []Stat {
 	return all
 }
 
-// descendants are the living processes below root, except for the caller.
+// descendants returns the live descendants of root, excluding the calling process.
 func descendants(root int) iter.Seq[int] {
 	all := Stats()
 	below := map[int]bool{root: true}
@@ -188,8 +188,8 @@ func descendants(root int) iter.Seq[int] {
 	return slices.Values(out)
 }
 
-// killUntilNone kills what find finds, each at once, until it finds nothing twice, for a process may fork while it is looked for. It
-// tells whether nothing was left within the limit.
+// killUntilNone repeatedly kills the processes that find yields, and reports whether all were gone within limit. It requires two
+// empty scans in a row, because one scan can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	for end, wait, none := time.Now().Add(limit), time.Millisecond, 0; ; {
 		found := false
@@ -212,14 +212,14 @@ func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	}
 }
 
-// maxEnviron bounds how much of an environment is searched, in bytes.
+// maxEnviron limits how many bytes of a process's environment are searched.
 const maxEnviron = 256 << 10
 
-// FindByEnv finds the living processes in whose first environment (what they were executed with) one of the NAME=VALUE entries stands.
-// A process that has replaced its environment, or that may not be read, is not found.
+// FindByEnv yields the live processes whose /proc/PID/environ contains any of the NAME=VALUE entries in want. It misses processes
+// that replaced their environment or that the caller may not inspect.
 //
-// A process that is executing another program has no environment for some microseconds, or for as long as it lacks a processor or the
-// disk that has the program. It is looked at again until it has one, for at most patience, and all others are told of before.
+// A process has no environment during an exec. This usually lasts microseconds, but longer if the process waits for CPU or disk.
+// Such processes are retried for up to timeout, after all others have been yielded.
 func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		buf := make([]byte, maxEnviron)
@@ -248,7 +248,7 @@ func FindByEnv(timeout time.Duration, want ...string) iter.Seq[int] {
 	}
 }
 
-// environHas tells whether an environment has an entry, and whether that is sure.
+// environHas reports whether a process's environment contains an entry of want. sure is false if the caller should try again.
 func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	fd, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/environ", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -263,7 +263,7 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 		}
 		n += k
 	}
-	if n == 0 { // it was executing another program, unless there is nothing to read
+	if n == 0 { // the process is in an exec, or its environment is really empty
 		s, err := ReadStat(pid)
 		return false, err != nil || !s.hasEnviron
 	}
@@ -277,7 +277,7 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 	return false, true
 }
 
-// The variables that every container and its init have. Their values are the supervisor's, whatever a manifest says.
+// The supervisor sets these environment variables in containers and their inits. A manifest cannot override them.
 const (
 	EnvPodUID = "MUSTER_POD_UID"
 	EnvPodDir = "MUSTER_POD_DIR"
@@ -285,12 +285,12 @@ const (
 	EnvSandbox = "MUSTER_SANDBOX"
 )
 
-// KillPod kills every process of a pod, found by its environment, again and again until none is left, and tells
-// whether that came true within limit and before ctx ended.
+// KillPod kills all processes that have the pod's marker variables in their environment. It reports whether they were all gone
+// within limit and before ctx was done.
 func KillPod(ctx context.Context, pod PodRecord, limit time.Duration) bool {
 	return killUntilNone(limit, func() iter.Seq[int] {
 		if ctx.Err() != nil {
-			return func(func(int) bool) {} // looks for no more
+			return func(func(int) bool) {} // stop searching
 		}
 		return FindByEnv(limit/10, EnvPodDir+"="+pod.WorkDir, EnvSandbox+"="+pod.WorkDir)
 	}) && ctx.Err() == nil

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 )
 
-// The names in a pod's directory.
+// The file names in a pod's directory. The package comment describes the layout.
 const (
 	PodFile         = "pod"
 	SupervisorFile  = "supervisor"
@@ -31,43 +31,43 @@ const (
 	upperDir        = "upper"
 )
 
-// maxRecord bounds a record file, in bytes.
+// maxRecord is the maximum size of a record file in bytes.
 const maxRecord = 64 << 10
 
-// PodRecord is what a supervisor is told of its pod.
+// PodRecord is a supervisor's configuration. The agent writes it to PodFile.
 type PodRecord struct {
 	UID             string
 	Epoch           int64
 	Namespace, Name string
 	Hostname, IP    string
-	// FenceSlot is 0 when the pod is not fenced.
+	// FenceSlot is the pod's slot in the fence page, or 0 if the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period, of which the fence gives at most 500 ms.
+	// Grace is the pod's termination grace period. It is capped at fence.MaxTermLead when the lease expires.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
-	// WorkDir is MUSTER_POD_DIR as the containers have it: by it, and not by the pod's uid, are its processes told from
-	// those of another epoch or of another node on this machine.
+	// WorkDir is the host path of MUSTER_POD_DIR. Unlike the UID it is unique per epoch and agent, so KillPod uses it to identify
+	// the pod's processes.
 	WorkDir string
-	// OwnNetwork gives the pod a network namespace, and HostIPC leaves it the node's IPC namespace. Both mean nothing where
-	// Isolation is not full.
+	// OwnNetwork creates a network namespace for the pod. HostIPC keeps the pod in the host's IPC namespace. Both apply only with
+	// IsolationFull.
 	OwnNetwork, HostIPC bool
-	// HostPID leaves containers the node's PID namespace, SharePID puts them all into one; the latter wants Isolation to be
-	// full, or none, where it is so anyway.
+	// HostPID runs the containers in the host's PID namespace. SharePID runs them in one shared namespace, and does not work with
+	// IsolationUser.
 	HostPID, SharePID bool
 	// UserNamespace means that containers with an image run in a user namespace, whose root owns the volumes.
 	UserNamespace bool
-	// Memory are the pod's directories in memory.
+	// Memory lists the pod's tmpfs directories.
 	Memory []MemoryDir
 }
 
-// pidNamespace is whose PID namespace a container's processes are in.
+// pidNamespace selects the PID namespace of a container's processes.
 type pidNamespace int
 
 const (
-	pidsOfContainer pidNamespace = iota // whatever a container starts dies with its init
-	pidsOfPod                           // and with the pod's holder, which is PID 1 there
-	pidsOfNode                          // and is found through its parents
+	pidsOfContainer pidNamespace = iota // the kernel kills all processes when the init dies
+	pidsOfPod                           // the kernel kills all processes when the holder dies
+	pidsOfNode                          // processes must be found through /proc and killed individually
 )
 
 func (p *PodRecord) pids() pidNamespace {
@@ -80,8 +80,8 @@ func (p *PodRecord) pids() pidNamespace {
 	return pidsOfContainer
 }
 
-// Contained tells whether the kernel ends whatever the pod has started when its supervisor ends. Otherwise what its
-// containers have detached has to be looked for.
+// Contained reports whether the kernel kills all processes of the pod when the supervisor dies. If not, the caller must use
+// KillPod to clean up.
 func (p *PodRecord) Contained() bool { return p.pids() != pidsOfNode }
 
 func (p *PodRecord) fenceKind() string {
@@ -91,51 +91,50 @@ func (p *PodRecord) fenceKind() string {
 	return FenceBestEffort
 }
 
-// MemoryDir is a directory in memory that all containers of a pod see.
+// MemoryDir is a tmpfs that all containers of a pod share.
 type MemoryDir struct {
-	// Path is below the pod's directory; no comma or colon is in it.
+	// Path is relative to the pod's directory, and must not contain a comma or colon.
 	Path string
-	// Size bounds it, in bytes; 0 for half of the machine's memory.
+	// Size is the limit in bytes. Zero means half of the machine's memory.
 	Size int64
 }
 
-// SupervisorRecord identifies a process for ever: a pid alone is used again.
+// SupervisorRecord identifies a process even if its PID is reused. It is also used for guards and agents.
 type SupervisorRecord struct {
 	PID int
 	// StartTime is in clock ticks since the boot (field 22 of /proc/PID/stat).
 	StartTime uint64
 	BootID    string
-	// Fence is kernel or best-effort for fenced pods, empty otherwise.
+	// Fence is FenceKernel or FenceBestEffort for a fenced pod, and empty otherwise.
 	Fence string
-	// Version is the protocol's.
+	// Version is the supervisor's protocol version.
 	Version int
 }
 
-// ContainerRecord is one instance of a container.
+// ContainerRecord is the state of one container instance.
 type ContainerRecord struct {
-	// Name is the container's, Instance is "ATTEMPT-RANDOM".
+	// Name is the container's name. Instance has the form "ATTEMPT-RANDOM".
 	Name, Instance string
 	Attempt        int32
 	Running        bool
-	// PID is that of the instance's init, which all processes of the container descend from, as the supervisor sees it; 0
-	// once it has ended. The supervisor says it, no file does.
+	// PID is the init's process ID in the supervisor's PID namespace, or 0 after it has exited. It is not stored on disk.
 	PID               int
 	Started, Finished time.Time
-	// ExitCode is 128 + Signal for a death by signal.
+	// ExitCode is 128 + Signal if a signal killed the command.
 	ExitCode, Signal int32
-	// Reason is Completed, Error, OOMKilled or LeaseExpired once it has ended.
+	// Reason is one of the Reason constants, or empty while the instance is running.
 	Reason string
 	// DroppedLines counts the lines of output that could not be written.
 	DroppedLines int64
-	// Change is the number of changes in State with the one that made the instance start, in the answer to Start; else 0.
+	// Change is a value of State.Changes from which on State includes this instance. It is set only in the response to Start.
 	Change int64
-	// Image is the ID of its image; empty without one.
+	// Image is the image ID, or empty for a host command.
 	Image string
-	// FallbackToLogs means that the end of the log replaces an empty termination message after a failure.
+	// FallbackToLogs selects the tail of the log as the termination message if the container fails without writing one.
 	FallbackToLogs bool
 }
 
-// The reasons of a container's end.
+// The termination reasons of a container.
 const (
 	ReasonCompleted      = "Completed"
 	ReasonError          = "Error"
@@ -144,19 +143,20 @@ const (
 	ReasonSupervisorDied = "SupervisorDied"
 )
 
-// The values of a pod's fence.
+// The kinds of fence. With FenceKernel the kernel kills the whole pod at its deadline. With FenceBestEffort the guard has to
+// search for remaining processes.
 const (
 	FenceKernel     = "kernel"
 	FenceBestEffort = "best-effort"
 )
 
-// InstanceDir is the directory of an instance below the pod's.
+// InstanceDir returns an instance's directory, relative to the pod's directory.
 func InstanceDir(name, instance string) string {
 	return filepath.Join(ContainersDir, name+"_"+instance)
 }
 
-// RemoveAll is os.RemoveAll for directories that containers have written to. An ordinary user first has to unlock those without
-// permissions, such as the work directory of overlayfs.
+// RemoveAll is like os.RemoveAll, but also removes directories whose mode denies access to their owner. Containers and overlayfs
+// create such directories.
 func RemoveAll(dir string) error {
 	if err := os.RemoveAll(dir); !errors.Is(err, fs.ErrPermission) {
 		return err
@@ -170,7 +170,7 @@ func RemoveAll(dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// A record file has a line NAME=VALUE for each value, in no particular order; unknown names are skipped.
+// record is a parsed record file. The file has one NAME=VALUE line per field, in any order. Readers ignore unknown names.
 type record map[string]string
 
 func readRecord(path string) (record, error) {
@@ -179,7 +179,7 @@ func readRecord(path string) (record, error) {
 		return nil, err
 	}
 	defer f.Close()
-	b := make([]byte, 2048) // few records have more
+	b := make([]byte, 2048) // enough for most records
 	n := 0
 	for {
 		k, err := f.Read(b[n:])
@@ -192,7 +192,7 @@ func readRecord(path string) (record, error) {
 		}
 	}
 	if n > maxRecord {
-		return nil, errors.New(path + ": larger than a record can be")
+		return nil, errors.New(path + ": record is too large")
 	}
 	r := record{}
 	for line := range strings.Lines(string(b[:n])) {
@@ -201,7 +201,7 @@ func readRecord(path string) (record, error) {
 		}
 	}
 	if r["end"] != "." {
-		return nil, errors.New(path + ": not a whole record")
+		return nil, errors.New(path + ": record is incomplete")
 	}
 	return r, nil
 }
@@ -218,7 +218,7 @@ func (r record) time(key string) time.Time {
 	return time.Time{}
 }
 
-// recordWriter builds a record file. Newlines cannot be in a value: nothing recorded may have one.
+// recordWriter builds a record file. It replaces newlines in values with spaces.
 type recordWriter struct{ b []byte }
 
 func (l *recordWriter) str(key, v string) {
@@ -247,7 +247,7 @@ func (l *recordWriter) write(path string) error {
 	return atomicfile.Write(path, l.b, 0o600)
 }
 
-// Write replaces the record in a pod's directory.
+// Write atomically writes the record to PodFile in dir.
 func (p *PodRecord) Write(dir string) error {
 	var l recordWriter
 	l.str("uid", p.UID)
@@ -267,12 +267,12 @@ func (p *PodRecord) Write(dir string) error {
 	l.bool("sharepid", p.SharePID)
 	l.bool("usernamespace", p.UserNamespace)
 	for i, m := range p.Memory {
-		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10)+":-1") // older agents expect a group
+		l.str("memory"+strconv.Itoa(i), m.Path+":"+strconv.FormatInt(m.Size, 10)+":-1") // older agents expect a GID as the third field
 	}
 	return l.write(filepath.Join(dir, PodFile))
 }
 
-// ReadPodRecord reads it back.
+// ReadPodRecord reads PodFile in dir.
 func ReadPodRecord(dir string) (PodRecord, error) {
 	r, err := readRecord(filepath.Join(dir, PodFile))
 	if err != nil {
@@ -298,7 +298,7 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 	}
 }
 
-// Write replaces the record at path.
+// Write atomically writes the record to path.
 func (s *SupervisorRecord) Write(path string) error {
 	var l recordWriter
 	l.int("pid", int64(s.PID))
@@ -309,12 +309,12 @@ func (s *SupervisorRecord) Write(path string) error {
 	return l.write(path)
 }
 
-// ReadSupervisorRecord reads who supervises the pod in dir.
+// ReadSupervisorRecord reads SupervisorFile in dir.
 func ReadSupervisorRecord(dir string) (SupervisorRecord, error) {
 	return ReadIdentity(filepath.Join(dir, SupervisorFile))
 }
 
-// ReadIdentity reads what Write wrote; a guard has such a record, too.
+// ReadIdentity reads the SupervisorRecord at path.
 func ReadIdentity(path string) (SupervisorRecord, error) {
 	r, err := readRecord(path)
 	if err != nil {
@@ -325,7 +325,7 @@ func ReadIdentity(path string) (SupervisorRecord, error) {
 	}, nil
 }
 
-// Alive tells whether exactly that process runs: same boot, same pid, same start. A zombie counts as dead.
+// Alive reports whether a process with this boot ID, PID and start time exists and is not a zombie.
 func (s *SupervisorRecord) Alive() bool {
 	if s.PID <= 0 || s.BootID != BootID() {
 		return false
@@ -334,8 +334,8 @@ func (s *SupervisorRecord) Alive() bool {
 	return err == nil && st.StartTime == s.StartTime && !st.Dead()
 }
 
-// Write stores the record of the instance in the pod's directory. It appends, which is much cheaper than replacing the file: the last
-// value of a name counts. The start and the end fit in one block, so readers see each write whole.
+// Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file, and readers use the
+// last value of each name. The records for start and exit fit in one block together, so readers never see a partial write.
 func (c *ContainerRecord) Write(podDir string) error {
 	var l recordWriter
 	l.str("name", c.Name)
@@ -363,8 +363,8 @@ func (c *ContainerRecord) Write(podDir string) error {
 	return errors.Join(err, f.Close())
 }
 
-// ReadContainerRecords reads the newest instance of each container from a pod's directory, in order of their names. It
-// needs no supervisor.
+// ReadContainerRecords reads the newest instance of each container from a pod's directory, ordered by name. It works without a
+// running supervisor.
 func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	entries, err := os.ReadDir(filepath.Join(podDir, ContainersDir))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -378,7 +378,7 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	for _, e := range entries {
 		r, err := readRecord(filepath.Join(podDir, ContainersDir, e.Name(), StateFile))
 		if err != nil {
-			continue // an instance that never came to be
+			continue // the instance never started
 		}
 		c := ContainerRecord{
 			Name: r["name"], Instance: r["instance"], Attempt: int32(r.int("attempt")), Running: r.int("running") != 0,
@@ -398,8 +398,8 @@ func ReadContainerRecords(podDir string) ([]ContainerRecord, error) {
 	return all, nil
 }
 
-// newerThan tells whether an instance came after another one of its container. The clock may have been set back between them, so it
-// only tells apart what has the same attempt.
+// newerThan reports whether instance r started after instance o of the same container. The start time only breaks ties between
+// equal attempt numbers, because the clock may have been set back.
 func (r record) newerThan(o record) bool {
 	if a, b := r.int("attempt"), o.int("attempt"); a != b {
 		return a > b
@@ -407,13 +407,13 @@ func (r record) newerThan(o record) bool {
 	return r.time("started").After(o.time("started"))
 }
 
-// Stopped tells whether the process lives but a signal has stopped it.
+// Stopped reports whether the process exists and is suspended.
 func (s *SupervisorRecord) Stopped() bool {
 	st, err := ReadStat(s.PID)
 	return err == nil && st.StartTime == s.StartTime && s.BootID == BootID() && st.Stopped()
 }
 
-// Kill sends SIGKILL to exactly that process; one that is gone is no error.
+// Kill sends SIGKILL to the process. It does nothing if the process has exited, even if its PID was reused.
 func (s *SupervisorRecord) Kill() error {
 	fd, err := unix.PidfdOpen(s.PID, 0)
 	if err == unix.ESRCH {
@@ -423,7 +423,7 @@ func (s *SupervisorRecord) Kill() error {
 		return os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(fd)
-	if !s.Alive() { // looked at after the descriptor was opened: that cannot come to mean another process
+	if !s.Alive() { // checking after the pidfd is open rules out PID reuse
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil && err != unix.ESRCH {

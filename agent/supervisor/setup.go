@@ -16,11 +16,11 @@ import (
 // maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. Docker has made this value common.
 const maxOpenFiles = 1 << 20
 
-// initPrograms are commands of images that must be process 1 themselves. s6-overlay's /init refuses to run otherwise.
+// initPrograms lists image entrypoints that must run as PID 1. For example, s6-overlay's /init refuses to run otherwise.
 var initPrograms = []string{"init", "s6-svscan", "tini", "tini-static"}
 
-// runSetup builds a container's mount namespace, starts its init as a child of the supervisor, and exits. Everything that needs
-// privileges happens here. The init has the rights of the container and no more, because the container can take control of it.
+// runSetup builds a container's mount namespace, starts its init as a child of the supervisor, and exits. All privileged work
+// happens here. The init keeps only the container's privileges, because the container can take control of it.
 func runSetup(self, args []string) int {
 	if err := setUp(slices.Concat(self, []string{"exec"}, args)); err != nil {
 		text := err.Error()
@@ -36,7 +36,7 @@ func setUp(serverArgv []string) error {
 	if err := c.read(); err != nil {
 		return err
 	}
-	// The host's files are opened first: the mounts may hide them.
+	// Open the host's files first, because the mounts may hide them.
 	maps, err := readText("/proc/self/maps")
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func setUp(serverArgv []string) error {
 			return err
 		}
 	}
-	// Other processes can inspect the init from here on, so it keeps no descriptor of the host's directories.
+	// Close all descriptors of host directories before the container can reach them through /proc/1/fd.
 	init.closeOthers(append(server.inherited, server.fd, int(state.events[0].Fd), plan.report[1])...)
 	init.add("allow access to /proc/1", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 1)
 	if err := c.planCommand(&plan.command, plan.report[1]); err != nil {
@@ -73,12 +73,13 @@ func setUp(serverArgv []string) error {
 	return plan.start(state)
 }
 
-// planStart ties the init to the supervisor, and lets it wait for the permission to start the command.
+// planStart adds the calls that tie the init's lifetime to the supervisor, and that wait for permission to start the command.
 func (c *initConfig) planStart(plan *initPlan) {
 	init := &plan.confine
 	if c.pids == pidsOfContainer {
 		plan.flags |= unix.CLONE_NEWPID
-		// Without a holder, the fence depends on the parent death signal of process 1. Another init could change it, as "tini -p" does.
+		// The command may be PID 1 only if the pod has a holder. Otherwise the fence relies on PID 1's parent death signal, which
+		// the command could change, as "tini -p" does.
 		plan.commandIsInit = c.Image != nil && c.isolation == IsolationFull && slices.Contains(initPrograms, filepath.Base(c.Argv[0]))
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 	} else { // the init outlives the supervisor, until its exec server has killed the container's processes
@@ -114,13 +115,13 @@ func (c *initConfig) planCommand(main *syscallList, report int) error {
 	}
 	for _, file := range searchPath(name, dir, c.Env) {
 		main.add("", unix.SYS_FACCESSAT, unix.AT_FDCWD, file, unix.X_OK).condition = true
-		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // a directory
+		main.add(op, unix.SYS_EXECVE, file, argv, env).tolerate = unix.EACCES // skip directories
 	}
 	main.add(op+notInPath, failTrap)
 	return nil
 }
 
-// chownOutput lets the container open /dev/stdout and /dev/stderr by name, also after its entry point has switched to another user.
+// chownOutput lets the container open /dev/stdout and /dev/stderr, even after its entrypoint has switched to another user.
 func (c *initConfig) chownOutput(child *syscallList) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
 		child.add("set the mode of the output", unix.SYS_FCHMOD, fd, 0o666)
@@ -128,7 +129,8 @@ func (c *initConfig) chownOutput(child *syscallList) {
 	}
 }
 
-// isolate sets the host name and makes the mounts. It leaves /proc to the child, which is in the container's PID namespace.
+// isolate sets the hostname and creates the mounts. Mounting /proc is left to the child, because only the child is in the
+// container's PID namespace.
 func (c *initConfig) isolate(child *syscallList) error {
 	if err := os.Chdir("/"); err != nil {
 		return err
@@ -160,12 +162,13 @@ func (c *initConfig) isolate(child *syscallList) error {
 	}
 	child.protectProc()
 	child.add("make a cgroup namespace", unix.SYS_UNSHARE, unix.CLONE_NEWCGROUP)
-	// The container must not have the agent's keys. This fails where keyrings are unavailable.
+	// Join a new keyring so that the container cannot use the agent's keys. An error means that keyrings are unavailable.
 	unix.KeyctlInt(unix.KEYCTL_JOIN_SESSION_KEYRING, 0, 0, 0, 0)
 	return c.Image.asRoot(func() error { return imageMounts(c) })
 }
 
-// confine reduces the child to the container's rights. Each step needs a capability that a later one drops.
+// confine adds the calls that reduce the child to the container's privileges. The order matters, because earlier steps need
+// capabilities that later steps drop.
 func (c *initConfig) confine(child *syscallList) error {
 	files := new(unix.Rlimit)
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, files); err != nil {
@@ -177,7 +180,7 @@ func (c *initConfig) confine(child *syscallList) error {
 		child.add("enter the pod's user namespace", unix.SYS_SETNS, podUsersFD, unix.CLONE_NEWUSER)
 	}
 	for n := range 64 {
-		// A new user namespace has all capabilities, also those that this process lacks.
+		// Entering a user namespace grants all capabilities, including those that this process lacks.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
 		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
@@ -189,7 +192,7 @@ func (c *initConfig) confine(child *syscallList) error {
 	if err := c.installSeccomp(child); err != nil {
 		return err
 	}
-	if c.isolation != IsolationUser { // there the id mapping makes the user
+	if c.isolation != IsolationUser { // with IsolationUser, the ID mapping already selects the user
 		c.switchUser(child)
 	}
 	return c.setCapabilities(child)
@@ -201,9 +204,9 @@ func (c *initConfig) installSeccomp(child *syscallList) error {
 	case n == 0:
 		return nil
 	case n%size != 0 || n/size > unix.BPF_MAXINSNS:
-		return errors.New("seccomp: not a filter")
+		return errors.New("seccomp: invalid filter")
 	case c.isolation == IsolationNone && os.Geteuid() != 0 && !c.NoNewPrivileges:
-		return errors.New("seccomp: without allowPrivilegeEscalation: false only an agent with mount namespaces may set a filter")
+		return errors.New("seccomp: an agent without mount namespaces can set a filter only with allowPrivilegeEscalation: false")
 	}
 	filter := &unix.SockFprog{Len: uint16(len(c.Seccomp) / size), Filter: (*unix.SockFilter)(unsafe.Pointer(&c.Seccomp[0]))}
 	child.add("set seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, unsafe.Pointer(filter))
@@ -225,7 +228,8 @@ func (c *initConfig) switchUser(child *syscallList) {
 	child.add("switch to user "+strconv.Itoa(c.UID), unix.SYS_SETRESUID, c.UID, c.UID, c.UID)
 }
 
-// setCapabilities leaves the child what an exec would give it: user 0 the bounding set, other users the ambient set.
+// setCapabilities gives the child the capabilities that it would have after an exec: the bounding set for root, and the ambient
+// set for other users.
 func (c *initConfig) setCapabilities(child *syscallList) error {
 	header, sets := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, new([2]unix.CapUserData)
 	if err := unix.Capget(header, &sets[0]); err != nil {
@@ -255,8 +259,8 @@ type program struct {
 	inherited []int
 }
 
-// openProgram opens this binary so that it can be executed under another root. A build with cgo needs the host's dynamic loader and
-// libraries, which an image lacks: it gets those that maps names as descriptors.
+// openProgram opens the running binary so that it can still be executed after pivot_root. A cgo build also needs the host's
+// dynamic loader and libraries, which an image lacks. These are found in maps and passed as file descriptors.
 func openProgram(argv []string, maps string, inImage bool) (p *program, err error) {
 	p = &program{argv: argv, env: os.Environ()}
 	p.inherit(initCtlFD)
@@ -285,7 +289,7 @@ func openProgram(argv []string, maps string, inImage bool) (p *program, err erro
 	return p, nil
 }
 
-// inherit keeps a descriptor open for the program, and returns its path there.
+// inherit keeps fd open across exec, and returns the path by which the program can open it.
 func (p *program) inherit(fd int) string {
 	unix.FcntlInt(uintptr(fd), unix.F_SETFD, 0)
 	p.inherited = append(p.inherited, fd)

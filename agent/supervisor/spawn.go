@@ -9,26 +9,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Isolation says what keeps a container's processes apart and together.
+// Isolation selects the namespaces in which a node runs its containers.
 type Isolation string
 
-// The isolations.
+// The isolation levels, from strongest to weakest.
 const (
-	// IsolationFull is root's: UTS, IPC and, where there is a pod network, network namespaces of the pod, PID and mount
-	// namespaces of each container. Whatever a container starts dies with it.
+	// IsolationFull requires root. Each pod has UTS and IPC namespaces, and a network namespace if the node has a pod network.
+	// Each container has PID and mount namespaces, so all its processes die with it.
 	IsolationFull Isolation = "full"
-	// IsolationUser is PID, mount and UTS namespaces of each container, through a user namespace that maps the user to
-	// itself.
+	// IsolationUser gives each container PID, mount and UTS namespaces inside a user namespace that maps only the agent's user.
 	IsolationUser Isolation = "user"
-	// IsolationNone is plain processes. A container's descendants are found through their parents; only a process whose
-	// init has been killed first can escape, and is then found by MUSTER_POD_UID in its environment if it kept that.
+	// IsolationNone runs containers as plain processes, which are tracked as descendants of their init. If the init is killed
+	// first, the remaining processes can be found only by their environment (see KillPod).
 	IsolationNone Isolation = "none"
 )
 
-// selfExe is this very binary, whatever has become of its path.
+// selfExe refers to the running binary, even if its file was replaced or deleted.
 const selfExe = "/proc/self/exe"
 
-// namespaces returns the attributes of a process that sets up the container: a mount namespace, and the rights to change it.
+// namespaces returns the attributes of a setup process, which needs a new mount namespace and the capabilities to change it.
 func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setsid: true}
 	switch i {
@@ -38,7 +37,7 @@ func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 		attr.Cloneflags = unix.CLONE_NEWUSER | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
 		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN}
 		uid, gid := os.Geteuid(), os.Getegid()
-		if c.Image != nil { // the agent's user appears as the user that the image wants
+		if c.Image != nil { // map the agent's user to the container's user
 			uid, gid = c.UID, c.GID
 			attr.Cloneflags |= unix.CLONE_NEWIPC
 			attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP)
@@ -49,14 +48,14 @@ func (i Isolation) namespaces(c *StartConfig) *syscall.SysProcAttr {
 	return attr
 }
 
-// TryImageCommand returns the arguments and attributes with which the tiny binary tests whether images can run. It prints nothing if
-// they can, and otherwise the reason. dir must be new and in the data directory; the caller removes it. ids is zero without a user
-// namespace.
+// TryImageCommand returns the arguments and attributes for running the supervisor binary to test whether images work. The command
+// prints an error message, or nothing on success. dir must be a new path in the data directory, and the caller removes it
+// afterwards. ids is zero if pods have no user namespace.
 func (i Isolation) TryImageCommand(dir string, ids IDRange) ([]string, *syscall.SysProcAttr) {
 	return []string{"image", dir, string(i), strconv.Itoa(ids.First), strconv.Itoa(ids.Size)}, i.namespaces(&StartConfig{Image: &Image{}})
 }
 
-// detectIsolation tries what the kernel allows, best first, by starting this binary as "noop" in such a world.
+// detectIsolation returns the strongest isolation that the kernel allows. It tests each level by running the "noop" subcommand in it.
 func detectIsolation(self []string) Isolation {
 	try := []Isolation{IsolationUser}
 	if os.Geteuid() == 0 {
@@ -82,7 +81,7 @@ func waitForExit(pid int) bool {
 	}
 }
 
-// noop succeeds where a container could run: as PID 1 with a /proc of its own.
+// noop exits with 0 if it runs as PID 1 and can mount /proc, as a container's init must.
 func noop() int {
 	if os.Getpid() != 1 || stopPropagation() != nil || unix.Mount("proc", "/proc", "proc", noExecFlags, "") != nil {
 		return 1

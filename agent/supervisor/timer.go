@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Boottime reads CLOCK_BOOTTIME, which goes on while the machine is suspended: the time since the boot. All deadlines
-// of a node are readings of it.
+// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend. All lease deadlines on a node
+// use this clock.
 func Boottime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
@@ -18,7 +18,7 @@ func Boottime() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// killTimer is a POSIX timer by which the kernel kills this process, whatever this process is doing then.
+// killTimer is a POSIX timer that sends SIGKILL to this process. It works even if the process is suspended or stuck.
 type killTimer struct{ id int32 }
 
 // sigevent is the kernel's struct sigevent for SIGEV_SIGNAL: 64 bytes.
@@ -42,7 +42,7 @@ func newKillTimer() (*killTimer, error) {
 	return t, nil
 }
 
-// set arms the timer for a reading of Boottime; one that has passed kills at once.
+// set arms the timer for the given Boottime. A time in the past kills the process immediately.
 func (t *killTimer) set(at time.Duration) error {
 	const timerAbstime = 1
 	spec := itimerspec{value: unix.NsecToTimespec(int64(max(at, 1)))} // 0 would disarm it

@@ -10,16 +10,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// IDRange maps the user and group ids 0 to Size-1 of a user namespace to the node's ids from First on.
+// IDRange maps the user and group IDs 0 to Size-1 of a user namespace to the host IDs starting at First.
 type IDRange struct{ First, Size int }
 
 func (r IDRange) podMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{{ContainerID: 0, HostID: r.First, Size: r.Size}}
 }
 
-// hostPathMap is the id mapping of a hostPath mount: ContainerID is the id on disk. Every user but root has the same id on disk as
-// in the container. The container's root is First on disk. The node's root gets an id outside the pod's namespace: without any id,
-// the kernel would refuse to write even in its directories of mode 0777.
+// hostPathMap returns the ID mapping for hostPath mounts, in which ContainerID is the ID on disk. Non-root users have the same ID
+// on disk as in the container, and the container's root is stored as First. The host's root is mapped to an ID outside the pod's
+// range. If it were unmapped, the kernel would deny writes even to its directories with mode 0777.
 func (r IDRange) hostPathMap() []syscall.SysProcIDMap {
 	return []syscall.SysProcIDMap{
 		{ContainerID: 0, HostID: r.First + r.Size, Size: 1},
@@ -31,7 +31,7 @@ func (r IDRange) hostPathMap() []syscall.SysProcIDMap {
 // mapped reports whether the container runs in its pod's user namespace.
 func (c *StartConfig) mapped() bool { return c.Image != nil && c.Image.Users.Size > 0 }
 
-// nodeID returns the node's id for a user or group of the container.
+// nodeID translates a container's user or group ID to the host's ID.
 func (c *StartConfig) nodeID(id int) int {
 	if c.mapped() {
 		return c.Image.Users.First + id
@@ -74,7 +74,7 @@ func newUserNamespace(self []string, ids []syscall.SysProcIDMap) (int, error) {
 	return fd, os.NewSyscallError("open a user namespace", err)
 }
 
-// mapIDs shows the files of a detached tree with the ids of a user namespace. Nothing changes on disk.
+// mapIDs turns a detached tree into an ID-mapped mount that uses the given user namespace. Ownership on disk does not change.
 func mapIDs(tree, users int) error {
 	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(users)}
 	return unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr)

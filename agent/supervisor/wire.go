@@ -8,26 +8,28 @@ import (
 	"time"
 )
 
-// Version is the version of the messages that this build speaks. Every frame carries its sender's. A version only adds:
-// message types and fields keep their numbers, unknown fields are skipped, an unknown request is answered with
-// CodeUnsupported. So an agent drives supervisors of Version-2 to Version by not asking for what they don't know, and
-// refuses others; a supervisor answers any agent.
+// Version is the protocol version of this build. Every frame carries its sender's version.
+//
+// Supervisors keep running across agent upgrades, so new versions may only add to the protocol. Message types and fields keep
+// their numbers, unknown fields are skipped, and unknown requests fail with CodeUnsupported. An agent works with supervisors up
+// to two versions older or newer, and must not use features that they lack. A supervisor accepts any agent.
 const Version = 2
 
-// ImageVersion is the first version that knows StartConfig.Image. An older supervisor would run the command on the host's files.
+// ImageVersion is the first version that supports StartConfig.Image. An older supervisor would run the command on the host's files.
 const ImageVersion = 2
 
-// OldestVersion is the oldest supervisor that this build drives.
+// OldestVersion is the oldest supervisor version that this build supports.
 const OldestVersion = max(1, Version-2)
 
-// MaxFrame bounds one message in bytes; a longer one ends the connection. Two megabytes is what execve takes at most.
+// MaxFrame is the maximum size of a message body in bytes. It is twice the 2 MiB of arguments that execve accepts. A larger frame
+// closes the connection.
 const MaxFrame = 4 << 20
 
-// A frame is its body's length (4 bytes, little endian), the sender's version, a type, and the body: fields of a tag
-// byte, a length (uvarint) and that many bytes.
+// A frame header consists of the body's length (4 bytes, little endian), the sender's version, and the message type. The body is
+// a sequence of fields, each with a tag byte, a uvarint length, and the value.
 const headerSize = 6
 
-// The requests and answers. Numbers are never used again.
+// The message types. Never reuse a number.
 const (
 	reqState  = 1
 	reqStart  = 2
@@ -36,7 +38,7 @@ const (
 	reqAttach = 5
 	reqExec   = 6
 	reqWatch  = 7
-	// reqInteract is an exec on descriptors of the caller's.
+	// reqInteract is like reqExec, but the client supplies the command's standard streams.
 	reqInteract = 8
 
 	msgOK      = 64
@@ -44,7 +46,7 @@ const (
 	msgChanged = 66
 )
 
-// The codes of msgError.
+// The values of Error.Code.
 const (
 	CodeOther       = 1
 	CodeNotFound    = 2
@@ -55,7 +57,7 @@ const (
 	CodeUnsupported = 7
 )
 
-// Error is a supervisor's refusal.
+// Error is an error response from a supervisor or an exec server.
 type Error struct {
 	Code int
 	Text string
@@ -65,7 +67,7 @@ func (e *Error) Error() string { return e.Text }
 
 func newError(code int, text string) *Error { return &Error{Code: code, Text: text} }
 
-// errFrame means that the peer does not speak this protocol.
+// errFrame means that a frame is too large or cannot be decoded.
 var errFrame = errors.New("malformed message")
 
 // body builds the fields of a message. Zero values are left out.
@@ -160,7 +162,7 @@ func (f *fields) bool() bool { return f.int() != 0 }
 
 func (f *fields) time() time.Time { return time.Unix(0, f.int()) }
 
-// frame is one message as received.
+// frame is a received message.
 type frame struct {
 	version, kind byte
 	body          []byte
@@ -178,7 +180,7 @@ func writeFrame(w io.Writer, kind byte, body []byte) error {
 	return err
 }
 
-// readFrame reads exactly one frame and not a byte more: the connection may be handed on afterwards.
+// readFrame reads exactly one frame. It must not read ahead, because the connection may then be passed to an exec server.
 func readFrame(r io.Reader) (frame, error) {
 	var h [headerSize]byte
 	if _, err := io.ReadFull(r, h[:]); err != nil {
@@ -226,54 +228,56 @@ func decodeError(b []byte) error {
 	return e
 }
 
-// StartConfig is what a container instance is made from.
+// StartConfig describes a container instance to start.
 type StartConfig struct {
-	// Name and Instance name it; Instance is "ATTEMPT-RANDOM", Attempt the number in it.
+	// Name is the container's name. Instance has the form "ATTEMPT-RANDOM", where ATTEMPT is the value of Attempt.
 	Name, Instance string
 	Attempt        int32
 	Argv, Env      []string
 	WorkingDir     string
-	// UID and GID are -1 for the supervisor's own user.
+	// UID and GID are -1 to run as the supervisor's user.
 	UID, GID int
 	Mounts   []Mount
 	// Groups are supplemental groups.
 	Groups []int64
-	// ReadOnlyRoot makes all read-only but the mounts, /tmp and the pod's own directory.
+	// ReadOnlyRoot makes everything read-only except Mounts, the pod's directory and, without an image, /tmp.
 	ReadOnlyRoot bool
-	// NoNewPrivileges keeps set-user-ID programs from giving more rights.
+	// NoNewPrivileges prevents setuid programs from gaining privileges.
 	NoNewPrivileges bool
-	// DropCapabilities are the capabilities that nothing in the container can have, AmbientCapabilities those that its processes
-	// have though they are not user 0's; one a bit, 1 << number.
+	// DropCapabilities are removed from the bounding set. AmbientCapabilities are granted to non-root processes. Bit n of each
+	// mask represents capability number n.
 	DropCapabilities, AmbientCapabilities uint64
-	// Seccomp is the filter of system calls that the container gets, an array of the kernel's struct sock_filter; empty for none.
+	// Seccomp is an optional seccomp filter, encoded as an array of struct sock_filter.
 	Seccomp []byte
-	// Cgroups are the files cgroup.procs of the container's control group, one a hierarchy; OOMCount is the file of it that
-	// has the line "oom_kill N", empty where there is none.
+	// Cgroups lists the container's cgroup.procs files, one per hierarchy. OOMCount is the path of the cgroup file with the
+	// "oom_kill" counter, if there is one.
 	Cgroups  []string
 	OOMCount string
-	// Hidden are directories of the host that the container must not see, by whatever mount.
+	// Hidden lists host directories that must not be visible through any of the container's mounts.
 	Hidden []string
-	// Image is the container's root; nil for the host's files.
+	// Image is the container's root file system. If it is nil, the container uses the host's files.
 	Image *Image
 	// StopSignal is the signal that Stop sends first; 0 means SIGTERM.
 	StopSignal int
-	// TerminationLog is where the container sees its TerminationFile; empty for none. FallbackToLogs goes into its record.
+	// TerminationLog is the container path at which TerminationFile is mounted, or empty for none. FallbackToLogs is copied to
+	// the ContainerRecord.
 	TerminationLog string
 	FallbackToLogs bool
 }
 
-// Image is an unpacked image, and how a container uses it.
+// Image describes how to mount an unpacked image as a container's root.
 type Image struct {
-	// ID goes into the container's record.
+	// ID is copied to ContainerRecord.Image.
 	ID string
-	// Layers are names of directories in LayerDir, the top layer first; at least one.
+	// Layers names one or more directories in LayerDir, starting with the top layer.
 	LayerDir string
 	Layers   []string
 	// Volumes are paths that stay writable under a read-only root.
 	Volumes []string
-	// PodDir is where the container sees its pod's WorkDir.
+	// PodDir is the container path at which the pod's WorkDir is mounted.
 	PodDir string
-	// Users is the pod's user namespace, the same for all its containers; zero for none. It needs IsolationFull.
+	// Users is the ID range of the pod's user namespace, or zero for none. It requires IsolationFull, and must be the same for
+	// all containers of the pod.
 	Users IDRange
 }
 
@@ -310,12 +314,12 @@ func (i *Image) decode(b []byte) error {
 	return f.err
 }
 
-// Mount binds a file or directory of the host into a mount namespace.
+// Mount is a bind mount of a host file or directory.
 type Mount struct {
 	Source, Target string
-	// Within is a directory that Source is below, and that links in it must not leave; empty for any Source.
+	// Within, if set, is an ancestor of Source. Symlinks in Source must not escape from it.
 	Within string
-	// SubPath is relative to Source, stays below it, and is made if missing.
+	// SubPath selects a path below Source. It must not escape from Source, and is created if it is missing.
 	SubPath  string
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
@@ -439,20 +443,20 @@ func (c *StartConfig) decode(b []byte) error {
 // ExecRequest is a command to run in a container.
 type ExecRequest struct {
 	Argv, Env []string
-	// Timeout is 0 for none: then only the end of the connection kills the command.
+	// Timeout limits the command's run time. If it is 0, the command may run until the connection closes.
 	Timeout time.Duration
-	// OutputLimit cuts each of stdout and stderr, in bytes; at most MaxOutput.
+	// OutputLimit truncates stdout and stderr to this many bytes each. It is capped at MaxOutput.
 	OutputLimit int
-	// TTY is for Interact: the descriptors are a terminal, which is to be the command's own.
+	// TTY makes the terminal passed to Interact the command's controlling terminal.
 	TTY bool
 }
 
-// MaxOutput bounds each of an exec's two outputs, in bytes.
+// MaxOutput is the largest effective OutputLimit.
 const MaxOutput = 1 << 20
 
-// ExecReply is how a command ended.
+// ExecReply is the result of a command.
 type ExecReply struct {
-	// ExitCode is 128 + signal for a death by signal.
+	// ExitCode is 128 plus the signal number if a signal killed the command.
 	ExitCode       int32
 	Stdout, Stderr []byte
 	Duration, CPU  time.Duration
@@ -513,17 +517,17 @@ func (r *ExecReply) decode(b []byte) error {
 	return f.err
 }
 
-// State is what a supervisor says of its pod.
+// State is a pod's state as reported by its supervisor.
 type State struct {
-	// Version is the supervisor's.
+	// Version is the supervisor's protocol version.
 	Version int
-	// Fence is kernel or best-effort for fenced pods, empty otherwise.
+	// Fence is FenceKernel or FenceBestEffort for a fenced pod, and empty otherwise.
 	Fence string
-	// Fenced is true once the fence has begun to stop the pod: nothing starts in it any more.
+	// Fenced is true once the pod is being stopped because its lease expired. No container can start after that.
 	Fenced bool
 	// Containers has the newest instance of each container.
 	Containers []ContainerRecord
-	// Changes counts what has changed so far: of two states the one with more is the newer. Supervisors that do not count say 0.
+	// Changes increases with every state change, so it orders states by age. Older supervisors always report 0.
 	Changes int64
 }
 

@@ -1,5 +1,5 @@
-// Command muster-supervisor is the tiny binary that supervises a pod, is PID 1 of a container, or guards a node. The
-// agent starts it; nobody else needs to.
+// Command muster-supervisor is the small binary that runs as a pod's supervisor, a container's init, or a node's guard. The agent
+// starts it, and users never need to. See agent/supervisor and agent/guard.
 package main
 
 import (
@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/agent/guard"
 )
 
-// A container's init dies with the thread that started it, so that must be the main thread.
+// A container's init dies with the thread that forked it, so the main goroutine must stay on the main thread.
 func init() { runtime.LockOSThread() }
 
 func main() { os.Exit(guard.RunSupervisorBinary(os.Args[:1], os.Args[1:])) }

@@ -41,7 +41,7 @@ type run struct {
 	lostAt   [modelNodes]time.Duration
 	start    time.Duration
 	stopping bool
-	early    bool // bugEarlyExtension
+	early    bool // see bugEarlyExtension
 	held     [modelNodes]bool
 }
 
@@ -83,7 +83,7 @@ func (r *run) onWatch() {
 	}
 }
 
-// completeSeal answers a seal.
+// completeSeal writes the Sealed record if node i's lease is Sealing.
 func (r *run) completeSeal(i int) {
 	rec, ok := r.grantors[i].Seal(r.on.clock())
 	if !ok {

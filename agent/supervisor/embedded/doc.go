@@ -1,3 +1,4 @@
-// Package embedded has the tiny binary inside muster's own: built with the tag supervisor_embedded, after the file
-// "supervisor" has been built next to this one, it embeds that; else it has none, and muster starts itself instead.
+// Package embedded embeds the small supervisor binary in the muster binary. This requires the build tag supervisor_embedded and a
+// prebuilt file "supervisor" in this directory; "make build" provides both. Without the tag, muster runs its own executable as
+// the supervisor.
 package embedded

@@ -4,7 +4,7 @@ package embedded
 
 import _ "embed"
 
-// Binary is the tiny binary.
+// Binary is the executable built from cmd/muster-supervisor.
 //
 //go:embed supervisor
 var Binary []byte
