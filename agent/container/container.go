@@ -1,9 +1,9 @@
-// Package container is the seam between the agent and whatever runs containers: the Runtime interface, its values and
-// its errors. agent/container/process is the embedded runtime; agent/container/containertest has a fake and the
-// conformance suite that every runtime passes.
+// Package container defines the interfaces through which the agent runs containers: [Runtime] for pods and containers, and
+// [Images] for the image store. They play the same role as the CRI in Kubernetes. agent/container/process is the built-in
+// runtime, and agent/container/containertest provides a fake and a conformance suite.
 //
-// A runtime knows pods by (uid, epoch) and containers by an id that is new for every instance. It decides nothing: what
-// should run is agent/pod's to say, and agent/runner's to ask for.
+// A runtime identifies pods by UID and epoch, and gives each container instance a new ID. It has no policy. agent/pod decides
+// which containers should run, and agent/runner calls the runtime.
 package container
 
 import (
@@ -14,122 +14,118 @@ import (
 	"time"
 )
 
-// The errors of a runtime. They are wrapped with the operation and its object.
+// A runtime returns these errors wrapped, so test for them with errors.Is.
 var (
 	// ErrNotFound means that no such pod, container or image is known.
 	ErrNotFound = errors.New("not found")
-	// ErrNotRunning means that the container has ended, so nothing can be run in it.
+	// ErrNotRunning means that the container or its pod has exited.
 	ErrNotRunning = errors.New("container is not running")
-	// ErrCannotStart means that a command could not be started at all: missing file, no permission, bad directory.
+	// ErrCannotStart means that a command could not be executed, for example because the file or the working directory is missing.
 	ErrCannotStart = errors.New("cannot start")
-	// ErrTimeout means that an exec did not end within its time and was killed with all its children.
+	// ErrTimeout means that an exec timed out and was killed together with its children.
 	ErrTimeout = errors.New("timed out")
-	// ErrFenced means that the pod's lease is over, or too short to start anything under it.
+	// ErrFenced means that the pod's lease has expired, or expires too soon to start a process.
 	ErrFenced = errors.New("lease expired")
-	// ErrCannotConnect means that nothing answers at a port of a pod; the text says why.
+	// ErrCannotConnect means that a connection to a pod's port failed.
 	ErrCannotConnect = errors.New("cannot connect")
-	// ErrUnsupported means that the runtime can not do this on this machine; the text says what.
+	// ErrUnsupported means that the runtime does not support a feature on this machine. The wrapping error names the feature.
 	ErrUnsupported = errors.New("not supported by this runtime")
 )
 
-// Runtime runs pods. All methods may be called from any goroutine and honour ctx; none starts anything that outlives
-// it but pods.
+// Runtime runs pods. All methods are safe for concurrent use and honor their context. Pods keep running after the Runtime is closed.
 type Runtime interface {
-	// Info says what this runtime can do on this machine.
+	// Info returns the runtime's capabilities on this machine.
 	Info(ctx context.Context) (Info, error)
-	// Images returns the image store; nil if this runtime runs no images, and Info.NoImages has the reason.
+	// Images returns the image store. It returns nil if the runtime cannot run images, and Info.NoImages then explains why.
 	Images() Images
-	// Dirs returns the directories of a pod as its containers without an image see them. They exist once EnsurePod has returned.
+	// Dirs returns the host paths of a pod's directories. They exist once EnsurePod has returned.
 	Dirs(pod PodRef) Dirs
-	// EnsurePod makes the pod's sandbox (for process: its supervisor) unless it exists, and returns it. It is
-	// idempotent by UID and Epoch. A sandbox of the same UID with an older epoch is an error: remove it first. For a
-	// fenced pod it fails with ErrFenced when the page has no time for it.
+	// EnsurePod returns the sandbox for the pod's UID and epoch, creating it if necessary. A sandbox with the same UID and
+	// another epoch must be removed first. For a fenced pod without a valid lease, EnsurePod fails with ErrFenced.
 	EnsurePod(ctx context.Context, pod PodConfig) (Pod, error)
-	// StartContainer starts a new instance of a container in an existing sandbox and returns its state. It fails with
-	// ErrNotFound without a sandbox, with ErrFenced under 1 s before the deadline, with ErrCannotStart when the command
-	// can't be executed (then no instance exists), with ErrNotFound when its image is no longer stored.
+	// StartContainer starts a new instance of a container in an existing sandbox. It fails with ErrNotFound if the sandbox or the
+	// image is missing, and with ErrFenced if the lease expires within a second. If the command cannot be executed, it fails with
+	// ErrCannotStart and creates no instance.
 	StartContainer(ctx context.Context, pod PodRef, c ContainerConfig) (Container, error)
-	// StopContainer sends the stop signal, waits for grace, then kills every process of the container. It returns once none is
-	// left; on a container that has ended it returns at once. A second call with a shorter grace shortens the first.
+	// StopContainer sends the stop signal, kills the container after grace, and waits until all its processes have exited. It
+	// returns immediately if the container has already exited. A second call can shorten the grace period.
 	StopContainer(ctx context.Context, id ContainerID, grace time.Duration) error
-	// RemovePod kills whatever is left of the pod at once and forgets it, logs included. It returns when no process of
-	// it lives. Unknown pods are no error.
+	// RemovePod kills the pod's remaining processes, waits for them to exit, and deletes its state and logs. It returns nil for
+	// an unknown pod.
 	RemovePod(ctx context.Context, pod PodRef) error
 	// Exec runs a command inside a running container and waits for it.
 	Exec(ctx context.Context, id ContainerID, cmd ExecConfig) (ExecResult, error)
-	// Interact runs a command inside a running container on the caller's streams, and returns its exit code, 128 + signal for a
-	// death by signal. The end of ctx kills it with all that came from it. What it has left running may go on, and is not
-	// waited for: all that was written by the command's end is delivered. ErrUnsupported where an older supervisor keeps
-	// the pod.
+	// Interact runs a command in a running container with the caller's streams. It returns the exit code, or 128 plus the signal
+	// number. All output written before the exit is delivered, but background processes are not waited for. Cancelling ctx kills
+	// the command and its descendants. Interact fails with ErrUnsupported if the pod's supervisor is too old.
 	Interact(ctx context.Context, id ContainerID, cmd Interaction) (exitCode int32, err error)
-	// Dial connects to a TCP port of a pod: where it has a network of its own, to what listens on any address inside, its
-	// loopback first; else to its address. ErrNotFound without the pod, ErrNotRunning when it has ended, ErrCannotConnect when
-	// the port refuses.
+	// Dial connects to a TCP port of a pod. If the pod has a network namespace, Dial tries its loopback address before the pod
+	// IP. It fails with ErrNotFound, ErrNotRunning or ErrCannotConnect.
 	Dial(ctx context.Context, pod PodRef, port int) (Conn, error)
-	// List has every pod that exists, ended containers included until they are removed or replaced twice. Complete
-	// is false when a pod may exist that could not be asked (a stopped supervisor): absence then means nothing.
+	// List returns all pods with the newest instance of each container, whether running or exited.
 	List(ctx context.Context) (List, error)
-	// Changes delivers a hint whenever something about a pod may have changed: look with List. Hints are folded, so a
-	// slow reader loses nothing; the channel is never closed and is the same at each call.
+	// Changes returns a channel that is signalled when the result of List may have changed. Signals are coalesced, so a slow
+	// reader misses nothing. Every call returns the same channel, which is never closed.
 	Changes() <-chan struct{}
-	// Logs writes what a container wrote to w, oldest first, in the order it was written, decoded from the CRI format:
-	// each line with its newline. With Follow it goes on until ctx ends or the instance is gone.
+	// Logs writes a container's output to w as plain lines, oldest first. With opts.Follow it continues until ctx is done or the
+	// instance exits.
 	Logs(ctx context.Context, id ContainerID, opts LogOptions, w io.Writer) error
-	// VolumeUsage is how many bytes of disk one of the pod's own volumes takes; counting ends once it is more than most.
-	// ErrNotFound without the pod or the volume, ErrUnsupported for one in memory.
+	// VolumeUsage returns the disk usage of a PodVolume in bytes. It stops counting once the total exceeds limit. It fails with
+	// ErrNotFound if the pod or volume does not exist, and with ErrUnsupported for a memory volume.
 	VolumeUsage(ctx context.Context, pod PodRef, volume string, limit int64) (int64, error)
-	// StorageUsage is the disk space of an instance in bytes: its logs, and its writable layer or private /tmp. Counting ends above
-	// most. It fails with ErrNotFound.
+	// StorageUsage returns the disk usage in bytes of an instance's logs and its writable layer or private /tmp. It stops
+	// counting once the total exceeds limit. It fails with ErrNotFound for an unknown instance.
 	StorageUsage(ctx context.Context, id ContainerID, limit int64) (int64, error)
-	// WriteFiles makes files what one of the pod's own volumes has, all in one step: whoever looks into it finds the old ones or
-	// the new ones. Nothing is written where they are there already. ErrNotFound without the pod or such a volume.
+	// WriteFiles atomically replaces the contents of a PodVolume with files. It writes nothing if the contents are unchanged. It
+	// fails with ErrNotFound if the pod or volume does not exist.
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error
-	// Usage measures what a running container uses. It fails with ErrNotRunning once the container has ended.
+	// Usage returns a container's CPU and memory usage. It fails with ErrNotRunning if the container has exited.
 	Usage(ctx context.Context, id ContainerID) (Usage, error)
-	// Overhead is the processor time that the runtime's own processes have spent on pods, beside this one, since some moment
-	// (for process: the supervisors). It never falls while the runtime is open.
+	// Overhead returns the cumulative CPU time of the runtime's helper processes, such as supervisors. The counter starts at an
+	// arbitrary value and never decreases while the runtime is open.
 	Overhead(ctx context.Context) (time.Duration, error)
-	// Close lets go of everything without stopping any pod.
+	// Close releases the runtime's resources without stopping any pod.
 	Close() error
 }
 
-// Conn is a connection to a port of a pod, either direction of which can end before the other.
+// Conn is a connection to a pod's port that supports half-close.
 type Conn interface {
 	io.ReadWriteCloser
 	CloseWrite() error
 }
 
-// Info is what a runtime can do.
+// Info describes a runtime and its capabilities.
 type Info struct {
-	// Name is "process".
+	// Name identifies the implementation, such as "process".
 	Name string
 	// Version is the runtime's own version.
 	Version string
-	// Isolation is full (root's namespaces), user (user namespaces), none (plain processes).
+	// Isolation is IsolationFull, IsolationUser or IsolationNone.
 	Isolation string
-	// Limits tells whether containers are held to their limits of CPU, memory and processes.
+	// Limits is true if CPU and memory limits are enforced.
 	Limits bool
-	// Fence is kernel where the kernel kills a fenced pod at its deadline whatever happens, else best-effort.
+	// Fence is "kernel" if the kernel itself kills a fenced pod at its deadline, and "best-effort" otherwise.
 	Fence string
-	// Note is one sentence for people when something is less than it could be; empty otherwise.
+	// Note is an optional sentence that explains a limitation of this node to the user.
 	Note string
-	// NoImages is the reason why images can't run here, with the remedy; empty if they can.
+	// NoImages explains why images cannot run on this node and how to fix that. It is empty if they can run.
 	NoImages string
 }
 
 // The values of Info.Isolation.
 const (
-	// IsolationFull is root's: each pod has its own namespaces.
+	// IsolationFull gives each pod separate namespaces. It requires root.
 	IsolationFull = "full"
-	// IsolationUser is an ordinary user's: a container has one user and one group.
+	// IsolationUser uses user namespaces under a non-root agent. A container has only one user and one group.
 	IsolationUser = "user"
-	// IsolationNone has no namespaces: containers see the host's files and nothing else.
+	// IsolationNone uses no namespaces. Containers see the host's files and cannot have volumes.
 	IsolationNone = "none"
 )
 
-// Dirs are directories of a pod in which any user may write.
+// Dirs lists a pod's world-writable directories.
 type Dirs struct {
-	// Pod is MUSTER_POD_DIR; the file "epoch" in it has the pod's epoch. A container with an image sees it at ImagePodDir.
+	// Pod is MUSTER_POD_DIR. It contains the file "epoch" with the pod's epoch. In a container with an image it is mounted at
+	// ImagePodDir.
 	Pod string
 	// Home and Tmp are HOME and TMPDIR of containers without an image.
 	Home, Tmp string
@@ -138,20 +134,20 @@ type Dirs struct {
 // ImagePodDir is MUSTER_POD_DIR in a container with an image.
 const ImagePodDir = "/dev/muster"
 
-// The ids 0 to MappedIDs-1 of a pod's user namespace are the node's ids from FirstMappedID on. Neither useradd nor systemd assigns
-// that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.
+// A pod's user namespace maps the IDs 0 to MappedIDs-1 to the host IDs starting at FirstMappedID. Neither useradd nor systemd
+// assigns that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.
 const (
 	FirstMappedID = 2_000_000_000
 	MappedIDs     = 65536
 )
 
-// PodRef names one binding of one pod.
+// PodRef identifies one binding of a pod.
 type PodRef struct {
 	UID   string
 	Epoch int64
 }
 
-// PodConfig is what a sandbox is made from.
+// PodConfig describes a sandbox to create.
 type PodConfig struct {
 	PodRef
 	Namespace, Name string
@@ -160,26 +156,26 @@ type PodConfig struct {
 	IP string
 	// FenceSlot is the pod's slot in the fence page, 1 to 1023; 0 when the pod is not fenced.
 	FenceSlot int
-	// Grace is the pod's termination grace period, of which the fence gives at most 500 ms before it kills.
+	// Grace is the pod's termination grace period. It is capped at 500 ms when the lease expires.
 	Grace time.Duration
-	// OwnNetwork gives the pod a network namespace of its own; without it, it shares the node's network.
+	// OwnNetwork creates a network namespace for the pod. Otherwise the pod shares the node's network.
 	OwnNetwork bool
 	// HostNetwork, HostPID and HostIPC use the node's namespaces instead of the pod's own.
 	HostNetwork, HostPID, HostIPC bool
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
-	// UserNamespace runs the containers that have an image in a user namespace of MappedIDs ids, so that their root is not the
-	// node's. It needs isolation full, and excludes HostPID.
+	// UserNamespace runs containers with an image in a user namespace, so that their root user is unprivileged on the node. It
+	// requires IsolationFull and cannot be combined with HostPID.
 	UserNamespace bool
-	// Resolv is what the pod's /etc/resolv.conf says; empty for what the node's own says.
+	// Resolv is the content of the pod's /etc/resolv.conf. If it is empty, the node's configuration is used.
 	Resolv string
 	// Volumes are directories that live as long as the sandbox; containers mount them by name.
 	Volumes []PodVolume
-	// Limits are the pod's cgroup limits: the sums over its containers where all have one, else zero for none.
+	// Limits apply to the pod's cgroup. Each is the sum of the containers' limits, or zero if any container is unlimited.
 	Limits Limits
 }
 
-// File is a file of a volume.
+// File is a file that WriteFiles stores in a volume.
 type File struct {
 	// Path is relative to the volume, clean, and does not begin with "..".
 	Path string
@@ -188,83 +184,85 @@ type File struct {
 	Mode fs.FileMode
 }
 
-// PodVolume is a directory of the pod's own, 0777.
+// PodVolume is a directory that is created and removed with the pod, like an emptyDir. By default it has mode 0777.
 type PodVolume struct {
 	Name string
-	// Files makes it one that WriteFiles alone writes in; what containers may do with its files is for their modes to say.
+	// Files marks a volume that only WriteFiles writes to. The directory then has mode 0755.
 	Files bool
-	// Memory keeps it in memory.
+	// Memory backs the volume with a tmpfs.
 	Memory bool
-	// SizeLimit is in bytes; 0 means none. In memory the kernel holds it; on disk whoever asks VolumeUsage does.
+	// SizeLimit is in bytes, and 0 means unlimited. The kernel enforces it for a memory volume. For a disk volume, the caller
+	// must poll VolumeUsage.
 	SizeLimit int64
-	// GID owns it, and what is made in it; -1 for the agent's own group, and that of whoever makes it.
+	// GID is the group that owns the volume and new files in it. With -1, each file gets the group of its creator.
 	GID int
 }
 
-// Limits are what a cgroup holds its processes to; zero means none.
+// Limits are the resource settings of a cgroup. Zero means unlimited.
 type Limits struct {
-	// MilliCPU is in thousandths of a core.
+	// MilliCPU is the CPU limit in thousandths of a core.
 	MilliCPU int64
-	// CPURequest weighs against others, in thousandths of a core.
+	// CPURequest sets the cgroup's CPU weight. It is in thousandths of a core.
 	CPURequest int64
-	// MemoryBytes is in bytes.
+	// MemoryBytes is the memory limit.
 	MemoryBytes int64
-	// PIDs is a number of processes and threads.
+	// PIDs limits the number of processes and threads.
 	PIDs int64
 }
 
 // ContainerID names one instance of one container: "process://POD_UID/NAME/ATTEMPT-RANDOM".
 type ContainerID string
 
-// ContainerConfig is what an instance is made from, with every expansion done.
+// ContainerConfig describes a container instance to start. The caller has already expanded all variable references.
 type ContainerConfig struct {
 	Name string
 	// Attempt is the number of restarts before this instance.
 	Attempt int32
-	// Image is the ID of a stored image; empty runs a command of the host. The caller applies the image's ImageConfig.
+	// Image is the ID of a stored image, or empty to run a host command. The caller applies the defaults from the image's ImageConfig.
 	Image string
 	// ImageVolumes are absolute paths in the image that stay writable under ReadOnlyRoot.
 	ImageVolumes []string
 	// StopSignal is the number of the signal that stops the container; 0 means SIGTERM.
 	StopSignal int
-	// TerminationMessagePath is where the container gets a private file for Container.Message; empty for none. It has no effect with
-	// isolation none. With FallbackToLogs a failed container that left the file empty gets the end of its log as its message.
+	// TerminationMessagePath is the path of the file to which the container can write its Container.Message. It is optional, and
+	// is ignored with IsolationNone. With FallbackToLogs, the tail of the log is used if the container fails and the file is
+	// empty.
 	TerminationMessagePath string
 	FallbackToLogs         bool
 	Argv                   []string
-	// Env is the whole environment, "NAME=value".
+	// Env is the complete environment, as "NAME=value" entries.
 	Env []string
 	// WorkingDir is absolute. In an image it is created if it is missing.
 	WorkingDir string
-	// UID and GID are whom it runs as; both -1 for the agent's own user. With an image they are the image's ids, never -1;
-	// with isolation user they may be any, the container has no others, and Groups has no effect.
+	// UID and GID select the container's user. For a host command, both may be -1 to run as the agent's user. With an image they
+	// are IDs inside the container. An image under IsolationUser has only these two IDs, and Groups is ignored.
 	UID, GID int
-	// Mounts are files and directories of the host that the container sees. Where there are no mount namespaces Source
-	// must equal Target, and ReadOnly has no effect; where there are, /tmp is private but for what is mounted below it.
+	// Mounts lists the container's volumes and host paths. With IsolationNone, Source must equal Target and ReadOnly is ignored.
+	// Otherwise /tmp is private, except for mounts below it.
 	Mounts []Mount
 	// Groups are supplemental groups.
 	Groups []int
 	Limits Limits
-	// Capabilities are names without CAP_ to add to, and to drop from, the runtime's default set; ALL is all.
+	// AddCapabilities and DropCapabilities change the runtime's default set. Entries are names without the CAP_ prefix, or "ALL".
 	AddCapabilities, DropCapabilities []string
 	// ReadOnlyRoot makes everything read-only except the mounts, the pod's own directory and, without an image, /tmp.
 	ReadOnlyRoot bool
-	// Hidden are directories of the host that the container must not see, also where it mounts what is around them.
+	// Hidden lists host directories that the container must not see, even if it mounts one of their ancestors.
 	Hidden []string
-	// NoNewPrivileges keeps set-user-ID programs from giving more rights.
+	// NoNewPrivileges prevents setuid programs from gaining privileges.
 	NoNewPrivileges bool
-	// SeccompDefault applies the runtime's default filter of system calls.
+	// SeccompDefault applies the runtime's default seccomp profile.
 	SeccompDefault bool
 }
 
-// Mount puts a file or directory at a path of the container. Target is absolute.
+// Mount makes a host path or a volume available at the absolute container path Target.
 type Mount struct {
-	// Source is an absolute path of the host; empty where Volume is set. Where Within is set, Source is below that directory, and
-	// links must not lead out of it.
+	// Source is an absolute host path, or empty if Volume is set. Within, if set, is an ancestor of Source from which symlinks
+	// must not escape.
 	Source, Within string
 	// Volume is the name of one of the pod's volumes.
 	Volume string
-	// SubPath is relative to Source or Volume, stays below it whatever links it holds, and is made if missing.
+	// SubPath selects a path inside Source or Volume, and is created if it is missing. Symlinks in it must not point outside.
 	SubPath  string
 	Target   string
 	ReadOnly bool
@@ -277,11 +275,11 @@ type Pod struct {
 	IP              string
 	FenceSlot       int
 	CreatedAt       time.Time
-	// Fence is kernel or best-effort for fenced pods, empty otherwise.
+	// Fence is "kernel" or "best-effort" for a fenced pod, and empty otherwise.
 	Fence string
-	// Dead is set when the supervisor is gone: everything in it has been killed, and only RemovePod is possible.
+	// Dead is set if the supervisor has died and all containers have been killed. The pod can then only be removed.
 	Dead bool
-	// DeadReason says what ended the supervisor: LeaseExpired, or SupervisorDied.
+	// DeadReason is LeaseExpired or SupervisorDied if Dead is set.
 	DeadReason string
 	// Containers has the newest instance of each container.
 	Containers []Container
@@ -292,15 +290,15 @@ type Container struct {
 	ID      ContainerID
 	Name    string
 	Attempt int32
-	// Running is false once no process of the instance lives.
+	// Running is false once all processes of the instance have exited.
 	Running    bool
 	StartedAt  time.Time
 	FinishedAt time.Time
-	// ExitCode is 128 + Signal for a death by signal; both mean nothing while running.
+	// ExitCode and Signal are valid after the instance has exited. If a signal killed it, ExitCode is 128 + Signal.
 	ExitCode, Signal int32
 	// Reason is Completed, Error, OOMKilled, LeaseExpired or SupervisorDied.
 	Reason string
-	// Message is the termination message of an instance that has ended: valid UTF-8, at most 4096 bytes.
+	// Message is the termination message. It is valid UTF-8 of at most 4096 bytes.
 	Message string
 }
 
@@ -309,74 +307,74 @@ type ExecConfig struct {
 	Argv []string
 	// Env is added to the container's own environment.
 	Env []string
-	// Timeout kills the command with its children; 0 means no limit but ctx.
+	// Timeout is the time after which the command and its children are killed. Zero means no timeout.
 	Timeout time.Duration
-	// OutputLimit cuts each of stdout and stderr; default 10240 bytes.
+	// OutputLimit truncates stdout and stderr to this many bytes each. The default is 10240.
 	OutputLimit int
 }
 
-// ExecResult is how a command ended. Output of children that still hold the pipes is not waited for.
+// ExecResult is the result of a command. It omits output that child processes write after the command has exited.
 type ExecResult struct {
-	// ExitCode is 128 + signal for a death by signal.
+	// ExitCode is 128 plus the signal number if a signal killed the command.
 	ExitCode       int32
 	Stdout, Stderr []byte
 	Duration       time.Duration
-	// CPU is the user and system time of the command and the children it waited for; -1 where unknown.
+	// CPU is the user and system time of the command and its reaped children, or -1 if unknown.
 	CPU time.Duration
 }
 
-// Interaction is a command on somebody's streams.
+// Interaction is a command whose standard streams are connected to the caller.
 type Interaction struct {
 	Argv []string
 	// Env is added to the container's own environment.
 	Env []string
-	// TTY gives the command a terminal: what it writes then comes through Stdout alone.
+	// TTY allocates a terminal for the command. All output then goes to Stdout.
 	TTY bool
-	// Stdin is read from until its end, which the command sees, or until the command has ended: a Read that is under way then
-	// goes on, and what it brings is lost. nil: the command reads nothing.
+	// Stdin is the command's input, or nil for none. A Read that is blocked when the command exits is not interrupted, and its
+	// data is discarded.
 	Stdin io.Reader
-	// Stdout and Stderr are written to from one goroutine each. One that blocks holds up the command.
+	// Stdout and Stderr are each written by one goroutine. A blocked writer blocks the command.
 	Stdout, Stderr io.Writer
-	// Sizes are the terminal's, the first before the command starts if one is waiting; nil for none.
+	// Sizes delivers changes of the terminal size, and may be nil. A size that is already queued is applied before the command starts.
 	Sizes <-chan TerminalSize
 }
 
-// TerminalSize is in characters.
+// TerminalSize is the size of a terminal in characters.
 type TerminalSize struct{ Columns, Rows uint16 }
 
-// Usage is what a container uses.
+// Usage is a sample of a container's resource usage.
 type Usage struct {
-	// At is when it was measured.
+	// At is the time of the sample.
 	At time.Time
-	// CPU is the user and system time of the container's processes, those that have ended and those of Exec included. It
-	// counts from a moment that is the same while the instance lives: two of them tell what was used between. -1 where it
-	// is unknown.
+	// CPU is the cumulative user and system time of the container, including exited processes and execs, or -1 if unknown. Only
+	// the difference between two samples of the same instance is meaningful.
 	CPU time.Duration
-	// MemoryBytes is the working set, all memory but the file cache not lately used; -1 where it is unknown.
+	// MemoryBytes is the working set (all memory except inactive file cache), or -1 if unknown.
 	MemoryBytes int64
 }
 
-// List is what exists.
+// List is the result of Runtime.List. Complete is false if a pod could not be queried, for example because its supervisor is
+// suspended. A pod or container that is missing from the list may then still exist.
 type List struct {
 	Pods     []Pod
 	Complete bool
 }
 
-// LogOptions choose what Logs writes.
+// LogOptions selects the lines that Logs writes, and their format.
 type LogOptions struct {
-	// Follow goes on with what comes.
+	// Follow streams new lines as they are written.
 	Follow bool
-	// Tail is how many of the last lines; negative means all.
+	// Tail limits the output to this many of the most recent lines. A negative value means all lines.
 	Tail int
-	// Since drops lines older than this; zero means none.
+	// Since, if not zero, omits lines written before this time.
 	Since time.Time
-	// Timestamps puts the line's RFC 3339 time in front.
+	// Timestamps prefixes each line with its time in RFC 3339 format.
 	Timestamps bool
 }
 
 const (
-	// MaxPods bounds the pods of a node.
+	// MaxPods is the maximum number of pods on a node.
 	MaxPods = 1000
-	// MaxContainers bounds the containers of a pod.
+	// MaxContainers is the maximum number of containers in a pod.
 	MaxContainers = 64
 )

@@ -28,8 +28,8 @@ type Images interface {
 	Import(ctx context.Context, archive io.Reader) ([]Image, error)
 	// List returns all stored images, the most recently used first.
 	List(ctx context.Context) ([]Image, error)
-	// Remove deletes a tag, and the image with its last tag; a digest or an ID deletes the image. It fails with ErrNotFound or
-	// ErrImageInUse.
+	// Remove deletes a tag, and also the image if that was its last tag. Given a digest or an ID, it deletes the image. It fails
+	// with ErrNotFound or ErrImageInUse.
 	Remove(ctx context.Context, ref string) error
 	// Changes signals that an image or a name was added or removed. Signals are merged; the channel has one reader and is never closed.
 	Changes() <-chan struct{}
@@ -40,9 +40,9 @@ type DockerConfig []byte
 
 // PullProgress is the state of a pull. It counts only the layers that were missing.
 type PullProgress struct {
-	// Bytes of TotalBytes are downloaded, compressed.
+	// Bytes is the compressed size downloaded so far, out of TotalBytes.
 	Bytes, TotalBytes int64
-	// Layers of TotalLayers are unpacked.
+	// Layers is the number of layers unpacked so far, out of TotalLayers.
 	Layers, TotalLayers int
 }
 
@@ -70,10 +70,10 @@ type ImageConfig struct {
 	Passwd, Group string
 }
 
-// Layers are the directories that make up an image, in the format of overlayfs. Their files have the image's own user and group ids
-// in a store of root. In an ordinary user's store they belong to that user, and need the mount option userxattr.
+// Layers lists the overlayfs directories of an image. Under a root agent, their files have the owners that the image specifies.
+// Under a non-root agent they belong to the agent's user, and need the mount option userxattr.
 type Layers struct {
-	// Dir is absolute, and has the layers of all images.
+	// Dir is the absolute path of the directory that contains the layers of all images.
 	Dir string
 	// Names are 1 to 500 entries of Dir, the top layer first. Each has at most 6 characters, since mount options are limited to 4 KiB.
 	Names []string

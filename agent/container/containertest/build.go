@@ -1,6 +1,6 @@
-// Package containertest has what tests of and around container runtimes share: Run, the conformance suite that every
-// runtime passes; Fake, a runtime in memory whose containers do what a test says, in real or in fake time; and
-// BuildSupervisor, the tiny binary.
+// Package containertest supports tests that involve a container.Runtime. [Run] is the conformance suite for runtime
+// implementations. [Fake] is a scriptable in-memory runtime that also works with fake time. [BuildSupervisor] compiles the
+// supervisor binary.
 package containertest
 
 import (
@@ -18,11 +18,12 @@ var supervisorBinary struct {
 	err  error
 }
 
-// EnvSupervisor names a tiny binary that is built already, for a test that runs itself as another user.
+// EnvSupervisor is the environment variable that passes the path of a prebuilt supervisor binary to a test that reruns itself as
+// another user.
 const EnvSupervisor = "MUSTER_TEST_SUPERVISOR"
 
-// BuildSupervisor returns the path of the tiny binary, built once per test run as a release builds it. Whoever runs as
-// another user may execute it. RemoveSupervisor, from TestMain, takes it away again.
+// BuildSupervisor builds the supervisor binary with release flags, once per test process, and returns its path. All users can
+// execute it. Call RemoveSupervisor from TestMain to delete it.
 func BuildSupervisor(t testing.TB) string {
 	t.Helper()
 	b := &supervisorBinary
@@ -48,8 +49,8 @@ func BuildSupervisor(t testing.TB) string {
 	return b.path
 }
 
-// BuildSupervisorWithC returns the path of a tiny binary that is linked with C, as "go install" builds where there is a
-// compiler. It is the test's own. The test is skipped where there is none, unless CI is set.
+// BuildSupervisorWithC builds the supervisor binary with cgo, as "go install" does by default, and returns its path. Without a C
+// compiler it skips the test, unless CI is set.
 func BuildSupervisorWithC(t testing.TB) string {
 	t.Helper()
 	if _, err := exec.LookPath("cc"); err != nil && os.Getenv("CI") == "" {
@@ -65,7 +66,7 @@ func BuildSupervisorWithC(t testing.TB) string {
 	return path
 }
 
-// RemoveSupervisor removes what BuildSupervisor has built, if it has. For TestMain, after m.Run.
+// RemoveSupervisor deletes the binary that BuildSupervisor built, if any. Call it from TestMain after m.Run.
 func RemoveSupervisor() {
 	if supervisorBinary.dir != "" {
 		os.RemoveAll(supervisorBinary.dir)

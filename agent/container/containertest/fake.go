@@ -17,46 +17,47 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// Behaviour is what a fake container does. The zero value runs until it is asked to end, and then ends at once with 143.
+// Behaviour scripts a fake container. With the zero value, the container runs until it is stopped and then exits immediately with
+// code 143.
 type Behaviour struct {
-	// StartErr makes StartContainer fail; wrap the seam's errors.
+	// StartErr makes StartContainer fail. It should wrap an error from package container.
 	StartErr error
 	// StartTakes is how long StartContainer takes.
 	StartTakes time.Duration
-	// RunFor is after how long it ends by itself, with ExitCode; 0 means never. Negative means at once.
+	// RunFor is the time after which the container exits with ExitCode. Zero means never, and a negative value means immediately.
 	RunFor   time.Duration
 	ExitCode int32
-	// TermTakes is how long it takes to end after SIGTERM; negative means that it ignores it.
+	// TermTakes is how long the container takes to exit after SIGTERM. If it is negative, SIGTERM is ignored.
 	TermTakes time.Duration
-	// TermCode is its exit code after SIGTERM; 0 stands for 143 unless TermClean.
+	// TermCode is the exit code after SIGTERM. Zero means 143, unless TermClean is set.
 	TermCode  int32
 	TermClean bool
-	// Does is what it does at once, before it ends with the code that is returned; nil: RunFor says when it ends.
+	// Does, if set, is called as the container's command and returns its exit code. It overrides RunFor.
 	Does func(*Inside) int32
-	// Allocates is how much memory it takes, in bytes: one that is over its limit ends at once, where limits are held.
+	// Allocates is the memory in bytes that the container needs to start. If it exceeds an enforced limit, the container is OOM-killed.
 	Allocates int64
-	// Output is what it has written to stdout, line by line, as soon as it runs.
+	// Output lists the lines that the container writes to stdout when it starts.
 	Output []string
-	// MilliCPU is how much processor time it takes while it runs, in thousandths of a core, and MemoryBytes what it holds.
+	// MilliCPU and MemoryBytes are the constant usage of the running container.
 	MilliCPU, MemoryBytes int64
 }
 
-// Fake is a container.Runtime in memory. It has no goroutines but timers, so it may live in a synctest bubble. All
-// methods may be called from any goroutine; the function fields are set before the first use.
+// Fake is an in-memory container.Runtime. It uses only timers, so it works in a synctest bubble. Its methods are safe for
+// concurrent use. Set the exported fields before the first call.
 type Fake struct {
-	// Behave says what an instance does; nil makes all behave as the zero Behaviour.
+	// Behave returns the behaviour of a new instance. If it is nil, the zero Behaviour is used.
 	Behave func(pod container.PodRef, c container.ContainerConfig) Behaviour
-	// OnExec answers Exec in a running container; nil answers exit code 0. It may block, and must then honour ctx.
+	// OnExec handles Exec for a running container. If it blocks, it must honor ctx. If it is nil, commands exit with 0.
 	OnExec func(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error)
-	// OnInteract answers Interact in a running container; nil answers exit code 0. It may block, and must then honour ctx.
+	// OnInteract handles Interact for a running container. If it blocks, it must honor ctx. If it is nil, commands exit with 0.
 	OnInteract func(ctx context.Context, id container.ContainerID, cmd container.Interaction) (int32, error)
-	// Volumes is how many bytes a pod's volume takes on disk; nil means what its containers have written.
+	// Volumes returns a volume's disk usage in bytes. If it is nil, the size of the written files is used.
 	Volumes func(pod container.PodRef, volume string) int64
-	// Storage is how many bytes an instance takes on disk; nil means 0.
+	// Storage returns an instance's disk usage in bytes. If it is nil, the usage is 0.
 	Storage func(id container.ContainerID) int64
-	// Store is what Images returns.
+	// Store is returned by Images.
 	Store container.Images
-	// Facts is what Info returns; NewFake fills it.
+	// Facts is returned by Info. NewFake sets defaults.
 	Facts container.Info
 
 	mu         sync.Mutex
@@ -86,7 +87,7 @@ type fakeContainer struct {
 	ended     chan struct{}
 	timers    []*time.Timer
 	termed    bool
-	execs     time.Duration // the processor time of commands run in it
+	execs     time.Duration // total CPU time of execs
 }
 
 type fakeLine struct {
@@ -122,14 +123,14 @@ func (f *Fake) StorageUsage(_ context.Context, id container.ContainerID, _ int64
 	return f.Storage(id), nil
 }
 
-// FailNext makes the next call of a method (such as "StartContainer") fail with err; calls add up.
+// FailNext makes the next call of the named method, such as "StartContainer", fail with err. Repeated calls queue further errors.
 func (f *Fake) FailNext(method string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.fail[method] = append(f.fail[method], err)
 }
 
-// Silence makes List incomplete, or complete again.
+// Silence sets whether List reports its result as incomplete.
 func (f *Fake) Silence(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -137,14 +138,14 @@ func (f *Fake) Silence(on bool) {
 	f.notifyLocked()
 }
 
-// Calls are the calls so far, such as "StartContainer UID/web 0" and "StopContainer process://… 30s", List left out.
+// Calls returns the recorded calls, such as "StartContainer UID/web 0". Read-only methods are not recorded.
 func (f *Fake) Calls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.calls)
 }
 
-// Exit ends a running container by itself with an exit code.
+// Exit makes a running container exit with the given code.
 func (f *Fake) Exit(id container.ContainerID, code int32) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -153,7 +154,7 @@ func (f *Fake) Exit(id container.ContainerID, code int32) {
 	}
 }
 
-// Die ends a pod's supervisor with all in it, for LeaseExpired or SupervisorDied.
+// Die simulates the death of a pod's supervisor, which kills its containers. reason is LeaseExpired or SupervisorDied.
 func (f *Fake) Die(uid, reason string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -175,7 +176,7 @@ func (f *Fake) notifyLocked() {
 	}
 }
 
-// enter records a call and returns the failure that a test has ordered for it.
+// enterLocked records a call and returns the error that FailNext queued for it, if any.
 func (f *Fake) enterLocked(method, detail string) error {
 	f.calls = append(f.calls, method+" "+detail)
 	if q := f.fail[method]; len(q) > 0 {
@@ -221,7 +222,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 	}
 	p := f.pods[cfg.UID]
 	if p != nil && p.PodRef != cfg.PodRef {
-		return container.Pod{}, fmt.Errorf("epoch %d of it still exists", p.Epoch)
+		return container.Pod{}, fmt.Errorf("a sandbox for epoch %d still exists", p.Epoch)
 	}
 	if p == nil {
 		if err := supported(f.Facts.Isolation, &cfg); err != nil {
@@ -284,7 +285,7 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 		return container.Container{}, fmt.Errorf("pod is dead (%s): %w", p.DeadReason, container.ErrNotRunning)
 	}
 	if old := p.newest[cfg.Name]; old != nil && old.Running {
-		return container.Container{}, fmt.Errorf("container %s runs already", cfg.Name)
+		return container.Container{}, fmt.Errorf("container %s is already running", cfg.Name)
 	}
 	for _, m := range cfg.Mounts {
 		if m.Volume != "" && p.files[m.Volume] == nil {
@@ -407,7 +408,7 @@ func (f *Fake) RemovePod(_ context.Context, ref container.PodRef) error {
 	return nil
 }
 
-// execTarget is the running container that a command is to be run in.
+// execTarget records an Exec or Interact call and returns its container, which must be running.
 func (f *Fake) execTarget(method string, id container.ContainerID, argv []string) (*fakeContainer, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -462,10 +463,10 @@ func (f *Fake) Usage(_ context.Context, id container.ContainerID) (container.Usa
 	return container.Usage{At: now, CPU: own + c.execs, MemoryBytes: c.behaviour.MemoryBytes}, nil
 }
 
-// Overhead implements container.Runtime: a fake costs nothing.
+// Overhead implements container.Runtime. It always returns 0.
 func (f *Fake) Overhead(context.Context) (time.Duration, error) { return 0, nil }
 
-// Dial implements container.Runtime: nothing listens in a pod that is not there.
+// Dial implements container.Runtime. It always fails, because fake containers have no ports.
 func (f *Fake) Dial(_ context.Context, ref container.PodRef, port int) (container.Conn, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -516,7 +517,7 @@ func (f *Fake) VolumeUsage(_ context.Context, ref container.PodRef, volume strin
 	return min(used, limit+1), nil
 }
 
-// Config is what the newest instance of a container was started with; false without one.
+// Config returns the configuration of a container's newest instance, and whether such an instance exists.
 func (f *Fake) Config(uid, name string) (container.ContainerConfig, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -526,14 +527,14 @@ func (f *Fake) Config(uid, name string) (container.ContainerConfig, bool) {
 	return container.ContainerConfig{}, false
 }
 
-// PodConfig returns what an existing pod was made from.
+// PodConfig returns the configuration of a pod, which must exist.
 func (f *Fake) PodConfig(uid string) container.PodConfig {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.pods[uid].cfg
 }
 
-// Files are what one of a pod's volumes has, by path; nil without the pod.
+// Files returns the contents of a volume by path, or nil if the pod does not exist.
 func (f *Fake) Files(ref container.PodRef, volume string) map[string]string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -557,7 +558,7 @@ func (f *Fake) WriteFiles(_ context.Context, ref container.PodRef, volume string
 	has := map[string]string{}
 	for i := range files {
 		if !filepath.IsLocal(files[i].Path) || strings.HasPrefix(files[i].Path, "..") {
-			return fmt.Errorf("volume %s: %q is no path of a file in it", volume, files[i].Path)
+			return fmt.Errorf("volume %s: invalid file path %q", volume, files[i].Path)
 		}
 		has[files[i].Path] = string(files[i].Data)
 	}

@@ -9,9 +9,10 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// Inside is what a fake container sees of its pod.
+// Inside is the environment that a fake container's command sees.
 type Inside struct {
-	// Hostname is the pod's, UID whom the container runs as, Processes how many containers of the pod it sees run.
+	// Hostname is the pod's hostname, UID is the container's user, and Processes is the number of running containers in its PID
+	// namespace.
 	Hostname  string
 	UID       int
 	Processes int
@@ -25,14 +26,14 @@ type Inside struct {
 // Print writes a line to stdout.
 func (in *Inside) Print(line string) { in.output = append(in.output, line) }
 
-// Read returns what is in a file that is mounted.
+// Read returns the content of a file below one of the container's mounts.
 func (in *Inside) Read(file string) (text string, ok bool) {
 	files, name, _ := in.find(file)
 	text, ok = files[name]
 	return text, ok
 }
 
-// Write puts text into a file; false where nothing that can be written is mounted.
+// Write writes text to a file. It returns false if the file is not below a writable mount.
 func (in *Inside) Write(file, text string) bool {
 	files, name, writable := in.find(file)
 	if writable {
@@ -41,7 +42,7 @@ func (in *Inside) Write(file, text string) bool {
 	return writable
 }
 
-// find is where a file of the container is, in one of the pod's volumes or on the host.
+// find resolves a container path to a file in a volume or on the fake host.
 func (in *Inside) find(file string) (files map[string]string, name string, writable bool) {
 	for _, m := range in.mounts {
 		if rest, ok := strings.CutPrefix(file, m.Target+"/"); ok {
@@ -54,7 +55,7 @@ func (in *Inside) find(file string) (files map[string]string, name string, writa
 	return nil, "", false
 }
 
-// supported refuses what a runtime of that isolation has not.
+// supported returns ErrUnsupported if cfg needs a feature that the isolation level lacks.
 func supported(isolation string, cfg *container.PodConfig) error {
 	refuse := func(bad bool, what string) error {
 		if !bad {
@@ -64,8 +65,8 @@ func supported(isolation string, cfg *container.PodConfig) error {
 	}
 	full := isolation == "full"
 	errs := []error{
-		refuse(cfg.OwnNetwork && !full, "a network of the pod's own"), refuse(cfg.SharePID && !full, "a shared PID namespace"),
-		refuse(cfg.HostIPC && !full, "the choice of an IPC namespace"), refuse(len(cfg.Volumes) > 0 && isolation == "none", "volumes"),
+		refuse(cfg.OwnNetwork && !full, "a pod network namespace"), refuse(cfg.SharePID && !full, "a shared PID namespace"),
+		refuse(cfg.HostIPC && !full, "hostIPC"), refuse(len(cfg.Volumes) > 0 && isolation == "none", "volumes"),
 	}
 	for _, v := range cfg.Volumes {
 		errs = append(errs, refuse(v.Memory && !full, "volume "+v.Name+" in memory"))

@@ -11,35 +11,34 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// Programs are the commands that the suite runs; a runtime's test says how they are spelt for it.
+// Programs lists the commands that the suite runs. Each runtime's test supplies versions that work on that runtime.
 type Programs struct {
-	// Forever runs until SIGTERM and ends by it. Stubborn ignores SIGTERM once it has written the line "ready".
+	// Forever runs until SIGTERM kills it. Stubborn ignores SIGTERM after printing the line "ready".
 	Forever, Stubborn []string
-	// Fill puts between 64 KiB and 1 MiB into the directory /volume and ends with 0.
+	// Fill writes between 64 and 200 KiB to the directory /volume and exits with 0.
 	Fill []string
-	// Write puts the line "kept" into /volume/file, and Read shows that file; each ends with another code than 0 if it can not.
+	// Write writes the line "kept" to /volume/file, and Read prints that file. Both exit with a nonzero code on failure.
 	Write, Read []string
-	// Hostname, WhoAmI and Processes write the host's name, the number of the user, and of the processes they see, each a line.
+	// Hostname prints the hostname, WhoAmI prints the UID, and Processes prints the number of visible processes.
 	Hostname, WhoAmI, Processes []string
-	// Hog takes more than 100 MiB of memory, if it may, and ends with 0.
+	// Hog allocates more than 100 MiB and exits with 0.
 	Hog []string
-	// Exit3 ends at once with 3, Missing does not exist.
+	// Exit3 exits immediately with code 3. Missing is a command that does not exist.
 	Exit3, Missing []string
-	// Lines writes "one", "two", "three" to stdout and ends with 0.
+	// Lines prints the lines "one", "two" and "three" and exits with 0.
 	Lines []string
-	// ExecOut writes "out" to stdout and "err" to stderr, without newlines, and ends with 7.
+	// ExecOut writes "out" to stdout and "err" to stderr, without newlines, and exits with 7.
 	ExecOut []string
-	// Echo writes what it reads to stdout, and "end" to stderr when that has ended; TTY writes "yes" where all its streams are
-	// one terminal of 100 columns, else "no".
+	// Echo copies stdin to stdout and then writes "end" to stderr. TTY prints "yes" if its standard streams are a terminal with
+	// 100 columns, and "no" otherwise.
 	Echo, TTY []string
-	// ExecFlood writes more than 100,000 times the letter x, ExecHang never ends. Both are for Exec.
+	// ExecFlood prints the letter x more than 100,000 times. ExecHang never exits.
 	ExecFlood, ExecHang []string
-	// Burn takes all the processor time that it gets and holds 32 MiB, until SIGTERM. ExecBurn, for Exec, takes at least
-	// 100 ms of processor time and ends with 0.
+	// Burn allocates 32 MiB and spins until SIGTERM. ExecBurn uses at least 100 ms of CPU time and exits with 0.
 	Burn, ExecBurn []string
 }
 
-// Shell spells them for a host or an image with a POSIX shell.
+// Shell implements the programs for a host or an image with a POSIX shell.
 var Shell = Programs{
 	Forever:   []string{"/bin/sh", "-c", "sleep 3600 & wait"},
 	Stubborn:  []string{"/bin/sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"},
@@ -62,8 +61,8 @@ var Shell = Programs{
 	ExecBurn:  []string{"/bin/sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"},
 }
 
-// Run is the conformance suite: what every runtime promises, as the seam's comments say it. newRuntime returns a runtime
-// without pods that the suite may use; the test's Cleanup takes it down.
+// Run checks that a runtime meets the contract of container.Runtime. newRuntime must return a runtime without pods, and register
+// its cleanup with t.
 func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Programs)) {
 	for _, c := range []struct {
 		name string
@@ -80,36 +79,36 @@ func Run(t *testing.T, newRuntime func(t *testing.T) (container.Runtime, Program
 		{"StopKillsAfterGrace", stopStubborn},
 		{"SecondStopShortensTheFirst", stopShortened},
 		{"StopOfEndedContainerReturnsAtOnce", stopEnded},
-		{"RemovePodTakesEverythingAndUnknownIsNoError", removePod},
+		{"RemovePodIsCompleteAndIdempotent", removePod},
 		{"ExecReturnsExitCodeAndOutputs", execOutputs},
-		{"ExecOutputIsCut", execCut},
-		{"ExecTimeoutIsTold", execTimeout},
-		{"ExecThatCannotStartIsNoExitCode", execCannotStart},
+		{"ExecOutputIsTruncated", execCut},
+		{"ExecReportsTimeout", execTimeout},
+		{"ExecReportsErrCannotStart", execCannotStart},
 		{"ExecNeedsARunningContainer", execNotRunning},
-		{"ExecOfAContainerListedAsRunningIsNotTooEarly", execDuringStart},
+		{"ExecWorksOnceContainerIsListed", execDuringStart},
 		{"LogsAreInOrderAndTailed", logs},
 		{"FollowedLogsEndWithTheInstance", logsFollowed},
-		{"ChangesHintAtAnEnd", changes},
+		{"ChangesSignalsExit", changes},
 		{"VolumesAreMeasured", volumes},
 		{"ContainersHaveThePodsHostName", hostName},
-		{"VolumesAreThePodsAndGoWithIt", volumesAreShared},
+		{"VolumesAreScopedToPod", volumesAreShared},
 		{"ReadOnlyMountsAreNotWritten", readOnlyMounts},
 		{"SubPathIsAPartOfAVolume", subPaths},
-		{"FilesOfAVolumeAreReplacedForWhoeverHasItMounted", files},
+		{"WriteFilesReplacesVolumeContents", files},
 		{"MountsOfTheHostOutliveThePod", hostMounts},
-		{"VolumeThatThePodHasNotIsRefused", unknownVolume},
-		{"WhatOnlyRootHasIsRefusedByName", rootOnlyFeatures},
+		{"UnknownVolumeIsRefused", unknownVolume},
+		{"RootOnlyFeaturesAreUnsupportedOtherwise", rootOnlyFeatures},
 		{"SharedPIDNamespaceShowsThePodsProcesses", sharedPIDs},
 		{"ContainersRunAsTheirUser", users},
 		{"MoreMemoryThanTheLimitKills", memoryLimit},
-		{"InteractHasStreamsApartAndAnExitCode", interactOutputs},
-		{"InteractSeesItsInputAndTheEndOfIt", interactInput},
+		{"InteractReturnsOutputsAndExitCode", interactOutputs},
+		{"InteractForwardsInputAndEOF", interactInput},
 		{"InteractOnATerminal", interactTTY},
 		{"InteractEndsWithItsContext", interactCancelled},
-		{"InteractThatCannotStartIsNoExitCode", interactCannotStart},
+		{"InteractReportsErrCannotStart", interactCannotStart},
 		{"InteractNeedsARunningContainer", interactNotRunning},
-		{"UsageShowsWhatAContainerBurnsAndHolds", usage},
-		{"UsageHasWhatACommandInTheContainerTook", usageOfExec},
+		{"UsageReportsCPUAndMemory", usage},
+		{"UsageIncludesExecs", usageOfExec},
 		{"UsageNeedsARunningContainer", usageNotRunning},
 		{"OverheadNeverFalls", overhead},
 	} {
@@ -169,7 +168,7 @@ func (s *suite) run(t *testing.T, name string, attempt int32, argv []string) con
 	return c
 }
 
-// list is the only pod there is. A list may lack the word of a pod that was not asked in time: the next one has it.
+// list returns the runtime's only pod. It retries while the result of List is incomplete.
 func (s *suite) list(t *testing.T) container.Pod {
 	t.Helper()
 	for {
@@ -185,7 +184,7 @@ func (s *suite) list(t *testing.T) container.Pod {
 	}
 }
 
-// stubborn starts a container that ignores SIGTERM already.
+// stubborn starts a container and waits until it ignores SIGTERM.
 func (s *suite) stubborn(t *testing.T) container.Container {
 	t.Helper()
 	c := s.run(t, "main", 0, s.Stubborn)
@@ -205,7 +204,7 @@ func (s *suite) stubborn(t *testing.T) container.Container {
 	}
 }
 
-// waitForExit waits until the container has ended and returns how.
+// waitForExit waits until the container has exited and returns its final state.
 func (s *suite) waitForExit(t *testing.T, id container.ContainerID) container.Container {
 	t.Helper()
 	for {
@@ -246,7 +245,7 @@ func olderEpoch(t *testing.T, s *suite) {
 	newer := podCfg
 	newer.Epoch = 43
 	if _, err := s.EnsurePod(s.ctx, newer); err == nil {
-		t.Error("a newer epoch was made beside the older")
+		t.Error("a newer epoch was created while the older one exists")
 	}
 	if err := s.RemovePod(s.ctx, ref); err != nil {
 		t.Fatal(err)
@@ -284,7 +283,7 @@ func startTwice(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
 	if _, err := s.StartContainer(s.ctx, ref, config("main", 1, s.Forever)); err == nil {
-		t.Error("a second instance was started beside the first")
+		t.Error("a second instance was started while the first is running")
 	}
 	if p := s.list(t); len(p.Containers) != 1 || p.Containers[0].ID != c.ID {
 		t.Errorf("got %+v, want the first instance", p.Containers)
@@ -477,7 +476,7 @@ func execNotRunning(t *testing.T, s *suite) {
 	if _, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %v, want ErrNotRunning", err)
 	}
-	if _, err := s.Exec(s.ctx, "process://nobody/main/0-00000000", container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotFound) {
+	if _, err := s.Exec(s.ctx, "process://unknown/main/0-00000000", container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotFound) {
 		t.Errorf("unknown pod: got %v, want ErrNotFound", err)
 	}
 }
@@ -572,7 +571,6 @@ func changes(t *testing.T, s *suite) {
 	}
 }
 
-// volumes: where volumes are given at all.
 func volumes(t *testing.T, s *suite) {
 	info, err := s.Info(s.ctx)
 	if err != nil {
@@ -620,7 +618,7 @@ func volumes(t *testing.T, s *suite) {
 	}
 }
 
-// measure asks for a container's usage until the runtime knows in time whether it runs.
+// measure calls Usage, and retries if the runtime times out internally.
 func (s *suite) measure(id container.ContainerID) (container.Usage, error) {
 	for {
 		u, err := s.Usage(s.ctx, id)
@@ -630,7 +628,7 @@ func (s *suite) measure(id container.ContainerID) (container.Usage, error) {
 	}
 }
 
-// mustMeasure is what a running container uses.
+// mustMeasure returns a running container's usage, and fails the test if any value is unknown.
 func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Usage {
 	t.Helper()
 	u, err := s.measure(id)
@@ -643,7 +641,7 @@ func (s *suite) mustMeasure(t *testing.T, id container.ContainerID) container.Us
 	return u
 }
 
-// until measures a container until what it has used since first is as wanted.
+// until polls a container's usage until wanted returns true.
 func (s *suite) until(t *testing.T, id container.ContainerID, wanted func(container.Usage) bool) container.Usage {
 	t.Helper()
 	for {
@@ -665,12 +663,12 @@ func usage(t *testing.T, s *suite) {
 	first := s.until(t, busy.ID, func(u container.Usage) bool { return u.MemoryBytes >= 32<<20 })
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
-	// A process that burns is on one core at a time, but for its init; ticks are 10 ms.
+	// The busy loop uses at most one core. The tolerance covers the init and the 10 ms clock ticks.
 	if took := last.At.Sub(first.At); last.CPU-first.CPU > took+100*time.Millisecond {
-		t.Errorf("%v of processor time within %v", last.CPU-first.CPU, took)
+		t.Errorf("%v of CPU time within %v", last.CPU-first.CPU, took)
 	}
 	if u := s.mustMeasure(t, idle.ID); u.CPU < calm.CPU || u.CPU-calm.CPU > 100*time.Millisecond || u.MemoryBytes >= 32<<20 {
-		t.Errorf("beside it a container that waits went from %+v to %+v", calm, u)
+		t.Errorf("usage of the idle container went from %+v to %+v", calm, u)
 	}
 }
 
@@ -680,9 +678,9 @@ func usageOfExec(t *testing.T, s *suite) {
 	before := s.mustMeasure(t, c.ID)
 	r, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecBurn})
 	if err != nil || r.ExitCode != 0 || r.CPU < 100*time.Millisecond {
-		t.Fatalf("exec %+v, %v; want 100ms of processor time at least", r, err)
+		t.Fatalf("exec %+v, %v; want at least 100ms of CPU time", r, err)
 	}
-	const tick = 10 * time.Millisecond // one for each of user and system time
+	const tick = 10 * time.Millisecond // user time and system time can each be one tick short
 	s.until(t, c.ID, func(u container.Usage) bool { return u.CPU-before.CPU >= r.CPU-2*tick })
 }
 
@@ -694,7 +692,7 @@ func usageNotRunning(t *testing.T, s *suite) {
 		t.Errorf("got %+v, %v, want ErrNotRunning", u, err)
 	}
 	for _, id := range []container.ContainerID{
-		"process://nobody/main/0-00000000", "process://" + container.ContainerID(ref.UID) + "/main/9-ffffffff",
+		"process://unknown/main/0-00000000", "process://" + container.ContainerID(ref.UID) + "/main/9-ffffffff",
 	} {
 		if u, err := s.measure(id); !errors.Is(err, container.ErrNotFound) {
 			t.Errorf("%s: got %+v, %v, want ErrNotFound", id, u, err)

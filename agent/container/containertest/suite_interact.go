@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// The part of the suite that holds commands on somebody's streams.
+// This file contains the conformance tests for Interact.
 
 func (s *suite) interact(ctx context.Context, id container.ContainerID, cmd container.Interaction) (code int32, stdout, stderr string, err error) {
 	var out, errs bytes.Buffer
@@ -32,7 +32,7 @@ func interactOutputs(t *testing.T, s *suite) {
 func interactInput(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
-	text := strings.Repeat("a line of text, \x00 and what is none\n", 100_000) // more than any pipe holds
+	text := strings.Repeat("a line of text, \x00 and what is none\n", 100_000) // larger than a pipe buffer
 	code, out, errs, err := s.interact(s.ctx, c.ID, container.Interaction{Argv: s.Echo, Stdin: strings.NewReader(text)})
 	if err != nil || code != 0 || out != text || errs != "end" {
 		t.Errorf("%d, %d bytes of %d, %q, %v", code, len(out), len(text), errs, err)

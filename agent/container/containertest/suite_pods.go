@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// The part of the suite that holds what containers share with their pod, and with nobody else. What a runtime gives only in
-// some isolation it refuses by name in the others.
+// This file contains the conformance tests for a pod's namespaces, volumes and limits. If the isolation level lacks a feature,
+// the runtime must return ErrUnsupported.
 
 func (s *suite) info(t *testing.T) container.Info {
 	t.Helper()
@@ -24,7 +24,7 @@ func (s *suite) info(t *testing.T) container.Info {
 	return info
 }
 
-// ensure makes a pod as podCfg is, changed by f.
+// ensure creates a pod from a copy of podCfg that f has modified.
 func (s *suite) ensure(f func(*container.PodConfig)) error {
 	cfg := podCfg
 	f(&cfg)
@@ -39,7 +39,7 @@ func (s *suite) mustEnsure(t *testing.T, f func(*container.PodConfig)) {
 	}
 }
 
-// runToExit runs a container of a pod to its end, and returns its exit code and what it has written.
+// runToExit runs a container and returns its exit code and output.
 func (s *suite) runToExit(t *testing.T, pod container.PodRef, name string, argv []string, change func(*container.ContainerConfig)) (int32, string) {
 	t.Helper()
 	cfg := config(name, 0, argv)
@@ -66,7 +66,7 @@ func withVolume(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Nam
 
 func hostName(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
-		return // it is the machine's
+		return // containers have the machine's hostname
 	}
 	s.pod(t)
 	for _, name := range []string{"first", "second"} {
@@ -78,7 +78,7 @@ func hostName(t *testing.T, s *suite) {
 
 func volumesAreShared(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
-		return // VolumesAreMeasured holds the refusal
+		return // VolumesAreMeasured checks that volumes are refused
 	}
 	s.mustEnsure(t, withVolume)
 	in := mounted(container.Mount{Volume: "v"})
@@ -103,7 +103,7 @@ func volumesAreShared(t *testing.T, s *suite) {
 	}
 	s.mustEnsure(t, withVolume)
 	if code, output := s.runToExit(t, ref, "reader", s.Read, in); code == 0 {
-		t.Errorf("a pod that was made anew reads %q", output)
+		t.Errorf("a recreated pod reads %q", output)
 	}
 }
 
@@ -143,11 +143,11 @@ func subPaths(t *testing.T, s *suite) {
 
 func hostMounts(t *testing.T, s *suite) {
 	if s.info(t).Isolation == "none" {
-		return // there a file is where the machine has it
+		return // bind mounts need a mount namespace
 	}
 	s.pod(t)
 	dir := t.TempDir()
-	if err := os.Chmod(dir, 0o777); err != nil { // the root of a user namespace does not own it
+	if err := os.Chmod(dir, 0o777); err != nil { // the root user of a user namespace does not own the directory
 		t.Fatal(err)
 	}
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {
@@ -158,7 +158,7 @@ func hostMounts(t *testing.T, s *suite) {
 	}
 	s.pod(t)
 	if code, output := s.runToExit(t, ref, "reader", s.Read, mounted(container.Mount{Source: dir})); code != 0 || output != "kept\n" {
-		t.Errorf("after the pod was made anew it reads %q and ends with %d", output, code)
+		t.Errorf("the recreated pod reads %q and exits with %d", output, code)
 	}
 }
 
@@ -167,7 +167,7 @@ func unknownVolume(t *testing.T, s *suite) {
 	c := config("main", 0, s.Forever)
 	mounted(container.Mount{Volume: "other"})(&c)
 	if _, err := s.StartContainer(s.ctx, ref, c); err == nil || !strings.Contains(err.Error(), "other") {
-		t.Errorf("a volume that the pod has not: %v", err)
+		t.Errorf("unknown volume: %v", err)
 	}
 	if got := s.list(t).Containers; len(got) != 0 {
 		t.Errorf("%+v", got)
@@ -197,7 +197,7 @@ func rootOnlyFeatures(t *testing.T, s *suite) {
 
 func sharedPIDs(t *testing.T, s *suite) {
 	if s.info(t).Isolation != "full" {
-		return // WhatOnlyRootHasIsRefusedByName holds the refusal
+		return // RootOnlyFeaturesAreUnsupportedOtherwise checks the error
 	}
 	sees := func(shared bool) int {
 		s.mustEnsure(t, func(c *container.PodConfig) { c.SharePID = shared })
@@ -220,7 +220,7 @@ func sharedPIDs(t *testing.T, s *suite) {
 
 func users(t *testing.T, s *suite) {
 	if s.info(t).Isolation != "full" {
-		return // only root can be another user
+		return // only root can switch users
 	}
 	s.pod(t)
 	_, output := s.runToExit(t, ref, "main", s.WhoAmI, func(c *container.ContainerConfig) { c.UID, c.GID = 1234, 1234 })
@@ -245,7 +245,7 @@ func memoryLimit(t *testing.T, s *suite) {
 	}
 }
 
-// files: those that WriteFiles writes are seen by containers that run already, which can't write them.
+// files checks that containers can read, but not modify, the files from WriteFiles.
 func files(t *testing.T, s *suite) {
 	info := s.info(t)
 	if info.Isolation == "none" {
@@ -289,7 +289,7 @@ func files(t *testing.T, s *suite) {
 	}
 	s.mustEnsure(t, withVolume)
 	if err := s.WriteFiles(s.ctx, ref, "other", nil); !errors.Is(err, container.ErrNotFound) {
-		t.Errorf("a volume that there is not: %v", err)
+		t.Errorf("unknown volume: %v", err)
 	}
 	for _, path := range []string{"", "/etc/x", "../x", "a/../../x", "..data/x"} {
 		if err := s.WriteFiles(s.ctx, ref, "v", []container.File{{Path: path}}); err == nil {

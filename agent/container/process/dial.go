@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// dialTimeout bounds one connection to a pod.
+// dialTimeout limits the time to connect to a pod.
 const dialTimeout = 10 * time.Second
 
 // Dial implements container.Runtime.
@@ -62,7 +62,7 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		return nil, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 	}
 	defer netns.Close()
-	if !p.sup.Alive() { // else the namespace may be that of another process of the same number
+	if !p.sup.Alive() { // if the PID was reused, the namespace belongs to another process
 		return nil, fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
 	}
 	var lastErr error
@@ -79,7 +79,7 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 	return nil, connectError(lastErr)
 }
 
-// connectError is why a connection does not stand.
+// connectError wraps a dial error in ErrCannotConnect.
 func connectError(err error) error {
 	if errors.Is(err, unix.ECONNREFUSED) {
 		return fmt.Errorf("%w: nothing listens there", container.ErrCannotConnect)
@@ -87,7 +87,8 @@ func connectError(err error) error {
 	return fmt.Errorf("%w: %w", container.ErrCannotConnect, err)
 }
 
-// dialInside connects in another network namespace. The socket is made there, and works from anywhere.
+// dialInside opens a TCP connection in another network namespace. A socket stays in the namespace in which it was created, so any
+// thread can use it afterwards.
 func dialInside(ctx context.Context, netns *os.File, host string, port int) (*net.TCPConn, error) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil || !addr.Is4() {

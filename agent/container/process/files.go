@@ -22,18 +22,17 @@ func validVolume(name string) bool {
 	return name != "" && len(name) <= 63
 }
 
-// volumesDir has the pod's own volumes, in the pod's directory.
+// volumesDir is the subdirectory of a pod's directory that contains its volumes.
 const volumesDir = "volumes"
 
-// volumeDir is where a volume of the pod's own is.
 func (r *Runtime) volumeDir(p *pod, name string) string {
 	return filepath.Join(p.dir, volumesDir, name)
 }
 
-// etcFiles are the files of /etc that a pod has of its own.
+// etcFiles lists the files in /etc that are generated for each pod.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts puts the pod's own files into an image, or over those that the host has.
+// etcMounts returns the mounts for etcFiles. For a host command it skips files that the host lacks.
 func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
@@ -43,15 +42,15 @@ func (r *Runtime) etcMounts(p *pod, inImage bool) (all []supervisor.Mount) {
 	return all
 }
 
-// A pod has shared memory of its own, as large as containerd makes it, that counts as its containers' memory.
+// Each pod has a private /dev/shm of the same size as under containerd. Its contents count towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
 	shmSize = 64 << 20
 )
 
-// shmMount mounts the pod's shared memory. A pod that has none uses the host's, but an image does so only with hostIPC. A data
-// directory in the host's shared memory is not covered.
+// shmMount returns the mount for /dev/shm, if one is needed. If the pod has no private /dev/shm, host commands use the host's,
+// and images do so only with hostIPC. A host command gets no mount if it would cover the data directory.
 func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	switch own := filepath.Join(p.dir, shmDir); {
 	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
@@ -63,7 +62,7 @@ func (r *Runtime) shmMount(p *pod, inImage bool) []supervisor.Mount {
 	return nil
 }
 
-// chown gives a file to the pod's root user, and to the group gid unless that is -1.
+// chown makes the pod's root user the owner of path, and sets the group unless gid is -1.
 func (p *pod) chown(path string, gid int) error {
 	if p.rec.UserNamespace {
 		return os.Chown(path, container.FirstMappedID, container.FirstMappedID+max(gid, 0))
@@ -71,10 +70,10 @@ func (p *pod) chown(path string, gid int) error {
 	return os.Chown(path, -1, gid)
 }
 
-// etcDir has the pod's own files of /etc, in the pod's directory.
+// etcDir is the subdirectory of a pod's directory that contains etcFiles.
 const etcDir = "etc"
 
-// writeEtc writes them.
+// writeEtc generates the pod's etcFiles.
 func (r *Runtime) writeEtc(p *pod, resolv string) error {
 	dir := filepath.Join(p.dir, etcDir)
 	if err := os.Mkdir(dir, 0o711); err != nil {
@@ -97,7 +96,7 @@ func (r *Runtime) writeEtc(p *pod, resolv string) error {
 	return nil
 }
 
-// makeVolumes makes the pod's own directories, which any user may write in.
+// makeVolumes creates the directories of the pod's volumes.
 func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	if len(volumes) == 0 {
 		return nil
@@ -111,12 +110,12 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 		if err == nil {
 			err = p.chown(dir, v.GID)
 		}
-		mode := fs.FileMode(0o777) // as Kubernetes makes an emptyDir
+		mode := fs.FileMode(0o777) // the mode of an emptyDir in Kubernetes
 		switch {
 		case v.Files:
 			mode = 0o755
 		case v.GID >= 0:
-			mode |= fs.ModeSetgid // what is made in it is the group's, too
+			mode |= fs.ModeSetgid // new files inherit the group
 		}
 		if err == nil {
 			err = os.Chmod(dir, mode)
@@ -128,8 +127,8 @@ func (r *Runtime) makeVolumes(p *pod, volumes []container.PodVolume) error {
 	return nil
 }
 
-// createPodDir makes the pod's directory. Its record is written last: a directory without one is taken away when the agent starts, so
-// that the rest needs no care to be whole.
+// createPodDir creates the pod's directory and its contents. The pod record is written last. A restarted agent removes
+// directories without a record, so the other writes need not be atomic.
 func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 	if err := os.MkdirAll(p.dir, 0o711); err != nil {
 		return err
@@ -144,7 +143,7 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return err
 		}
-		// Containers of one pod may run as different users, so these are as /tmp is.
+		// The pod's containers may run as different users, so use the same mode as /tmp.
 		if err := cmp.Or(p.chown(dir, -1), os.Chmod(dir, 0o777|fs.ModeSticky)); err != nil {
 			return err
 		}

@@ -13,10 +13,10 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// cgroupRemoveTimeout is how long the groups of a pod whose processes have ended may take to be gone.
+// cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.
 const cgroupRemoveTimeout = 2 * time.Second
 
-// enforceable is what of the limits this machine can hold its processes to.
+// enforceable returns l without the limits whose cgroup controller is unavailable.
 func (r *Runtime) enforceable(l container.Limits) cgroup.Limits {
 	out := cgroup.Limits(l)
 	for controller, value := range map[string]*int64{cgroup.CPU: &out.MilliCPU, cgroup.Memory: &out.MemoryBytes, cgroup.PIDs: &out.PIDs} {
@@ -27,7 +27,6 @@ func (r *Runtime) enforceable(l container.Limits) cgroup.Limits {
 	return out
 }
 
-// createPodCgroup makes the pod's control group.
 func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
 	if !r.usesCgroups() {
 		return nil
@@ -36,14 +35,14 @@ func (r *Runtime) createPodCgroup(p *pod, l container.Limits) error {
 	return err
 }
 
-// usesCgroups tells whether containers run in control groups.
+// usesCgroups reports whether the runtime creates cgroups for containers.
 func (r *Runtime) usesCgroups() bool {
 	return r.cfg.Cgroups != nil && r.isolation == supervisor.IsolationFull
 }
 
 func cgroupName(p *pod) string { return cgroup.PodName(p.ref.UID, p.ref.Epoch) }
 
-// createContainerCgroup makes the container's group, and fills in how the supervisor uses it.
+// createContainerCgroup creates the container's cgroup and adds its paths and mounts to cfg.
 func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
 	if !r.usesCgroups() {
 		return nil
@@ -75,7 +74,7 @@ func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cf
 	return nil
 }
 
-// cgroupMounts show a container its own control groups. Java, Go and .NET read their limits there.
+// cgroupMounts returns read-only mounts of a container's own cgroups. Java, Go and .NET read their limits from these.
 func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	add := func(dir, name string) {
 		all = append(all, supervisor.Mount{Source: dir, Target: filepath.Join(supervisor.CgroupDir, name), ReadOnly: true})
@@ -91,7 +90,7 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 		}
 		return all
 	}
-	// With version 1, Java ignores all limits unless it finds these controllers too.
+	// With cgroup v1, Java ignores all limits unless it also finds these controllers.
 	for _, controller := range []string{"cpuset", cgroup.CPUAcct} {
 		if own, dir := g.Dirs[controller], agentCgroups()[controller]; (own == "" || own == g.Unified) && exists(dir) {
 			add(dir, controller)
@@ -100,7 +99,8 @@ func cgroupMounts(g cgroup.Group) (all []supervisor.Mount) {
 	return all
 }
 
-// agentCgroups has this process's groups of version 1 by controller. A container stays in them where it has none of its own.
+// agentCgroups returns the agent's cgroup v1 directories by controller. Containers inherit these for controllers that muster does
+// not manage.
 var agentCgroups = sync.OnceValue(func() map[string]string {
 	text, _ := os.ReadFile("/proc/self/cgroup")
 	dirs := map[string]string{}
@@ -121,27 +121,26 @@ func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 		return
 	}
 	if err := r.cfg.Cgroups.Pod(cgroupName(p)).Unlimit(containers...); err != nil {
-		r.cfg.Log.Warn("CPU limit of a killed container not lifted", "pod", p.rec.Name, "err", err)
+		r.cfg.Log.Warn("cannot lift the CPU limit of a killed container", "pod", p.rec.Name, "err", err)
 	}
 }
 
-// removeCgroup takes the pod's groups away. No process of the pod is left that the runtime knows of; what is in its groups
-// all the same is killed.
+// removeCgroup removes the pod's cgroups, and kills any processes that are unexpectedly still in them.
 func (r *Runtime) removeCgroup(p *pod) error {
 	if r.cfg.Cgroups == nil {
 		return nil
 	}
 	g := r.cfg.Cgroups.Pod(cgroupName(p))
-	if g.Remove(0) == nil { // the usual case: the groups are empty
+	if g.Remove(0) == nil { // usually the cgroups are empty
 		return nil
 	}
 	if err := g.Kill(killTimeout); err != nil {
-		return fmt.Errorf("kill what is left in its control group: %w", err)
+		return fmt.Errorf("kill the remaining processes in the pod's cgroup: %w", err)
 	}
 	return g.Remove(cgroupRemoveTimeout)
 }
 
-// sweepCgroups takes away the groups of pods that are not there.
+// sweepCgroups removes the cgroups of pods that no longer exist.
 func (r *Runtime) sweepCgroups() {
 	if r.cfg.Cgroups == nil {
 		return
@@ -152,6 +151,6 @@ func (r *Runtime) sweepCgroups() {
 	}
 	gone, err := r.cfg.Cgroups.Sweep(func(name string) bool { return known[name] }, cgroupRemoveTimeout)
 	if len(gone) > 0 || err != nil {
-		r.cfg.Log.Warn("control groups without a pod", "taken_away", gone, "err", err)
+		r.cfg.Log.Warn("found orphaned cgroups", "removed", gone, "err", err)
 	}
 }

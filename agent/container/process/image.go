@@ -34,7 +34,7 @@ func (r *Runtime) needsUserNamespaces() bool {
 	return r.cfg.UserNamespaces && r.isolation == supervisor.IsolationFull
 }
 
-// tryImages returns the reason why images can't run on this machine, or "".
+// tryImages tests whether this machine can run images. It returns the reason if not, and "" otherwise.
 func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	switch {
 	case r.cfg.Images == nil:
@@ -63,7 +63,7 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 	return reason, err
 }
 
-// image acquires a container's image and describes it for the supervisor; nil for a container without one.
+// image acquires a container's image and returns its description for the supervisor. It returns nil for a host command.
 func (r *Runtime) image(p *pod, c *container.ContainerConfig) (*supervisor.Image, error) {
 	switch {
 	case c.Image == "":
@@ -121,7 +121,7 @@ func (r *Runtime) acquireImages(p *pod) {
 	}
 }
 
-// releaseImages ends the protection of a dead pod's images.
+// releaseImages allows the images of a dead pod to be removed.
 func (p *pod) releaseImages() {
 	p.mu.Lock()
 	releases := p.releases

@@ -22,7 +22,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	if err != nil {
 		return 0, fmt.Errorf("exec: %w", err)
 	}
-	// A connection of its own: the exec server runs one command at a time on each.
+	// Use a new connection, because the exec server runs only one command per connection at a time.
 	conn, err := p.client.Attach(ctx, name, instance)
 	if err != nil {
 		return 0, fmt.Errorf("exec in container %s: %w", name, p.execError(ctx, err))
@@ -39,11 +39,11 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	failed, fail := context.WithCancelCause(ctx) // whoever does not take the output ends the command
+	failed, fail := context.WithCancelCause(ctx) // a failed write of the output kills the command
 	defer fail(nil)
 	reply, err := conn.Interact(failed, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
-		conn.Close() // first: the end of its terminal would only hang the command up
+		conn.Close() // kill the command first, since closing its terminal would only send SIGHUP
 	}
 	s.commandExited()
 	copies.Wait()
@@ -58,16 +58,17 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	return reply.ExitCode, nil
 }
 
-// streams are both ends of a command's descriptors.
+// streams contains both ends of a command's stdin, stdout and stderr.
 type streams struct {
 	child [3]*os.File
-	in    *os.File // ours, to write to; nil for none
+	in    *os.File // write end of stdin, or nil
 	outs  []*os.File
-	tty   *os.File // ours, if it is one
+	tty   *os.File // master side of the terminal, or nil
 	done  chan struct{}
 }
 
-// openStreams creates the streams of a command. They belong to the container's user, who can then open them by name.
+// openStreams creates the pipes or the terminal for a command. They are owned by the container's user, so that the command can
+// open paths such as /dev/stdout.
 func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*streams, error) {
 	init := "/proc/" + strconv.Itoa(c.PID)
 	var owner unix.Stat_t
@@ -85,7 +86,7 @@ func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*st
 		err = s.terminal("/", "dev/ptmx", 0, cmd.Sizes)
 	}
 	for i, f := range s.child {
-		if err == nil && (i > 0 || s.in != nil) { // not /dev/null
+		if err == nil && (i > 0 || s.in != nil) { // do not chown /dev/null
 			err = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
 	}
@@ -110,8 +111,8 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal creates a pseudo-terminal with the device ptmx below root; resolve has flags of openat2(2). The ioctls fail for any other
-// file that a container may have put there.
+// terminal opens a pseudo-terminal through the device ptmx below root. resolve contains flags for openat2(2). If a container has
+// replaced the device with another file, the ioctls fail.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -148,12 +149,13 @@ func (s *streams) resize(size container.TerminalSize) {
 		return
 	}
 	_ = raw.Control(func(fd uintptr) {
-		// A terminal without its size is one of 80 columns to most.
+		// If this fails, most programs assume 80 columns.
 		_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Row: size.Rows, Col: size.Columns})
 	})
 }
 
-// copy moves what comes and goes, once the command has its descriptors: ours of the same would keep their ends from being seen.
+// copy starts copying the streams after their descriptors were sent to the exec server. It first closes the local copies of those
+// descriptors, which would prevent EOF.
 func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail context.CancelCauseFunc) {
 	for i, f := range s.child {
 		if i == 0 || f != s.child[0] {
@@ -161,7 +163,7 @@ func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail con
 		}
 	}
 	if s.in != nil && cmd.Stdin != nil {
-		go s.feed(cmd.Stdin) // its Read ends when the caller has it end
+		go s.feed(cmd.Stdin) // not waited for, because only the caller can interrupt the Read
 	}
 	for i, to := range []io.Writer{cmd.Stdout, cmd.Stderr}[:len(s.outs)] {
 		out.Go(func() {
@@ -184,13 +186,13 @@ func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail con
 	}
 }
 
-// endOfFile is what a terminal takes for the end of its input.
+// endOfFile is Ctrl-D, a terminal's EOF character.
 const endOfFile = 4
 
 func (s *streams) feed(from io.Reader) {
 	_, err := io.Copy(s.in, from)
 	switch {
-	case err != nil: // the command reads no more
+	case err != nil: // the command no longer reads its input
 	case s.tty != nil:
 		_, _ = s.in.Write([]byte{endOfFile})
 	default:
@@ -198,21 +200,21 @@ func (s *streams) feed(from io.Reader) {
 	}
 }
 
-// drain copies until the command has ended and all that was written by then is taken, or nobody can write any more.
+// drain copies output until EOF, or until the command has exited and no buffered output remains.
 func (s *streams) drain(from *os.File, to io.Writer) error {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
-		if errors.Is(err, os.ErrDeadlineExceeded) { // somebody who goes on holds the other end
+		if errors.Is(err, os.ErrDeadlineExceeded) { // the command exited, but a background process may keep the pipe open
 			n, err = s.readNonblocking(from, buf)
 		}
 		if n > 0 {
 			if _, werr := to.Write(buf[:n]); werr != nil {
-				return fmt.Errorf("pass the output on: %w", werr)
+				return fmt.Errorf("forward output: %w", werr)
 			}
 		}
 		if err != nil || n == 0 {
-			return nil //nolint:nilerr // EIO is how a terminal ends
+			return nil //nolint:nilerr // a terminal reports EOF as EIO
 		}
 	}
 }
@@ -229,7 +231,7 @@ func (s *streams) readNonblocking(from *os.File, buf []byte) (n int, err error) 
 	return max(n, 0), err
 }
 
-// commandExited tells that the command has.
+// commandExited interrupts the goroutines that copy output and terminal sizes.
 func (s *streams) commandExited() {
 	close(s.done)
 	for _, f := range s.outs {
@@ -240,7 +242,7 @@ func (s *streams) commandExited() {
 func (s *streams) close() {
 	for _, f := range append([]*os.File{s.in, s.tty}, append(s.outs, s.child[:]...)...) {
 		if f != nil {
-			f.Close() // some have been already
+			f.Close() // may already be closed
 		}
 	}
 }

@@ -26,7 +26,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor/embedded"
 )
 
-// launch starts the pod's supervisor in a session of its own and returns once it is ready, with the fence armed.
+// launch starts the pod's supervisor in a new session, and waits until it is ready and has armed the fence.
 func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -51,7 +51,7 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	if err != nil {
 		return fmt.Errorf("start supervisor: %w", err)
 	}
-	go cmd.Wait() // owned by the child's life: reaps it should it end before this process
+	go cmd.Wait() // reap the supervisor if it exits before this process
 
 	deadline := time.Now().Add(launchTimeout)
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
@@ -79,7 +79,7 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	n, cerr := strconv.Atoi(code)
 	if !ok || cerr != nil {
 		tail, _ := os.ReadFile(filepath.Join(p.dir, "err"))
-		return fmt.Errorf("supervisor ended at once: %s", bytes.TrimSpace(tail[:min(len(tail), 500)]))
+		return fmt.Errorf("supervisor exited during startup: %s", bytes.TrimSpace(tail[:min(len(tail), 500)]))
 	}
 	if n == supervisor.CodeFenced {
 		return fmt.Errorf("%w: %s", container.ErrFenced, text)
@@ -87,7 +87,8 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	return errors.New("supervisor: " + text)
 }
 
-// startWithTimerSlack starts a supervisor from a thread with its timer slack, which it inherits, and tells it that of its containers.
+// startWithTimerSlack starts cmd with supervisor.TimerSlack, which it inherits from the forking thread. The containers' timer
+// slack is passed in the environment.
 func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -104,7 +105,7 @@ func (r *Runtime) startWithTimerSlack(cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// supervisorOutput runs a command of the tiny binary and returns its output.
+// supervisorOutput runs a subcommand of the supervisor binary and returns its output.
 func supervisorOutput(ctx context.Context, argv, args []string, attr *syscall.SysProcAttr) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, launchTimeout)
 	defer cancel()
@@ -118,7 +119,7 @@ func supervisorOutput(ctx context.Context, argv, args []string, attr *syscall.Sy
 	return strings.TrimSpace(string(out)), nil
 }
 
-// detectIsolation asks the tiny binary what the kernel allows.
+// detectIsolation runs the supervisor binary to find the strongest isolation that the kernel allows.
 func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, error) {
 	out, err := supervisorOutput(ctx, argv, []string{"isolation"}, nil)
 	if err != nil {
@@ -128,16 +129,16 @@ func detectIsolation(ctx context.Context, argv []string) (supervisor.Isolation, 
 	case supervisor.IsolationFull, supervisor.IsolationUser, supervisor.IsolationNone:
 		return i, nil
 	}
-	return "", fmt.Errorf("ask %s for the isolation: unexpected answer %q", argv[0], out)
+	return "", fmt.Errorf("run %s isolation: unexpected output %q", argv[0], out)
 }
 
-// SupervisorArgv is how supervisors and the guard of this build are started: the embedded tiny binary, written to
-// dataDir/bin under the name of its hash, or without one, own (such as {"/path/muster", "pod-supervisor"}), with a note
-// for people. It refuses a directory from which nothing may be executed. Binaries of other builds are taken away unless
-// a process still runs from them.
+// SupervisorArgv returns the command that starts supervisors and the guard. It installs the embedded supervisor binary in
+// dataDir/bin, which must not be mounted noexec, and removes other versions that are no longer running.
+//
+// If no binary is embedded, it returns own, such as {"/path/muster", "pod-supervisor"}, and a note for the user.
 func SupervisorArgv(dataDir string, own []string) (argv []string, note string, err error) {
 	if len(embedded.Binary) == 0 {
-		return own, "this muster has no tiny binary embedded (make build does that), so each pod's supervisor costs more memory and CPU", nil
+		return own, "this build has no embedded supervisor binary, so each pod needs more memory and CPU (use make build)", nil
 	}
 	path, err := install(filepath.Join(dataDir, "bin"), embedded.Binary)
 	if err != nil {
@@ -185,7 +186,7 @@ func install(bin string, binary []byte) (string, error) {
 	return path, removeUnusedBinaries(bin, path)
 }
 
-// removeUnusedBinaries removes the binaries that nothing runs from.
+// removeUnusedBinaries removes all supervisor binaries except current and those that are still running.
 func removeUnusedBinaries(bin, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {
@@ -209,7 +210,7 @@ func removeUnusedBinaries(bin, current string) error {
 	return nil
 }
 
-// executables are the files that this user's processes run from.
+// executables returns the executable paths of all processes that this user can inspect.
 func executables() map[string]bool {
 	used := map[string]bool{}
 	procs, _ := filepath.Glob("/proc/[0-9]*/exe")

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// followInterval is how often a followed log is looked at.
+// followInterval is how often a followed log is polled.
 const followInterval = 100 * time.Millisecond
 
 // Logs implements container.Runtime.
@@ -34,7 +34,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		return fmt.Errorf("read logs of container %s: %w", name, err)
 	}
 	for {
-		// Asked before reading: what was written before the end is read after it.
+		// Check before reading, so that output written just before the exit is not missed.
 		running := opts.Follow && r.running(p, name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
@@ -50,7 +50,7 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 	}
 }
 
-// running asks the disk, so that a log can be read to its end without a supervisor.
+// running reports whether the instance is running. It reads the record on disk, so it works without a supervisor.
 func (r *Runtime) running(p *pod, name, instance string) bool {
 	recs, err := supervisor.ReadContainerRecords(p.dir)
 	if err != nil {
@@ -64,19 +64,19 @@ func (r *Runtime) running(p *pod, name, instance string) bool {
 	return false
 }
 
-// logReader reads an instance's log over its rotation.
+// logReader reads an instance's log, following rotations.
 type logReader struct {
 	dir  string
 	opts container.LogOptions
 	out  *bufio.Writer
 	f    *os.File
 	in   *bufio.Reader
-	part []byte // an entry whose end has not been written yet
-	// midLine is set while a line's parts are being written.
+	part []byte // a partially written entry
+	// midLine records for each stream whether its last entry was a partial line.
 	midLine map[string]bool
 }
 
-// begin opens the older file, or the only one, behind what Tail leaves out.
+// begin opens the oldest log file and skips the lines that opts.Tail excludes.
 func (l *logReader) begin() error {
 	l.midLine = map[string]bool{}
 	skip := 0
@@ -97,7 +97,7 @@ func (l *logReader) begin() error {
 	for skip > 0 {
 		e, err := l.next()
 		if errors.Is(err, io.EOF) {
-			return nil // rotated away meanwhile
+			return nil // a rotation has removed the counted lines
 		}
 		if err != nil {
 			return err
@@ -135,7 +135,7 @@ func (l *logReader) countLines(name string) (int, error) {
 		if !errors.Is(err, bufio.ErrBufferFull) {
 			return n, nil
 		}
-		// An entry is longer than the buffer: its tag is in front.
+		// The entry is longer than the buffer, but its prefix already contains the time and the tag.
 		e, ok := supervisor.ParseLogEntry(line)
 		for errors.Is(err, bufio.ErrBufferFull) {
 			_, err = in.ReadSlice('\n')
@@ -146,7 +146,7 @@ func (l *logReader) countLines(name string) (int, error) {
 	}
 }
 
-// advance goes over to the file after the open one, or to the oldest where none is open. There may be none yet.
+// advance opens the next log file, or the oldest if none is open. l.f stays nil if no file exists yet.
 func (l *logReader) advance() error {
 	var done fs.FileInfo
 	if l.f != nil {
@@ -155,7 +155,7 @@ func (l *logReader) advance() error {
 			return err
 		}
 	}
-	// The newer file first: if the log rotates meanwhile, the older one shows it.
+	// Open the current file first. If the log rotates at this moment, the check below detects it.
 	if err := l.open(supervisor.LogFile); err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func (l *logReader) advance() error {
 	return l.open(supervisor.OldLogFile)
 }
 
-// open opens a file of the log; a missing one is no error and leaves f as it is.
+// open switches to the named log file. It does nothing if the file does not exist.
 func (l *logReader) open(name string) error {
 	f, err := os.Open(filepath.Join(l.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -187,8 +187,7 @@ func (l *logReader) close() {
 	}
 }
 
-// next returns the next whole entry, or io.EOF where there is none yet. It goes over to the next file at the end of one that
-// has been rotated.
+// next returns the next entry, or io.EOF if none is available yet. At the end of a rotated file it continues with the next file.
 func (l *logReader) next() (supervisor.LogEntry, error) {
 	for {
 		if l.f == nil {
@@ -223,7 +222,7 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 	}
 }
 
-// rotated tells whether the open file is the log no more. Only then can nothing be added to it.
+// rotated reports whether the open file has been rotated and read completely.
 func (l *logReader) rotated() (bool, error) {
 	now, err := os.Stat(filepath.Join(l.dir, supervisor.LogFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -232,19 +231,19 @@ func (l *logReader) rotated() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	have, err := l.f.Stat() // its size is final if it is another one
+	have, err := l.f.Stat() // the size is final if the file has been rotated
 	if err != nil {
 		return false, err
 	}
 	if os.SameFile(have, now) {
 		return false, nil
 	}
-	// What was written between our last read and the rotation.
+	// More entries may have been written between the last read and the rotation.
 	pos, err := l.f.Seek(0, io.SeekCurrent)
 	return err == nil && pos >= have.Size(), err
 }
 
-// copy writes what there is.
+// copy writes all currently available entries to the output.
 func (l *logReader) copy(ctx context.Context) error {
 	for ctx.Err() == nil {
 		e, err := l.next()

@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// The kubelet's limits of a termination message: bytes from the file, bytes and lines from the log.
+// The kubelet's limits for a termination message. The last two apply if the message is taken from the log.
 const (
 	maxMessageBytes = 4096
 	maxLogBytes     = 2048
@@ -19,7 +19,7 @@ const (
 // terminationMessage is the cached message of a container's newest instance.
 type terminationMessage struct{ instance, text string }
 
-// message returns the termination message of an instance; "" while it runs.
+// message returns an instance's termination message, or "" if it is still running.
 func (p *pod) message(c *supervisor.ContainerRecord) string {
 	if c.Running {
 		return ""
@@ -37,7 +37,7 @@ func (p *pod) message(c *supervisor.ContainerRecord) string {
 	return p.messages[c.Name].text
 }
 
-// readTail returns up to n bytes from the end of a file; nothing if it can't be read.
+// readTail returns the last n bytes of a file, or nil if the file cannot be read.
 func readTail(path string, n int64) []byte {
 	f, err := os.Open(path)
 	if err != nil {
@@ -53,7 +53,7 @@ func readTail(path string, n int64) []byte {
 	return b[:read]
 }
 
-// logTail returns the decoded end of a log file.
+// logTail returns the text of the last entries in a log file.
 func logTail(path string) (text []byte) {
 	entries := bytes.Split(bytes.TrimSuffix(readTail(path, 2*supervisor.MaxLogLine), []byte("\n")), []byte("\n"))
 	for _, line := range entries[max(0, len(entries)-maxLogLines):] {

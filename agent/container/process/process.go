@@ -1,9 +1,10 @@
-// Package process is the embedded container runtime: images and host programs in pods, each pod under a tiny supervisor that
-// outlives the agent. It answers for finding supervisors again, for driving them, and for leaving nothing behind when
-// one has died; what a supervisor does is agent/supervisor's. It does not decide what runs.
+// Package process implements container.Runtime with Linux namespaces and cgroups. It runs both images and host commands.
 //
-// A pod is alive while exactly the process that its record names lives (pid, start time and boot id together). The
-// records on disk are enough to take every pod up again, and to tell how a container ended while no agent ran.
+// Each pod has a supervisor process (see agent/supervisor) that outlives the agent. This package prepares the pod's directory and
+// cgroups, starts the supervisor, sends it requests, and cleans up after it exits. After an agent restart, [New] adopts the
+// existing pods from their records on disk. These records also show how containers exited while no agent was running.
+//
+// Start with pod.go for the lifecycle of a sandbox, container.go for starting and stopping containers, and state.go for List.
 package process
 
 import (
@@ -31,66 +32,64 @@ import (
 )
 
 const (
-	// stateTimeout is how long a supervisor may take to answer what takes it no time.
+	// stateTimeout is how long a supervisor may take to respond to a state request.
 	stateTimeout = 500 * time.Millisecond
-	// launchTimeout is how long a supervisor may take to be ready.
+	// launchTimeout is how long a new supervisor may take to become ready.
 	launchTimeout = 10 * time.Second
-	// killTimeout is how long killing a pod's leftovers may take before it is tried anew.
+	// killTimeout limits one attempt to kill a pod's remaining processes.
 	killTimeout = 5 * time.Second
-	// suspendCheckInterval is how often a list looks whether a supervisor is stopped: pods are listed whenever one of them changes.
+	// suspendCheckInterval limits how often List checks whether a supervisor is suspended. List is called after every change of
+	// any pod, so it must be cheap.
 	suspendCheckInterval = time.Second
-	// execGrace is how much longer than its own timeout an exec's answer is waited for.
+	// execGrace is how long to wait for an exec's response beyond the command's timeout.
 	execGrace = 3 * time.Second
-	// maxIdleExecs is how many connections for execs are kept open per container.
+	// maxIdleExecs limits the idle exec connections per container.
 	maxIdleExecs = 4
 )
 
-// Config is what a Runtime is made from.
+// Config configures a Runtime.
 type Config struct {
-	// DataDir is the agent's data directory, absolute. Pods live in DataDir/pods, binaries in DataDir/bin.
+	// DataDir is the absolute path of the agent's data directory. Pods are stored in DataDir/pods.
 	DataDir string
-	// SupervisorArgv starts a supervisor, such as {"/path/muster-supervisor"} or {"/path/muster", "pod-supervisor"};
-	// SupervisorArgv in package process finds it. The first element is an absolute path.
+	// SupervisorArgv is the command that runs the supervisor binary, as returned by [SupervisorArgv]. Its path must be absolute.
 	SupervisorArgv []string
-	// Isolation makes new pods with less than the kernel allows; empty asks the kernel.
+	// Isolation overrides the isolation of new pods. If it is empty, the strongest available level is used.
 	Isolation supervisor.Isolation
-	// Note is told by Info, such as that no tiny binary is embedded; may be empty.
+	// Note is returned as Info.Note.
 	Note string
-	// Version is told by Info.
+	// Version is returned as Info.Version.
 	Version string
-	// Network links pods that have network namespaces of their own; nil means that such pods are refused.
+	// Network connects pods to the pod network. If it is nil, pods with OwnNetwork are refused.
 	Network Network
-	// Images stores images; nil means that containers with an image are refused. New acquires the images of existing pods, so start
-	// the store's garbage collection after it.
+	// Images is the image store. If it is nil, containers with an image are refused. Start the store's garbage collection only
+	// after New has acquired the images of existing pods.
 	Images ImageStore
-	// UserNamespaces refuses images in pods without PodConfig.UserNamespace, and on machines that can't provide one. It has an effect
-	// with isolation full only.
+	// UserNamespaces requires all images to run in a user namespace (see PodConfig.UserNamespace). It applies only with full isolation.
 	UserNamespaces bool
-	// Cgroups makes control groups; nil: containers run where the agent does, and no limit is held.
+	// Cgroups creates the pods' cgroups. If it is nil, containers run in the agent's cgroup without limits.
 	Cgroups *cgroup.Manager
-	// Fence tells of slots of the fence page whether their time is over; nil means that fenced pods are refused.
+	// Fence provides access to the fence page. If it is nil, fenced pods are refused.
 	Fence Fence
-	// TimerSlack is that of containers; 0: as this process has it.
+	// TimerSlack is the containers' timer slack. If it is zero, they inherit the agent's.
 	TimerSlack time.Duration
-	// Log is where changes go.
-	Log *slog.Logger
+	Log        *slog.Logger
 }
 
-// Network is what the runtime wants of a pod network.
+// Network connects pods' network namespaces to the pod network.
 type Network interface {
-	// Attach gives the network namespace at that path its link and address; it may be said again.
+	// Attach creates the pod's interface and address in the network namespace at the path netns. It is idempotent.
 	Attach(ctx context.Context, ref container.PodRef, netns, ip string) error
-	// Detach takes a pod's link away; unknown pods are no error.
+	// Detach removes the pod's interface. It returns nil for an unknown pod.
 	Detach(ref container.PodRef) error
 }
 
-// Fence is what the runtime wants to know of the fence page.
+// Fence lets the runtime find out whether a supervisor died because its lease expired.
 type Fence interface {
-	// Expired tells whether what the slot has armed for that epoch, or the deadline it was given, is over.
+	// Expired reports whether the kill timer of the given slot and epoch is due.
 	Expired(slot int, epoch int64) bool
 }
 
-// Runtime is a container.Runtime. Make one with New; there is one per data directory.
+// Runtime implements container.Runtime. Only one Runtime may use a data directory at a time.
 type Runtime struct {
 	cfg       Config
 	isolation supervisor.Isolation
@@ -104,43 +103,44 @@ type Runtime struct {
 	supervisors overhead
 
 	mu   sync.Mutex
-	pods map[string]*pod // by uid: at most one epoch of a uid exists
+	pods map[string]*pod // by UID; a pod has at most one epoch on a node
 }
 
 var _ container.Runtime = (*Runtime)(nil)
 
-// pod is a sandbox that exists, or is about to.
+// pod is a sandbox that exists or is being created.
 type pod struct {
 	ref    container.PodRef
 	dir    string
 	client supervisor.Client
-	// ready is closed once rec and sup are valid or err says why there is no pod.
+	// ready is closed when creation has finished. After that either err is set, or rec and sup are valid.
 	ready chan struct{}
 	err   error
 	rec   supervisor.PodRecord
 	sup   supervisor.SupervisorRecord
 
 	mu sync.Mutex
-	// cached is what the supervisor said with cachedChange changes, the newest that is known. It holds while the supervisor is watched, has
-	// told of no more than that, and was asked after what was last doubted, so that a list of pods that do nothing asks nobody.
+	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
 	cached                     []supervisor.ContainerRecord
 	cachedChange, latestChange int64
 	invalidations, refreshed   uint64
 	watched                    bool
-	// seenRunning is when the supervisor was last seen not to be stopped.
+	// seenRunning is when the supervisor was last checked and was not suspended.
 	seenRunning time.Time
 
 	dead       bool
 	deadReason string
-	idle       map[string][]*supervisor.ExecConn // by container_instance
-	releases   map[string]func()                 // of the images, by container
+	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
+	releases   map[string]func()                 // releases each container's image
 	messages   map[string]terminationMessage     // by container
-	// removing is held, by who has put something in, while what is left of the pod is killed: that may take for ever.
+	// removing is a lock that is held while the pod's processes are killed. It is a channel so that waiters can give up, since
+	// killing may never finish.
 	removing chan struct{}
-	writing  sync.Mutex // of the files of volumes
+	writing  sync.Mutex // serializes WriteFiles
 }
 
-// New takes up the pods that exist and is ready when it returns. ctx bounds that only. Close it in the end.
+// New returns a runtime that has adopted all existing pods in the data directory. ctx applies only to this call. The caller must
+// close the runtime.
 func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q: want an absolute path", cfg.DataDir)
@@ -177,14 +177,15 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		if err := r.adopt(filepath.Join(root, e.Name())); err != nil {
 			r.cancel()
 			r.wg.Wait()
-			return nil, fmt.Errorf("take up pod directory %s: %w", e.Name(), err)
+			return nil, fmt.Errorf("adopt pod directory %s: %w", e.Name(), err)
 		}
 	}
 	r.sweepCgroups()
 	return r, nil
 }
 
-// makeTraversable lets containers that run as another user reach their pod's directory. What is secret has modes of its own.
+// makeTraversable adds search permission to dirs, so that containers of other users can reach their pod's directory. Secret files
+// are protected by their own modes.
 func makeTraversable(dirs ...string) error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -270,7 +271,7 @@ func checkRef(ref container.PodRef) error {
 func (r *Runtime) EnsurePod(ctx context.Context, cfg container.PodConfig) (container.Pod, error) {
 	p, err := r.ensure(ctx, cfg)
 	if err != nil {
-		return container.Pod{}, fmt.Errorf("make pod %s/%s: %w", cfg.Namespace, cfg.Name, err)
+		return container.Pod{}, fmt.Errorf("create pod %s/%s: %w", cfg.Namespace, cfg.Name, err)
 	}
 	out, _ := r.describe(ctx, p)
 	return out, nil
@@ -288,7 +289,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 	if p != nil {
 		r.mu.Unlock()
 		if p.ref != cfg.PodRef {
-			return nil, fmt.Errorf("epoch %d of it still exists", p.ref.Epoch)
+			return nil, fmt.Errorf("a sandbox for epoch %d still exists", p.ref.Epoch)
 		}
 		select {
 		case <-p.ready:
@@ -311,7 +312,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		delete(r.pods, cfg.UID)
 		r.mu.Unlock()
 	} else {
-		p.watched = true // from here on, and it has no containers yet
+		p.watched = true // the empty cache is valid, since there are no containers yet
 		r.watch(p)
 		r.notify()
 	}
@@ -326,7 +327,7 @@ func newPod(ref container.PodRef, dir string) *pod {
 	}
 }
 
-// create makes the pod's directory and starts its supervisor.
+// create creates the pod's directory and cgroup, starts its supervisor, and attaches it to the network. It cleans up on failure.
 func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) error {
 	p.rec = supervisor.PodRecord{
 		UID: cfg.UID, Epoch: cfg.Epoch, Namespace: cfg.Namespace, Name: cfg.Name, Hostname: cfg.Hostname, IP: cfg.IP,
@@ -364,26 +365,26 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 	}
 	if err != nil {
 		if gerr := r.removeCgroup(p); gerr != nil {
-			r.cfg.Log.Warn("control group stays behind", "pod", cfg.Name, "err", gerr)
+			r.cfg.Log.Warn("cannot remove cgroup", "pod", cfg.Name, "err", gerr)
 		}
 		if derr := r.removePodDir(p.dir); derr != nil {
-			r.cfg.Log.Warn("pod directory stays behind", "pod", cfg.Name, "path", p.dir, "err", derr)
+			r.cfg.Log.Warn("cannot remove pod directory", "pod", cfg.Name, "path", p.dir, "err", derr)
 		}
 	}
 	return err
 }
 
-// checkSupported refuses, by its name, what this runtime does not do on this machine.
+// checkSupported returns an error that names the first feature of cfg that is unavailable on this machine.
 func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	full := r.isolation == supervisor.IsolationFull
 	for _, x := range []struct {
 		bad  bool
 		what string
 	}{
-		{cfg.OwnNetwork && (!full || r.cfg.Network == nil), "a network namespace of the pod's own"},
+		{cfg.OwnNetwork && (!full || r.cfg.Network == nil), "a pod network namespace"},
 		{cfg.SharePID && !full, "a shared PID namespace"},
-		{cfg.UserNamespace && (!full || cfg.HostPID), "a user namespace of the pod"},
-		{cfg.HostIPC && !full, "the choice of an IPC namespace"},
+		{cfg.UserNamespace && (!full || cfg.HostPID), "a pod user namespace"},
+		{cfg.HostIPC && !full, "hostIPC"},
 	} {
 		if x.bad {
 			return fmt.Errorf("%s: %w with isolation %s", x.what, container.ErrUnsupported, r.isolation)
@@ -394,7 +395,7 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 		case !validVolume(v.Name):
 			return fmt.Errorf("volume %q: want lower-case letters, digits and dashes", v.Name)
 		case r.isolation == supervisor.IsolationNone:
-			return fmt.Errorf("volume %s of the pod's own: %w with isolation none", v.Name, container.ErrUnsupported)
+			return fmt.Errorf("volume %s: %w with isolation none", v.Name, container.ErrUnsupported)
 		case v.Memory && !full:
 			return fmt.Errorf("volume %s in memory: %w with isolation %s", v.Name, container.ErrUnsupported, r.isolation)
 		}
@@ -402,10 +403,10 @@ func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	return nil
 }
 
-var errLocked = errors.New("a supervisor holds")
+var errLocked = errors.New("a supervisor has locked")
 
-// removePodDir takes a pod's directory away unless a supervisor holds it. The record goes first and under the lock: a
-// supervisor that is only just starting then finds nothing to supervise.
+// removePodDir removes a pod's directory, or fails with errLocked if its supervisor is running. It first deletes the pod record
+// under the lock, so that a supervisor that is just starting exits.
 func (r *Runtime) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -424,11 +425,11 @@ func (r *Runtime) removePodDir(dir string) error {
 	return supervisor.RemoveAll(dir)
 }
 
-// adopt takes up one directory of a pod.
+// adopt loads a pod that an earlier agent created, or removes its directory if the creation did not finish.
 func (r *Runtime) adopt(dir string) error {
 	rec, err := supervisor.ReadPodRecord(dir)
 	if err != nil {
-		r.cfg.Log.Warn("pod directory without a whole record taken away", "path", dir, "err", err)
+		r.cfg.Log.Warn("removing pod directory without a valid record", "path", dir, "err", err)
 		return r.removePodDir(dir)
 	}
 	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
@@ -436,7 +437,7 @@ func (r *Runtime) adopt(dir string) error {
 		return fmt.Errorf("record of pod %s epoch %d does not belong here", rec.UID, rec.Epoch)
 	}
 	p.rec = rec
-	// A supervisor that an agent had just started writes its record within moments.
+	// If the previous agent had only just started the supervisor, its record may not be written yet.
 	for end := time.Now().Add(2 * time.Second); ; {
 		p.sup, err = supervisor.ReadSupervisorRecord(dir)
 		if err == nil || time.Now().After(end) || !locked(dir) {
@@ -445,18 +446,18 @@ func (r *Runtime) adopt(dir string) error {
 		time.Sleep(5 * time.Millisecond)
 	}
 	if err != nil {
-		return r.removePodDir(dir) // nothing was ever started in it
+		return r.removePodDir(dir) // no container was ever started
 	}
 	close(p.ready)
 	r.pods[rec.UID] = p
 	r.acquireImages(p)
 	if rec.OwnNetwork && r.cfg.Network != nil && p.sup.Alive() {
-		// The agent may have died between the supervisor's start and this.
+		// The previous agent may have died before it attached the pod.
 		if err := r.cfg.Network.Attach(r.ctx, p.ref, fmt.Sprintf("/proc/%d/ns/net", p.sup.PID), rec.IP); err != nil {
-			r.cfg.Log.Warn("pod is not on the network", "pod", rec.Namespace+"/"+rec.Name, "err", err)
+			r.cfg.Log.Warn("cannot attach pod to the network", "pod", rec.Namespace+"/"+rec.Name, "err", err)
 		}
 	}
-	r.cfg.Log.Info("pod taken up", "pod", rec.Namespace+"/"+rec.Name, "epoch", rec.Epoch, "alive", p.sup.Alive())
+	r.cfg.Log.Info("pod adopted", "pod", rec.Namespace+"/"+rec.Name, "epoch", rec.Epoch, "alive", p.sup.Alive())
 	r.watch(p)
 	return nil
 }
@@ -470,7 +471,7 @@ func locked(dir string) bool {
 	return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) != nil
 }
 
-// watch hears of a pod's changes until its supervisor is dead, and then clears up after it.
+// watch starts a goroutine that keeps the pod's cached state current, and cleans up when the supervisor dies.
 func (r *Runtime) watch(p *pod) {
 	r.wg.Go(func() {
 		pause := 10 * time.Millisecond
@@ -484,7 +485,7 @@ func (r *Runtime) watch(p *pod) {
 				return
 			}
 			if p.sup.Alive() {
-				r.cfg.Log.Debug("supervisor does not answer", "pod", p.rec.Name, "err", err)
+				r.cfg.Log.Debug("supervisor watch failed", "pod", p.rec.Name, "err", err)
 				select {
 				case <-time.After(pause):
 				case <-r.ctx.Done():
@@ -493,12 +494,12 @@ func (r *Runtime) watch(p *pod) {
 			}
 		}
 		if r.ctx.Err() == nil {
-			_ = r.cleanUpDeadPod(r.ctx, p) // it ends with the runtime
+			_ = r.cleanUpDeadPod(r.ctx, p) // fails only if the runtime is closed
 		}
 	})
 }
 
-// changed takes in what the supervisor tells of a change. From one that tells no state it is only word that there was one.
+// changed handles a watch event. Older supervisors send no state, so their events only invalidate the cache.
 func (p *pod) changed(st supervisor.State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -516,19 +517,20 @@ func (p *pod) unwatched() {
 	p.watched = false
 }
 
-// cacheLocked keeps a state unless a newer one is known.
+// cacheLocked caches st unless a newer state is already cached.
 func (p *pod) cacheLocked(st *supervisor.State) {
 	if st.Changes >= p.cachedChange {
 		p.cached, p.cachedChange, p.latestChange = st.Containers, st.Changes, max(p.latestChange, st.Changes)
 	}
 }
 
-// cacheValidLocked tells whether last is all that there is to know.
+// cacheValidLocked reports whether the cached state is current. This requires an active watch, no known newer change, and a
+// refresh since the last invalidation.
 func (p *pod) cacheValidLocked() bool {
 	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
 }
 
-// records asks the supervisor for its containers, unless what it has told holds.
+// records returns the pod's containers from the cache, or from the supervisor if the cache is stale.
 func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error) {
 	p.mu.Lock()
 	last, invalidations, valid := p.cached, p.invalidations, p.cacheValidLocked()
@@ -549,14 +551,14 @@ func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error)
 	return p.cached, nil
 }
 
-// invalidate notes that something was done to the pod: what it said before holds no longer, though word of it may be on its way.
+// invalidate marks the cache as stale after a request that may have changed the pod. The watch event may not have arrived yet.
 func (p *pod) invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.invalidations++
 }
 
-// expectChange notes that a container has started with that change, of which word may be on its way.
+// expectChange marks the cache as stale until it includes the given change. Older supervisors report change 0, which forces a refresh.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -566,7 +568,7 @@ func (p *pod) expectChange(change int64) {
 	p.latestChange = max(p.latestChange, change)
 }
 
-// beginRemoval waits until nobody else kills what is left of the pod; endRemoval lets the next one do so.
+// beginRemoval acquires p.removing, unless ctx is done first. endRemoval releases it.
 func (p *pod) beginRemoval(ctx context.Context) error {
 	select {
 	case p.removing <- struct{}{}:
@@ -578,7 +580,8 @@ func (p *pod) beginRemoval(ctx context.Context) error {
 
 func (p *pod) endRemoval() { <-p.removing }
 
-// cleanUpDeadPod kills what a dead supervisor has left and marks the pod dead. It returns once nothing of the pod lives, or ctx ends.
+// cleanUpDeadPod kills the processes that a dead supervisor left behind, records the containers' exits, and marks the pod dead.
+// It retries until no process remains or ctx is done.
 func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 	if err := p.beginRemoval(ctx); err != nil {
 		return err
@@ -595,7 +598,7 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		r.cfg.Log.Error("processes of a dead pod do not end", "pod", p.rec.Name)
+		r.cfg.Log.Error("processes of a dead pod survived SIGKILL", "pod", p.rec.Name)
 	}
 	reason := supervisor.ReasonSupervisorDied
 	if exists(filepath.Join(p.dir, supervisor.FencedFile)) ||
@@ -610,7 +613,7 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 		if c.Running {
 			c.Running, c.Finished, c.ExitCode, c.Signal, c.Reason = false, time.Now(), 128+int32(unix.SIGKILL), int32(unix.SIGKILL), reason
 			if err := c.Write(p.dir); err != nil {
-				r.cfg.Log.Warn("end of a container is not on disk", "pod", p.rec.Name, "container", c.Name, "err", err)
+				r.cfg.Log.Warn("cannot record container exit", "pod", p.rec.Name, "container", c.Name, "err", err)
 			}
 		}
 	}
@@ -683,7 +686,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		}
 	}
 	if !clean && !supervisor.KillPod(ctx, p.rec, killTimeout) {
-		return errors.New("its processes do not end")
+		return errors.New("some processes survived SIGKILL")
 	}
 	p.closeIdle()
 	p.mu.Lock()
@@ -697,7 +700,7 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 			return err
 		}
 	}
-	for { // the lock goes with the supervisor's last descriptor, an instant after it
+	for { // the kernel may release the lock shortly after the supervisor has exited
 		err := r.removePodDir(p.dir)
 		if err == nil {
 			break
@@ -721,8 +724,8 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 	return nil
 }
 
-// List implements container.Runtime. A supervisor that does not answer is given 500 ms, one that is stopped none; what
-// is on disk stands in for its answer.
+// List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List uses the records
+// on disk and marks the result incomplete.
 func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	r.mu.Lock()
 	all := make([]*pod, 0, len(r.pods))
@@ -739,7 +742,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		select {
 		case <-p.ready:
 		default:
-			silent[i] = true // being made
+			silent[i] = true // still being created
 			continue
 		}
 		if p.err != nil {
@@ -754,7 +757,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		p.mu.Lock()
 		valid := p.cacheValidLocked() && !p.dead
 		p.mu.Unlock()
-		if valid { // nothing to wait for
+		if valid { // served from the cache, so no goroutine is needed
 			describe()
 			continue
 		}
@@ -780,7 +783,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	return l, nil
 }
 
-// describe asks the supervisor, or the disk where it does not answer or is dead. It tells whether the answer is certain.
+// describe returns the pod's state and whether it is known to be current. It falls back to the records on disk if the supervisor
+// is dead or does not respond.
 func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	out := container.Pod{
 		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
@@ -796,7 +800,7 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 		recs, err = p.records(ctx)
 		answered = err == nil
 		if err != nil {
-			r.cfg.Log.Debug("supervisor does not say its state", "pod", p.rec.Name, "err", err)
+			r.cfg.Log.Debug("supervisor state request failed", "pod", p.rec.Name, "err", err)
 		}
 	}
 	if !answered || out.Dead {
@@ -811,7 +815,7 @@ func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
 	return out, answered
 }
 
-// suspended tells whether the supervisor is stopped; it looks again a second after it last was not.
+// suspended reports whether the supervisor is suspended. A negative result is cached for suspendCheckInterval.
 func (p *pod) suspended() bool {
 	p.mu.Lock()
 	went := p.seenRunning
@@ -842,7 +846,7 @@ func containerID(uid, name, instance string) container.ContainerID {
 	return container.ContainerID(idScheme + uid + "/" + name + "/" + instance)
 }
 
-// resolve finds the pod that an id belongs to.
+// resolve splits a container ID into its pod, container name and instance.
 func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
 	rest, ok := strings.CutPrefix(string(id), idScheme)
 	parts := strings.Split(rest, "/")
@@ -901,7 +905,7 @@ func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.C
 	return p.container(rec), nil
 }
 
-// startConfig translates a container for the supervisor. It also acquires its image and creates its control group.
+// startConfig converts c to a supervisor request. It also acquires the image and creates the container's cgroup.
 func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
 	cfg := supervisor.StartConfig{
 		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
@@ -929,7 +933,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	}
 	for _, g := range c.Groups {
 		cfg.Groups = append(cfg.Groups, int64(g))
-		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the pod's volumes have the mapped fsGroup
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the pod's volumes are owned by the mapped fsGroup
 			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
 		}
 	}
@@ -947,7 +951,7 @@ func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.
 	return cfg, nil
 }
 
-// setCapabilities says which ones the container lacks, and which it has though it is not user 0.
+// setCapabilities fills in the dropped and ambient capabilities of cfg.
 func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
 	if !r.givesCapabilities(c) {
 		if len(c.AddCapabilities) > 0 {
@@ -963,13 +967,13 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	return nil
 }
 
-// givesCapabilities reports whether the container can have capabilities. Under an ordinary user only the root of an image has
-// some, inside its user namespace.
+// givesCapabilities reports whether the container can have capabilities. Under a non-root agent this is true only for images,
+// whose root user has capabilities inside its user namespace.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
 	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
 }
 
-// boundingSet is what the container's processes can have at most.
+// boundingSet returns the container's capability bounding set.
 func (r *Runtime) boundingSet(c *container.ContainerConfig) spec.CapabilitySet {
 	if !r.givesCapabilities(c) {
 		return 0
@@ -983,7 +987,7 @@ func randomID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// translate puts a supervisor's refusal, or its silence, into the seam's words.
+// translate converts an error from a supervisor request to the matching error of package container.
 func (p *pod) translate(err error) error {
 	var e *supervisor.Error
 	if !errors.As(err, &e) {
@@ -1017,7 +1021,7 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	}
 	defer p.invalidate()
 	lifted := make(chan struct{})
-	killed := time.AfterFunc(grace, func() { // the supervisor kills it now
+	killed := time.AfterFunc(grace, func() { // at this point the supervisor sends SIGKILL
 		r.liftCPULimits(p, name)
 		close(lifted)
 	})
@@ -1066,7 +1070,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	if errors.Is(err, unix.EPIPE) { // the exec server ended while the connection was idle; the init starts another one
+	if errors.Is(err, unix.EPIPE) { // the exec server exited while the connection was idle, and the init will restart it
 		conn.Close()
 		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
 			return supervisor.ExecReply{}, p.execError(ctx, err)
@@ -1085,7 +1089,7 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 	return supervisor.ExecReply{}, p.execError(ctx, err)
 }
 
-// execError says what an exec without an answer means. A broken connection usually means that the container has ended.
+// execError converts the error of a failed exec request. A broken connection usually means that the container has exited.
 func (p *pod) execError(ctx context.Context, err error) error {
 	var e *supervisor.Error
 	switch {
@@ -1112,7 +1116,7 @@ func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.
 	return p.client.Attach(ctx, name, instance)
 }
 
-// releaseConn keeps a connection for the next exec. A newer instance's first connection closes those of the older.
+// releaseConn returns a connection to the idle pool. The first connection of a new instance evicts those of older instances.
 func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
 	key := name + "_" + instance
 	p.mu.Lock()

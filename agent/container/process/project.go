@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// The names that a volume of files has beside its files, as the kubelet's have them: dataLink leads to the directory that has the
-// files now, and what is visible are links that go through it. To replace dataLink is to replace all files at once.
+// Projected volumes use the kubelet's layout. dataLink is a symlink to the directory with the current files, and each visible
+// name is a symlink through dataLink. Replacing dataLink therefore updates all files atomically.
 const (
 	dataLink    = "..data"
 	newDataLink = "..data_tmp"
@@ -42,14 +42,14 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	}
 	for i := range files {
 		if f := &files[i]; !filepath.IsLocal(f.Path) || f.Path != filepath.Clean(f.Path) || strings.HasPrefix(f.Path, "..") || f.Path == "." {
-			return fmt.Errorf("volume %s: %q is no path of a file in it", volume, f.Path)
+			return fmt.Errorf("volume %s: invalid file path %q", volume, f.Path)
 		}
 	}
 	p.writing.Lock()
 	defer p.writing.Unlock()
 	dir := r.volumeDir(p, volume)
 	if slices.ContainsFunc(p.rec.Memory, func(m supervisor.MemoryDir) bool { return m.Path == filepath.Join(volumesDir, volume) }) {
-		// It is mounted where only the pod's containers see it, and the supervisor.
+		// The tmpfs is mounted only in the pod's mount namespace, so access it through the supervisor.
 		if !p.sup.Alive() {
 			return notFound()
 		}
@@ -69,7 +69,7 @@ func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume str
 	return nil
 }
 
-// project makes files what the directory has.
+// project atomically replaces the contents of root with files.
 func project(root *os.Root, files []container.File) error {
 	files = slices.SortedFunc(slices.Values(files), func(a, b container.File) int { return cmp.Compare(a.Path, b.Path) })
 	old, err := root.Readlink(dataLink)
@@ -95,7 +95,7 @@ func project(root *os.Root, files []container.File) error {
 	return updateLinks(root, next, files)
 }
 
-// writeDataDir makes a directory with the files, which get the owner and the group of root.
+// writeDataDir creates dir and writes the files to it. They get the owner and group of the volume's directory.
 func writeDataDir(root *os.Root, dir string, files []container.File) error {
 	info, err := root.Stat(".")
 	if err != nil {
@@ -129,7 +129,7 @@ func writeDataDir(root *os.Root, dir string, files []container.File) error {
 	return nil
 }
 
-// hasExactly tells whether a directory has these files and no others.
+// hasExactly reports whether dir contains the given files and no others.
 func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	left := len(files)
 	for i := range files {
@@ -156,8 +156,8 @@ func hasExactly(root *os.Root, dir string, files []container.File) bool {
 	return err == nil && left == 0
 }
 
-// updateLinks makes a link for each name at the top, and takes away what is of no use any more. What is neither a link nor has a name as
-// dataLink's is a mount point, which a container may have something over.
+// updateLinks creates a symlink for each top-level name, and removes obsolete symlinks and data directories. It keeps all other
+// entries, because they may be mount points of running containers.
 func updateLinks(root *os.Root, data string, files []container.File) error {
 	wanted := map[string]bool{data: true, dataLink: true}
 	for i := range files {

@@ -20,21 +20,21 @@ import (
 )
 
 const (
-	// procSnapshotTTL is how long one look at all processes serves: who asks for many containers pays for one.
+	// procSnapshotTTL is how long a scan of /proc is reused, so that measuring all containers needs only one scan.
 	procSnapshotTTL = 500 * time.Millisecond
-	// maxPSSBytes is up to which size of a process it is counted how much of its memory others share. The kernel walks
-	// through all of it for that.
+	// maxPSSBytes is the largest resident size for which the proportional set size is read. The kernel must walk all pages of the
+	// process to compute it.
 	maxPSSBytes = 1 << 30
 )
 
-// procSnapshot is what /proc showed at one moment.
+// procSnapshot is the result of one scan of /proc.
 type procSnapshot struct {
 	at       time.Time
 	stats    map[int]supervisor.Stat
-	children map[int][]int // the children of each process
+	children map[int][]int // by parent PID
 }
 
-// procCache is the newest look at all processes of the machine.
+// procCache caches the latest procSnapshot.
 type procCache struct {
 	mu     sync.Mutex
 	latest *procSnapshot
@@ -55,7 +55,7 @@ func (p *procCache) snapshot() *procSnapshot {
 	return l
 }
 
-// tree is a process and all that descend from it.
+// tree returns a process and all its descendants.
 func (l *procSnapshot) tree(root int) []supervisor.Stat {
 	var all []supervisor.Stat
 	for todo := []int{root}; len(todo) > 0; {
@@ -68,9 +68,8 @@ func (l *procSnapshot) tree(root int) []supervisor.Stat {
 	return all
 }
 
-// usage adds up what a container's processes say of themselves. Who has waited for a child has its time too, and in the end
-// that is the init, so that nothing is lost of what has ended, but for children that their parent has told the kernel to
-// forget (SIGCHLD ignored).
+// usage sums the CPU time and memory of an init and its descendants. Exited processes are included in their reaper's WaitedCPU.
+// Their time is lost only if the parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {
@@ -86,8 +85,8 @@ func (l *procSnapshot) usage(init int) container.Usage {
 	return u
 }
 
-// memoryOf is a process's part of the memory that it has resident: pages that n processes share count as an n-th each. A
-// process that has ended meanwhile has none.
+// memoryOf returns a process's proportional set size, in which shared pages are divided among their users. It falls back to the
+// resident size, and returns 0 if the process has exited.
 func memoryOf(pid int) int64 {
 	dir := filepath.Join("/proc", strconv.Itoa(pid))
 	statm, err := os.ReadFile(filepath.Join(dir, "statm"))
@@ -120,8 +119,7 @@ func memoryOf(pid int) int64 {
 	return resident
 }
 
-// Usage implements container.Runtime. Control groups know best; without them, or where they lack a controller, the
-// processes are asked.
+// Usage implements container.Runtime. It reads the container's cgroup, and falls back to /proc if a controller is unavailable.
 func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (container.Usage, error) {
 	p, name, instance, err := r.resolve(id)
 	if err != nil {
@@ -134,7 +132,7 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	u := container.Usage{At: time.Now(), CPU: -1, MemoryBytes: -1}
 	if r.usesCgroups() {
 		cpu, memory, err := r.cfg.Cgroups.Pod(cgroupName(p)).Child(name).Used()
-		// A group may go with its pod while it is read.
+		// The pod and its cgroup may be removed during the read.
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			return container.Usage{}, fmt.Errorf("usage of container %s: %w", name, err)
 		}
@@ -153,7 +151,8 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 	return u, nil
 }
 
-// runningInstance finds an instance that runs. What is known of a supervisor that does not answer is what it said last.
+// runningInstance returns the record of an instance, or ErrNotRunning or ErrNotFound. It uses the cached state if the supervisor
+// is suspended.
 func (p *pod) runningInstance(ctx context.Context, name, instance string) (supervisor.ContainerRecord, error) {
 	p.mu.Lock()
 	dead, recs := p.dead, p.cached
@@ -175,11 +174,11 @@ func (p *pod) runningInstance(ctx context.Context, name, instance string) (super
 	return recs[i], nil
 }
 
-// overhead adds up what supervisors have spent, those that are gone included.
+// overhead accumulates the CPU time of all supervisors, including those that have exited.
 type overhead struct {
 	mu    sync.Mutex
 	total time.Duration
-	spent map[*pod]time.Duration // by the pods that were there the last time
+	spent map[*pod]time.Duration // each supervisor's CPU time at the previous call
 }
 
 // Overhead implements container.Runtime.
@@ -198,7 +197,7 @@ func (r *Runtime) Overhead(context.Context) (time.Duration, error) {
 		select {
 		case <-p.ready:
 		default:
-			continue // being made
+			continue // still being created
 		}
 		spent := o.spent[p]
 		if s, err := supervisor.ReadStat(p.sup.PID); p.err == nil && err == nil && s.StartTime == p.sup.StartTime {

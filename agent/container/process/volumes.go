@@ -15,10 +15,10 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// maxDepth bounds how deep below a volume files are counted: each level holds a descriptor.
+// maxDepth limits the directory depth for disk usage, because each level needs an open file descriptor.
 const maxDepth = 256
 
-// VolumeUsage implements container.Runtime. What lies more than 256 directories deep is not counted.
+// VolumeUsage implements container.Runtime. Files more than 256 directories deep are not counted.
 func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
 	r.mu.Lock()
 	p := r.pods[ref.UID]
@@ -65,25 +65,25 @@ func diskUsage(ctx context.Context, dir string, limit int64) (int64, error) {
 	return u.bytes, nil
 }
 
-// diskCounter adds up what files take on disk. What changes meanwhile is counted as it is met; no link leads out of the volume.
+// diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not follow symlinks.
 type diskCounter struct {
 	ctx    context.Context
 	bytes  int64
 	limit  int64
-	linked map[inode]bool // files with several names that have been counted
+	linked map[inode]bool // hard-linked files that were already counted
 }
 
 type inode struct{ device, number uint64 }
 
-var errOverLimit = errors.New("more than was asked for")
+var errOverLimit = errors.New("limit exceeded")
 
-// readDirBatch is how many entries of a directory are read at a time.
+// readDirBatch is the number of directory entries to read at a time.
 const readDirBatch = 256
 
 func (u *diskCounter) directory(root *os.Root, depth int) error {
 	dir, err := root.Open(".")
 	if err != nil {
-		return nil //nolint:nilerr // it is gone, or its owner has shut it
+		return nil //nolint:nilerr // skip deleted and unreadable directories
 	}
 	defer dir.Close()
 	if info, err := dir.Stat(); err == nil {
@@ -96,7 +96,7 @@ func (u *diskCounter) directory(root *os.Root, depth int) error {
 		for _, e := range entries {
 			info, err := root.Lstat(e.Name())
 			if err != nil {
-				continue // gone
+				continue // deleted since ReadDir
 			}
 			if !info.IsDir() {
 				err = u.add(info)
@@ -111,7 +111,7 @@ func (u *diskCounter) directory(root *os.Root, depth int) error {
 			return u.ctx.Err()
 		}
 		if err != nil {
-			return nil //nolint:nilerr // as above
+			return nil //nolint:nilerr // skip deleted and unreadable directories
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (u *diskCounter) directory(root *os.Root, depth int) error {
 func (u *diskCounter) subdirectory(root *os.Root, name string, depth int) error {
 	sub, err := root.OpenRoot(name)
 	if err != nil {
-		return nil //nolint:nilerr // as above
+		return nil //nolint:nilerr // skip deleted and unreadable directories
 	}
 	defer sub.Close()
 	return u.directory(sub, depth+1)
