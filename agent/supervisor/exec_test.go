@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestACommandThatEndedInTimeCountsAsEndedHoweverLateThatIsSeen(t *testing.T) {
+func TestStalledExecServerReportsNoFalseTimeout(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	const timeout = time.Second
 	var out capture
@@ -43,9 +43,9 @@ func TestACommandThatEndedInTimeCountsAsEndedHoweverLateThatIsSeen(t *testing.T)
 	defer unix.Close(over)
 	away := make(chan struct{})
 	defer func() { <-away }()
-	time.AfterFunc(outputPollDelay/4, func() { // by then it waits
+	time.AfterFunc(outputPollDelay/4, func() { // by then wait is polling
 		defer close(away)
-		// The scheduler does not know of raw calls: while they block, no other goroutine has the only processor.
+		// Stall the exec server. With GOMAXPROCS=1, no other goroutine can run while a raw system call blocks.
 		unix.RawSyscall6(unix.SYS_WAITID, unix.P_PIDFD, uintptr(run.pidfd), 0, unix.WEXITED|unix.WNOWAIT, 0, 0)
 		var times uint64
 		unix.RawSyscall(unix.SYS_READ, uintptr(over), uintptr(unsafe.Pointer(&times)), unsafe.Sizeof(times))

@@ -41,7 +41,7 @@ func TestLogHasTheCRIForm(t *testing.T) {
 	}
 }
 
-func TestLongLineIsCutIntoPartsAndComesBackWhole(t *testing.T) {
+func TestLongLineIsSplitAndReassembled(t *testing.T) {
 	for _, n := range []int{MaxLogLine - 1, MaxLogLine, MaxLogLine + 1, 3*MaxLogLine + 5} {
 		dir := t.TempDir()
 		l := newLog(t, dir)
@@ -93,7 +93,7 @@ func TestLogIsRotatedAndBounded(t *testing.T) {
 	}
 }
 
-func TestUnwritableLogDropsAndSaysSo(t *testing.T) {
+func TestLogReportsDroppedLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "later")
 	l := newLog(t, dir)
 	s := &logStream{log: l, name: "stdout"}
@@ -112,7 +112,7 @@ func TestUnwritableLogDropsAndSaysSo(t *testing.T) {
 	}
 }
 
-func TestPipesEndAndRestAreLogged(t *testing.T) {
+func TestUnterminatedLineIsLoggedAtEOF(t *testing.T) {
 	l := newLog(t, t.TempDir())
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -128,7 +128,7 @@ func TestPipesEndAndRestAreLogged(t *testing.T) {
 	}
 }
 
-func TestWhatAPipeHoldsAtItsDeadlineIsLogged(t *testing.T) {
+func TestBufferedOutputIsLoggedAfterDeadline(t *testing.T) {
 	l := newLog(t, t.TempDir())
 	r, w, err := os.Pipe()
 	if err != nil {

@@ -238,13 +238,13 @@ func openSource(m *Mount) (int, error) {
 	return unix.Openat2(dir, path, &beneath)
 }
 
-// attachTree mounts a tree.
+// attachTree mounts a detached tree at the given path.
 func attachTree(tree int, at string) error {
 	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS))
 }
 
-// makeNestedMountPoint creates the mount point of m in the earlier mount that contains it, if any. The pod's own volumes get it even if the
-// container may only read them; a read-only hostPath and a control group do not.
+// makeNestedMountPoint creates the mount point of m inside the earlier mount that contains it, if any. It writes to the pod's
+// own volumes even if they are mounted read-only, but not to a read-only hostPath or cgroup.
 func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	i := len(earlier) - 1
 	for i >= 0 && !below(m.parentResolved, earlier[i].resolved) {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestAProcessTellsItsTimeApartFromThatOfItsChildren(t *testing.T) {
+func TestParseStatSeparatesOwnAndChildCPU(t *testing.T) {
 	const line = "4711 (a ) (b) S 1 4711 4711 0 -1 4194304 100 200 0 0 12 3 400 50 20 0 1 0 98765 1000 10 18446744073709551615"
 	got, err := parseStat([]byte(line))
 	want := Stat{PID: 4711, PPID: 1, Session: 4711, State: 'S', StartTime: 98765, CPU: 150 * time.Millisecond, WaitedCPU: 4500 * time.Millisecond}
@@ -19,7 +19,7 @@ func TestAProcessTellsItsTimeApartFromThatOfItsChildren(t *testing.T) {
 	}
 }
 
-func TestAProcessThatExecutesOneProgramAfterAnotherIsFoundAtEveryLook(t *testing.T) {
+func TestFindByEnvFindsProcessDuringExec(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "again")
 	if err := os.WriteFile(script, []byte("exec sh \"$0\"\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -32,19 +32,19 @@ func TestAProcessThatExecutesOneProgramAfterAnotherIsFoundAtEveryLook(t *testing
 	}
 	defer cmd.Wait()
 	defer cmd.Process.Kill()
-	const looks = 500
+	const scans = 500
 	missed := 0
-	for range looks {
+	for range scans {
 		if !slices.Equal(slices.Collect(FindByEnv(time.Minute, mark)), []int{cmd.Process.Pid}) {
 			missed++
 		}
 	}
 	if missed > 0 {
-		t.Errorf("not found at %d of %d looks", missed, looks)
+		t.Errorf("not found at %d of %d looks", missed, scans)
 	}
 }
 
-func TestAPodIsKilledNoLongerThanTheContextLasts(t *testing.T) {
+func TestKillPodHonorsContext(t *testing.T) {
 	rec := PodRecord{WorkDir: t.TempDir()}
 	cmd := exec.Command("sleep", "1000")
 	cmd.Env = append(os.Environ(), EnvPodDir+"="+rec.WorkDir)
@@ -56,7 +56,7 @@ func TestAPodIsKilledNoLongerThanTheContextLasts(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if KillPod(ctx, rec, time.Hour) {
-		t.Error("none is left, it says, without having looked")
+		t.Error("KillPod reported success although its context was cancelled")
 	}
 	if !KillPod(t.Context(), rec, time.Minute) {
 		t.Error("something is left")

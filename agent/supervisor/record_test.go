@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-func TestTheNewestInstanceIsTheLastAttemptWhateverTheClockSaid(t *testing.T) {
+func TestNewestInstanceIgnoresClockChanges(t *testing.T) {
 	t.Chdir(t.TempDir())
 	now := time.Now()
 	for _, c := range []ContainerRecord{
-		{Name: "web", Instance: "0-a", Started: now.Add(2 * time.Hour)}, // then the clock was set back
+		{Name: "web", Instance: "0-a", Started: now.Add(2 * time.Hour)}, // started before the clock was set back
 		{Name: "web", Instance: "9-b", Attempt: 9, Started: now},
 		{Name: "web", Instance: "10-c", Attempt: 10, Running: true, Started: now.Add(time.Minute)},
 		{Name: "web-2", Instance: "0-d", Started: now},

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 
 const maxSize = 4 << 20
 
-func TestTinyBinaryIsTinyAndImportsLittle(t *testing.T) {
+func TestBinarySizeAndImportsAreLimited(t *testing.T) {
 	bin := containertest.BuildSupervisor(t)
 	fi, err := os.Stat(bin)
 	if err != nil {
@@ -61,13 +61,13 @@ func TestTinyBinaryIsTinyAndImportsLittle(t *testing.T) {
 	}
 }
 
-// tiny starts a supervisor over a pod directory and waits until it is ready.
-type tiny struct {
+// testSupervisor is a running supervisor process and its pod directory.
+type testSupervisor struct {
 	dir  string
 	proc *exec.Cmd
 }
 
-func startTiny(t testing.TB, bin string) *tiny {
+func startSupervisor(t testing.TB, bin string) *testSupervisor {
 	t.Helper()
 	data := t.TempDir()
 	dir := filepath.Join(data, "pods", "uid-1")
@@ -100,11 +100,11 @@ func startTiny(t testing.TB, bin string) *tiny {
 	if b, err := io.ReadAll(r); err != nil || string(b) != "ok" {
 		t.Fatalf("supervisor: %q, %v", b, err)
 	}
-	return &tiny{dir, cmd}
+	return &testSupervisor{dir, cmd}
 }
 
 func TestSupervisorSurvivesSIGTERM(t *testing.T) {
-	s := startTiny(t, containertest.BuildSupervisor(t))
+	s := startSupervisor(t, containertest.BuildSupervisor(t))
 	if err := s.proc.Process.Signal(unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
@@ -119,8 +119,8 @@ func TestSupervisorSurvivesSIGTERM(t *testing.T) {
 	}
 }
 
-func TestAContainerThatIsStoppedWhileItStartsEndsWithoutWaitingForItsGrace(t *testing.T) {
-	c := supervisor.Client{Dir: startTiny(t, containertest.BuildSupervisor(t)).dir}
+func TestStopDuringStartSendsStopSignal(t *testing.T) {
+	c := supervisor.Client{Dir: startSupervisor(t, containertest.BuildSupervisor(t)).dir}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	for i := range 20 {
@@ -130,7 +130,7 @@ func TestAContainerThatIsStoppedWhileItStartsEndsWithoutWaitingForItsGrace(t *te
 			_, err := c.Start(ctx, cfg)
 			started <- err
 		}()
-		for { // until the supervisor knows the instance
+		for { // retry until the supervisor has registered the instance
 			err := c.Stop(ctx, cfg.Name, cfg.Instance, time.Hour)
 			if err == nil {
 				break
@@ -150,7 +150,7 @@ func TestAContainerThatIsStoppedWhileItStartsEndsWithoutWaitingForItsGrace(t *te
 
 func TestSecondSupervisorOfAPodIsRefused(t *testing.T) {
 	bin := containertest.BuildSupervisor(t)
-	s := startTiny(t, bin)
+	s := startSupervisor(t, bin)
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -162,16 +162,16 @@ func TestSecondSupervisorOfAPodIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.Close()
-	said, err := io.ReadAll(r)
-	if err != nil || !strings.Contains(string(said), "another process holds the pod's lock") {
-		t.Errorf("said %q, %v", said, err)
+	output, err := io.ReadAll(r)
+	if err != nil || !strings.Contains(string(output), "another process holds the pod's lock") {
+		t.Errorf("said %q, %v", output, err)
 	}
 	if cmd.Wait() == nil {
 		t.Error("exit status 0")
 	}
 }
 
-func TestProcessKeepsItsIdentityAgainstARecycledPID(t *testing.T) {
+func TestRecordDetectsPIDReuse(t *testing.T) {
 	self := os.Getpid()
 	st, err := supervisor.ReadStat(self)
 	if err != nil {
@@ -195,8 +195,8 @@ func TestProcessKeepsItsIdentityAgainstARecycledPID(t *testing.T) {
 	}
 }
 
-// private is how much memory of a process is its own, in bytes.
-func private(t testing.TB, pid int) int64 {
+// privateMemory returns the bytes of memory that a process does not share.
+func privateMemory(t testing.TB, pid int) int64 {
 	t.Helper()
 	b, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/smaps_rollup")
 	if err != nil {
@@ -219,7 +219,7 @@ const (
 	maxStart = 4 * time.Millisecond
 )
 
-// syncFile has the pages of the binary written back: dirty ones would count as private.
+// syncFile flushes a file to disk, because dirty pages of the binary would count as private memory.
 func syncFile(t testing.TB, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -235,9 +235,9 @@ func syncFile(t testing.TB, path string) {
 func TestIdleSupervisorIsSmall(t *testing.T) {
 	bin := containertest.BuildSupervisor(t)
 	syncFile(t, bin)
-	first, second := startTiny(t, bin), startTiny(t, bin)
+	first, second := startSupervisor(t, bin), startSupervisor(t, bin)
 	for name, pid := range map[string]int{"first": first.proc.Process.Pid, "second": second.proc.Process.Pid} {
-		got := private(t, pid)
+		got := privateMemory(t, pid)
 		t.Logf("%s: %d KiB private", name, got>>10)
 		if got > maxIdle {
 			t.Errorf("%s: %d bytes of private memory, at most %d wanted", name, got, maxIdle)
@@ -245,14 +245,13 @@ func TestIdleSupervisorIsSmall(t *testing.T) {
 	}
 }
 
-// BenchmarkSupervisorStart is the life of a supervisor up to being ready, and its end: user and system time of all its
-// threads.
+// BenchmarkSupervisorStart measures the CPU time that a supervisor needs to become ready and exit.
 func BenchmarkSupervisorStart(b *testing.B) {
 	bin := containertest.BuildSupervisor(b)
 	var total time.Duration
 	best := time.Hour
 	for b.Loop() {
-		s := startTiny(b, bin)
+		s := startSupervisor(b, bin)
 		s.proc.Process.Kill()
 		s.proc.Wait()
 		total += cpu(s.proc.ProcessState)
@@ -260,7 +259,7 @@ func BenchmarkSupervisorStart(b *testing.B) {
 	}
 	b.ReportMetric(float64((total / time.Duration(b.N)).Microseconds()), "cpu-µs/start")
 	b.ReportMetric(float64(best.Microseconds()), "best-cpu-µs/start")
-	if best > maxStart { // the mean is the neighbours' too
+	if best > maxStart { // the mean depends too much on the machine's load
 		b.Errorf("%v CPU for the best start, at most %v wanted", best, maxStart)
 	}
 }

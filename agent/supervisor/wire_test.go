@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestMessagesComeBackAsTheyWent(t *testing.T) {
+func TestMessagesRoundTrip(t *testing.T) {
 	start := StartConfig{
 		Name: "main", Instance: "3-abcd", Attempt: 3, Argv: []string{"/bin/sh", "", "-c"}, Env: []string{"A=1", "B="}, WorkingDir: "/w",
 		UID: 0, GID: -1, Mounts: []Mount{{Source: "/a", Target: "/b", ReadOnly: true}, {Source: "/c", Target: "/c"}},
@@ -58,7 +58,7 @@ func (n neverRead) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestReadingAFrameTakesNotAByteMore(t *testing.T) {
+func TestReadFrameDoesNotReadAhead(t *testing.T) {
 	b := appendFrame(nil, reqAttach, []byte("body"))
 	b = append(b, "next"...)
 	r := bytes.NewReader(b)

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 )
 
-// programs are spelt for the fake by their first word.
+// programs lists the suite's commands. newFake selects each behaviour by the command name.
 var programs = containertest.Programs{
 	Forever: []string{"forever"}, Stubborn: []string{"stubborn"}, Fill: []string{"fill"}, Exit3: []string{"exit3"}, Missing: []string{"missing"},
 	Write: []string{"write"}, Read: []string{"read"}, Hostname: []string{"hostname"}, WhoAmI: []string{"whoami"}, Processes: []string{"processes"},
@@ -117,7 +117,7 @@ func interact(ctx context.Context, _ container.ContainerID, cmd container.Intera
 	return 0, ctx.Err()
 }
 
-// acts ends with 0 where f is done.
+// acts returns a behaviour that calls f, and exits with 0 if f returns true.
 func acts(f func(*containertest.Inside) bool) containertest.Behaviour {
 	return containertest.Behaviour{Does: func(in *containertest.Inside) int32 {
 		if f(in) {
@@ -170,7 +170,7 @@ func TestFakeContainersLiveInFakeTime(t *testing.T) {
 	})
 }
 
-func TestFakeDoesWhatATestOrders(t *testing.T) {
+func TestFakeInjectsFailuresAndRecordsCalls(t *testing.T) {
 	f := containertest.NewFake()
 	ref := container.PodRef{UID: "u", Epoch: 1}
 	f.FailNext("EnsurePod", container.ErrFenced)

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 )
 
-// cpuOf is the user and system time of a process itself, in clock ticks of 10 ms.
+// cpuOf returns the CPU time of a process without its children, with a resolution of 10 ms.
 func cpuOf(b *testing.B, pid int) time.Duration {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
@@ -31,9 +31,9 @@ func self() time.Duration {
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
 }
 
-// BenchmarkExec is what an exec costs beside the command's own time: in this process, and in supervisor and init.
+// BenchmarkExec measures the CPU overhead of an exec in the agent, and in the supervisor and the init.
 func BenchmarkExec(b *testing.B) {
-	bench := newBench(b)
+	bench := newFixture(b)
 	c := bench.sh("sleep 3600")
 	cmd := container.ExecConfig{Argv: []string{"/bin/true"}, Timeout: 10 * time.Second}
 	if _, err := bench.Exec(bench.ctx, c.ID, cmd); err != nil {
@@ -73,7 +73,7 @@ func BenchmarkExec(b *testing.B) {
 	b.ReportMetric(float64(child.Microseconds())/n, "command-µs/exec")
 }
 
-// BenchmarkUsage is what it takes to measure all containers of a node with 30 pods once.
+// BenchmarkUsage measures the cost of sampling all containers on a node with 30 pods.
 func BenchmarkUsage(b *testing.B) {
 	groups := cgroups(b)
 	for name, mode := range map[string]func(*process.Config){
@@ -81,8 +81,8 @@ func BenchmarkUsage(b *testing.B) {
 		"Processes": plain,
 	} {
 		b.Run(name, func(b *testing.B) {
-			bench := newBench(b, mode)
-			bench.removes()
+			bench := newFixture(b, mode)
+			bench.removeOnCleanup()
 			var ids []container.ContainerID
 			for range 30 {
 				ref := bench.podOf(func(*container.PodConfig) {})
@@ -104,7 +104,7 @@ func BenchmarkUsage(b *testing.B) {
 				if _, err := bench.Overhead(bench.ctx); err != nil {
 					b.Fatal(err)
 				}
-				bench.Forget()
+				bench.DropProcCache()
 			}
 			b.ReportMetric(float64((self()-before).Microseconds())/float64(b.N), "agent-µs/op")
 		})

@@ -14,7 +14,7 @@ import (
 )
 
 func TestDirectoryInAHostPathIsHiddenAtAnyTarget(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		host := t.TempDir()
 		if err := os.MkdirAll(filepath.Join(host, "muster/data"), 0o755); err != nil {
 			t.Fatal(err)
@@ -29,7 +29,7 @@ func TestDirectoryInAHostPathIsHiddenAtAnyTarget(t *testing.T) {
 
 func TestMountPointInAHiddenDirectoryRevealsNothing(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.needs("user")
 	b.expect("ls /usr/share", "message", func(c *container.ContainerConfig) {
 		c.Hidden, c.TerminationMessagePath = []string{"/usr/share"}, "/usr/share/message"
@@ -38,7 +38,7 @@ func TestMountPointInAHiddenDirectoryRevealsNothing(t *testing.T) {
 
 func TestLinkInAVolumeCreatesNoMountPointOnTheHost(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.needs("user")
 	volume, host := t.TempDir(), t.TempDir()
 	if err := os.Symlink("/opt", filepath.Join(volume, "link")); err != nil {
@@ -53,12 +53,12 @@ func TestLinkInAVolumeCreatesNoMountPointOnTheHost(t *testing.T) {
 	}
 }
 
-func TestMountPointCreatesNoControlGroup(t *testing.T) {
+func TestMountPointCreatesNoCgroup(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
-	b := newImageBench(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b := newImageFixture(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	if info, _ := b.Info(b.ctx); !info.Limits {
-		t.Skip("this agent has no control groups")
+		t.Skip("cgroups are unavailable")
 	}
 	_, err := b.trySh("true", func(c *container.ContainerConfig) {
 		c.Mounts = []container.Mount{{Source: t.TempDir(), Target: "/sys/fs/cgroup/memory/new"}}
@@ -70,7 +70,7 @@ func TestMountPointCreatesNoControlGroup(t *testing.T) {
 
 func TestNullDeviceOfAnImageCannotBeChangedOrReplaced(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, nil)
+	b := newImageFixture(t, nil)
 	b.expect("may chmod 666 /dev/stdin", "no")
 	_, err := b.trySh("true", func(c *container.ContainerConfig) { c.TerminationMessagePath = "/dev/null" })
 	if !errors.Is(err, container.ErrCannotStart) || !strings.Contains(err.Error(), "/dev/null") {
@@ -80,7 +80,7 @@ func TestNullDeviceOfAnImageCannotBeChangedOrReplaced(t *testing.T) {
 
 func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	b.exec(c.ID, "cd $MUSTER_POD_DIR; (until test -e go; do sleep 0.01; done; kill -STOP $PPID; touch stopped) &")
 	if err := os.WriteFile(filepath.Join(b.Dirs(b.ref).Pod, "go"), nil, 0o644); err != nil {
@@ -90,7 +90,7 @@ func TestContainerStopsAfterManyUnansweredExecs(t *testing.T) {
 		_, err := os.Stat(filepath.Join(b.Dirs(b.ref).Pod, "stopped"))
 		return err == nil
 	})
-	for range 800 { // more than the control socket and the supervisor's connections hold together
+	for range 800 { // enough to fill both the control socket and the supervisor's connection limit
 		ctx, cancel := context.WithTimeout(b.ctx, 2*time.Millisecond)
 		b.Exec(ctx, c.ID, container.ExecConfig{Argv: []string{"true"}})
 		cancel()

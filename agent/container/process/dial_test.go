@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 )
 
-// echo answers on the loopback of wherever it runs, several at a time: what it has read to its end comes back.
+// echo is a concurrent echo server on 127.0.0.1:8080. It responds after it has read EOF.
 const echo = `exec perl -e 'use Socket; $|=1; socket(S,PF_INET,SOCK_STREAM,0); setsockopt(S,SOL_SOCKET,SO_REUSEADDR,1);
 bind(S,sockaddr_in(8080,INADDR_LOOPBACK)) or die; listen(S,64); print "listens\n"; $SIG{CHLD}="IGNORE";
 while(accept(C,S)){ if(!fork){ local $/; my $all=<C>; print C $all; close C; exit } close C }'`
 
-func TestADialReachesThePodsOwnLoopbackAndNobodyElses(t *testing.T) {
-	w := &wires{pods: map[container.PodRef]string{}}
-	b := newBench(t, func(c *process.Config) { c.Network = w })
+func TestDialReachesOnlyThePodsLoopback(t *testing.T) {
+	w := &fakeNetwork{pods: map[container.PodRef]string{}}
+	b := newFixture(t, func(c *process.Config) { c.Network = w })
 	b.needs("full")
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
 	ref, other := b.podOf(own), b.podOf(own)
@@ -68,8 +68,8 @@ func TestADialReachesThePodsOwnLoopbackAndNobodyElses(t *testing.T) {
 	}
 }
 
-func TestADialOfAPodWithoutANetworkGoesToItsAddress(t *testing.T) {
-	b := newBench(t)
+func TestDialWithoutNetworkNamespaceUsesPodIP(t *testing.T) {
+	b := newFixture(t)
 	ref := b.podOf(func(*container.PodConfig) {})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -14,13 +14,13 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// These tests are the rows of the comparison with runc in docs/pods.md.
+// The tests in this file check the comparison with runc in docs/pods.md.
 
-func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *bench)) {
+func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *fixture)) {
 	t.Parallel()
-	t.Run("Image", func(t *testing.T) { test(t, newImageBench(t, userNamespace)) })
+	t.Run("Image", func(t *testing.T) { test(t, newImageFixture(t, userNamespace)) })
 	t.Run("Host", func(t *testing.T) {
-		b := newBench(t)
+		b := newFixture(t)
 		b.needs("user")
 		test(t, b)
 	})
@@ -34,7 +34,7 @@ func asUser(c *container.ContainerConfig) {
 }
 
 func TestStandardStreamsCanBeOpenedByName(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		const script = "cat /dev/stdin && : > /dev/stderr && test -O /dev/stdout -a -G /dev/stdout && echo out > /dev/stdout"
 		b.expect(script, "out", asUser)
 		c := b.sh("sleep 3600", asUser)
@@ -51,7 +51,7 @@ func TestStandardStreamsCanBeOpenedByName(t *testing.T) {
 }
 
 func TestProcess1BelongsToTheContainersUser(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		for _, user := range []func(*container.ContainerConfig){asUser, func(*container.ContainerConfig) {}} {
 			c := b.sh("trap 'echo reloaded' HUP; echo ready; while :; do sleep 0.01; done", user)
 			b.until("the trap", func() bool { return b.log(c.ID) == "ready\n" })
@@ -59,14 +59,14 @@ func TestProcess1BelongsToTheContainersUser(t *testing.T) {
 				t.Fatal(got)
 			}
 			b.until("the note and the reload", func() bool { return b.log(c.ID) == "ready\nnote\nreloaded\n" })
-			b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", "kill 1"}}) // may end with the container
+			b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", "kill 1"}}) // can fail, because it kills the container
 			b.until("the end", func() bool { return b.find(c.ID).ExitCode == 143 })
 		}
 	})
 }
 
 func TestProcess1HasNoMoreRightsThanTheCommand(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		confined := func(c *container.ContainerConfig) { c.NoNewPrivileges, c.SeccompDefault = true, true }
 		const script = `rights() { grep -hE '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp)' "$@" | sort -u; }
 			may '[ "$(rights /proc/1/task/*/status)" = "$(rights /proc/$$/status)" ]'; grep -E '^(NoNewPrivs|Seccomp):' /proc/1/status`
@@ -80,7 +80,7 @@ func TestCommandStartsWithTheUsualProcessState(t *testing.T) {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
 		t.Fatal(err)
 	}
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		b.expect("umask; ulimit -n; ls /proc/self/fd", "0022 "+strconv.FormatUint(min(files.Max, 1<<20), 10)+" 0 1 2 3", asUser)
 		b.expect("", "SigBlk: 0000000000000000 SigIgn: 0000000000000000", func(c *container.ContainerConfig) {
 			c.Argv = []string{"grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"}
@@ -91,14 +91,14 @@ func TestCommandStartsWithTheUsualProcessState(t *testing.T) {
 func terminationLog(c *container.ContainerConfig) { c.TerminationMessagePath = "/dev/termination-log" }
 
 func TestDevHasTheStandardDevices(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		b.expect(`cd /dev; for d in null zero full random urandom tty ptmx; do test -c $d || echo $d; done
 			may 'echo > null'; may head -c 1 urandom; may ': < ptmx'; may test -w shm; may ls fd/1`, "yes yes yes yes yes", asUser, terminationLog)
 	})
 }
 
 func TestTerminationMessageIsPrivateAndReported(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		for _, c := range []struct {
 			path     string
 			fallback bool
@@ -129,7 +129,7 @@ func TestTerminationMessageIsPrivateAndReported(t *testing.T) {
 }
 
 func TestPathIsSearchedWithTheRightsOfTheUser(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		b.needs("full")
 		dir := t.TempDir()
 		for name, modes := range map[string][2]os.FileMode{"closed": {0o700, 0o755}, "forbidden": {0o755, 0o700}, "open": {0o755, 0o755}} {
@@ -146,7 +146,7 @@ func TestPathIsSearchedWithTheRightsOfTheUser(t *testing.T) {
 }
 
 func TestFailedStartIsNeverListed(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		for range 10 {
 			failed := make(chan error, 1)
 			go func() {
@@ -168,7 +168,7 @@ func TestFailedStartIsNeverListed(t *testing.T) {
 
 func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	b.needs("full")
 	c := b.sh(`exec su app -c 'trap "exit 5" PWR; echo ready > /dev/stdout; while :; do sleep 0.01; done'`, func(c *container.ContainerConfig) {
 		c.StopSignal, c.DropCapabilities = int(syscall.SIGPWR), []string{"KILL"}
@@ -181,12 +181,12 @@ func TestStopSignalReachesACommandThatSwitchedItsUser(t *testing.T) {
 
 func TestInitOfAnImageIsProcess1(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	init := imagetest.File{Name: "init", Mode: 0o755, Content: "#!/bin/sh\ntrap 'exit 5' TERM; echo $$; while :; do sleep 0.01; done"}
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, init))
 	c := b.sh("", func(c *container.ContainerConfig) { c.Argv = []string{"/init"} })
 	b.until("its pid", func() bool { return b.log(c.ID) != "" })
-	want := os.Geteuid() == 0 // an ordinary user's fence needs muster's init
+	want := os.Geteuid() == 0 // under a non-root agent, the fence needs muster's init as PID 1
 	if pid, name := b.log(c.ID), b.exec(c.ID, "cat /proc/1/comm"); (pid == "1\n") != want || (name == "init\n") != want {
 		t.Errorf("its pid is %q, and an exec sees %q as process 1", pid, name)
 	}
@@ -196,7 +196,7 @@ func TestInitOfAnImageIsProcess1(t *testing.T) {
 }
 
 func TestExecWorksAfterItsServerWasKilled(t *testing.T) {
-	withAndWithoutImage(t, func(t *testing.T, b *bench) {
+	withAndWithoutImage(t, func(t *testing.T, b *fixture) {
 		c := b.sh("cd $MUSTER_POD_DIR; until test -e go; do sleep 0.01; done; p=$(cat server); kill -9 $p; " +
 			"while test -e /proc/$p; do sleep 0.01; done; echo killed; sleep 3600")
 		b.exec(c.ID, "echo $PPID > $MUSTER_POD_DIR/server")
@@ -212,7 +212,7 @@ func TestExecWorksAfterItsServerWasKilled(t *testing.T) {
 
 func TestInitKeepsAlmostNoMemory(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.needs("user")
 	c := b.sh("sleep 3600")
 	kib, err := strconv.Atoi(strings.TrimSpace(b.exec(c.ID, "grep ^Anonymous /proc/1/smaps_rollup | tr -cd 0-9")))

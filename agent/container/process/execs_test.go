@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// marked are the processes of a pod, dead ones that nobody has reaped included.
-func marked(t *testing.T, uid string) (living, zombies []string) {
+// podProcesses returns the live processes and the zombies of a pod.
+func podProcesses(t *testing.T, uid string) (living, zombies []string) {
 	t.Helper()
 	dirs, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
@@ -29,7 +29,7 @@ func marked(t *testing.T, uid string) (living, zombies []string) {
 			living = append(living, string(bytes.ReplaceAll(cmd, []byte{0}, []byte{' '})))
 			continue
 		}
-		// A zombie has no environment any more: its parent has.
+		// A zombie has no environment, so check its parent's.
 		stat, _ := os.ReadFile(d + "/stat")
 		_, rest, _ := strings.Cut(string(stat), ") ")
 		if f := strings.Fields(rest); len(f) > 1 && f[0] == "Z" {
@@ -42,24 +42,24 @@ func marked(t *testing.T, uid string) (living, zombies []string) {
 }
 
 func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
-	execs, atOnce := 2_000, 16
+	execs, workers := 2_000, 16
 	if os.Getenv("MUSTER_ROUNDS") == "20" {
 		execs = 10_000
 	}
 	if testing.Short() {
 		execs = 500
 	}
-	b := newBench(t)
+	b := newFixture(t)
 	main := b.sh("exec sleep 1000000", func(c *container.ContainerConfig) {
 		c.Env = append(c.Env, "MUSTER_POD_UID="+b.ref.UID)
 	})
-	living := func() int { n, _ := marked(t, b.ref.UID); return len(n) }
-	// While a process is between two programs its environment reads as empty: it would not be counted.
+	living := func() int { n, _ := podProcesses(t, b.ref.UID); return len(n) }
+	// Wait for the shell's exec to finish. During an exec the environment is empty, so the process would not be counted.
 	b.until("the container's own program runs", func() bool {
-		n, _ := marked(t, b.ref.UID)
+		n, _ := podProcesses(t, b.ref.UID)
 		return slices.Contains(n, "sleep 1000000 ")
 	})
-	b.exec(main.ID, "true") // starts the exec server, which stays
+	b.exec(main.ID, "true") // start the exec server, so that the baseline includes it
 	before := living()
 	ctx := t.Context()
 	kinds := []struct {
@@ -74,16 +74,16 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 		{argv: []string{"sh", "-c", "exit 3"}, code: 3},
 		{argv: []string{"sh", "-c", "kill -9 $$"}, code: 137},
 		{argv: []string{"true"}},
-		{argv: []string{"sh", "-c", "sleep 1 & sleep 1 & exit 0"}},  // children that hold the pipes
+		{argv: []string{"sh", "-c", "sleep 1 & sleep 1 & exit 0"}},  // the children keep the pipes open
 		{argv: []string{"sh", "-c", "(setsid sleep 1 &) & exit 0"}}, // a daemon
 		{argv: []string{"sh", "-c", "setsid sh -c 'sleep 100' & sleep 100"}, timeout: 30 * time.Millisecond, err: container.ErrTimeout},
 		{argv: []string{"no-such-command"}, err: container.ErrCannotStart},
 	}
 	var wg sync.WaitGroup
 	start := time.Now()
-	for w := range atOnce {
+	for w := range workers {
 		wg.Go(func() {
-			for i := w; i < execs; i += atOnce {
+			for i := w; i < execs; i += workers {
 				k := kinds[i%len(kinds)]
 				timeout := k.timeout
 				if timeout == 0 {
@@ -101,14 +101,14 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 	t.Logf("%d execs took %v", execs, time.Since(start).Round(time.Millisecond))
 	defer func() {
 		if t.Failed() {
-			left, zombies := marked(t, b.ref.UID)
+			left, zombies := podProcesses(t, b.ref.UID)
 			t.Logf("left: %q %q", left, zombies)
 		}
 	}()
-	after, cancel := context.WithTimeout(ctx, time.Minute) // from now on: 10,000 execs may take longer than the bench has
+	after, cancel := context.WithTimeout(ctx, time.Minute) // the fixture's context may have expired during 10,000 execs
 	defer cancel()
-	poll(t, after, "what the commands left to themselves has ended, and nothing is left", func() bool {
-		_, zombies := marked(t, b.ref.UID)
+	poll(t, after, "all background processes to exit", func() bool {
+		_, zombies := podProcesses(t, b.ref.UID)
 		return len(zombies) == 0 && living() == before
 	})
 	if _, err := b.Exec(ctx, main.ID, container.ExecConfig{Argv: []string{"true"}, Timeout: time.Minute}); err != nil {
@@ -117,7 +117,7 @@ func TestExecsOfEveryKindLeaveNoZombieAndNoOrphan(t *testing.T) {
 	if err := b.RemovePod(ctx, b.ref); err != nil {
 		t.Fatal(err)
 	}
-	if all, zombies := marked(t, b.ref.UID); len(all)+len(zombies) > 0 {
+	if all, zombies := podProcesses(t, b.ref.UID); len(all)+len(zombies) > 0 {
 		t.Errorf("after the pod is gone there is left: %q %q", all, zombies)
 	}
 }

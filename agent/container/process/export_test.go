@@ -1,7 +1,7 @@
 package process
 
-// Forget lets the next Usage look at all processes anew.
-func (r *Runtime) Forget() {
+// DropProcCache makes the next Usage call scan /proc again.
+func (r *Runtime) DropProcCache() {
 	r.procs.mu.Lock()
 	defer r.procs.mu.Unlock()
 	r.procs.latest = nil

@@ -19,14 +19,13 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// killLead is how long before the deadline the kernel kills.
 const killLead = fence.KillLead
 
-// enough is a pod's time for all that a test does with it before the fence comes, where the machine may stand still for seconds.
-const enough = 8 * time.Second
+// longLease is long enough for a test's setup, even if the machine stalls for several seconds.
+const longLease = 8 * time.Second
 
-// fenced is a bench with a guard; slot 3 is the pod's, with that much time.
-func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*bench, *guard.Client) {
+// fenced returns a fixture with a guard. Its pod has slot 3, and a lease that expires after left.
+func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (*fixture, *guard.Client) {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil {
@@ -46,13 +45,13 @@ func fenced(t *testing.T, left time.Duration, change ...func(*process.Config)) (
 		}
 	})
 	change = append(change, func(c *process.Config) { c.Fence = g })
-	b := &bench{Runtime: start(t, dir, change...), t: t, ctx: ctx, ref: newRef(), dir: dir}
+	b := &fixture{Runtime: start(t, dir, change...), t: t, ctx: ctx, ref: newRef(), dir: dir}
 	g.Page().Assign(3, b.ref.Epoch)
 	g.Page().SetDeadline(3, supervisor.Boottime()+left)
 	return b, g
 }
 
-func (b *bench) ensure() (container.Pod, error) {
+func (b *fixture) ensure() (container.Pod, error) {
 	b.t.Helper()
 	b.t.Cleanup(func() {
 		if err := b.RemovePod(context.Background(), b.ref); err != nil {
@@ -62,9 +61,9 @@ func (b *bench) ensure() (container.Pod, error) {
 	return b.EnsurePod(b.ctx, b.shaped(container.PodConfig{PodRef: b.ref, Namespace: "default", Name: "single", FenceSlot: 3, Grace: time.Second}))
 }
 
-// writers is a container that has a writer of its own and one twice forked in its own session, each noting every 5 ms
-// when it last wrote.
-func (b *bench) writers() (container.Container, func() time.Time) {
+// writers starts a container in which the main process and a daemon each write a file every 5 ms. The returned function reports
+// the time of the last write.
+func (b *fixture) writers() (container.Container, func() time.Time) {
 	b.t.Helper()
 	dir := b.Dirs(b.ref).Pod
 	loop := "while :; do date +%s.%N > $MUSTER_POD_DIR/$1; sleep 0.005; done"
@@ -91,7 +90,7 @@ func TestKernelFencesAStoppedSupervisor(t *testing.T) {
 	t.Run("Isolated", func(t *testing.T) { testStoppedSupervisor(t, nil) })
 	t.Run("SharedPIDs", func(t *testing.T) {
 		if os.Geteuid() != 0 {
-			t.Skip("a shared PID namespace is root's to make")
+			t.Skip("a shared PID namespace needs root")
 		}
 		testStoppedSupervisor(t, sharePID)
 	})
@@ -99,7 +98,7 @@ func TestKernelFencesAStoppedSupervisor(t *testing.T) {
 
 func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 	t.Parallel()
-	b, g := fenced(t, enough)
+	b, g := fenced(t, longLease)
 	b.shape = shape
 	if info, _ := b.Info(b.ctx); info.Fence != "kernel" {
 		t.Skip("the kernel refuses namespaces")
@@ -115,10 +114,9 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 		t.Fatal(err)
 	}
 	b.until("its stop", func() bool { return sup.Stopped() })
-	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // too late: a stopped supervisor extends nothing
+	g.Page().SetDeadline(3, supervisor.Boottime()+time.Hour) // no effect, because a suspended supervisor cannot rearm its timer
 	b.until("the pod's death", func() bool { return b.thePod().Dead })
-	// The lead is there for what a kill may take on a busy machine: what counts is that nothing is written after the deadline.
-	// Nothing kills long before either, but a writer may have stood still.
+	// No write may happen after the deadline. The check for an early kill is loose, because the writers may have been stalled.
 	if lead := deadline.Sub(last()); lead <= 0 || lead > killLead+3*time.Second {
 		t.Errorf("last write %v before the deadline, want about %v", lead, killLead)
 	} else {
@@ -135,14 +133,14 @@ func testStoppedSupervisor(t *testing.T, shape func(*container.PodConfig)) {
 	}
 }
 
-// The fence kills the supervisor, and has fence.KillLead for all that ends with it.
-func TestABusyContainerEndsWithItsSupervisorWhateverItsCPULimit(t *testing.T) {
+// After the fence has killed the supervisor, all of the pod's processes must stop within fence.KillLead.
+func TestThrottledContainerDiesWithSupervisor(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
-	b := newBench(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine holds no limits: %+v, %v", info, err)
+		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
 	}
 	beat, group := filepath.Join(b.Dirs(b.ref).Pod, "beat"), groups(b.dir).Pod(cgroup.PodName(b.ref.UID, b.ref.Epoch))
 	b.sh(`exec perl -e '
@@ -152,7 +150,7 @@ func TestABusyContainerEndsWithItsSupervisorWhateverItsCPULimit(t *testing.T) {
 		close(W); wait'`, func(c *container.ContainerConfig) { c.Limits = container.Limits{MilliCPU: 100} })
 	b.until("100 busy processes", func() bool { _, err := os.Stat(beat); return err == nil })
 	time.Sleep(time.Second)
-	b.Runtime.Close() // no agent from here on, which would kill them one by one
+	b.Runtime.Close() // otherwise the runtime would kill the processes itself
 	sup, killed := b.supervisor(), time.Now()
 	if err := sup.Kill(); err != nil {
 		t.Fatal(err)
@@ -170,13 +168,13 @@ func TestABusyContainerEndsWithItsSupervisorWhateverItsCPULimit(t *testing.T) {
 	}
 }
 
-func TestABusyContainerIsKilledAndRemovedQuicklyWhateverItsCPULimit(t *testing.T) {
+func TestThrottledContainerStopsQuickly(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
-	b := newBench(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine holds no limits: %+v, %v", info, err)
+		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
 	}
 	group := groups(b.dir).Pod(cgroup.PodName(b.ref.UID, b.ref.Epoch))
 	busy := func() container.Container {
@@ -185,7 +183,7 @@ func TestABusyContainerIsKilledAndRemovedQuicklyWhateverItsCPULimit(t *testing.T
 			all, err := group.Processes()
 			return err == nil && len(all) > 100
 		})
-		// Their end takes more than ten seconds with so little.
+		// Under this CPU limit, the processes would need more than ten seconds to exit.
 		if _, err := groups(b.dir).MakePod(cgroup.PodName(b.ref.UID, b.ref.Epoch), cgroup.Limits{MilliCPU: 10}); err != nil {
 			t.Fatal(err)
 		}
@@ -201,15 +199,15 @@ func TestABusyContainerIsKilledAndRemovedQuicklyWhateverItsCPULimit(t *testing.T
 	}
 }
 
-func TestPodGoesOnWhileItsDeadlineIsMoved(t *testing.T) {
+func TestPodRunsWhileDeadlineIsExtended(t *testing.T) {
 	t.Parallel()
-	b, g := fenced(t, enough)
+	b, g := fenced(t, longLease)
 	if _, err := b.ensure(); err != nil {
 		t.Fatal(err)
 	}
 	c := b.sh("sleep 3600")
-	for end := time.Now().Add(enough + time.Second); time.Now().Before(end); <-time.After(50 * time.Millisecond) {
-		g.Page().SetDeadline(3, supervisor.Boottime()+enough)
+	for end := time.Now().Add(longLease + time.Second); time.Now().Before(end); <-time.After(50 * time.Millisecond) {
+		g.Page().SetDeadline(3, supervisor.Boottime()+longLease)
 	}
 	if got := b.find(c.ID); !got.Running {
 		t.Fatalf("got %+v, want running", got)
@@ -219,12 +217,12 @@ func TestPodGoesOnWhileItsDeadlineIsMoved(t *testing.T) {
 	}
 }
 
-func TestFencedPodIsAskedToEndFirst(t *testing.T) {
+func TestFenceSendsSIGTERMBeforeKill(t *testing.T) {
 	t.Parallel()
-	// The kill comes half a second after the request, and before the container has seen that where the machine stands still for
-	// as long. One pod in a few that says it was asked is proof.
+	// SIGKILL follows SIGTERM after 500 ms, so on a stalled machine the container can miss SIGTERM. One success in five attempts
+	// is enough.
 	for range 5 {
-		if reply := fencedPodSays(t); reply == "ready\nasked\n" {
+		if reply := logOfExpiredPod(t); reply == "ready\nasked\n" {
 			return
 		} else if reply != "ready\n" {
 			t.Fatalf("log %q", reply)
@@ -233,10 +231,10 @@ func TestFencedPodIsAskedToEndFirst(t *testing.T) {
 	t.Error("no pod was asked to end")
 }
 
-// fencedPodSays lets a pod's time run out, and returns what its container wrote, which notes a request to end.
-func fencedPodSays(t *testing.T) string {
+// logOfExpiredPod lets a pod's lease expire and returns its log. The container prints "asked" on SIGTERM.
+func logOfExpiredPod(t *testing.T) string {
 	t.Helper()
-	b, _ := fenced(t, enough)
+	b, _ := fenced(t, longLease)
 	if _, err := b.ensure(); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +255,7 @@ func fencedPodSays(t *testing.T) string {
 	return b.log(c.ID)
 }
 
-func TestNothingStartsWithoutTime(t *testing.T) {
+func TestNothingStartsWithoutValidLease(t *testing.T) {
 	t.Parallel()
 	b, g := fenced(t, 900*time.Millisecond)
 	if _, err := b.ensure(); !errors.Is(err, container.ErrFenced) {
@@ -274,7 +272,7 @@ func TestNothingStartsWithoutTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.sh("exec sleep 3600")
-	// The supervisor has seen the hour, and looks again by itself in half of it only.
+	// The supervisor will not poll the page for another half hour, so the start itself must check the new deadline.
 	g.Page().SetDeadline(3, supervisor.Boottime()+900*time.Millisecond)
 	_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "late", Argv: []string{"/bin/true"}, UID: -1, GID: -1})
 	if !errors.Is(err, container.ErrFenced) {
@@ -293,13 +291,13 @@ func TestFencedPodNeedsAGuard(t *testing.T) {
 
 func TestGuardFencesPlainProcesses(t *testing.T) {
 	t.Parallel()
-	for name, hit := range map[string]func(*bench){
-		"SupervisorStopped": func(b *bench) { syscall.Kill(b.supervisor().PID, syscall.SIGSTOP) },
-		"SupervisorDead":    func(b *bench) { syscall.Kill(b.supervisor().PID, syscall.SIGKILL) },
+	for name, hit := range map[string]func(*fixture){
+		"SupervisorStopped": func(b *fixture) { syscall.Kill(b.supervisor().PID, syscall.SIGSTOP) },
+		"SupervisorDead":    func(b *fixture) { syscall.Kill(b.supervisor().PID, syscall.SIGKILL) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b, _ := fenced(t, enough, plain)
+			b, _ := fenced(t, longLease, plain)
 			p, err := b.ensure()
 			if err != nil || p.Fence != "best-effort" {
 				t.Fatalf("%+v, %v", p, err)
@@ -307,7 +305,7 @@ func TestGuardFencesPlainProcesses(t *testing.T) {
 			sleep := unique()
 			b.sh("trap '' TERM; " + daemonise(sleep) + "sleep " + sleep)
 			b.until("both sleeps", func() bool { return running("sleep", sleep) == 2 })
-			b.Runtime.Close() // no agent from here on
+			b.Runtime.Close() // leave the cleanup to the guard
 			hit(b)
 			b.until("their end", func() bool { return running("sleep", sleep) == 0 })
 			b.Runtime = start(t, b.dir)

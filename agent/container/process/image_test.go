@@ -51,21 +51,21 @@ func needsImages(t *testing.T, r container.Runtime) {
 	}
 }
 
-// userNamespace makes a pod as on a node with default settings.
+// userNamespace gives the pod a user namespace if the test runs as root, as an agent does by default.
 func userNamespace(c *container.PodConfig) { c.UserNamespace = os.Geteuid() == 0 }
 
-// newImageBench returns a bench whose containers run BusyBox, as its root.
-func newImageBench(t *testing.T, shape func(*container.PodConfig), change ...func(*process.Config)) *bench {
+// newImageFixture returns a fixture whose containers run as root in a BusyBox image.
+func newImageFixture(t *testing.T, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
-	b := newBenchOf(t, shape, append(change, func(c *process.Config) { c.Images = openStore(t, filepath.Join(c.DataDir, "images")) })...)
-	b.removes()
+	b := newFixtureOf(t, shape, append(change, func(c *process.Config) { c.Images = openStore(t, filepath.Join(c.DataDir, "images")) })...)
+	b.removeOnCleanup()
 	needsImages(t, b)
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}))
 	return b
 }
 
 // expect runs a script as a container and compares its stdout. The script has the function "may COMMAND…", which prints yes or no.
-func (b *bench) expect(script, want string, change ...func(*container.ContainerConfig)) {
+func (b *fixture) expect(script, want string, change ...func(*container.ContainerConfig)) {
 	b.t.Helper()
 	got := b.output(`may() { (eval "$*") >/dev/null 2>&1 && echo yes || echo no; }; `+script, change...)
 	if got = strings.Join(strings.Fields(got), " "); got != want {
@@ -104,12 +104,12 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 	t.Parallel()
 	for name, shape := range map[string]func(*container.PodConfig){"DefaultNode": userNamespace, "PrivilegedNode": nil} {
 		t.Run(name, func(t *testing.T) {
-			b := newImageBench(t, func(c *container.PodConfig) {
+			b := newImageFixture(t, func(c *container.PodConfig) {
 				if c.Volumes = []container.PodVolume{{Name: "v", GID: -1}}; shape != nil {
 					shape(c)
 				}
 			})
-			// The device is /dev/zero, and the setting is the pod's own.
+			// These attempts are harmless if they succeed. The device is /dev/zero, and the sysctl affects only the pod.
 			b.expect(`for d in / /dev /dev/shm /v $MUSTER_POD_DIR; do may "mknod $d/z c 1 5 && head -c 1 $d/z"; done; find /dev -type b`,
 				"no no no no no", func(c *container.ContainerConfig) { c.Mounts = []container.Mount{{Volume: "v", Target: "/v"}} })
 			b.expect(`may 'echo x > /proc/sys/kernel/domainname'; may cat /proc/sys/kernel/domainname`, "no yes")
@@ -122,7 +122,7 @@ func TestRootOfAnImageCannotChangeTheNode(t *testing.T) {
 
 func TestUserNamespaceHasAllIDsOfAnImageAndNoOthers(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, func(c *container.PodConfig) {
+	b := newImageFixture(t, func(c *container.PodConfig) {
 		if userNamespace(c); c.UserNamespace {
 			c.Volumes = []container.PodVolume{{Name: "data", GID: -1}, {Name: "secret", Files: true, Memory: true, GID: 50}}
 		}
@@ -143,9 +143,9 @@ func TestUserNamespaceHasAllIDsOfAnImageAndNoOthers(t *testing.T) {
 		})
 }
 
-func TestHostPathKeepsEveryUserButRoot(t *testing.T) {
+func TestHostPathRemapsOnlyRoot(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	b.needs("full")
 	host := t.TempDir()
 	at := func(name string) string { return filepath.Join(host, name) }
@@ -167,7 +167,7 @@ func TestHostPathKeepsEveryUserButRoot(t *testing.T) {
 
 func TestImageIsRefusedInAPodWithoutItsUserNamespace(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, nil, func(c *process.Config) { c.UserNamespaces = true })
+	b := newImageFixture(t, nil, func(c *process.Config) { c.UserNamespaces = true })
 	b.needs("full")
 	if _, err := b.trySh("true"); !errors.Is(err, container.ErrUnsupported) {
 		t.Errorf("got %v, want ErrUnsupported", err)
@@ -176,7 +176,7 @@ func TestImageIsRefusedInAPodWithoutItsUserNamespace(t *testing.T) {
 
 func TestImageIsRefusedUnderAnOlderSupervisor(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	record, store := b.supervisor(), b.Images().(process.ImageStore)
 	record.Version = supervisor.ImageVersion - 1
 	if err := errors.Join(b.Close(), record.Write(filepath.Join(b.dir, "pods", b.ref.UID+"-7", supervisor.SupervisorFile))); err != nil {
@@ -190,7 +190,7 @@ func TestImageIsRefusedUnderAnOlderSupervisor(t *testing.T) {
 
 func TestImageIsInUseUntilItsPodIsRemoved(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	b.sh("sleep 3600")
 	for _, agent := range []string{"first", "restarted"} {
 		if err := b.Images().Remove(b.ctx, b.image); !errors.Is(err, container.ErrImageInUse) {
@@ -206,7 +206,7 @@ func TestImageIsInUseUntilItsPodIsRemoved(t *testing.T) {
 
 func TestWritableLayerBelongsToOneInstanceAndIsMeasured(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	c := b.sh("sleep 3600")
 	if out := b.exec(c.ID, "mkdir /locked; head -c 1048576 /dev/zero > /locked/file; chmod 555 /locked; rm /etc/passwd"); out != "" {
 		t.Fatal(out)
@@ -230,7 +230,7 @@ func TestWritableLayerBelongsToOneInstanceAndIsMeasured(t *testing.T) {
 
 func TestVolumesOfAnImageStayWritableUnderAReadOnlyRoot(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}, imagetest.File{Name: "data/seed", Content: "seed"}))
 	b.expect("pwd; for d in / /tmp /data /missing /dev/shm; do may touch $d/x; done; cat /data/seed", "/new/dir no no yes yes yes seed",
 		func(c *container.ContainerConfig) {
@@ -238,9 +238,9 @@ func TestVolumesOfAnImageStayWritableUnderAReadOnlyRoot(t *testing.T) {
 		})
 }
 
-func TestLinksOfAnImageLeadIntoTheImage(t *testing.T) {
+func TestSymlinksResolveInsideImage(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	host, base := t.TempDir(), imagetest.Layer(t, imagetest.BusyBoxFiles(t)...)
 	use := func(names ...string) {
 		var files []imagetest.File
@@ -268,7 +268,7 @@ func TestLinksOfAnImageLeadIntoTheImage(t *testing.T) {
 
 func TestWhiteoutsAndOpaqueDirectoriesHideLowerLayers(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	layers := []v1.Layer{imagetest.Layer(t, imagetest.BusyBoxFiles(t)...)}
 	for _, names := range []string{
 		"d/kept d/file d/tree/old d/opaque/old d/opaque/sub/old d/again/old d/replaced/old",
@@ -287,7 +287,7 @@ func TestWhiteoutsAndOpaqueDirectoriesHideLowerLayers(t *testing.T) {
 	b.expect("cd /d; rm -r opaque kept && mkdir opaque tree && find opaque tree; may stat kept", "opaque tree no")
 }
 
-// manyLayers gives every image the most layers that overlayfs takes, with the longest names.
+// manyLayers pads every image to the overlayfs limit of 500 layers, using names of the maximum length.
 type manyLayers struct{ process.ImageStore }
 
 func (s manyLayers) Acquire(id string) (container.Layers, func(), error) {
@@ -304,7 +304,7 @@ func TestImageOf500LayersRunsInAnyDataDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a, b:c")
 	r := start(t, dir, func(c *process.Config) { c.Images = manyLayers{openStore(t, filepath.Join(dir, "images"))} })
 	needsImages(t, r)
-	b := &bench{Runtime: r, t: t, ctx: t.Context(), ref: newRef(), dir: dir, shape: userNamespace}
+	b := &fixture{Runtime: r, t: t, ctx: t.Context(), ref: newRef(), dir: dir, shape: userNamespace}
 	b.image = load(t, b.Images(), imagetest.BusyBox(t, imagetest.Config{}))
 	b.pod(b.ref)
 	b.expect("echo runs", "runs")
@@ -312,10 +312,10 @@ func TestImageOf500LayersRunsInAnyDataDirectory(t *testing.T) {
 
 func TestBuildWithCRunsAnImageWithoutLibraries(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(ordinary) != "" {
+	if os.Getenv(envNonRoot) != "" {
 		t.Skip("this user has no build cache")
 	}
-	b := newImageBench(t, userNamespace, func(c *process.Config) { c.SupervisorArgv = []string{containertest.BuildSupervisorWithC(t)} })
+	b := newImageFixture(t, userNamespace, func(c *process.Config) { c.SupervisorArgv = []string{containertest.BuildSupervisorWithC(t)} })
 	if got := b.exec(b.sh("sleep 3600").ID, "test -e /lib || ls /proc/self/fd$LD_PRELOAD"); got != "0\n1\n2\n3\n" {
 		t.Errorf("an exec prints %q", got)
 	}
@@ -324,9 +324,9 @@ func TestBuildWithCRunsAnImageWithoutLibraries(t *testing.T) {
 func TestImageSeesItsOwnLimits(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
-	b := newImageBench(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b := newImageFixture(t, userNamespace, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	if info, _ := b.Info(b.ctx); !info.Limits {
-		t.Skip("this agent has no control groups")
+		t.Skip("cgroups are unavailable")
 	}
 	b.expect(`cd /sys/fs/cgroup; f=$(ls memory.max memory/memory.limit_in_bytes 2>/dev/null); cat $f; may "echo 67108864 > $f"
 		cut -d: -f3 /proc/self/cgroup | sort -u`, "67108864 no /", func(c *container.ContainerConfig) { c.Limits.MemoryBytes = 64 << 20 })
@@ -334,8 +334,8 @@ func TestImageSeesItsOwnLimits(t *testing.T) {
 
 func TestAnyUserBindsLowPortsInThePodsNetwork(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, func(c *container.PodConfig) { userNamespace(c); c.OwnNetwork = c.UserNamespace },
-		func(c *process.Config) { c.Network = &wires{pods: map[container.PodRef]string{}} })
+	b := newImageFixture(t, func(c *container.PodConfig) { userNamespace(c); c.OwnNetwork = c.UserNamespace },
+		func(c *process.Config) { c.Network = &fakeNetwork{pods: map[container.PodRef]string{}} })
 	b.needs("full")
 	b.expect("may httpd -p 80", "yes", asUser)
 	if got := b.in(b.ref, "host", "cat /proc/sys/net/ipv4/ping_group_range"); got != "0\t2147483647\n" {
@@ -345,18 +345,18 @@ func TestAnyUserBindsLowPortsInThePodsNetwork(t *testing.T) {
 
 func TestImageEndsWithItsSupervisor(t *testing.T) {
 	t.Parallel()
-	b := newImageBench(t, userNamespace)
+	b := newImageFixture(t, userNamespace)
 	sleep := unique()
 	b.sh("setsid /bin/sleep "+sleep+" & exec /bin/sleep "+sleep, asUser)
 	b.until("both sleeps", func() bool { return running("/bin/sleep", sleep) == 2 })
 	record := b.supervisor()
-	if err := errors.Join(b.Close(), record.Kill()); err != nil { // no agent helps
+	if err := errors.Join(b.Close(), record.Kill()); err != nil { // close the runtime so that it cannot kill the processes
 		t.Fatal(err)
 	}
 	b.until("their end", func() bool { return running("/bin/sleep", sleep) == 0 })
 }
 
-func TestRuntimeSaysWhyItRunsNoImages(t *testing.T) {
+func TestInfoExplainsWhyImagesAreUnavailable(t *testing.T) {
 	t.Parallel()
 	r := start(t, t.TempDir(), plain, func(c *process.Config) { c.Images = openStore(t, t.TempDir()) })
 	if info, _ := r.Info(t.Context()); r.Images() != nil || !strings.Contains(info.NoImages, "namespaces") {

@@ -219,7 +219,6 @@ func (s *streams) drain(from *os.File, to io.Writer) error {
 	}
 }
 
-// readNonblocking reads without waiting.
 func (s *streams) readNonblocking(from *os.File, buf []byte) (n int, err error) {
 	raw, err := from.SyscallConn()
 	if err != nil {

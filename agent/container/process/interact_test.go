@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-func (b *bench) interact(ctx context.Context, id container.ContainerID, script string, change ...func(*container.Interaction)) (int32, string, error) {
+func (b *fixture) interact(ctx context.Context, id container.ContainerID, script string, change ...func(*container.Interaction)) (int32, string, error) {
 	var out bytes.Buffer
 	cmd := container.Interaction{Argv: []string{"/bin/sh", "-c", script}, Env: []string{"PATH=/usr/bin:/bin"}, Stdout: &out, Stderr: io.Discard}
 	for _, c := range change {
@@ -24,9 +24,9 @@ func (b *bench) interact(ctx context.Context, id container.ContainerID, script s
 	return code, out.String(), err
 }
 
-func TestAnInteractiveCommandThatIsGivenUpIsKilledWithAllThatCameFromIt(t *testing.T) {
+func TestCancelledInteractKillsDescendants(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		c := b.sh("sleep 3600")
 		for _, tty := range []bool{false, true} {
 			sleep := unique()
@@ -49,9 +49,9 @@ func TestAnInteractiveCommandThatIsGivenUpIsKilledWithAllThatCameFromIt(t *testi
 	})
 }
 
-func TestAnInteractiveCommandIsOverWhenItEndsWhoeverHoldsItsStreams(t *testing.T) {
+func TestInteractDoesNotWaitForBackgroundProcesses(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	for _, tty := range []bool{false, true} {
 		sleep := unique()
@@ -63,18 +63,18 @@ func TestAnInteractiveCommandIsOverWhenItEndsWhoeverHoldsItsStreams(t *testing.T
 		if took := time.Since(start); took > 5*time.Second {
 			t.Errorf("terminal %v: took %v", tty, took)
 		}
-		b.until("the daemon, which may have become sleep by then or not yet", func() bool { return running("sleep", sleep) == 1 })
+		b.until("the daemon to exec sleep", func() bool { return running("sleep", sleep) == 1 })
 	}
 }
 
-func TestWhatRunsInAContainerHasDescriptors0To2Alone(t *testing.T) {
+func TestCommandsInheritOnlyStandardStreams(t *testing.T) {
 	t.Parallel()
-	secret, err := unix.Open("/proc/self/status", unix.O_RDONLY, 0) //nolint:gosec // inherited by whatever this process starts
+	secret, err := unix.Open("/proc/self/status", unix.O_RDONLY, 0) //nolint:gosec // deliberately inherited by child processes
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer unix.Close(secret)
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		const show, want = "for n in $(seq 0 255); do if [ -e /proc/$$/fd/$n ]; then printf '%s ' $n; fi; done; echo", "0 1 2 "
 		if got := b.output(show); got != want+"\n" {
 			t.Errorf("a container has %q, want %q", got, want)
@@ -92,9 +92,9 @@ func TestWhatRunsInAContainerHasDescriptors0To2Alone(t *testing.T) {
 	})
 }
 
-func TestAWriterThatFailsEndsAnInteractiveCommand(t *testing.T) {
+func TestOutputErrorKillsInteractiveCommand(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	read, write := io.Pipe()
 	broken := errors.New("the terminal is gone")
@@ -107,9 +107,9 @@ func TestAWriterThatFailsEndsAnInteractiveCommand(t *testing.T) {
 	b.until("its end", func() bool { return running("sleep", sleep) == 0 })
 }
 
-func TestATerminalIsItsUsersAndCanBeOpenedByName(t *testing.T) {
+func TestContainerUserCanOpenItsTerminal(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.needs("full")
 	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "main", Argv: []string{"/bin/sleep", "3600"}, WorkingDir: "/", UID: 1234, GID: 1234})
 	if err != nil {

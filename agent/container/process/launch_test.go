@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor/embedded"
 )
 
-func TestBinaryIsInstalledOnceAndOldOnesGoWhenUnused(t *testing.T) {
+func TestInstallIsIdempotentAndRemovesUnusedBinaries(t *testing.T) {
 	bin := filepath.Join(t.TempDir(), "bin")
 	sleep, err := exec.LookPath("sleep")
 	if err != nil {
@@ -43,7 +43,7 @@ func TestBinaryIsInstalledOnceAndOldOnesGoWhenUnused(t *testing.T) {
 		t.Error("an unused binary is kept")
 	}
 	if _, err := os.Stat(old); err != nil {
-		t.Error("a binary in use was taken away")
+		t.Error("a binary in use was removed")
 	}
 	before, err := os.Stat(current)
 	if err != nil || before.Mode().Perm() != 0o755 {
@@ -74,7 +74,7 @@ func TestBinaryIsInstalledOnceAndOldOnesGoWhenUnused(t *testing.T) {
 	}
 }
 
-func TestDataDirectoryWithoutExecIsRefusedInOneSentence(t *testing.T) {
+func TestInstallRejectsNoexecDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may mount")
 	}
@@ -89,9 +89,9 @@ func TestDataDirectoryWithoutExecIsRefusedInOneSentence(t *testing.T) {
 	}
 }
 
-func TestWithoutEmbeddedBinaryTheOwnIsUsedAndSaidSo(t *testing.T) {
+func TestSupervisorArgvFallsBackWithNote(t *testing.T) {
 	if len(embedded.Binary) > 0 {
-		t.Skip("this build has the tiny binary")
+		t.Skip("this build embeds the supervisor binary")
 	}
 	argv, note, err := SupervisorArgv(t.TempDir(), []string{"/bin/muster", "pod-supervisor"})
 	if err != nil || len(argv) != 2 || argv[0] != "/bin/muster" || note == "" {

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-func TestALogThatRotatesBeforeASlowReaderIsReadWhole(t *testing.T) {
-	for name, c := range map[string]struct{ before, meanwhile int }{
+func TestSlowReaderMissesNothingAcrossRotation(t *testing.T) {
+	for name, c := range map[string]struct{ before, during int }{
 		"from the older file":   {2, 1},
 		"from the only file":    {1, 2},
 		"before there is a log": {0, 2},
@@ -43,7 +43,7 @@ func TestALogThatRotatesBeforeASlowReaderIsReadWhole(t *testing.T) {
 		if err := l.begin(); err != nil {
 			t.Fatal(err)
 		}
-		for range c.meanwhile {
+		for range c.during {
 			rotate()
 		}
 		if err := l.copy(t.Context()); err != nil || got.String() != want {

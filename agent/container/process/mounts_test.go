@@ -10,10 +10,11 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// linked names what is in a directory of the host: run, which has a file; var-run, a link to it; link, one to the file; and own, a file.
+// linked creates a host directory with the files run/file and own, and the symlinks var-run -> run and link -> run/file. at
+// returns the path of an entry.
 func linked(t *testing.T) (at func(name string) string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // containers have a /tmp of their own
+	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // containers cannot see the host's /tmp
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,8 +27,8 @@ func linked(t *testing.T) (at func(name string) string) {
 	return at
 }
 
-func TestAFileIsMountedOverALinkIntoWhatAVolumeCovers(t *testing.T) {
-	b := newBench(t)
+func TestMountOverSymlinkWhoseTargetIsCovered(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	at := linked(t)
 	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "run", GID: -1}} })
@@ -45,8 +46,8 @@ func TestAFileIsMountedOverALinkIntoWhatAVolumeCovers(t *testing.T) {
 	}
 }
 
-func TestWhatIsMountedInsideAVolumeByAnotherNameHidesNothingOfIt(t *testing.T) {
-	b := newBench(t)
+func TestNestedMountThroughSymlinkKeepsOuterVolume(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	at := linked(t)
 	ref := b.podOf(func(c *container.PodConfig) {
@@ -62,9 +63,9 @@ func TestWhatIsMountedInsideAVolumeByAnotherNameHidesNothingOfIt(t *testing.T) {
 	}
 }
 
-func TestMustersDirectoriesAreInvisibleByWhateverMount(t *testing.T) {
-	t.Setenv("TMPDIR", "/var/tmp") // containers have a /tmp of their own, which would hide the data directory
-	b := newBench(t)
+func TestHiddenDirectoriesAreInvisibleThroughAnyMount(t *testing.T) {
+	t.Setenv("TMPDIR", "/var/tmp") // the container's private /tmp would hide the data directory anyway
+	b := newFixture(t)
 	b.needs("user")
 	at := linked(t)
 	if err := errors.Join(os.MkdirAll(at("muster/data/member"), 0o755), os.MkdirAll(at("muster/free"), 0o755), os.WriteFile(at("muster/data/muster.json"), nil, 0o644),
@@ -88,8 +89,8 @@ func TestMustersDirectoriesAreInvisibleByWhateverMount(t *testing.T) {
 	}
 }
 
-func TestAMountWithinADirectoryFollowsNoLinkOutOfIt(t *testing.T) {
-	b := newBench(t)
+func TestMountSourceCannotEscapeWithin(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	at := linked(t)
 	if err := os.Symlink("..", at("run/out")); err != nil {
@@ -111,8 +112,8 @@ func TestAMountWithinADirectoryFollowsNoLinkOutOfIt(t *testing.T) {
 	}
 }
 
-func TestADirectoryThatIsMadeForTwoMountsIsAsReadOnlyAsWhatIsAroundIt(t *testing.T) {
-	b := newBench(t)
+func TestShadowDirectoryInheritsReadOnly(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	empty := t.TempDir()

@@ -20,8 +20,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// podOf makes another pod on the bench's runtime.
-func (b *bench) podOf(change func(*container.PodConfig)) container.PodRef {
+// podOf creates another pod on the fixture's runtime.
+func (b *fixture) podOf(change func(*container.PodConfig)) container.PodRef {
 	b.t.Helper()
 	cfg := container.PodConfig{PodRef: newRef(), Namespace: "default", Name: "shared", Hostname: "shared-host", IP: "127.0.0.1"}
 	change(&cfg)
@@ -36,8 +36,8 @@ func (b *bench) podOf(change func(*container.PodConfig)) container.PodRef {
 	return cfg.PodRef
 }
 
-// in runs a script as a container of that name in a pod, to its end, and returns its output.
-func (b *bench) in(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
+// in runs a script as the named container of a pod, waits for it to exit, and returns its output.
+func (b *fixture) in(ref container.PodRef, name, script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	cfg := container.ContainerConfig{
 		Name: name, Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1, Env: []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin"},
@@ -53,8 +53,9 @@ func (b *bench) in(ref container.PodRef, name, script string, change ...func(*co
 	return b.log(c.ID)
 }
 
-// removes takes the bench's pod away with its runtime: the one that does it otherwise knows of no control groups.
-func (b *bench) removes() {
+// removeOnCleanup removes the pod with the fixture's own runtime. The default cleanup uses a new runtime, which would leave the
+// cgroups behind.
+func (b *fixture) removeOnCleanup() {
 	b.t.Cleanup(func() {
 		if err := b.RemovePod(context.Background(), b.ref); err != nil {
 			b.t.Errorf("remove pod: %v", err)
@@ -62,7 +63,7 @@ func (b *bench) removes() {
 	})
 }
 
-func (b *bench) needs(isolation string) {
+func (b *fixture) needs(isolation string) {
 	b.t.Helper()
 	info, err := b.Info(b.ctx)
 	if err != nil {
@@ -73,13 +74,13 @@ func (b *bench) needs(isolation string) {
 	}
 }
 
-// wires is a pod network without any link: it only counts.
-type wires struct {
+// fakeNetwork records the attached pods without creating any links.
+type fakeNetwork struct {
 	mu   sync.Mutex
 	pods map[container.PodRef]string
 }
 
-func (w *wires) Attach(_ context.Context, ref container.PodRef, netns, ip string) error {
+func (w *fakeNetwork) Attach(_ context.Context, ref container.PodRef, netns, ip string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if _, err := os.Readlink(netns); err != nil {
@@ -89,7 +90,7 @@ func (w *wires) Attach(_ context.Context, ref container.PodRef, netns, ip string
 	return nil
 }
 
-func (w *wires) Detach(ref container.PodRef) error {
+func (w *fakeNetwork) Detach(ref container.PodRef) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.pods, ref)
@@ -97,8 +98,8 @@ func (w *wires) Detach(ref container.PodRef) error {
 }
 
 func TestContainersOfAPodShareItsNamespacesAndOthersDoNot(t *testing.T) {
-	w := &wires{pods: map[container.PodRef]string{}}
-	b := newBench(t, func(c *process.Config) { c.Network = w })
+	w := &fakeNetwork{pods: map[container.PodRef]string{}}
+	b := newFixture(t, func(c *process.Config) { c.Network = w })
 	b.needs("full")
 	const show = "readlink /proc/self/ns/net /proc/self/ns/uts /proc/self/ns/ipc; hostname; cat /etc/hostname; tail -n 1 /etc/hosts"
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
@@ -132,14 +133,14 @@ func TestContainersOfAPodShareItsNamespacesAndOthersDoNot(t *testing.T) {
 	}
 }
 
-func TestWhatAPodWritesIntoItsFilesOfEtcIsItsOwn(t *testing.T) {
-	b := newBench(t)
+func TestEtcFilesArePrivateToPod(t *testing.T) {
+	b := newFixture(t)
 	if info, err := b.Info(b.ctx); err != nil || info.Isolation == "none" {
 		t.Skip("there are no mount namespaces")
 	}
 	before, err := os.ReadFile("/etc/resolv.conf")
 	if err != nil {
-		t.Skip("this machine asks nobody for names")
+		t.Skip("this machine has no /etc/resolv.conf")
 	}
 	if got := b.in(b.ref, "a", "cat /etc/resolv.conf"); got != string(before) {
 		t.Errorf("it has %q, the machine %q", got, before)
@@ -155,8 +156,8 @@ func TestWhatAPodWritesIntoItsFilesOfEtcIsItsOwn(t *testing.T) {
 	}
 }
 
-func TestSharedMemoryIsThePodsAndCanBeWritten(t *testing.T) {
-	b := newBench(t)
+func TestSharedMemoryIsPrivateAndWritable(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	if _, err := os.Stat("/dev/shm"); err != nil {
 		t.Skip("this machine has no shared memory")
@@ -190,9 +191,9 @@ func TestSharedMemoryIsThePodsAndCanBeWritten(t *testing.T) {
 	}
 }
 
-func TestLocalhostIsThePodsAndSoIsAPort(t *testing.T) {
-	w := &wires{pods: map[container.PodRef]string{}}
-	b := newBench(t, func(c *process.Config) { c.Network = w })
+func TestLocalhostAndPortsArePrivateToPod(t *testing.T) {
+	w := &fakeNetwork{pods: map[container.PodRef]string{}}
+	b := newFixture(t, func(c *process.Config) { c.Network = w })
 	b.needs("full")
 	own := func(c *container.PodConfig) { c.OwnNetwork = true }
 	const serve = `exec perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); bind(S,sockaddr_in(8080,INADDR_ANY)) or die "bind: $!\n"; listen(S,5); print "listens\n"; $|=1; print ""; while(accept(C,S)){print C "hello\n"; close C}'`
@@ -223,8 +224,8 @@ func TestLocalhostIsThePodsAndSoIsAPort(t *testing.T) {
 	}
 }
 
-func TestVolumesOfAPodAreSharedAndGoWithIt(t *testing.T) {
-	b := newBench(t)
+func TestVolumesAreSharedAndRemovedWithPod(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	info, err := b.Info(b.ctx)
 	if err != nil {
@@ -288,8 +289,8 @@ func TestVolumesOfAPodAreSharedAndGoWithIt(t *testing.T) {
 	}
 }
 
-func TestWhatIsMountedInsideAVolumeLeavesTheVolumeWhatItIs(t *testing.T) {
-	b := newBench(t)
+func TestNestedMountDoesNotShadowOuterVolume(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	ref := b.podOf(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "outer", GID: -1}, {Name: "inner", GID: -1}}
@@ -307,7 +308,7 @@ func TestWhatIsMountedInsideAVolumeLeavesTheVolumeWhatItIs(t *testing.T) {
 		c.around.Target = outer
 		n := strconv.Itoa(i)
 		if got := b.in(ref, "a"+n, "cd "+outer+" && echo outer > file"+n+" && echo inner > deep/inner/file"+n+" && ls file* deep/inner", func(cfg *container.ContainerConfig) {
-			cfg.Mounts = []container.Mount{{Volume: "inner", Target: inner}, c.around} // the inner one first
+			cfg.Mounts = []container.Mount{{Volume: "inner", Target: inner}, c.around} // deliberately list the inner mount first
 			cfg.ReadOnlyRoot = c.readOnly
 			if os.Geteuid() == 0 && c.around.Volume != "" {
 				cfg.UID, cfg.GID = 65534, 65534
@@ -337,8 +338,8 @@ func TestWhatIsMountedInsideAVolumeLeavesTheVolumeWhatItIs(t *testing.T) {
 	}
 }
 
-func TestFilesAreRenewedAroundWhatIsMountedAmongThem(t *testing.T) {
-	b := newBench(t)
+func TestWriteFilesKeepsNestedMounts(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	ref := b.podOf(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "files", Files: true, GID: -1}, {Name: "data", GID: -1}}
@@ -369,8 +370,8 @@ func TestFilesAreRenewedAroundWhatIsMountedAmongThem(t *testing.T) {
 	shows("new\nkept\n")
 }
 
-func TestWhatIsMadeInAVolumeOfAGroupIsTheGroups(t *testing.T) {
-	b := newBench(t)
+func TestNewFilesInheritVolumeGroup(t *testing.T) {
+	b := newFixture(t)
 	b.needs("full")
 	ref := b.podOf(func(c *container.PodConfig) {
 		c.Volumes = []container.PodVolume{{Name: "disk", GID: 2000}, {Name: "memory", Memory: true, GID: 2000}}
@@ -391,8 +392,8 @@ func TestWhatIsMadeInAVolumeOfAGroupIsTheGroups(t *testing.T) {
 }
 
 func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
-	t.Setenv("TMPDIR", "/var/tmp") // for the data directory: containers have a /tmp of their own
-	b := newBench(t)
+	t.Setenv("TMPDIR", "/var/tmp") // the container's private /tmp would hide the data directory anyway
+	b := newFixture(t)
 	b.needs("user")
 	withVolume := func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} }
 	ref, other := b.podOf(withVolume), b.podOf(withVolume)
@@ -416,8 +417,8 @@ func TestNoPodSeesTheFilesOfAnother(t *testing.T) {
 	}
 }
 
-func TestASubPathLeadsNowhereElse(t *testing.T) {
-	b := newBench(t)
+func TestSubPathCannotEscapeVolume(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	b.in(ref, "a", "ln -s /etc /v/out; ln -s ../../.. /v/up; mkdir /v/in; ln -s in /v/link", func(c *container.ContainerConfig) {
@@ -438,15 +439,15 @@ func TestASubPathLeadsNowhereElse(t *testing.T) {
 	}
 }
 
-func TestAReadOnlyRootLeavesWhatIsTheContainersOwn(t *testing.T) {
-	b := newBench(t)
+func TestReadOnlyRootKeepsTmpAndVolumesWritable(t *testing.T) {
+	b := newFixture(t)
 	b.needs("user")
 	ref := b.podOf(func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", GID: -1}} })
 	d := b.Dirs(ref)
 	host := t.TempDir()
 	script := fmt.Sprintf(`for d in %s /var/tmp /tmp %s /muster-v /; do touch $d/muster-file 2>/dev/null && echo yes $d || echo no $d; done`, host, d.Tmp)
 	want := fmt.Sprintf("no %s\nno /var/tmp\nyes /tmp\nyes %s\nyes /muster-v\nno /\n", host, d.Tmp)
-	if strings.HasPrefix(host, "/tmp/") { // the container has a /tmp of its own
+	if strings.HasPrefix(host, "/tmp/") { // the container cannot see the host's /tmp
 		host = "/var"
 		script = strings.Replace(script, strings.Fields(script)[3], host, 1)
 		want = fmt.Sprintf("no %s\nno /var/tmp\nyes /tmp\nyes %s\nyes /muster-v\nno /\n", host, d.Tmp)
@@ -460,14 +461,14 @@ func TestAReadOnlyRootLeavesWhatIsTheContainersOwn(t *testing.T) {
 }
 
 func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	const show, want = "grep NoNewPrivs /proc/self/status", "NoNewPrivs:\t1"
 	c := b.sh(show+"; exec sleep 3600", func(c *container.ContainerConfig) { c.NoNewPrivileges = true })
 	b.until("its output", func() bool { return b.log(c.ID) != "" })
 	if got := b.log(c.ID); got != want+"\n" {
 		t.Errorf("a container has %q, want %q", got, want)
 	}
-	for range 5 { // from whichever thread
+	for range 5 { // repeat, because the exec server may fork from different threads
 		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}})
 		if err != nil || string(res.Stdout) != want+"\n" {
 			t.Errorf("the command of a probe or a hook has %q, %v, want %q", res.Stdout, err, want)
@@ -490,32 +491,32 @@ func TestContainersRunWithTheirGroupsAndWithoutNewPrivileges(t *testing.T) {
 }
 
 func TestContainersHaveTheCapabilitiesTheyAreGiven(t *testing.T) {
-	testCapabilities(t, newBench(t))
+	testCapabilities(t, newFixture(t))
 }
 
-func TestContainersOfAProgramThatIsLinkedWithCHaveTheCapabilitiesTheyAreGiven(t *testing.T) {
-	if os.Getenv(ordinary) != "" {
-		t.Skip("whoever has no home builds nothing")
+func TestCapabilitiesWithCgoSupervisor(t *testing.T) {
+	if os.Getenv(envNonRoot) != "" {
+		t.Skip("this user has no build cache")
 	}
 	argv := []string{containertest.BuildSupervisorWithC(t)}
-	testCapabilities(t, newBench(t, func(c *process.Config) { c.SupervisorArgv = argv }))
+	testCapabilities(t, newFixture(t, func(c *process.Config) { c.SupervisorArgv = argv }))
 }
 
-func testCapabilities(t *testing.T, b *bench) {
+func testCapabilities(t *testing.T, b *fixture) {
 	t.Helper()
 	const show = "grep -E '^Cap(Bnd|Eff|Amb)' /proc/self/status | cut -f2"
 	if os.Geteuid() != 0 {
 		if got := b.in(b.ref, "a", show, func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }); strings.Fields(got)[0] != "0000000000000000" {
-			t.Errorf("an ordinary user's container has capabilities: %s", got)
+			t.Errorf("a non-root user's container has capabilities: %s", got)
 		}
 		_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "b", Argv: []string{"true"}, UID: -1, GID: -1, AddCapabilities: []string{"CHOWN"}})
 		if !errors.Is(err, container.ErrUnsupported) || !strings.Contains(err.Error(), "capabilities.add") {
-			t.Errorf("adding as an ordinary user: %v", err)
+			t.Errorf("adding as a non-root user: %v", err)
 		}
 		return
 	}
 	const (
-		usual = 0xa80425fb // those 14 by their numbers
+		usual = 0xa80425fb // the 14 default capabilities
 		bind  = 1 << 10
 		admin = 1 << 21
 	)
@@ -541,17 +542,17 @@ func testCapabilities(t *testing.T, b *bench) {
 			}
 		})
 		t.Logf("%s: %v", x.name, time.Since(started))
-		// The status has Eff, Bnd, Amb in this order.
+		// /proc/self/status lists CapEff, CapBnd and CapAmb in this order.
 		if want := fmt.Sprintf("%016x\n%016x\n%016x\n", x.has, x.bound, x.ambient); got != want {
 			t.Errorf("%s: effective, bounding, ambient\n%swant\n%s", x.name, got, want)
 		}
 	}
-	// What is asked into the container has no more.
+	// Execs have the same bounding set as the container.
 	c, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "long", Argv: []string{"/bin/sleep", "100"}, UID: -1, GID: -1, DropCapabilities: []string{"ALL"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // from whichever thread
+	for range 5 { // repeat, because the exec server may fork from different threads
 		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/grep", "CapBnd", "/proc/self/status"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10})
 		if err != nil || !strings.Contains(string(res.Stdout), "0000000000000000") {
 			t.Errorf("exec: %v, %q", err, res.Stdout)
@@ -559,10 +560,10 @@ func testCapabilities(t *testing.T, b *bench) {
 	}
 }
 
-func TestWhatThisRuntimeCannotDoIsRefusedByName(t *testing.T) {
-	b := newBench(t)
+func TestErrorNamesUnsupportedFeature(t *testing.T) {
+	b := newFixture(t)
 	for want, cfg := range map[string]container.PodConfig{
-		"a network namespace of the pod's own": {OwnNetwork: true},
+		"a pod network namespace": {OwnNetwork: true},
 	} {
 		cfg.PodRef = newRef()
 		if _, err := b.EnsurePod(b.ctx, cfg); !errors.Is(err, container.ErrUnsupported) || !strings.Contains(err.Error(), want) {
@@ -571,22 +572,22 @@ func TestWhatThisRuntimeCannotDoIsRefusedByName(t *testing.T) {
 	}
 }
 
-func TestContainersOfASharedPIDNamespaceSeeEachOtherAndNobodyElse(t *testing.T) {
+func TestSharedPIDNamespaceShowsOnlyThePod(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace is root's to make")
+		t.Skip("a shared PID namespace needs root")
 	}
-	b := newBenchOf(t, sharePID)
+	b := newFixtureOf(t, sharePID)
 	sleep := unique()
 	c := b.sh("echo $$; exec sleep "+sleep, func(c *container.ContainerConfig) { c.Name = "main" })
 	b.until("its pid", func() bool { return b.log(c.ID) != "" && running("sleep", sleep) == 1 })
 	pid := strings.TrimSpace(b.log(c.ID))
 	const show = "tr '\\0' ' ' < /proc/"
-	got := b.in(b.ref, "beside", show+pid+"/cmdline; echo; "+show+"1/cmdline; echo; ls /proc | grep -c '^[0-9]'; "+
+	got := b.in(b.ref, "second", show+pid+"/cmdline; echo; "+show+"1/cmdline; echo; ls /proc | grep -c '^[0-9]'; "+
 		"grep -q hold /proc/1/cmdline && { kill 1; kill -9 1; kill -TERM "+pid+"; }")
 	lines := strings.Split(got, "\n")
 	if n, _ := strconv.Atoi(lines[2]); lines[0] != "sleep "+sleep+" " || !strings.HasSuffix(lines[1], " hold ") || n < 4 || n > 12 {
-		t.Errorf("the container beside it sees %q", got)
+		t.Errorf("the second container sees %q", got)
 	}
 	b.until("the end of what it has signalled", func() bool { return !b.find(c.ID).Running })
 	if got := b.find(c.ID); got.Signal != int32(syscall.SIGTERM) {
@@ -597,12 +598,12 @@ func TestContainersOfASharedPIDNamespaceSeeEachOtherAndNobodyElse(t *testing.T) 
 	}
 }
 
-func TestAPodWhosePIDNamespaceIsKilledGetsAnother(t *testing.T) {
+func TestKilledHolderIsRestarted(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("a shared PID namespace is root's to make")
+		t.Skip("a shared PID namespace needs root")
 	}
-	b := newBenchOf(t, sharePID)
+	b := newFixtureOf(t, sharePID)
 	sleep := unique()
 	c := b.sh(daemonise(sleep) + "sleep " + sleep)
 	b.until("both sleeps", func() bool { return running("sleep", sleep) == 2 })
@@ -628,9 +629,9 @@ func TestAPodWhosePIDNamespaceIsKilledGetsAnother(t *testing.T) {
 	}
 }
 
-func TestAContainerWithTheNodesPIDsSeesTheNode(t *testing.T) {
+func TestHostPIDShowsHostProcesses(t *testing.T) {
 	t.Parallel()
-	b := newBenchOf(t, hostPID)
+	b := newFixtureOf(t, hostPID)
 	got := b.in(b.ref, "look", "readlink /proc/self/ns/pid; cat /proc/"+strconv.Itoa(os.Getpid())+"/comm")
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
@@ -641,8 +642,8 @@ func TestAContainerWithTheNodesPIDsSeesTheNode(t *testing.T) {
 	}
 }
 
-func TestTheDefaultFilterHoldsForAContainerAndWhatIsAskedIntoIt(t *testing.T) {
-	b := newBench(t)
+func TestSeccompAppliesToContainerAndExecs(t *testing.T) {
+	b := newFixture(t)
 	const show = "grep ^Seccomp: /proc/self/status; unshare --user true 2>/dev/null || echo refused"
 	for i, x := range []struct {
 		name string
@@ -654,7 +655,7 @@ func TestTheDefaultFilterHoldsForAContainerAndWhatIsAskedIntoIt(t *testing.T) {
 		{"without capabilities", func(c *container.ContainerConfig) { c.DropCapabilities = []string{"ALL"} }},
 	} {
 		if os.Geteuid() != 0 && i == 1 {
-			continue // an ordinary user's containers run as that user
+			continue // a non-root agent cannot switch users
 		}
 		got := b.in(b.ref, "c"+strconv.Itoa(i), show, func(c *container.ContainerConfig) {
 			c.SeccompDefault = true
@@ -670,7 +671,7 @@ func TestTheDefaultFilterHoldsForAContainerAndWhatIsAskedIntoIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 5 { // from whichever thread
+	for range 5 { // repeat, because the exec server may fork from different threads
 		res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", show}, Env: []string{"PATH=/usr/bin:/bin"}, Timeout: 10 * time.Second, OutputLimit: 1 << 10})
 		if err != nil || string(res.Stdout) != "Seccomp:\t2\nrefused\n" {
 			t.Errorf("exec: %v, %q", err, res.Stdout)
@@ -681,18 +682,18 @@ func TestTheDefaultFilterHoldsForAContainerAndWhatIsAskedIntoIt(t *testing.T) {
 	}
 }
 
-func TestContainersAreHeldToTheirLimits(t *testing.T) {
+func TestLimitsAreEnforced(t *testing.T) {
 	groups := cgroups(t)
-	b := newBench(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
 	b.needs("full")
 	if info, err := b.Info(b.ctx); err != nil || !info.Limits {
-		t.Skipf("this machine holds no limits: %+v, %v", info, err)
+		t.Skipf("this machine enforces no limits: %+v, %v", info, err)
 	}
 	ref := b.podOf(func(c *container.PodConfig) { c.Limits = container.Limits{PIDs: 64} })
 	limited := func(l container.Limits) func(*container.ContainerConfig) {
 		return func(c *container.ContainerConfig) { c.Limits = l }
 	}
-	for range 2 { // an instance is not told of the one before
+	for range 2 { // these OOM kills must not be attributed to later instances
 		c, err := b.StartContainer(b.ctx, ref, container.ContainerConfig{
 			Name: "memory", Argv: []string{"/bin/sh", "-c", "exec head -c 200m /dev/zero | tail"}, WorkingDir: "/", UID: -1, GID: -1,
 			Env: []string{"PATH=/usr/bin:/bin"}, Limits: container.Limits{MemoryBytes: 32 << 20},
@@ -754,7 +755,7 @@ func TestContainersAreHeldToTheirLimits(t *testing.T) {
 	}
 }
 
-// cgroups makes the control groups of a data directory, and takes them away in the end.
+// cgroups returns a function that creates the cgroup manager for a data directory. The manager is closed when the test ends.
 func cgroups(t testing.TB) func(dir string) *cgroup.Manager {
 	return func(dir string) *cgroup.Manager {
 		m, err := cgroup.New(cgroup.Config{DataDir: dir})

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// start makes a runtime over a data directory, closed at the test's end.
+// start returns a runtime for dir that is closed when the test ends.
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
 	cfg := process.Config{
@@ -50,7 +50,7 @@ func TestProcessConforms(t *testing.T) {
 	})
 }
 
-func TestProcessInControlGroupsConforms(t *testing.T) {
+func TestProcessWithCgroupsConforms(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
 	containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {
@@ -65,13 +65,13 @@ func TestPlainProcessesConform(t *testing.T) {
 	})
 }
 
-// ordinary is set where the tests run as root, to run themselves once more as nobody.
-const ordinary = "MUSTER_TEST_ORDINARY"
+// envNonRoot is set in the child process that repeats all tests as a non-root user.
+const envNonRoot = "MUSTER_TEST_ORDINARY"
 
-func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
+func TestAllAsNonRootUser(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 || os.Getenv(ordinary) != "" {
-		t.Skip("the tests run as an ordinary user already")
+	if os.Geteuid() != 0 || os.Getenv(envNonRoot) != "" {
+		t.Skip("the tests already run as a non-root user")
 	}
 	if testing.Short() {
 		t.Skip("repeats all tests")
@@ -81,7 +81,7 @@ func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chown(dir, nobody, nobody); err != nil {
+	if err := os.Chown(dir, otherUID, otherUID); err != nil {
 		t.Fatal(err)
 	}
 	self, err := os.ReadFile("/proc/self/exe")
@@ -92,19 +92,19 @@ func TestAllHoldsForAnOrdinaryUser(t *testing.T) {
 	if err := os.WriteFile(binary, self, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	env := []string{ordinary + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
+	env := []string{envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH")}
 	env = append(env, "CI="+os.Getenv("CI"))
 	var args []string
-	if end, ok := t.Deadline(); ok { // what hangs there is told before this test's own time is over
+	if end, ok := t.Deadline(); ok { // let the child time out first, so that it prints its stack traces
 		args = append(args, "-test.timeout="+(time.Until(end)*9/10).String())
 	}
 	cmd := exec.CommandContext(t.Context(), binary, args...)
 	cmd.Dir, cmd.Env = dir, env
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: otherUID, Gid: otherUID}}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
 
-const nobody = 65534
+const otherUID = 65534

@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// seen are the files that are to be seen in a volume, by path, with their modes.
-func seen(dir string) (map[string]string, error) {
+// visibleFiles returns the mode and content of each visible file in a volume, by path.
+func visibleFiles(dir string) (map[string]string, error) {
 	out := map[string]string{}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -49,8 +49,7 @@ func seen(dir string) (map[string]string, error) {
 	return out, nil
 }
 
-// TestAVolumeHasExactlyTheFilesThatWereWrittenLast holds whatever the files before were.
-func TestAVolumeHasExactlyTheFilesThatWereWrittenLast(t *testing.T) {
+func TestProjectReplacesAllFiles(t *testing.T) {
 	base := t.TempDir()
 	n := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -75,7 +74,7 @@ func TestAVolumeHasExactlyTheFilesThatWereWrittenLast(t *testing.T) {
 			if err := project(root, files); err != nil {
 				t.Fatal(err)
 			}
-			got, err := seen(dir)
+			got, err := visibleFiles(dir)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -83,8 +82,8 @@ func TestAVolumeHasExactlyTheFilesThatWereWrittenLast(t *testing.T) {
 				t.Fatalf("there is %v, want %v", got, want)
 			}
 			hidden, err := filepath.Glob(filepath.Join(dir, "..*"))
-			if err != nil || len(hidden) != 2 { // what ..data leads to, and ..data
-				t.Fatalf("beside the files there is %v, %v", hidden, err)
+			if err != nil || len(hidden) != 2 { // ..data and its target
+				t.Fatalf("hidden entries: %v, %v", hidden, err)
 			}
 		}
 	})
@@ -117,7 +116,7 @@ func TestAReaderSeesTheOldFilesOrTheNewOnes(t *testing.T) {
 		}
 	})
 	for range 2000 {
-		// Who holds on to what ..data leads to has one set of files.
+		// A reader that resolves ..data once sees a consistent set of files.
 		now, err := os.Readlink(filepath.Join(dir, "..data"))
 		if err != nil {
 			t.Fatalf("for a moment there is nothing: %v", err)

@@ -8,10 +8,10 @@ import (
 	"github.com/musterhq/muster/agent/container/process"
 )
 
-// burn is a loop of a shell that takes some 400 ms of processor time.
+// burn is a shell loop that uses about 400 ms of CPU time.
 const burn = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"
 
-func (b *bench) usage(id container.ContainerID) container.Usage {
+func (b *fixture) usage(id container.ContainerID) container.Usage {
 	b.t.Helper()
 	u, err := b.Usage(b.ctx, id)
 	if err != nil {
@@ -20,21 +20,21 @@ func (b *bench) usage(id container.ContainerID) container.Usage {
 	return u
 }
 
-func TestTheTimeOfWhatHasEndedStaysWithItsContainer(t *testing.T) {
+func TestUsageIncludesExitedProcesses(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"child": "sh -c '" + burn + "'; exec sleep 1000",
-		// The init waits for orphans, and so their time comes to it.
+		// The init reaps orphans, so their CPU time is added to its own.
 		"orphan": "(setsid sh -c '" + burn + "' &); exec sleep 1000",
 	} {
 		t.Run(name, func(t *testing.T) {
-			eachMode(t, func(t *testing.T, b *bench) {
+			eachMode(t, func(t *testing.T, b *fixture) {
 				c := b.sh(script)
 				b.until("its time", func() bool { return b.usage(c.ID).CPU >= 100*time.Millisecond })
 				high := time.Duration(0)
 				b.until("its end", func() bool {
 					u := b.usage(c.ID)
-					// What ends between two lines of /proc may be counted twice or not at all for the moment.
+					// A process that exits during a scan of /proc may be counted twice or missed in that sample.
 					high = max(high, u.CPU)
 					return u.CPU == high && running("sh", "-c", burn) == 0
 				})
@@ -48,22 +48,22 @@ func TestTheTimeOfWhatHasEndedStaysWithItsContainer(t *testing.T) {
 
 func TestMemoryThatProcessesShareCountsOnce(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		c := b.sh(`exec perl -e '$x = "x" x (48 << 20); for (1..4) { if (!fork) { sleep 1000; exit } } $| = 1; print "ready\n"; sleep 1000'`)
 		b.until("its children", func() bool { return b.log(c.ID) == "ready\n" })
 		var u container.Usage
 		b.until("its memory", func() bool { u = b.usage(c.ID); return u.MemoryBytes >= 48<<20 })
-		if u.MemoryBytes > 128<<20 { // perl may hold the string twice
+		if u.MemoryBytes > 128<<20 { // perl may keep two copies of the string
 			t.Errorf("five processes that share 48 MiB hold %d MiB", u.MemoryBytes>>20)
 		}
 	})
 }
 
-func TestWhatProbesRunIsChargedToTheContainersControlGroup(t *testing.T) {
+func TestExecIsChargedToContainerCgroup(t *testing.T) {
 	t.Parallel()
 	groups := cgroups(t)
-	b := newBench(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
-	b.removes()
+	b := newFixture(t, func(c *process.Config) { c.Cgroups = groups(c.DataDir) })
+	b.removeOnCleanup()
 	b.needs("full")
 	c := b.sh("exec sleep 1000")
 	group := groups(b.dir).Pod(b.ref.UID + "-7").Child("main")
@@ -72,7 +72,7 @@ func TestWhatProbesRunIsChargedToTheContainersControlGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	if before.CPU < 0 {
-		t.Skip("this machine has no control groups that tell the processor time")
+		t.Skip("this machine has no cgroup CPU accounting")
 	}
 	res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", burn}})
 	if err != nil || res.CPU < 100*time.Millisecond {

@@ -19,14 +19,14 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// bench is a runtime with one pod.
-type bench struct {
+// fixture is a runtime with one pod.
+type fixture struct {
 	*process.Runtime
 	t   testing.TB
 	ctx context.Context
 	ref container.PodRef
 	dir string
-	// shape is what the bench's pods are beyond the usual; nil for nothing.
+	// shape, if not nil, modifies the configuration of the fixture's pods.
 	shape func(*container.PodConfig)
 	// image is the ID of the image that its containers run; empty for none.
 	image string
@@ -38,13 +38,13 @@ func newRef() container.PodRef {
 	return container.PodRef{UID: fmt.Sprintf("%08x-0000-4000-8000-%012x", os.Getpid(), sequence.Add(1)), Epoch: 7}
 }
 
-func newBench(t testing.TB, change ...func(*process.Config)) *bench {
+func newFixture(t testing.TB, change ...func(*process.Config)) *fixture {
 	t.Helper()
-	return newBenchOf(t, nil, change...)
+	return newFixtureOf(t, nil, change...)
 }
 
-// newBenchOf makes a bench whose pods have that shape.
-func newBenchOf(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *bench {
+// newFixtureOf returns a fixture that applies shape to the configuration of its pods.
+func newFixtureOf(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // containers run as other users, too
@@ -53,24 +53,24 @@ func newBenchOf(t testing.TB, shape func(*container.PodConfig), change ...func(*
 	r := start(t, dir, change...)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
-	b := &bench{Runtime: r, t: t, ctx: ctx, ref: newRef(), dir: dir, shape: shape}
+	b := &fixture{Runtime: r, t: t, ctx: ctx, ref: newRef(), dir: dir, shape: shape}
 	b.pod(b.ref)
 	return b
 }
 
-func (b *bench) shaped(cfg container.PodConfig) container.PodConfig {
+func (b *fixture) shaped(cfg container.PodConfig) container.PodConfig {
 	if b.shape != nil {
 		b.shape(&cfg)
 	}
 	return cfg
 }
 
-func (b *bench) pod(ref container.PodRef) {
+func (b *fixture) pod(ref container.PodRef) {
 	b.t.Helper()
 	if _, err := b.EnsurePod(b.ctx, b.shaped(container.PodConfig{PodRef: ref, Namespace: "default", Name: "web", Hostname: "web-host"})); err != nil {
 		b.t.Fatal(err)
 	}
-	b.t.Cleanup(func() { // by whichever runtime is the last one
+	b.t.Cleanup(func() { // use a new runtime, because the test may have closed the first
 		r := start(b.t, b.dir)
 		if err := r.RemovePod(context.Background(), ref); err != nil {
 			b.t.Errorf("remove pod: %v", err)
@@ -80,7 +80,7 @@ func (b *bench) pod(ref container.PodRef) {
 }
 
 // sh starts a shell script as a container.
-func (b *bench) sh(script string, change ...func(*container.ContainerConfig)) container.Container {
+func (b *fixture) sh(script string, change ...func(*container.ContainerConfig)) container.Container {
 	b.t.Helper()
 	c, err := b.trySh(script, change...)
 	if err != nil {
@@ -89,7 +89,7 @@ func (b *bench) sh(script string, change ...func(*container.ContainerConfig)) co
 	return c
 }
 
-func (b *bench) trySh(script string, change ...func(*container.ContainerConfig)) (container.Container, error) {
+func (b *fixture) trySh(script string, change ...func(*container.ContainerConfig)) (container.Container, error) {
 	cfg := container.ContainerConfig{
 		Name: "main", Argv: []string{"/bin/sh", "-c", script}, WorkingDir: "/", UID: -1, GID: -1,
 		Env: []string{"PATH=/usr/local/bin:/usr/bin:/bin"},
@@ -104,7 +104,7 @@ func (b *bench) trySh(script string, change ...func(*container.ContainerConfig))
 }
 
 // exec runs a script in a container and returns its stdout and stderr.
-func (b *bench) exec(id container.ContainerID, script string) string {
+func (b *fixture) exec(id container.ContainerID, script string) string {
 	b.t.Helper()
 	r, err := b.Exec(b.ctx, id, container.ExecConfig{Argv: []string{"sh", "-c", script}})
 	if err != nil {
@@ -113,15 +113,15 @@ func (b *bench) exec(id container.ContainerID, script string) string {
 	return string(r.Stdout) + string(r.Stderr)
 }
 
-// output runs a script to its end and returns what it wrote.
-func (b *bench) output(script string, change ...func(*container.ContainerConfig)) string {
+// output runs a script as a container and returns its log.
+func (b *fixture) output(script string, change ...func(*container.ContainerConfig)) string {
 	b.t.Helper()
 	c := b.sh(script, change...)
 	b.until("the script's end", func() bool { return !b.find(c.ID).Running })
 	return b.log(c.ID)
 }
 
-func (b *bench) log(id container.ContainerID) string {
+func (b *fixture) log(id container.ContainerID) string {
 	b.t.Helper()
 	var out bytes.Buffer
 	if err := b.Logs(b.ctx, id, container.LogOptions{Tail: -1}, &out); err != nil {
@@ -130,7 +130,7 @@ func (b *bench) log(id container.ContainerID) string {
 	return out.String()
 }
 
-func (b *bench) find(id container.ContainerID) container.Container {
+func (b *fixture) find(id container.ContainerID) container.Container {
 	b.t.Helper()
 	l, err := b.List(b.ctx)
 	if err != nil {
@@ -147,7 +147,7 @@ func (b *bench) find(id container.ContainerID) container.Container {
 	return container.Container{}
 }
 
-func (b *bench) thePod() container.Pod {
+func (b *fixture) thePod() container.Pod {
 	b.t.Helper()
 	l, err := b.List(b.ctx)
 	if err != nil {
@@ -162,8 +162,8 @@ func (b *bench) thePod() container.Pod {
 	return container.Pod{}
 }
 
-// until polls, for a condition that no channel tells of.
-func (b *bench) until(what string, cond func() bool) {
+// until polls until cond returns true, and fails the test on timeout.
+func (b *fixture) until(what string, cond func() bool) {
 	b.t.Helper()
 	poll(b.t, b.ctx, what, cond)
 }
@@ -174,13 +174,13 @@ func poll(t testing.TB, ctx context.Context, what string, cond func() bool) {
 		select {
 		case <-time.After(2 * time.Millisecond):
 		case <-ctx.Done():
-			t.Fatalf("waited in vain for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// supervisor is the pod's supervisor, as its record says.
-func (b *bench) supervisor() supervisor.SupervisorRecord {
+// supervisor reads the record of the pod's supervisor.
+func (b *fixture) supervisor() supervisor.SupervisorRecord {
 	b.t.Helper()
 	r, err := supervisor.ReadSupervisorRecord(filepath.Join(b.dir, "pods", b.ref.UID+"-7"))
 	if err != nil {
@@ -189,7 +189,7 @@ func (b *bench) supervisor() supervisor.SupervisorRecord {
 	return r
 }
 
-// running counts the processes whose command line is these words.
+// running counts the processes that have the given command line.
 func running(words ...string) int {
 	want := []byte(strings.Join(words, "\x00") + "\x00")
 	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -202,19 +202,19 @@ func running(words ...string) int {
 	return n
 }
 
-// unique is a number of seconds that no other sleep in the world has.
+// unique returns a unique argument for sleep, by which a test can find the process.
 func unique() string {
 	return fmt.Sprintf("%d.%d", 100000+os.Getpid(), sequence.Add(1))
 }
 
-// daemonise is a script that leaves a sleep behind, twice forked and in a session of its own.
+// daemonise returns a shell command that starts sleep as a daemon in a new session.
 func daemonise(seconds string) string { return "setsid sh -c 'sleep " + seconds + " & exit 0'; " }
 
 func sharePID(c *container.PodConfig) { c.SharePID = true }
 func hostPID(c *container.PodConfig)  { c.HostPID = true }
 
-// eachMode runs a test wherever processes are kept together in another way.
-func eachMode(t *testing.T, test func(t *testing.T, b *bench)) {
+// eachMode runs a test with each kind of PID namespace, and without namespaces.
+func eachMode(t *testing.T, test func(t *testing.T, b *fixture)) {
 	for _, mode := range []struct {
 		name   string
 		shape  func(*container.PodConfig)
@@ -223,14 +223,14 @@ func eachMode(t *testing.T, test func(t *testing.T, b *bench)) {
 		t.Run(mode.name, func(t *testing.T) {
 			t.Parallel()
 			if mode.name == "SharedPIDs" && os.Geteuid() != 0 {
-				t.Skip("a shared PID namespace is root's to make")
+				t.Skip("a shared PID namespace needs root")
 			}
-			test(t, newBenchOf(t, mode.shape, mode.change...))
+			test(t, newFixtureOf(t, mode.shape, mode.change...))
 		})
 	}
 }
 
-func TestIsolationIsWhatTheKernelAllows(t *testing.T) {
+func TestIsolationIsDetected(t *testing.T) {
 	t.Parallel()
 	r := start(t, t.TempDir())
 	info, err := r.Info(t.Context())
@@ -250,9 +250,9 @@ func TestIsolationIsWhatTheKernelAllows(t *testing.T) {
 	t.Logf("%+v", info)
 }
 
-func TestPodOutlivesItsAgentAndIsTakenUpAgain(t *testing.T) {
+func TestPodOutlivesAgentAndIsAdopted(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		long, short := b.sh("echo hello; sleep 3600 & wait"), b.sh("read x < $MUSTER_POD_DIR/go; exit 9", func(c *container.ContainerConfig) {
 			c.Name = "short"
 			c.Argv[2] = "while ! test -e $MUSTER_POD_DIR/go; do sleep 0.01; done; exit 9"
@@ -291,9 +291,9 @@ func TestPodOutlivesItsAgentAndIsTakenUpAgain(t *testing.T) {
 	})
 }
 
-func TestPIDOfAnotherProcessIsNoSupervisor(t *testing.T) {
+func TestReusedPIDIsNotMistakenForSupervisor(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	b.Runtime.Close()
 	sup := b.supervisor()
@@ -301,7 +301,7 @@ func TestPIDOfAnotherProcessIsNoSupervisor(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.until("its death", func() bool { return !sup.Alive() })
-	// The kernel may give the pid to anyone: here to us.
+	// Simulate PID reuse by writing this process's PID to the record.
 	file := filepath.Join(b.dir, "pods", b.ref.UID+"-7", "supervisor")
 	rec, err := os.ReadFile(file)
 	if err != nil {
@@ -318,9 +318,9 @@ func TestPIDOfAnotherProcessIsNoSupervisor(t *testing.T) {
 	}
 }
 
-func TestDeadSupervisorTakesEverythingAlong(t *testing.T) {
+func TestSupervisorDeathKillsAllProcesses(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		sleep := unique()
 		c := b.sh(daemonise(sleep) + "sleep " + sleep)
 		b.until("both sleeps", func() bool { return running("sleep", sleep) == 2 })
@@ -346,7 +346,7 @@ func TestDeadSupervisorTakesEverythingAlong(t *testing.T) {
 
 func TestNothingOutlivesTheMainProcess(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		sleep := unique()
 		c := b.sh(daemonise(sleep) + "sleep " + sleep + " & while ! test -e $MUSTER_POD_DIR/go; do sleep 0.01; done; exit 4")
 		b.until("both sleeps", func() bool { return running("sleep", sleep) == 2 })
@@ -363,9 +363,9 @@ func TestNothingOutlivesTheMainProcess(t *testing.T) {
 	})
 }
 
-func TestStoppedSupervisorBlocksNobodyAndMakesTheListIncomplete(t *testing.T) {
+func TestSuspendedSupervisorMakesListIncomplete(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	other := newRef()
 	b.pod(other)
@@ -416,7 +416,7 @@ func TestStoppedSupervisorBlocksNobodyAndMakesTheListIncomplete(t *testing.T) {
 
 func TestExecTimeoutKillsTheWholeTree(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		keep, sleep := unique(), unique()
 		c := b.sh("sleep " + keep)
 		_, err := b.Exec(b.ctx, c.ID, container.ExecConfig{
@@ -436,7 +436,7 @@ func TestExecTimeoutKillsTheWholeTree(t *testing.T) {
 
 func TestEndOfContextKillsTheExec(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	sleep := unique()
 	ctx, cancel := context.WithCancel(b.ctx)
@@ -455,7 +455,7 @@ func TestEndOfContextKillsTheExec(t *testing.T) {
 
 func TestExecDoesNotWaitForInheritedPipes(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	start := time.Now()
 	r, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", "echo early; sleep 3600 & exit 3"}, Timeout: 30 * time.Second})
@@ -472,7 +472,7 @@ func TestExecDoesNotWaitForInheritedPipes(t *testing.T) {
 
 func TestExecHasTheContainersEnvironmentAndDirectory(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600", func(c *container.ContainerConfig) {
 		c.WorkingDir = "/usr"
 		c.Env = append(c.Env, "COLOUR=red", "SHAPE=round")
@@ -487,7 +487,7 @@ func TestExecHasTheContainersEnvironmentAndDirectory(t *testing.T) {
 
 func TestContainerSeesItsOwnPIDsHostNameAndTmp(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	if info, _ := b.Info(b.ctx); info.Isolation == "none" {
 		t.Skip("the kernel refuses namespaces")
 	}
@@ -532,36 +532,36 @@ func TestContainerSeesItsOwnPIDsHostNameAndTmp(t *testing.T) {
 	}
 }
 
-func TestPodDirectoryIsTheContainersToUse(t *testing.T) {
+func TestPodDirectoriesAreWritable(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		d := b.Dirs(b.ref)
-		got := b.output("cat $MUSTER_POD_DIR/epoch; for d in $MUSTER_POD_DIR "+d.Home+" "+d.Tmp+"; do echo x > $d/mine && cat $d/mine; done", asNobody)
+		got := b.output("cat $MUSTER_POD_DIR/epoch; for d in $MUSTER_POD_DIR "+d.Home+" "+d.Tmp+"; do echo x > $d/mine && cat $d/mine; done", asOtherUser)
 		if got != "7\nx\nx\nx\n" {
 			t.Errorf("got %q", got)
 		}
 	})
 }
 
-// asNobody runs a container as another user where that is possible.
-func asNobody(c *container.ContainerConfig) {
+// asOtherUser runs a container as UID 65534 if the test runs as root.
+func asOtherUser(c *container.ContainerConfig) {
 	if os.Geteuid() == 0 {
-		c.UID, c.GID = nobody, nobody
+		c.UID, c.GID = otherUID, otherUID
 	}
 }
 
 func TestContainerAndItsExecsRunAsTheirUser(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		b := newBench(t)
+		b := newFixture(t)
 		_, err := b.StartContainer(b.ctx, b.ref, container.ContainerConfig{Name: "main", Argv: []string{"true"}, UID: 1, GID: 1})
 		if !errors.Is(err, container.ErrUnsupported) {
 			t.Errorf("another user: %v, want ErrUnsupported", err)
 		}
 		return
 	}
-	eachMode(t, func(t *testing.T, b *bench) {
-		c := b.sh("id -u; id -g; id -G; echo ready; sleep 3600", asNobody)
+	eachMode(t, func(t *testing.T, b *fixture) {
+		c := b.sh("id -u; id -g; id -G; echo ready; sleep 3600", asOtherUser)
 		b.until("the output", func() bool { return strings.HasSuffix(b.log(c.ID), "ready\n") })
 		want := "65534\n65534\n65534\n"
 		if got := b.log(c.ID); got != want+"ready\n" {
@@ -574,11 +574,11 @@ func TestContainerAndItsExecsRunAsTheirUser(t *testing.T) {
 	})
 }
 
-func TestContainersOfOrdinaryUsersKeepNoCapability(t *testing.T) {
+func TestNonRootAgentGrantsNoCapabilities(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	if os.Geteuid() == 0 {
-		t.Skip("root's containers keep root's")
+		t.Skip("needs a non-root user")
 	}
 	c := b.sh("grep -E 'Cap(Prm|Eff|Amb)' /proc/self/status; echo ready; sleep 3600")
 	b.until("the output", func() bool { return strings.HasSuffix(b.log(c.ID), "ready\n") })
@@ -601,16 +601,16 @@ func TestDataDirectoryMayHaveALongPath(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	b := &bench{Runtime: start(t, dir), t: t, ctx: ctx, ref: newRef(), dir: dir}
+	b := &fixture{Runtime: start(t, dir), t: t, ctx: ctx, ref: newRef(), dir: dir}
 	b.pod(b.ref)
 	if got := b.output("echo fine"); got != "fine\n" {
 		t.Errorf("got %q", got)
 	}
 }
 
-func TestWhyACommandCannotStart(t *testing.T) {
+func TestStartErrorsNameTheCause(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	for _, tc := range []struct {
 		name string
 		cfg  container.ContainerConfig
@@ -633,7 +633,7 @@ func TestWhyACommandCannotStart(t *testing.T) {
 	}
 }
 
-func TestHalfMadePodIsCleared(t *testing.T) {
+func TestNewRemovesIncompletePods(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	half := filepath.Join(dir, "pods", "aaaa-1")
@@ -660,9 +660,9 @@ func TestHalfMadePodIsCleared(t *testing.T) {
 	}
 }
 
-func TestOldInstancesAreTakenAway(t *testing.T) {
+func TestOldInstancesArePruned(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	var ids []container.ContainerID
 	for i := range int32(3) {
 		c := b.sh("echo "+strconv.Itoa(int(i)), func(c *container.ContainerConfig) { c.Attempt = i })
@@ -677,10 +677,10 @@ func TestOldInstancesAreTakenAway(t *testing.T) {
 	}
 }
 
-func TestSamePodOnAnotherNodeOfThisMachineIsLeftAlone(t *testing.T) {
+func TestCleanupSparesSamePodOfAnotherAgent(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
-		other := newBench(t, plain)
+	eachMode(t, func(t *testing.T, b *fixture) {
+		other := newFixture(t, plain)
 		other.ref = b.ref
 		other.pod(b.ref) // a moved pod keeps its uid, and epochs of two clusters may be equal
 		mine, theirs := unique(), unique()
@@ -700,13 +700,13 @@ func TestSamePodOnAnotherNodeOfThisMachineIsLeftAlone(t *testing.T) {
 	})
 }
 
-func TestContainersKeepTheirTimersPrecision(t *testing.T) {
+func TestContainersKeepTimerSlack(t *testing.T) {
 	t.Parallel()
 	want, err := os.ReadFile("/proc/thread-self/timerslack_ns")
 	if err != nil {
 		t.Skip("the kernel does not show timer slack")
 	}
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("cat /proc/self/timerslack_ns; echo ready; sleep 3600")
 	b.until("the output", func() bool { return strings.HasSuffix(b.log(c.ID), "ready\n") })
 	if got := b.log(c.ID); got != string(want)+"ready\n" {
@@ -720,7 +720,7 @@ func TestContainersKeepTheirTimersPrecision(t *testing.T) {
 
 func TestSignalsReachTheMainProcess(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.needs("user")
 	c := b.sh("trap 'echo usr1' USR1; trap 'echo hup' HUP; echo ready; while :; do sleep 0.01; done")
 	b.until("the traps", func() bool { return b.log(c.ID) == "ready\n" })
@@ -732,7 +732,7 @@ func TestSignalsReachTheMainProcess(t *testing.T) {
 
 func TestTooManyExecsAtATimeAreRefused(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	c := b.sh("sleep 3600")
 	client := supervisor.Client{Dir: filepath.Join(b.dir, "pods", b.ref.UID+"-7")}
 	instance := string(c.ID[strings.LastIndex(string(c.ID), "/")+1:])
@@ -750,7 +750,7 @@ func TestTooManyExecsAtATimeAreRefused(t *testing.T) {
 
 func TestOrphansOfExecsAreReaped(t *testing.T) {
 	t.Parallel()
-	eachMode(t, func(t *testing.T, b *bench) {
+	eachMode(t, func(t *testing.T, b *fixture) {
 		c := b.sh("sleep 3600")
 		for range 5 {
 			if _, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"sh", "-c", daemonise("0.01")}}); err != nil {

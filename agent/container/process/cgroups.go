@@ -114,8 +114,8 @@ var agentCgroups = sync.OnceValue(func() map[string]string {
 	return dirs
 })
 
-// liftCPULimits lets the killed containers of a pod end without their CPU limits, all of them if none is named. A container's next start limits
-// it again; then it holds the pod to the sum of its containers' limits.
+// liftCPULimits removes the CPU limits of the pod and the named containers, or of all containers if none is named. A throttled
+// process can otherwise take a long time to exit after SIGKILL. A container's limit is restored at its next start.
 func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 	if !r.usesCgroups() {
 		return

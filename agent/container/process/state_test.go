@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-func TestWhatASupervisorHasToldHoldsUntilThereIsMoreToKnow(t *testing.T) {
-	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir()) // nobody listens there
+func TestStateIsCachedUntilInvalidated(t *testing.T) {
+	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir()) // there is no supervisor, so every cache miss fails
 	want := func(containers int, when string) {
 		t.Helper()
 		recs, err := p.records(t.Context())
@@ -46,17 +46,17 @@ func TestWhatASupervisorHasToldHoldsUntilThereIsMoreToKnow(t *testing.T) {
 	p.refreshed = p.invalidations
 	want(1, "it was asked")
 	p.unwatched()
-	want(asked, "nobody watches it")
+	want(asked, "the watch has ended")
 	p.changed(state(4, 2))
 	want(2, "watched again")
 	p.changed(supervisor.State{})
 	want(asked, "one of an older version has told of a change")
 }
 
-func TestARemovalWaitsForAnotherNoLongerThanItsContext(t *testing.T) {
+func TestWaitingForRemovalHonorsContext(t *testing.T) {
 	p := newPod(container.PodRef{UID: "uid", Epoch: 1}, t.TempDir())
 	close(p.ready)
-	p.removing <- struct{}{} // by who kills a process that does not end
+	p.removing <- struct{}{} // simulate a removal that is stuck
 	r := &Runtime{pods: map[string]*pod{"uid": p}}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -64,6 +64,6 @@ func TestARemovalWaitsForAnotherNoLongerThanItsContext(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if err := r.cleanUpDeadPod(ctx, p); !errors.Is(err, context.Canceled) {
-		t.Errorf("to bury it brings %v", err)
+		t.Errorf("cleanUpDeadPod: %v", err)
 	}
 }
