@@ -114,13 +114,13 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	case "podstatus":
 		return decode(data, &musterv1.HeldStatus{}, ReportedStatusFromProto)
 	case "nodes":
-		return decode(data, &musterv1.Node{}, nodeFromProto)
+		return decode(data, &musterv1.Node{}, NodeFromProto)
 	case "nodefacts":
 		return decode(data, &musterv1.NodeFacts{}, NodeInfoFromProto)
 	case "nodestatus":
-		return decode(data, &musterv1.NodeStatus{}, nodeStatusFromProto)
+		return decode(data, &musterv1.NodeStatus{}, NodeStatusFromProto)
 	case "nodelease":
-		return decode(data, &musterv1.NodeLease{}, nodeLeaseFromProto)
+		return decode(data, &musterv1.NodeLease{}, NodeLeaseFromProto)
 	case "nodenetwork":
 		return decode(data, &musterv1.NodeNetwork{}, nodeNetworkFromProto)
 	case "deployments":

@@ -154,13 +154,16 @@ func nodeNetworkFromProto(pb *musterv1.NodeNetwork) (*spec.NodeNetwork, error) {
 
 func bindingFromProto(pb *musterv1.Binding) (*spec.Binding, error) { return parse(pb, dec.binding) }
 
-func nodeFromProto(pb *musterv1.Node) (*spec.Node, error) { return parse(pb, dec.node) }
+// NodeFromProto converts the fields of a node that users set.
+func NodeFromProto(pb *musterv1.Node) (*spec.Node, error) { return parse(pb, dec.node) }
 
-func nodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
+// NodeStatusFromProto is the inverse of NodeStatusToProto.
+func NodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
 	return parse(pb, dec.nodeStatus)
 }
 
-func nodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
+// NodeLeaseFromProto is the inverse of NodeLeaseToProto.
+func NodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
 	return parse(pb, dec.nodeLease)
 }
 
