@@ -43,8 +43,8 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 		return err
 	}
 	for _, c := range groups.Controllers() {
-		if c.Why != "" {
-			a.log.Info("control groups lack a controller", "controller", c.Name, "why", c.Why)
+		if c.Reason != "" {
+			a.log.Info("control groups lack a controller", "controller", c.Name, "why", c.Reason)
 		}
 	}
 	cfg := process.Config{

@@ -29,8 +29,8 @@ import (
 var (
 	// ErrUnavailable means that this machine, or this user's rights, do not offer what was asked; the text says why.
 	ErrUnavailable = errors.New("not available")
-	// ErrLeft means that processes, or groups that hold them, were still there at the end of the time given.
-	ErrLeft = errors.New("still there")
+	// ErrBusy means that processes, or groups that hold them, were still there at the end of the time given.
+	ErrBusy = errors.New("still there")
 )
 
 // The controllers that are used. In version 2, cpuacct and freezer are not controllers but part of every group.
@@ -63,8 +63,8 @@ type Controller struct {
 	Name string
 	// Version is 1 or 2, or 0 when it is not available.
 	Version int
-	// Why says in a sentence why it is not available; empty when it is.
-	Why string
+	// Reason says in a sentence why it is not available; empty when it is.
+	Reason string
 }
 
 // Manager knows the root. It holds no state but what New has found, and may be used from any goroutine.
@@ -99,43 +99,43 @@ func New(cfg Config) (*Manager, error) {
 	v1, v2 := hierarchies(string(text))
 
 	m := &Manager{root: Group{Dirs: map[string]string{}}, parent: Group{Dirs: map[string]string{}}}
-	in2, why2 := makeRoot2(v2, root)
-	if in2 != nil {
+	usableV2, reasonsV2 := makeRootV2(v2, root)
+	if usableV2 != nil {
 		m.root.Unified = filepath.Join(v2, root)
 		m.parent.Unified = filepath.Join(v2, cfg.Parent)
 	}
 	for _, name := range controllers {
 		c := Controller{Name: name}
 		switch mount := v1[name]; {
-		case mount != "" && !m.has2(name):
+		case mount != "" && !m.hasV2Builtin(name):
 			if err := makeRoot(mount, root); err != nil {
-				c.Why = refusal(name, mount, err)
+				c.Reason = unavailableReason(name, mount, err)
 				break
 			}
 			c.Version = 1
 			m.root.Dirs[name], m.parent.Dirs[name] = filepath.Join(mount, root), filepath.Join(mount, cfg.Parent)
-		case slices.Contains(in2, name):
+		case slices.Contains(usableV2, name):
 			c.Version = 2
 			m.root.Dirs[name], m.parent.Dirs[name] = m.root.Unified, m.parent.Unified
 		case v2 == "":
-			c.Why = "no " + name + " cgroups are mounted"
-		case why2[name] != "":
-			c.Why = why2[name]
+			c.Reason = "no " + name + " cgroups are mounted"
+		case reasonsV2[name] != "":
+			c.Reason = reasonsV2[name]
 		default:
-			c.Why = fmt.Sprintf("%s does not offer the controller %s", v2, name)
+			c.Reason = fmt.Sprintf("%s does not offer the controller %s", v2, name)
 		}
 		m.found = append(m.found, c)
 	}
 	return m, nil
 }
 
-// everyGroup2 has the files by which version 2 does for every group what version 1 has hierarchies of their own for: each of
+// builtinV2Files has the files by which version 2 does for every group what version 1 has hierarchies of their own for: each of
 // these costs two directories a pod, and as many entries into them.
-var everyGroup2 = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
+var builtinV2Files = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
 
-// has2 tells whether version 2 does that for every group of the root.
-func (m *Manager) has2(name string) bool {
-	file := everyGroup2[name]
+// hasV2Builtin tells whether version 2 does that for every group of the root.
+func (m *Manager) hasV2Builtin(name string) bool {
+	file := builtinV2Files[name]
 	if file == "" || m.root.Unified == "" {
 		return false
 	}
@@ -189,11 +189,11 @@ func makeRoot(mount, root string) (err error) {
 	return err
 }
 
-// makeRoot2 makes the root in version 2 and has its controllers reach it; usable is nil where there can be no groups.
-func makeRoot2(mount, root string) (usable []string, why map[string]string) {
-	why = map[string]string{}
+// makeRootV2 makes the root in version 2 and has its controllers reach it; usable is nil where there can be no groups.
+func makeRootV2(mount, root string) (usable []string, reasons map[string]string) {
+	reasons = map[string]string{}
 	if mount == "" {
-		return nil, why
+		return nil, reasons
 	}
 	offered, err := os.ReadFile(filepath.Join(mount, "cgroup.controllers"))
 	if err == nil {
@@ -201,9 +201,9 @@ func makeRoot2(mount, root string) (usable []string, why map[string]string) {
 	}
 	if err != nil {
 		for _, name := range controllers {
-			why[name] = refusal(name, mount, err)
+			reasons[name] = unavailableReason(name, mount, err)
 		}
-		return nil, why
+		return nil, reasons
 	}
 	usable = []string{CPUAcct, Freezer}
 next:
@@ -214,18 +214,18 @@ next:
 		dir := mount
 		for _, step := range append(strings.Split(root[1:], "/"), "") {
 			if err := write(dir, "cgroup.subtree_control", "+"+name); err != nil {
-				why[name] = refusal(name, dir, err)
+				reasons[name] = unavailableReason(name, dir, err)
 				continue next
 			}
 			dir = filepath.Join(dir, step)
 		}
 		usable = append(usable, name)
 	}
-	return usable, why
+	return usable, reasons
 }
 
-// refusal says why a hierarchy is of no use.
-func refusal(name, dir string, err error) string {
+// unavailableReason says why a hierarchy is of no use.
+func unavailableReason(name, dir string, err error) string {
 	switch {
 	case errors.Is(err, unix.EROFS):
 		return fmt.Sprintf("%s for %s is read-only", dir, name)
@@ -244,7 +244,7 @@ func (m *Manager) Controllers() []Controller { return slices.Clone(m.found) }
 func (m *Manager) Available(controller string) error {
 	for _, c := range m.found {
 		if c.Name == controller && c.Version == 0 {
-			return fmt.Errorf("cgroups: %w: %s", ErrUnavailable, c.Why)
+			return fmt.Errorf("cgroups: %w: %s", ErrUnavailable, c.Reason)
 		}
 	}
 	return nil
@@ -259,7 +259,7 @@ func (m *Manager) Pod(name string) Group { return m.root.Child(name) }
 // MakePod makes a pod's group, unless it exists, and sets its limits. It fails with ErrUnavailable where there are no
 // groups, or no controller for a limit asked for; then nothing is left of it unless it existed.
 func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
-	if len(m.root.all()) == 0 {
+	if len(m.root.uniqueDirs()) == 0 {
 		return Group{}, fmt.Errorf("make cgroup %s: %w", name, m.Available(Freezer))
 	}
 	g, err := m.root.MakeChild(name, limits)
@@ -280,12 +280,12 @@ func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
 // List has the names of all pods' groups below the root, sorted, those left by an agent that was killed among them.
 func (m *Manager) List() ([]string, error) {
 	names := map[string]bool{}
-	for _, dir := range m.root.all() {
-		below, err := groupsIn(dir)
+	for _, dir := range m.root.uniqueDirs() {
+		children, err := childNames(dir)
 		if err != nil {
 			return nil, fmt.Errorf("list cgroups: %w", err)
 		}
-		for _, name := range below {
+		for _, name := range children {
 			names[name] = true
 		}
 	}
@@ -294,7 +294,7 @@ func (m *Manager) List() ([]string, error) {
 
 // Sweep kills and removes the groups of pods that nobody wants, giving each the time, and returns their names. Groups
 // that could not be removed are in the error.
-func (m *Manager) Sweep(wanted func(name string) bool, within time.Duration) (removed []string, err error) {
+func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (removed []string, err error) {
 	names, err := m.List()
 	if err != nil {
 		return nil, err
@@ -305,7 +305,7 @@ func (m *Manager) Sweep(wanted func(name string) bool, within time.Duration) (re
 			continue
 		}
 		g := m.Pod(name)
-		if err := errors.Join(g.Kill(within), g.Remove(within)); err != nil {
+		if err := errors.Join(g.Kill(timeout), g.Remove(timeout)); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -317,15 +317,15 @@ func (m *Manager) Sweep(wanted func(name string) bool, within time.Duration) (re
 // Close removes the root, and its parent when no other agent has one in it, unless pods have groups there: those stay.
 // Nothing can be made afterwards.
 func (m *Manager) Close() {
-	for _, dir := range append(m.root.all(), m.parent.all()...) {
+	for _, dir := range append(m.root.uniqueDirs(), m.parent.uniqueDirs()...) {
 		unix.Rmdir(dir) //nolint:errcheck // What is not empty stays.
 	}
 }
 
-// groupsIn has the names of the groups in a directory; one that is gone has none.
-func groupsIn(dir string) (names []string, err error) {
+// childNames has the names of the groups in a directory; one that is gone has none.
+func childNames(dir string) (names []string, err error) {
 	entries, err := os.ReadDir(dir)
-	if err != nil && !gone(err) {
+	if err != nil && !isGone(err) {
 		return nil, err
 	}
 	for _, e := range entries {
@@ -336,8 +336,8 @@ func groupsIn(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// gone says whether an error means that the group is no more: its files answer ENODEV while it goes.
-func gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
+// isGone says whether an error means that the group is no more: its files answer ENODEV while it goes.
+func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
 // write and slurp are what os.WriteFile and os.ReadFile are without the wait for readiness, which these files don't know, and
 // which costs as much as the rest.
@@ -357,7 +357,7 @@ func write(dir, file, value string) error {
 // maxFile bounds what is read of a group's file, in bytes: the longest, memory.stat, has 3 KiB.
 const maxFile = 64 << 10
 
-func slurp(path string, into []byte) ([]byte, error) {
+func readFile(path string, into []byte) ([]byte, error) {
 	fd, err := open(path, unix.O_RDONLY)
 	if err != nil {
 		return nil, err

@@ -135,7 +135,7 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 	tr := newTree(t, "cpuset cpu io memory hugetlb pids")
 	m, pod, container := tr.pod()
 	for _, c := range m.Controllers() {
-		if c.Version != 2 || c.Why != "" {
+		if c.Version != 2 || c.Reason != "" {
 			t.Errorf("%+v, want version 2", c)
 		}
 	}

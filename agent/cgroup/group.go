@@ -61,8 +61,8 @@ func (g Group) Child(name string) Group {
 	return child
 }
 
-// all are its directories, once each.
-func (g Group) all() (dirs []string) {
+// uniqueDirs are its directories, once each.
+func (g Group) uniqueDirs() (dirs []string) {
 	for _, c := range controllers {
 		if dir := g.Dirs[c]; dir != "" && !slices.Contains(dirs, dir) {
 			dirs = append(dirs, dir)
@@ -83,7 +83,7 @@ func (g Group) MakeChild(name string, limits Limits) (Group, error) {
 	child := g.Child(name)
 	var made []string
 	err := func() error {
-		all := child.all()
+		all := child.uniqueDirs()
 		for _, dir := range all {
 			if err := os.Mkdir(dir, 0o755); err == nil {
 				made = append(made, dir)
@@ -203,7 +203,7 @@ func (g Group) limit(l Limits, isNew bool) error {
 
 // Unlimit lifts the CPU limit of the group, and of those below it that are named, or all. Processes that have been killed need
 // processor time to end.
-func (g Group) Unlimit(below ...string) error {
+func (g Group) Unlimit(children ...string) error {
 	dir := g.Dirs[CPU]
 	if dir == "" {
 		return nil
@@ -213,11 +213,11 @@ func (g Group) Unlimit(below ...string) error {
 		file, none = "cpu.max", "max"
 	}
 	var err error
-	if len(below) == 0 {
-		below, err = groupsIn(dir)
+	if len(children) == 0 {
+		children, err = childNames(dir)
 	}
-	for _, name := range append([]string{"."}, below...) {
-		if failed := write(filepath.Join(dir, name), file, none); !gone(failed) {
+	for _, name := range append([]string{"."}, children...) {
+		if failed := write(filepath.Join(dir, name), file, none); !isGone(failed) {
 			err = errors.Join(err, failed)
 		}
 	}
@@ -229,7 +229,7 @@ func (g Group) Usage() (Usage, error) {
 	u := Usage{CPU: -1, Throttled: -1, MemoryBytes: -1, PIDs: -1}
 	var errs []error
 	number := func(dir, file, key string) int64 {
-		v, err := read(dir, file, key)
+		v, err := readInt(dir, file, key)
 		errs = append(errs, err)
 		return v
 	}
@@ -257,7 +257,7 @@ func (g Group) Used() (cpu time.Duration, memoryBytes int64, err error) {
 	cpu, memoryBytes = -1, -1
 	var errs []error
 	number := func(dir, file, key string) int64 {
-		v, err := read(dir, file, key)
+		v, err := readInt(dir, file, key)
 		errs = append(errs, err)
 		return v
 	}
@@ -291,14 +291,14 @@ func (g Group) OOMKills() (int64, error) {
 	if dir == g.Unified {
 		file = "memory.events"
 	}
-	return read(dir, file, "oom_kill")
+	return readInt(dir, file, "oom_kill")
 }
 
-// read takes a number from a file: all there is for an empty key, else what follows the key in a line.
-func read(dir, file, key string) (int64, error) {
+// readInt takes a number from a file: all there is for an empty key, else what follows the key in a line.
+func readInt(dir, file, key string) (int64, error) {
 	var room [4096]byte
 	path := dir + "/" + file
-	text, err := slurp(path, room[:])
+	text, err := readFile(path, room[:])
 	if err != nil {
 		return -1, err
 	}

@@ -26,7 +26,7 @@ type Entry struct {
 // Entry is the way into the group.
 func (g Group) Entry() Entry {
 	e := Entry{Unified: g.Unified}
-	for _, dir := range g.all() {
+	for _, dir := range g.uniqueDirs() {
 		if dir != g.Unified {
 			e.Tasks = append(e.Tasks, filepath.Join(dir, "tasks"))
 		}
@@ -49,7 +49,7 @@ func (e Entry) Join() error {
 // has a thread here (Entry.Join). 0 stands for all that this PID namespace does not show.
 func (g Group) Processes() ([]int, error) {
 	seen := map[int]bool{}
-	for _, dir := range g.all() {
+	for _, dir := range g.uniqueDirs() {
 		if err := processes(dir, seen); err != nil {
 			return nil, fmt.Errorf("read processes of cgroup: %w", err)
 		}
@@ -65,7 +65,7 @@ func (g Group) Processes() ([]int, error) {
 func processes(dir string, into map[int]bool) error {
 	text, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
 	if err != nil {
-		if gone(err) {
+		if isGone(err) {
 			return nil
 		}
 		return err
@@ -79,8 +79,8 @@ func processes(dir string, into map[int]bool) error {
 			into[pid] = true
 		}
 	}
-	below, err := groupsIn(dir)
-	for _, name := range below {
+	children, err := childNames(dir)
+	for _, name := range children {
 		err = errors.Join(err, processes(filepath.Join(dir, name), into))
 	}
 	return err
@@ -102,17 +102,17 @@ func visits(dir string, pid int) bool {
 	return found && state[0] != 'Z' && state[0] != 'X'
 }
 
-// Kill kills every process in the group and below it, and returns when none is left, or with ErrLeft after the time
+// Kill kills every process in the group and below it, and returns when none is left, or with ErrBusy after the time
 // given. It takes what has left its session and process group too, and what forks meanwhile.
-func (g Group) Kill(within time.Duration) error {
-	end := time.Now().Add(within)
+func (g Group) Kill(timeout time.Duration) error {
+	end := time.Now().Add(timeout)
 	for round := 0; ; round++ {
 		left, err := g.Processes()
 		if err != nil || len(left) == 0 {
 			return err
 		}
 		if round > 0 && time.Now().After(end) {
-			return fmt.Errorf("kill cgroup: %d processes are %w after %v", len(left), ErrLeft, within)
+			return fmt.Errorf("kill cgroup: %d processes are %w after %v", len(left), ErrBusy, timeout)
 		}
 		if err := g.killOnce(round, left, end); err != nil {
 			return fmt.Errorf("kill cgroup: %w", err)
@@ -131,7 +131,7 @@ func (g Group) killOnce(round int, left []int, end time.Time) error {
 		// A kernel before 5.14 has no such file.
 		if err := write(g.Unified, "cgroup.kill", "1"); err == nil {
 			return nil
-		} else if !gone(err) {
+		} else if !isGone(err) {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (g Group) freeze(end time.Time) (thaw func() error) {
 	if dir == g.Unified {
 		file, on, off = "cgroup.freeze", "1", "0"
 		frozen = func() bool {
-			n, err := read(dir, "cgroup.events", "frozen")
+			n, err := readInt(dir, "cgroup.events", "frozen")
 			return err != nil || n == 1
 		}
 	}
@@ -172,7 +172,7 @@ func (g Group) freeze(end time.Time) (thaw func() error) {
 		time.Sleep(time.Millisecond)
 	}
 	return func() error {
-		if err := write(dir, file, off); !gone(err) {
+		if err := write(dir, file, off); !isGone(err) {
 			return err
 		}
 		return nil
@@ -180,12 +180,12 @@ func (g Group) freeze(end time.Time) (thaw func() error) {
 }
 
 // Remove removes the group and all below it, none of which may hold a process any more, and tries for the time given
-// while the kernel still holds them; then the error is ErrLeft. One that is gone is no error.
-func (g Group) Remove(within time.Duration) error {
-	end := time.Now().Add(within)
+// while the kernel still holds them; then the error is ErrBusy. One that is gone is no error.
+func (g Group) Remove(timeout time.Duration) error {
+	end := time.Now().Add(timeout)
 	for wait := time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {
 		busy := ""
-		for _, dir := range g.all() {
+		for _, dir := range g.uniqueDirs() {
 			if err := remove(dir); errors.Is(err, unix.EBUSY) {
 				busy = dir
 			} else if err != nil {
@@ -196,7 +196,7 @@ func (g Group) Remove(within time.Duration) error {
 			return nil
 		}
 		if !time.Now().Before(end) {
-			return fmt.Errorf("remove cgroup: %s is %w after %v", busy, ErrLeft, within)
+			return fmt.Errorf("remove cgroup: %s is %w after %v", busy, ErrBusy, timeout)
 		}
 		time.Sleep(min(wait, max(time.Until(end), 0)))
 	}
@@ -206,14 +206,14 @@ func remove(dir string) error {
 	if unix.Rmdir(dir) == nil { // saves listing the many files of a leaf
 		return nil
 	}
-	below, err := groupsIn(dir)
-	for _, name := range below {
+	children, err := childNames(dir)
+	for _, name := range children {
 		err = errors.Join(err, remove(filepath.Join(dir, name)))
 	}
 	if err != nil {
 		return err
 	}
-	if err := unix.Rmdir(dir); !gone(err) {
+	if err := unix.Rmdir(dir); !isGone(err) {
 		return err
 	}
 	return nil

@@ -61,7 +61,7 @@ func manager(t *testing.T, mountinfo string) *Manager {
 			t.Errorf("sweep: %v", err)
 		}
 		m.Close()
-		for _, dir := range m.root.all() {
+		for _, dir := range m.root.uniqueDirs() {
 			if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 				t.Errorf("%s is left: %v", dir, err)
 			}
@@ -147,7 +147,7 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := 0
-	for range container.all() {
+	for range container.uniqueDirs() {
 		want++
 	}
 	if got := strings.Count(string(text), "/uid-7/main\n"); got < want {
@@ -301,7 +301,7 @@ func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
 	pod, container := makeBoth(t, m, Limits{})
 	cmd, _ := start(t, container, "exec sleep 600")
 	begin := time.Now()
-	if err := pod.Remove(100 * time.Millisecond); !errors.Is(err, ErrLeft) || time.Since(begin) > 5*time.Second {
+	if err := pod.Remove(100 * time.Millisecond); !errors.Is(err, ErrBusy) || time.Since(begin) > 5*time.Second {
 		t.Errorf("with a process in it: %v after %v, want ErrLeft after 100 ms", err, time.Since(begin))
 	}
 	if err := pod.Kill(10 * time.Second); err != nil {
@@ -313,7 +313,7 @@ func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for _, dir := range append(pod.all(), container.all()...) {
+	for _, dir := range append(pod.uniqueDirs(), container.uniqueDirs()...) {
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s is left: %v", dir, err)
 		}
@@ -334,13 +334,13 @@ func TestSweepTakesWhatNobodyWantsAndNothingElse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	below, err := lost.MakeChild("main", Limits{})
+	children, err := lost.MakeChild("main", Limits{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd, _ := start(t, below, "setsid sleep 600")
+	cmd, _ := start(t, children, "setsid sleep 600")
 	// What a crash in the middle of making or removing leaves: one hierarchy alone.
-	half := m.Pod("half-4").all()[0]
+	half := m.Pod("half-4").uniqueDirs()[0]
 	if err := os.Mkdir(half, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func TestSweepTakesWhatNobodyWantsAndNothingElse(t *testing.T) {
 		t.Errorf("another agent has %v, %v; want theirs-1", names, err)
 	}
 	m.Close()
-	if _, err := os.Stat(kept.all()[0]); err != nil {
+	if _, err := os.Stat(kept.uniqueDirs()[0]); err != nil {
 		t.Errorf("close took a pod's group: %v", err)
 	}
 }

@@ -352,8 +352,8 @@ func TestAQuestionToASilentResolverEndsWithItsContext(t *testing.T) {
 			defer l.Close()
 			at = l.Addr().String()
 		}
-		took := askTimeout
-		for try := 0; try < 5 && took >= askTimeout; try++ { // this machine may stand still now and then
+		took := upstreamTimeout
+		for try := 0; try < 5 && took >= upstreamTimeout; try++ { // this machine may stand still now and then
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			time.AfterFunc(10*time.Millisecond, cancel)
 			start := time.Now()
@@ -362,7 +362,7 @@ func TestAQuestionToASilentResolverEndsWithItsContext(t *testing.T) {
 			}
 			took = time.Since(start)
 		}
-		if took >= askTimeout {
+		if took >= upstreamTimeout {
 			t.Errorf("%s: it took %v", network, took)
 		}
 	}
@@ -392,7 +392,7 @@ func TestItEndsWhileAClientReadsNoAnswers(t *testing.T) {
 			}
 		}
 		for busy, end := 0, time.Now().Add(10*time.Second); busy < 100 && time.Now().Before(end); <-time.After(time.Millisecond) {
-			if busy++; len(s.working) == 0 {
+			if busy++; len(s.inFlight) == 0 {
 				busy = 0
 			}
 		}
@@ -515,7 +515,7 @@ func TestTheRestIsAskedOfTheNodesResolversInTheirOrder(t *testing.T) {
 		},
 	})
 	f.exclude(netip.MustParseAddrPort("127.77.1.53:53")) // itself
-	m, err := f.ask(t.Context(), new(dns.Msg).SetQuestion("example.org.", dns.TypeA))
+	m, err := f.query(t.Context(), new(dns.Msg).SetQuestion("example.org.", dns.TypeA))
 	if err != nil || len(m.Answer) != 1 || m.Truncated {
 		t.Fatalf("%v, %v", m, err)
 	}
@@ -532,7 +532,7 @@ func TestTheResolversAreKnownAgainAfterAFailedLookAtTheirFile(t *testing.T) {
 		if err := errors.Join(errs...); err != nil {
 			t.Fatal(err)
 		}
-		if *now = now.Add(reread); len(f.resolvers()) != want {
+		if *now = now.Add(reloadInterval); len(f.resolvers()) != want {
 			t.Errorf("%s: %d resolvers, want %d", when, len(f.resolvers()), want)
 		}
 	}
@@ -548,7 +548,7 @@ func TestAnAnswerIsKeptForAsLongAsItSays(t *testing.T) {
 	f, asked, now := resolvers(t, "nameserver 192.0.2.10\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){"192.0.2.10:53": address(60)})
 	q := func() uint32 {
 		t.Helper()
-		m, err := f.ask(t.Context(), new(dns.Msg).SetQuestion("Example.org.", dns.TypeA))
+		m, err := f.query(t.Context(), new(dns.Msg).SetQuestion("Example.org.", dns.TypeA))
 		if err != nil || len(m.Answer) != 1 {
 			t.Fatalf("%v, %v", m, err)
 		}
@@ -581,17 +581,17 @@ func TestThatThereIsNoneIsKeptAShortWhileAndAFailureNotAtAll(t *testing.T) {
 		},
 	})
 	q := new(dns.Msg).SetQuestion("gone.org.", dns.TypeA)
-	if _, err := f.ask(t.Context(), q); err == nil {
+	if _, err := f.query(t.Context(), q); err == nil {
 		t.Error("a refusal is an answer")
 	}
 	fails = false
 	for range 3 {
-		if m, err := f.ask(t.Context(), q); err != nil || m.Rcode != dns.RcodeNameError {
+		if m, err := f.query(t.Context(), q); err != nil || m.Rcode != dns.RcodeNameError {
 			t.Errorf("%v, %v", m, err)
 		}
 	}
-	*now = now.Add(maxNegative)
-	if _, err := f.ask(t.Context(), q); err != nil {
+	*now = now.Add(maxNegativeTTL)
+	if _, err := f.query(t.Context(), q); err != nil {
 		t.Error(err)
 	}
 	if len(*asked) != 3 {
@@ -602,7 +602,7 @@ func TestThatThereIsNoneIsKeptAShortWhileAndAFailureNotAtAll(t *testing.T) {
 func TestTheCacheIsBounded(t *testing.T) {
 	f, _, _ := resolvers(t, "nameserver 192.0.2.10\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){"192.0.2.10:53": address(60)})
 	for i := range maxCache + 100 {
-		if _, err := f.ask(t.Context(), new(dns.Msg).SetQuestion(fmt.Sprintf("n%d.org.", i), dns.TypeA)); err != nil {
+		if _, err := f.query(t.Context(), new(dns.Msg).SetQuestion(fmt.Sprintf("n%d.org.", i), dns.TypeA)); err != nil {
 			t.Fatal(err)
 		}
 	}

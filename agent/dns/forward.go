@@ -15,20 +15,20 @@ import (
 )
 
 const (
-	// askTimeout is how long one resolver may take to answer.
-	askTimeout = 2 * time.Second
+	// upstreamTimeout is how long one resolver may take to answer.
+	upstreamTimeout = 2 * time.Second
 	// maxCache bounds the answers that are kept.
 	maxCache = 4096
-	// maxTTL and maxNegative bound how long an answer is kept, and that there is none.
-	maxTTL, maxNegative = 5 * time.Minute, 30 * time.Second
-	// reread is how often the file that names the resolvers is looked at.
-	reread = 5 * time.Second
+	// maxTTL and maxNegativeTTL bound how long an answer is kept, and that there is none.
+	maxTTL, maxNegativeTTL = 5 * time.Minute, 30 * time.Second
+	// reloadInterval is how often the file that names the resolvers is looked at.
+	reloadInterval = 5 * time.Second
 	// maxResolv bounds that file, in bytes.
 	maxResolv = 64 << 10
 )
 
-// errNobody means that this node has nobody to ask.
-var errNobody = errors.New("no resolver to ask")
+// errNoUpstream means that this node has nobody to ask.
+var errNoUpstream = errors.New("no resolver to ask")
 
 // forwarder asks whom the node asks, and keeps what they say for as long as it may be kept.
 type forwarder struct {
@@ -38,18 +38,18 @@ type forwarder struct {
 	// exchange asks one resolver; a test's may be another.
 	exchange func(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg, error)
 
-	mu      sync.Mutex
-	own     netip.AddrPort
-	servers []string
-	looked  time.Time
-	same    time.Time // the file's time when it was read; zero when it was not
+	mu        sync.Mutex
+	own       netip.AddrPort
+	servers   []string
+	checkedAt time.Time
+	modTime   time.Time // the file's time when it was read; zero when it was not
 }
 
 type cacheKey struct {
 	name  string
 	qtype uint16
-	// secure asks for signatures, checked does not want them checked.
-	secure, checked bool
+	// dnssecOK asks for signatures, checked does not want them checked.
+	dnssecOK, checkingDisabled bool
 }
 
 type cached struct {
@@ -68,7 +68,7 @@ func newForwarder(path string) *forwarder {
 
 // exchange asks one resolver, until ctx ends.
 func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg, error) {
-	client := dns.Client{Net: network, Timeout: askTimeout}
+	client := dns.Client{Net: network, Timeout: upstreamTimeout}
 	conn, err := client.DialContext(ctx, server)
 	if err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg
 func (f *forwarder) exclude(own netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.own, f.looked, f.same = own, time.Time{}, time.Time{}
+	f.own, f.checkedAt, f.modTime = own, time.Time{}, time.Time{}
 }
 
 // resolvers are whom the node asks now.
@@ -92,15 +92,15 @@ func (f *forwarder) resolvers() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := f.now()
-	if !f.looked.IsZero() && now.Sub(f.looked) < reread {
+	if !f.checkedAt.IsZero() && now.Sub(f.checkedAt) < reloadInterval {
 		return f.servers
 	}
-	f.looked = now
+	f.checkedAt = now
 	info, err := os.Stat(f.path)
-	if err == nil && info.ModTime().Equal(f.same) {
+	if err == nil && info.ModTime().Equal(f.modTime) {
 		return f.servers
 	}
-	f.same, f.servers = time.Time{}, nil // what fails is tried again at the next look
+	f.modTime, f.servers = time.Time{}, nil // what fails is tried again at the next look
 	if err != nil {
 		return nil
 	}
@@ -112,7 +112,7 @@ func (f *forwarder) resolvers() []string {
 	if err != nil {
 		return nil
 	}
-	f.same = info.ModTime()
+	f.modTime = info.ModTime()
 	for _, s := range conf.Servers {
 		if ip, err := netip.ParseAddr(s); err == nil && netip.AddrPortFrom(ip.Unmap(), Port) != f.own {
 			f.servers = append(f.servers, net.JoinHostPort(s, conf.Port))
@@ -121,12 +121,12 @@ func (f *forwarder) resolvers() []string {
 	return f.servers
 }
 
-// ask answers a question from the cache, or asks one resolver after the other.
-func (f *forwarder) ask(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
+// query answers a question from the cache, or asks one resolver after the other.
+func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
 	q := question.Question[0]
-	key := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checked: question.CheckingDisabled}
+	key := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checkingDisabled: question.CheckingDisabled}
 	if opt := question.IsEdns0(); opt != nil {
-		key.secure = opt.Do()
+		key.dnssecOK = opt.Do()
 	}
 	now := f.now()
 	if c, ok := f.cache.Get(key); ok && now.Before(c.until) {
@@ -134,7 +134,7 @@ func (f *forwarder) ask(ctx context.Context, question *dns.Msg) (*dns.Msg, error
 	}
 	servers := f.resolvers()
 	if len(servers) == 0 {
-		return nil, errNobody
+		return nil, errNoUpstream
 	}
 	m := question.Copy()
 	m.Id = dns.Id()
@@ -167,15 +167,15 @@ func lifetime(m *dns.Msg) time.Duration {
 		return 0
 	}
 	if len(m.Answer) > 0 && m.Rcode == dns.RcodeSuccess {
-		least := uint32(maxTTL / time.Second)
+		minTTL := uint32(maxTTL / time.Second)
 		for _, rr := range m.Answer {
-			least = min(least, rr.Header().Ttl)
+			minTTL = min(minTTL, rr.Header().Ttl)
 		}
-		return time.Duration(least) * time.Second
+		return time.Duration(minTTL) * time.Second
 	}
 	for _, rr := range m.Ns {
 		if soa, ok := rr.(*dns.SOA); ok {
-			return min(time.Duration(min(soa.Minttl, soa.Hdr.Ttl))*time.Second, maxNegative)
+			return min(time.Duration(min(soa.Minttl, soa.Hdr.Ttl))*time.Second, maxNegativeTTL)
 		}
 	}
 	return 0

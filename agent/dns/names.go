@@ -101,8 +101,8 @@ func hostLabel(e spec.Endpoint) string {
 	return strings.ToLower(strings.ReplaceAll(cmp.Or(e.Hostname, e.IP), ".", "-"))
 }
 
-// mine tells whether a name, in small letters, is the cluster's to answer for.
-func mine(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
+// inClusterDomain tells whether a name, in small letters, is the cluster's to answer for.
+func inClusterDomain(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
 
 // answer fills in the reply to a question of the cluster's domain. shuffle orders addresses, so that clients which take the first
 // take different ones.
@@ -130,8 +130,8 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 	}
 }
 
-// found is what a name leads to; nothing for one that only others are below.
-type found struct {
+// lookupResult is what a name leads to; nothing for one that only others are below.
+type lookupResult struct {
 	// service is the Service's full name.
 	service string
 	// alias is the target of an ExternalName Service.
@@ -149,22 +149,22 @@ type port struct {
 }
 
 // lookupLocked finds a name of the cluster's domain; false where there is none.
-func (n *Names) lookupLocked(name string) (found, bool) {
+func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	rest, ok := strings.CutSuffix(name, "."+services)
 	if !ok {
-		return found{}, name == zone || name == services
+		return lookupResult{}, name == zone || name == services
 	}
 	labels := strings.Split(rest, ".")
 	namespace := labels[len(labels)-1]
 	if len(labels) == 1 {
-		return found{}, n.all[namespace] != nil
+		return lookupResult{}, n.all[namespace] != nil
 	}
 	service := labels[len(labels)-2]
 	route, ok := n.all[namespace][service]
 	if !ok {
-		return found{}, false
+		return lookupResult{}, false
 	}
-	f := found{service: service + "." + namespace + "." + services, alias: route.ExternalName, virtual: n.virtual && route.ClusterIP.IsValid()}
+	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName, virtual: n.virtual && route.ClusterIP.IsValid()}
 	endpoints := route.Endpoints
 	if f.virtual {
 		endpoints = []spec.Endpoint{{IP: route.ClusterIP.String()}}
@@ -190,14 +190,14 @@ func (n *Names) lookupLocked(name string) (found, bool) {
 		name, named := strings.CutPrefix(host[0], "_")
 		protocol, of := strings.CutPrefix(host[1], "_")
 		if !named || !of {
-			return found{}, false
+			return lookupResult{}, false
 		}
 		f.ports = portsOf(endpoints, func(p spec.EndpointPort) bool {
 			return strings.EqualFold(p.Name, name) && strings.EqualFold(p.Protocol, protocol)
 		})
 		return f, len(f.ports) > 0
 	}
-	return found{}, false
+	return lookupResult{}, false
 }
 
 func portsOf(endpoints []spec.Endpoint, which func(spec.EndpointPort) bool) (all []port) {
@@ -211,7 +211,7 @@ func portsOf(endpoints []spec.Endpoint, which func(spec.EndpointPort) bool) (all
 	return all
 }
 
-func (f *found) records(q dns.Question, shuffle func(n int, swap func(i, j int))) (answer, extra []dns.RR) {
+func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, j int))) (answer, extra []dns.RR) {
 	header := func(name string, t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: name, Rrtype: t, Class: dns.ClassINET, Ttl: ttl}
 	}

@@ -47,7 +47,7 @@ func ResolvConf(p *spec.Pod, server, node string) string {
 			options = append(options, o)
 		}
 	}
-	return text(unique(servers), unique(searches), options)
+	return formatResolv(unique(servers), unique(searches), options)
 }
 
 func unique(all []string) (out []string) {
@@ -59,7 +59,7 @@ func unique(all []string) (out []string) {
 	return out
 }
 
-func text(servers, searches []string, options []spec.DNSOption) string {
+func formatResolv(servers, searches []string, options []spec.DNSOption) string {
 	var b strings.Builder
 	for _, s := range servers[:min(len(servers), maxServers)] {
 		b.WriteString("nameserver " + s + "\n")

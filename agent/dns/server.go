@@ -24,10 +24,10 @@ import (
 const (
 	// Port is where programs ask unless they are told otherwise.
 	Port = 53
-	// maxQuestions bounds the questions that are worked on at once; more are refused.
-	maxQuestions = 1024
-	// rebind is how long an address that can't be listened at is let be.
-	rebind = 5 * time.Second
+	// maxInFlight bounds the questions that are worked on at once; more are refused.
+	maxInFlight = 1024
+	// rebindInterval is how long an address that can't be listened at is let be.
+	rebindInterval = 5 * time.Second
 	// maxUDP is how many bytes one packet has at most: what passes every network whole.
 	maxUDP = 1232
 	// tcpIdle is how long a connection may be silent, and an answer wait to be read.
@@ -48,11 +48,11 @@ type Config struct {
 
 // Server answers questions. Its methods may be called from any goroutine.
 type Server struct {
-	cfg     Config
-	names   *Names
-	forward *forwarder
-	log     *slog.Logger
-	working chan struct{}
+	cfg      Config
+	names    *Names
+	forward  *forwarder
+	log      *slog.Logger
+	inFlight chan struct{}
 
 	// tried is closed once it has tried to listen for the first time.
 	tried chan struct{}
@@ -77,7 +77,7 @@ func New(cfg Config, names *Names, log *slog.Logger) *Server {
 		cfg.Resolv = "/etc/resolv.conf"
 	}
 	return &Server{
-		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, working: make(chan struct{}, maxQuestions), changed: make(chan struct{}, 1),
+		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, inFlight: make(chan struct{}, maxInFlight), changed: make(chan struct{}, 1),
 		tried: make(chan struct{}),
 	}
 }
@@ -121,7 +121,7 @@ func (s *Server) setBound(a netip.AddrPort) {
 
 // Run answers until ctx ends.
 func (s *Server) Run(ctx context.Context) error {
-	said := ""
+	lastErr := ""
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		at := s.wanted
@@ -138,14 +138,14 @@ func (s *Server) Run(ctx context.Context) error {
 		if err == nil || ctx.Err() != nil {
 			continue
 		}
-		if text := err.Error(); text != said {
-			said = text
+		if text := err.Error(); text != lastErr {
+			lastErr = text
 			s.log.Warn("names are not answered", "address", at.IP.String(), "err", err)
 		}
 		select {
 		case <-ctx.Done():
 		case <-s.changed:
-		case <-time.After(rebind):
+		case <-time.After(rebindInterval):
 		}
 	}
 	return nil
@@ -279,8 +279,8 @@ func (s *Server) answer(ctx context.Context, w dns.ResponseWriter, question *dns
 	reply.SetReply(question)
 	reply.RecursionAvailable = true
 	select {
-	case s.working <- struct{}{}:
-		defer func() { <-s.working }()
+	case s.inFlight <- struct{}{}:
+		defer func() { <-s.inFlight }()
 	default:
 		reply.Rcode = dns.RcodeServerFailure
 		s.write(w, question, reply)
@@ -311,7 +311,7 @@ func (s *Server) allowed(from net.Addr) bool {
 func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	q := question.Question[0]
 	name := strings.ToLower(q.Name)
-	if mine(name) {
+	if inClusterDomain(name) {
 		s.names.answer(q, reply, rand.Shuffle)
 		s.followAlias(ctx, question, reply)
 		return
@@ -323,10 +323,10 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 			return
 		}
 	}
-	answer, err := s.forward.ask(ctx, question)
+	answer, err := s.forward.query(ctx, question)
 	if err != nil {
 		reply.Rcode = dns.RcodeServerFailure
-		if !errors.Is(err, errNobody) {
+		if !errors.Is(err, errNoUpstream) {
 			s.log.Debug("name not resolved", "name", name, "err", err)
 		}
 		return

@@ -27,8 +27,8 @@ const (
 	MaxPods = 250
 	// MaxLoopbackPods is how many a node on loopback has: 127.77.NODE.1 to 127.77.NODE.250, and as many of each of the next three.
 	MaxLoopbackPods = 4 * MaxPods
-	// Rest is how long an address that was given back is not given again, unless to the same pod.
-	Rest = 10 * time.Second
+	// ReuseDelay is how long an address that was given back is not given again, unless to the same pod.
+	ReuseDelay = 10 * time.Second
 	// MaxNode is the highest NODE number; the lowest is 1.
 	MaxNode = 254
 
@@ -45,14 +45,14 @@ var (
 // Mode is which network a node's pods have: spec.NetworkHostGW or spec.NetworkNone. asked is the setting, empty for the
 // default: host-gw where it is possible, for which it takes the right to set up links, routes and rules, and an address
 // that other nodes reach.
-func Mode(asked string, permitted bool, address netip.Addr) (string, error) {
+func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	switch {
-	case asked == "" && permitted && !address.IsLoopback() && address.Is4():
+	case setting == "" && permitted && !address.IsLoopback() && address.Is4():
 		return spec.NetworkHostGW, nil
-	case asked == "" || asked == spec.NetworkNone:
+	case setting == "" || setting == spec.NetworkNone:
 		return spec.NetworkNone, nil
-	case asked != spec.NetworkHostGW:
-		return "", fmt.Errorf("network: %q, must be host-gw or none", asked)
+	case setting != spec.NetworkHostGW:
+		return "", fmt.Errorf("network: %q, must be host-gw or none", setting)
 	case !permitted:
 		return "", errors.New("network host-gw: only root, with the capability NET_ADMIN, can set up links, routes and rules (--network none does without)")
 	case address.IsLoopback():
@@ -83,10 +83,10 @@ type Allocator struct {
 	mu      sync.Mutex
 	cidr    netip.Prefix // of a flat network; not valid before it is known
 	pods    map[string]uint16
-	resting map[uint16]rest
+	cooling map[uint16]cooldown
 }
 
-type rest struct {
+type cooldown struct {
 	uid   string
 	until time.Time
 }
@@ -104,7 +104,7 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	if cfg.Node < 0 || cfg.Node > MaxNode {
 		return nil, fmt.Errorf("node number %d: must be 0 to %d", cfg.Node, MaxNode)
 	}
-	a := &Allocator{cfg: cfg, log: log, pods: map[string]uint16{}, resting: map[uint16]rest{}}
+	a := &Allocator{cfg: cfg, log: log, pods: map[string]uint16{}, cooling: map[uint16]cooldown{}}
 	if cfg.Flat {
 		a.cfg.Node = 0
 	} else if cfg.Node == 0 {
@@ -136,7 +136,7 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 
 // Use names the CIDR of a flat network: IPv4, a /24 or larger. The addresses of another one are forgotten.
 func (a *Allocator) Use(cidr netip.Prefix) error {
-	if err := check(cidr); err != nil {
+	if err := checkCIDR(cidr); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -149,11 +149,11 @@ func (a *Allocator) Use(cidr netip.Prefix) error {
 	}
 	a.cidr = cidr
 	clear(a.pods)
-	clear(a.resting)
+	clear(a.cooling)
 	return a.storeLocked()
 }
 
-func check(cidr netip.Prefix) error {
+func checkCIDR(cidr netip.Prefix) error {
 	if !cidr.IsValid() || !cidr.Addr().Is4() || cidr.Bits() > 24 || cidr.Bits() < 8 || cidr != cidr.Masked() {
 		return fmt.Errorf("pod cidr %s: must be an IPv4 network of /8 to /24", cidr)
 	}
@@ -191,7 +191,7 @@ func decode(data []byte, f *file) error {
 		f.Pods = map[string]uint16{}
 	}
 	if f.CIDR.IsValid() {
-		if err := check(f.CIDR); err != nil {
+		if err := checkCIDR(f.CIDR); err != nil {
 			return err
 		}
 	}
@@ -229,7 +229,7 @@ func (a *Allocator) Allocate(uid string) (string, error) {
 		delete(a.pods, uid)
 		return "", err
 	}
-	delete(a.resting, n)
+	delete(a.cooling, n)
 	return a.addressLocked(n), nil
 }
 
@@ -238,22 +238,22 @@ func (a *Allocator) pickLocked(uid string, now time.Time) (uint16, error) {
 	for _, n := range a.pods {
 		taken[n] = true
 	}
-	for n, r := range a.resting {
+	for n, r := range a.cooling {
 		switch {
 		case !now.Before(r.until):
-			delete(a.resting, n)
+			delete(a.cooling, n)
 		case r.uid == uid && !taken[n]:
 			return n, nil
 		default:
 			taken[n] = true
 		}
 	}
-	for n := uint16(1); n <= a.most(); n++ {
+	for n := uint16(1); n <= a.capacity(); n++ {
 		if !taken[n] {
 			return n, nil
 		}
 	}
-	return 0, fmt.Errorf("%w: all %d from %s to %s are taken", ErrExhausted, a.most(), a.addressLocked(1), a.addressLocked(a.most()))
+	return 0, fmt.Errorf("%w: all %d from %s to %s are taken", ErrExhausted, a.capacity(), a.addressLocked(1), a.addressLocked(a.capacity()))
 }
 
 // Claim tells of a pod that runs with that address. It reports false when another pod has it; addresses of other
@@ -289,14 +289,14 @@ func (a *Allocator) Release(uid string) {
 		return
 	}
 	delete(a.pods, uid)
-	a.resting[n] = rest{uid, time.Now().Add(Rest)}
+	a.cooling[n] = cooldown{uid, time.Now().Add(ReuseDelay)}
 	if err := a.storeLocked(); err != nil {
 		a.log.Warn("pod address not stored", "pod_uid", uid, "err", err)
 	}
 }
 
-// most is the number of the last pod that has an address.
-func (a *Allocator) most() uint16 {
+// capacity is the number of the last pod that has an address.
+func (a *Allocator) capacity() uint16 {
 	if a.cfg.Flat {
 		return MaxPods
 	}
@@ -313,7 +313,7 @@ func (a *Allocator) addressLocked(n uint16) string {
 
 // numberLocked is the inverse of addressLocked; 0 for what is no pod's address here.
 func (a *Allocator) numberLocked(address string) uint16 {
-	for n := uint16(1); n <= a.most(); n++ {
+	for n := uint16(1); n <= a.capacity(); n++ {
 		if (a.cfg.Node != 0 || a.cidr.IsValid()) && a.addressLocked(n) == address {
 			return n
 		}

@@ -51,7 +51,7 @@ func TestLowestFreeAddressIsGiven(t *testing.T) {
 			t.Errorf("address %s, want the pod's own again", ip)
 		}
 		a.Release("a")
-		time.Sleep(network.Rest)
+		time.Sleep(network.ReuseDelay)
 		if ip := give(t, a, "d"); ip != "127.77.3.1" {
 			t.Errorf("address %s, want 127.77.3.1 after its rest", ip)
 		}
@@ -242,7 +242,7 @@ func TestAFlatNetworksAddressesFollowItsCIDRAndOutliveTheAgent(t *testing.T) {
 
 func TestWhichNetworkANodeHas(t *testing.T) {
 	for _, tc := range []struct {
-		asked     string
+		setting   string
 		permitted bool
 		address   string
 		want, err string
@@ -258,7 +258,7 @@ func TestWhichNetworkANodeHas(t *testing.T) {
 		{"host-gw", true, "2001:db8::1", "", "not IPv4: not built yet"},
 		{"vxlan", true, "192.0.2.1", "", `"vxlan", must be host-gw or none`},
 	} {
-		got, err := network.Mode(tc.asked, tc.permitted, netip.MustParseAddr(tc.address))
+		got, err := network.Mode(tc.setting, tc.permitted, netip.MustParseAddr(tc.address))
 		if got != tc.want || (err == nil) != (tc.err == "") || err != nil && !strings.Contains(err.Error(), tc.err) {
 			t.Errorf("%+v: %q, %v", tc, got, err)
 		}

@@ -59,41 +59,41 @@ const x32Bit = 0x4000_0000
 // rules are a profile by the calls' numbers. A call of sure is not looked for in maybe: what the profile says of it without
 // a condition holds.
 type rules struct {
-	answer uint32 // to all other calls
-	newest uint32
-	sure   map[uint32]uint32
-	maybe  map[uint32][]rule
+	defaultAction uint32 // to all other calls
+	newest        uint32
+	unconditional map[uint32]uint32
+	conditional   map[uint32][]rule
 }
 
 type rule struct {
 	args   []specs.LinuxSeccompArg // all of them must hold
-	answer uint32
+	action uint32
 }
 
 func compile(p *specs.LinuxSeccomp, machine *arch.Info) ([]byte, error) {
-	r, err := sortOut(p, machine)
+	r, err := indexRules(p, machine)
 	if err != nil {
 		return nil, err
 	}
 	program := []bpf.Instruction{
 		bpf.LoadAbsolute{Off: archOffset, Size: 4},
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(machine.ID), SkipTrue: 1},
-		bpf.RetConstant{Val: r.answer},
+		bpf.RetConstant{Val: r.defaultAction},
 		bpf.LoadAbsolute{Off: callOffset, Size: 4},
 	}
 	if machine.ID == arch.X86_64.ID {
-		program = append(program, answerIf(bpf.JumpGreaterOrEqual, x32Bit, enosys)...)
+		program = append(program, returnIf(bpf.JumpGreaterOrEqual, x32Bit, enosys)...)
 	}
-	program = append(program, answerIf(bpf.JumpGreaterThan, r.newest, enosys)...)
-	for _, n := range slices.Sorted(maps.Keys(r.maybe)) {
-		block, err := conditional(n, r.maybe[n])
+	program = append(program, returnIf(bpf.JumpGreaterThan, r.newest, enosys)...)
+	for _, n := range slices.Sorted(maps.Keys(r.conditional)) {
+		block, err := conditional(n, r.conditional[n])
 		if err != nil {
 			return nil, err
 		}
 		program = append(program, block...)
 	}
 	program = append(program, r.ranges()...)
-	raw, err := bpf.Assemble(append(program, bpf.RetConstant{Val: r.answer}))
+	raw, err := bpf.Assemble(append(program, bpf.RetConstant{Val: r.defaultAction}))
 	if err != nil {
 		return nil, err
 	}
@@ -106,15 +106,15 @@ func compile(p *specs.LinuxSeccomp, machine *arch.Info) ([]byte, error) {
 	return b, nil
 }
 
-// sortOut leaves out the calls that this architecture has not.
-func sortOut(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
-	r := &rules{sure: map[uint32]uint32{}, maybe: map[uint32][]rule{}}
+// indexRules leaves out the calls that this architecture has not.
+func indexRules(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
+	r := &rules{unconditional: map[uint32]uint32{}, conditional: map[uint32][]rule{}}
 	var err error
-	if r.answer, err = answer(p.DefaultAction, p.DefaultErrnoRet); err != nil {
+	if r.defaultAction, err = returnValue(p.DefaultAction, p.DefaultErrnoRet); err != nil {
 		return nil, err
 	}
 	for _, call := range p.Syscalls {
-		a, err := answer(call.Action, call.ErrnoRet)
+		a, err := returnValue(call.Action, call.ErrnoRet)
 		if err != nil {
 			return nil, err
 		}
@@ -126,21 +126,21 @@ func sortOut(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
 			n := uint32(number)
 			r.newest = max(r.newest, n)
 			if len(call.Args) > 0 {
-				r.maybe[n] = append(r.maybe[n], rule{call.Args, a})
+				r.conditional[n] = append(r.conditional[n], rule{call.Args, a})
 			} else {
-				r.sure[n] = a
+				r.unconditional[n] = a
 			}
 		}
 	}
-	for n := range r.sure {
-		delete(r.maybe, n)
+	for n := range r.unconditional {
+		delete(r.conditional, n)
 	}
 	return r, nil
 }
 
 const enosys = uint32(unix.SECCOMP_RET_ERRNO) | uint32(unix.ENOSYS)
 
-func answer(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
+func returnValue(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	switch a {
 	case specs.ActAllow:
 		return unix.SECCOMP_RET_ALLOW, nil
@@ -154,23 +154,23 @@ func answer(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	return 0, fmt.Errorf("action %s is not known", a)
 }
 
-// answerIf ends the program where the call's number is as said, and goes on with the number loaded.
-func answerIf(cond bpf.JumpTest, n, answer uint32) []bpf.Instruction {
-	return []bpf.Instruction{bpf.JumpIf{Cond: cond, Val: n, SkipFalse: 1}, bpf.RetConstant{Val: answer}}
+// returnIf ends the program where the call's number is as said, and goes on with the number loaded.
+func returnIf(cond bpf.JumpTest, n, action uint32) []bpf.Instruction {
+	return []bpf.Instruction{bpf.JumpIf{Cond: cond, Val: n, SkipFalse: 1}, bpf.RetConstant{Val: action}}
 }
 
 // ranges answer the calls of sure, neighbours in one comparison.
 func (r *rules) ranges() (program []bpf.Instruction) {
-	numbers := slices.Sorted(maps.Keys(r.sure))
+	numbers := slices.Sorted(maps.Keys(r.unconditional))
 	for len(numbers) > 0 {
 		first, n := numbers[0], 1
-		for n < len(numbers) && numbers[n] == first+uint32(n) && r.sure[numbers[n]] == r.sure[first] {
+		for n < len(numbers) && numbers[n] == first+uint32(n) && r.unconditional[numbers[n]] == r.unconditional[first] {
 			n++
 		}
 		program = append(program,
 			bpf.JumpIf{Cond: bpf.JumpGreaterOrEqual, Val: first, SkipFalse: 2},
 			bpf.JumpIf{Cond: bpf.JumpGreaterThan, Val: numbers[n-1], SkipTrue: 1},
-			bpf.RetConstant{Val: r.sure[first]})
+			bpf.RetConstant{Val: r.unconditional[first]})
 		numbers = numbers[n:]
 	}
 	return program
@@ -183,13 +183,13 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	for _, r := range of {
 		var tests []bpf.Instruction
 		for _, arg := range slices.Backward(r.args) { // from the end, for what fails skips the rest
-			t, err := test(arg, len(tests)+1)
+			t, err := compareArg(arg, len(tests)+1)
 			if err != nil {
 				return nil, fmt.Errorf("call %d: %w", number, err)
 			}
 			tests = append(t, tests...)
 		}
-		body = append(append(body, tests...), bpf.RetConstant{Val: r.answer})
+		body = append(append(body, tests...), bpf.RetConstant{Val: r.action})
 	}
 	body = append(body, bpf.LoadAbsolute{Off: callOffset, Size: 4})
 	return append([]bpf.Instruction{
@@ -198,9 +198,9 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	}, body...), nil
 }
 
-// test goes on after itself where the condition holds, and skips that many instructions more where it does not. A condition it
+// compareArg goes on after itself where the condition holds, and skips that many instructions more where it does not. A condition it
 // does not know is an error: to guess would be to allow.
-func test(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
+func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	high, low := uint32(a.Value>>32), uint32(a.Value)
 	over, after := uint8(skip), uint8(skip+2)
 	loadLow := bpf.LoadAbsolute{Off: wordOffset(a.Index, false), Size: 4}

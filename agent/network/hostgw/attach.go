@@ -16,9 +16,9 @@ import (
 // podLink is what a pod's own link is called inside.
 const podLink = "eth0"
 
-// settings of a pod's network namespace: it may be told of no other gateway than the node, and its programs, which are not
+// podSysctls of a pod's network namespace: it may be told of no other gateway than the node, and its programs, which are not
 // root, may bind any port and ping.
-var settings = map[string]string{
+var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/all/accept_redirects":             "0",
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
 	"/proc/sys/net/ipv4/ip_unprivileged_port_start":            "0",
@@ -70,7 +70,7 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 	case err != nil:
 	case outer.Type() == "veth" && outer.Attrs().Alias == a.String() && attached(in, a.ip, own):
 		if outer.Attrs().MasterIndex != int(to.index) {
-			if err := k.port(outer, int(to.index)); err != nil {
+			if err := k.addBridgePort(outer, int(to.index)); err != nil {
 				return false, fmt.Errorf("add link %s to the bridge: %w", name, err)
 			}
 		}
@@ -106,7 +106,7 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 	if err != nil {
 		return false
 	}
-	has, leads := false, false
+	has, hasRoute := false, false
 	for _, at := range addresses {
 		p, _ := prefixOf(at.IPNet)
 		has = has || p == netip.PrefixFrom(ip, own.Bits())
@@ -116,41 +116,41 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 		if r.Dst != nil {
 			ones, _ = r.Dst.Mask.Size()
 		}
-		leads = leads || ones <= 0 && r.Gw.Equal(gatewayOf(own).AsSlice())
+		hasRoute = hasRoute || ones <= 0 && r.Gw.Equal(gatewayOf(own).AsSlice())
 	}
-	return has && leads
+	return has && hasRoute
 }
 
 // connect makes the pair of links, one end of it in the pod. EEXIST when one of the two is there.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
 	// By itself the kernel makes queues at both ends for each processor that there could be, and each costs time and memory.
 	// What is sent over such a link waits in none of them.
-	mtu, transmit, receive := number(unix.IFLA_MTU, uint32(to.mtu)), number(unix.IFLA_NUM_TX_QUEUES, 1), number(unix.IFLA_NUM_RX_QUEUES, 1)
+	mtu, transmit, receive := uint32Attr(unix.IFLA_MTU, uint32(to.mtu)), uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
 	// The hardware address follows from the IP: nobody's memory of who had it before is wrong.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
-	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), text(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
-		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), number(unix.IFLA_NET_NS_FD, uint32(pod)))
-	called := text(unix.IFLA_IFNAME, name)
+	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), stringAttr(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
+		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), uint32Attr(unix.IFLA_NET_NS_FD, uint32(pod)))
+	nameAttr := stringAttr(unix.IFLA_IFNAME, name)
 	err := k.socket.do(
-		ask("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), called, mtu, transmit, receive,
-			number(unix.IFLA_MASTER, uint32(to.index)),
-			nested(unix.IFLA_LINKINFO, text(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
+		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr, mtu, transmit, receive,
+			uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
+			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
 		// Without IPv6 there is nothing to save.
-		ask("keep link "+name+" from IPv6", unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), called,
-			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).ifPossible(),
-		ask("let frames leave through link "+name+" that came by it", unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), called,
-			nested(unix.IFLA_LINKINFO, text(nl.IFLA_INFO_SLAVE_KIND, "bridge"),
+		newRequest("keep link "+name+" from IPv6", unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
+			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).bestEffort(),
+		newRequest("let frames leave through link "+name+" that came by it", unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
+			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_SLAVE_KIND, "bridge"),
 				nested(nl.IFLA_INFO_SLAVE_DATA, nl.NewRtAttr(nl.IFLA_BRPORT_MODE, []byte{1})))),
 	)
 	if errors.Is(err, unix.EEXIST) {
 		return err
 	}
 	if err == nil {
-		err = inside(pod, func() error { return furnish(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
+		err = inNetNS(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
 		// The alias is the mark of a link that is whole.
-		err = k.socket.do(ask("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), called, text(unix.IFLA_IFALIAS, a.String())))
+		err = k.socket.do(newRequest("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), nameAttr, stringAttr(unix.IFLA_IFALIAS, a.String())))
 	}
 	if err != nil {
 		_ = k.remove(name) // the next attempt begins anew
@@ -158,8 +158,8 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 	return err
 }
 
-// furnish sets up the network namespace that this thread is in, a pod's whose link has been made.
-func furnish(ip netip.Prefix, gateway netip.Addr) error {
+// configurePodNetNS sets up the network namespace that this thread is in, a pod's whose link has been made.
+func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	s, err := openSocket()
 	if err != nil {
 		return err
@@ -172,24 +172,24 @@ func furnish(ip netip.Prefix, gateway netip.Addr) error {
 	route := nl.NewRtMsg()
 	route.Family = unix.AF_INET
 	if err := s.do(
-		ask("add address "+ip.String(), unix.RTM_NEWADDR, unix.NLM_F_CREATE|unix.NLM_F_EXCL, address4(eth, ip)...),
-		ask("set the pod's lo up", unix.RTM_SETLINK, 0, up(loopbackIndex)),
-		ask("set the pod's "+podLink+" up", unix.RTM_SETLINK, 0, up(eth)),
-		ask("add the pod's default route", unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, route,
-			number(unix.RTA_OIF, uint32(eth)), nl.NewRtAttr(unix.RTA_GATEWAY, gateway.AsSlice())),
+		newRequest("add address "+ip.String(), unix.RTM_NEWADDR, unix.NLM_F_CREATE|unix.NLM_F_EXCL, address4(eth, ip)...),
+		newRequest("set the pod's lo up", unix.RTM_SETLINK, 0, up(loopbackIndex)),
+		newRequest("set the pod's "+podLink+" up", unix.RTM_SETLINK, 0, up(eth)),
+		newRequest("add the pod's default route", unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_REPLACE, route,
+			uint32Attr(unix.RTA_OIF, uint32(eth)), nl.NewRtAttr(unix.RTA_GATEWAY, gateway.AsSlice())),
 	); err != nil {
 		return err
 	}
-	for path, value := range settings {
-		if err := set(path, value); err != nil {
+	for path, value := range podSysctls {
+		if err := writeSysctl(path, value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// set writes a setting of the kernel, without what a file that may block takes.
-func set(path, value string) error {
+// writeSysctl writes a setting of the kernel, without what a file that may block takes.
+func writeSysctl(path, value string) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err == nil {
 		_, err = unix.Write(fd, []byte(value))
@@ -221,15 +221,15 @@ func (k *kernel) remove(name string) error {
 
 // clean takes away all that has an agent's names.
 func (k *kernel) clean(n names) error {
-	s, err := k.look(n)
+	s, err := k.observe(n)
 	if err != nil {
 		return err
 	}
-	w := &wanted{names: n}
+	w := &desired{names: n}
 	failed := k.rules.remove(n.table)
 	for _, r := range s.routes {
 		if r.ours {
-			failed = errors.Join(failed, k.act(w, step{do: deleteRoute, net: r.net, via: r.via, link: r.link}))
+			failed = errors.Join(failed, k.apply(w, step{do: deleteRoute, net: r.net, via: r.via, link: r.link}))
 		}
 	}
 	if failed != nil {

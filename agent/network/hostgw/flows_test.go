@@ -9,10 +9,10 @@ import (
 )
 
 func TestOnlyFlowsThatGoWhereThePortsDoNotLeadAreForgotten(t *testing.T) {
-	m := &misled{
-		own: cidr("10.77.1.0/24"), here: map[netip.Addr]bool{ip("192.0.2.1"): true, ip("10.77.1.1"): true},
+	m := &staleFlows{
+		own: cidr("10.77.1.0/24"), local: map[netip.Addr]bool{ip("192.0.2.1"): true, ip("10.77.1.1"): true},
 		podIPs: []netip.Addr{ip("10.77.1.2")},
-		ports:  []published{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:80")}, {"udp", 53, netip.MustParseAddrPort("10.77.1.2:5353")}},
+		ports:  []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:80")}, {"udp", 53, netip.MustParseAddrPort("10.77.1.2:5353")}},
 	}
 	for name, tc := range map[string]struct {
 		to, answers string

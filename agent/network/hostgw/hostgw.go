@@ -34,12 +34,12 @@ import (
 )
 
 const (
-	// every is how often is looked whether all is as it should be, anyway how often even if the kernel told of no change.
-	every, anyway = 3 * time.Second, 30 * time.Second
+	// checkInterval is how often is looked whether all is as it should be, anyway how often even if the kernel told of no change.
+	checkInterval, resyncInterval = 3 * time.Second, 30 * time.Second
 	// minPause is the least time between two looks: changes come in bursts.
 	minPause = 200 * time.Millisecond
-	// rounds bounds the looks of one pass: what a step makes may ask for the next.
-	rounds = 4
+	// maxRounds bounds the looks of one pass: what a step makes may ask for the next.
+	maxRounds = 4
 
 	maxFile = 8 << 20
 	// maxPorts bounds the ports of one pod.
@@ -81,22 +81,22 @@ type Network struct {
 	addresses Addresses
 	log       *slog.Logger
 	wake      chan struct{}
-	signs     *signs
+	changes   *changeTracker
 	now       func() time.Time
 
-	mu      sync.Mutex // guards what follows
-	self    netip.Addr // the node's own address
-	state   state
-	unsaved bool // the state is newer than the file
-	told    string
+	mu       sync.Mutex // guards what follows
+	self     netip.Addr // the node's own address
+	state    state
+	unsaved  bool // the state is newer than the file
+	problems string
 
-	acting    sync.Mutex // guards the kernel and what follows
-	kernel    *kernel
-	links     map[string]alias     // pods' links, by name; nil before the first look
-	unclaimed map[string]time.Time // links whose pod has no address, by name
-	ports     []published          // those of the last look
-	stale     bool                 // flows are still to be forgotten; at first too, for an earlier agent may not have come to it
-	unable    bool                 // the kernel forgets no flows, which was said
+	kernelMu          sync.Mutex // guards the kernel and what follows
+	kernel            *kernel
+	links             map[string]alias     // pods' links, by name; nil before the first look
+	unclaimed         map[string]time.Time // links whose pod has no address, by name
+	ports             []portMapping        // those of the last look
+	stale             bool                 // flows are still to be forgotten; at first too, for an earlier agent may not have come to it
+	warnedNoConntrack bool                 // the kernel forgets no flows, which was said
 }
 
 // state is what is kept in the file. It is replaced, never changed.
@@ -136,7 +136,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 		cfg.NetNS = "/proc/self/ns/net"
 	}
 	n := &Network{
-		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), signs: newSigns(), now: time.Now,
+		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(), now: time.Now,
 		self:      cfg.Address,
 		unclaimed: map[string]time.Time{}, stale: true,
 	}
@@ -154,8 +154,8 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 
 // Close lets go of the kernel; what is set up stays.
 func (n *Network) Close() {
-	n.acting.Lock()
-	defer n.acting.Unlock()
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
 	n.kernel.close()
 }
 
@@ -207,7 +207,7 @@ func (n *Network) storeLocked(s state) error {
 		return fmt.Errorf("store the pod network: %w", err)
 	}
 	n.state, n.unsaved = s, false
-	n.poke()
+	n.notify()
 	return nil
 }
 
@@ -221,7 +221,7 @@ func (n *Network) save() error {
 	return n.storeLocked(n.state)
 }
 
-func (n *Network) poke() {
+func (n *Network) notify() {
 	select {
 	case n.wake <- struct{}{}:
 	default:
@@ -246,7 +246,7 @@ func (n *Network) SetAddress(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.self = ip
-	n.poke()
+	n.notify()
 }
 
 func (n *Network) replace(c Cluster) error {
@@ -259,7 +259,7 @@ func (n *Network) replace(c Cluster) error {
 	case !reflect.DeepEqual(n.state.Cluster, c):
 		// Of the other nodes there may be thousands, and each is a change: the file waits for Run.
 		n.state, n.unsaved = s, true
-		n.poke()
+		n.notify()
 	}
 	return nil
 }
@@ -303,8 +303,8 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	held := n.addresses.Pods() // not from before the lock: whoever had it may have come with an address since
-	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := held[other]; return !ok })
+	podIPs := n.addresses.Pods() // not from before the lock: whoever had it may have come with an address since
+	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
 	delete(next, uid)
 	for other, theirs := range next {
 		for _, p := range theirs {
@@ -319,20 +319,20 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	return n.storeLocked(state{Cluster: n.state.Cluster, Ports: next})
 }
 
-// wanted is how things should be now.
-func (n *Network) wanted() *wanted {
-	held := n.addresses.Pods()
+// desired is how things should be now.
+func (n *Network) desired() *desired {
+	podIPs := n.addresses.Pods()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w := &wanted{names: n.names, mark: markOf(n.cfg.ID, n.cfg.Node), cluster: n.state.Cluster, self: n.self}
-	w.podIPs = slices.Collect(maps.Values(held))
+	w := &desired{names: n.names, mark: markOf(n.cfg.ID, n.cfg.Node), cluster: n.state.Cluster, self: n.self}
+	w.podIPs = slices.Collect(maps.Values(podIPs))
 	for uid, ports := range n.state.Ports {
-		ip, ok := held[uid]
+		ip, ok := podIPs[uid]
 		if !ok {
 			continue
 		}
 		for _, p := range ports {
-			w.ports = append(w.ports, published{p.Protocol, p.Host, netip.AddrPortFrom(ip, p.Pod)})
+			w.ports = append(w.ports, portMapping{p.Protocol, p.Host, netip.AddrPortFrom(ip, p.Pod)})
 		}
 	}
 	slices.SortFunc(w.ports, comparePorts)
@@ -344,25 +344,25 @@ func (n *Network) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { n.watch(ctx) })
-	said := ""
-	looked := time.Time{}
+	lastErr := ""
+	lastSync := time.Time{}
 	for ctx.Err() == nil {
-		if n.due(looked) {
-			looked = n.now()
-			said = n.say(errors.Join(n.save(), n.pass()), said)
+		if n.due(lastSync) {
+			lastSync = n.now()
+			lastErr = n.logResult(errors.Join(n.save(), n.reconcile()), lastErr)
 		}
-		tick := time.NewTimer(every)
+		tick := time.NewTimer(checkInterval)
 		select {
 		case <-ctx.Done():
 		case <-tick.C:
 		case <-n.wake:
-			n.signs.see(false)
-		case <-n.signs.urgent:
+			n.changes.mark(false)
+		case <-n.changes.urgent:
 		}
 		tick.Stop()
 		select {
 		case <-ctx.Done():
-		case <-time.After(minPause - n.now().Sub(looked)):
+		case <-time.After(minPause - n.now().Sub(lastSync)):
 		}
 	}
 	return n.save()
@@ -370,25 +370,25 @@ func (n *Network) Run(ctx context.Context) error {
 
 // due tells whether it is time to look. Where the kernel has told of no change, forwarding and the ports that are wanted
 // are all that may have changed, and all is looked at now and then only.
-func (n *Network) due(looked time.Time) bool {
-	if n.signs.take() || n.now().Sub(looked) >= anyway {
+func (n *Network) due(lastSync time.Time) bool {
+	if n.changes.take() || n.now().Sub(lastSync) >= resyncInterval {
 		return true
 	}
-	n.acting.Lock()
-	defer n.acting.Unlock()
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
 	forwarding, err := n.kernel.forwarding()
-	return err != nil || !forwarding || !slices.Equal(n.wanted().ports, n.ports)
+	return err != nil || !forwarding || !slices.Equal(n.desired().ports, n.ports)
 }
 
-// say logs what a pass came to; what fails alike is one line.
-func (n *Network) say(err error, said string) string {
+// logResult logs what a pass came to; what fails alike is one line.
+func (n *Network) logResult(err error, lastErr string) string {
 	text := ""
 	if err != nil {
 		text = err.Error()
-		n.signs.see(false) // it is not done
+		n.changes.mark(false) // it is not done
 	}
 	switch {
-	case text == said:
+	case text == lastErr:
 	case err != nil:
 		n.log.Warn("pod network not as it should be", "err", err)
 	default:
@@ -397,39 +397,39 @@ func (n *Network) say(err error, said string) string {
 	return text
 }
 
-// pass looks and acts until nothing is left to do.
-func (n *Network) pass() error {
-	n.acting.Lock()
-	defer n.acting.Unlock()
-	return n.passLocked()
+// reconcile looks and acts until nothing is left to do.
+func (n *Network) reconcile() error {
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
+	return n.reconcileLocked()
 }
 
-func (n *Network) passLocked() error {
+func (n *Network) reconcileLocked() error {
 	var failed error
-	for range rounds {
-		w := n.wanted()
-		s, err := n.kernel.look(n.names)
+	for range maxRounds {
+		w := n.desired()
+		s, err := n.kernel.observe(n.names)
 		if errors.Is(err, netlink.ErrDumpInterrupted) {
 			continue // it changed under our eyes
 		}
 		if err != nil {
 			return fmt.Errorf("look at the network: %w", err)
 		}
-		n.claim(s)
+		n.trackUnclaimed(s)
 		n.ports = w.ports
 		s.stale = n.stale
 		steps, problems := plan(w, s)
-		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == forget })
-		n.problem(strings.Join(problems, "; "))
+		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
+		n.reportProblems(strings.Join(problems, "; "))
 		if len(steps) == 0 {
 			return nil
 		}
 		failed = nil
 		for _, st := range steps {
 			n.log.Debug("pod network", "step", st.String())
-			err := n.kernel.act(w, st)
-			if st.do == forget {
-				err = n.forgotten(err)
+			err := n.kernel.apply(w, st)
+			if st.do == deleteFlows {
+				err = n.flowsDeleted(err)
 			}
 			if err != nil {
 				failed = errors.Join(failed, fmt.Errorf("%s: %w", st, err))
@@ -442,11 +442,11 @@ func (n *Network) passLocked() error {
 	return failed
 }
 
-// forgotten takes in how it went to forget flows, and returns what a new try may mend.
-func (n *Network) forgotten(err error) error {
+// flowsDeleted takes in how it went to forget flows, and returns what a new try may mend.
+func (n *Network) flowsDeleted(err error) error {
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) {
-		if !n.unable {
-			n.unable = true
+		if !n.warnedNoConntrack {
+			n.warnedNoConntrack = true
 			n.log.Warn("clients of UDP ports may go on to reach the pod before: the kernel lacks ctnetlink", "err", err)
 		}
 		err = nil
@@ -455,9 +455,9 @@ func (n *Network) forgotten(err error) error {
 	return err
 }
 
-// claim notes how long links have been there without a pod that has their address.
-func (n *Network) claim(s *seen) {
-	held := n.addresses.Pods()
+// trackUnclaimed notes how long links have been there without a pod that has their address.
+func (n *Network) trackUnclaimed(s *observed) {
+	podIPs := n.addresses.Pods()
 	now := n.now()
 	unclaimed := map[string]time.Time{}
 	n.links = map[string]alias{}
@@ -467,7 +467,7 @@ func (n *Network) claim(s *seen) {
 		if !ok || !strings.HasPrefix(l.name, n.names.pods) {
 			continue
 		}
-		if n.links[l.name] = a; held[a.uid] == a.ip {
+		if n.links[l.name] = a; podIPs[a.uid] == a.ip {
 			continue
 		}
 		since, ok := n.unclaimed[l.name]
@@ -480,11 +480,11 @@ func (n *Network) claim(s *seen) {
 	n.unclaimed = unclaimed
 }
 
-// problem tells of a change.
-func (n *Network) problem(text string) {
+// reportProblems tells of a change.
+func (n *Network) reportProblems(text string) {
 	n.mu.Lock()
-	changed := n.told != text
-	n.told = text
+	changed := n.problems != text
+	n.problems = text
 	n.mu.Unlock()
 	if !changed {
 		return
@@ -506,8 +506,8 @@ func (n *Network) Err() error {
 	switch {
 	case !n.state.Cluster.Own.IsValid():
 		return network.ErrNoNetwork
-	case n.told != "":
-		return errors.New(n.told)
+	case n.problems != "":
+		return errors.New(n.problems)
 	}
 	return nil
 }
@@ -535,14 +535,14 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	case !own.Contains(a.ip):
 		return fmt.Errorf("attach pod %s: address %s is not of the node's pod cidr %s", ref.UID, a.ip, own)
 	}
-	n.acting.Lock()
-	defer n.acting.Unlock()
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	bridge, err := n.kernel.bridge(n.names.bridge)
 	if err != nil || n.links == nil {
-		if err = n.passLocked(); err == nil {
+		if err = n.reconcileLocked(); err == nil {
 			bridge, err = n.kernel.bridge(n.names.bridge)
 		}
 		if err != nil {
@@ -567,8 +567,8 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 // Detach takes a pod's link away. The kernel takes it with the pod's network namespace, too, but not at once. Unknown
 // pods are no error.
 func (n *Network) Detach(ref container.PodRef) error {
-	n.acting.Lock()
-	defer n.acting.Unlock()
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
 	name := n.names.link(podName(ref.UID, ref.Epoch))
 	if err := n.kernel.remove(name); err != nil {
 		return fmt.Errorf("detach pod %s: %w", ref.UID, err)
@@ -584,8 +584,8 @@ func (n *Network) Leave() {
 	if len(n.addresses.Pods()) > 0 {
 		return
 	}
-	n.acting.Lock()
-	defer n.acting.Unlock()
+	n.kernelMu.Lock()
+	defer n.kernelMu.Unlock()
 	if err := errors.Join(n.Set(Cluster{}), n.kernel.clean(n.names)); err != nil {
 		n.log.Warn("pod network not removed", "err", err)
 	}

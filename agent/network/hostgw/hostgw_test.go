@@ -67,8 +67,8 @@ func TestWhatTheCoordinatorSaysIsKeptAndNonsenseIsRefused(t *testing.T) {
 			t.Errorf("%s was taken", name)
 		}
 	}
-	again := open(t, dir, books{"a": ip("10.77.1.2")}, log).wanted()
-	if got := fmt.Sprint(again.cluster, again.ports); got != fmt.Sprint(want, []published{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}}) {
+	again := open(t, dir, books{"a": ip("10.77.1.2")}, log).desired()
+	if got := fmt.Sprint(again.cluster, again.ports); got != fmt.Sprint(want, []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}}) {
 		t.Errorf("kept %s", got)
 	}
 	if err := n.Attach(t.Context(), container.PodRef{UID: "a"}, "/proc/self/ns/net", "10.77.2.2"); err == nil || !strings.Contains(err.Error(), "not of the node's pod cidr 10.77.1.0/24") {
@@ -105,7 +105,7 @@ func TestADamagedFileIsLoggedAndCountsAsNone(t *testing.T) {
 			}
 			var logged bytes.Buffer
 			n := open(t, dir, nil, slog.New(slog.NewTextHandler(&logged, nil)))
-			if w := n.wanted(); w.cluster.Own.IsValid() || !strings.Contains(logged.String(), "damaged") {
+			if w := n.desired(); w.cluster.Own.IsValid() || !strings.Contains(logged.String(), "damaged") {
 				t.Errorf("cluster %v, log %q", w.cluster, logged.String())
 			}
 		})
@@ -134,16 +134,16 @@ func TestPortsAreBoundedAndGoWithTheirPod(t *testing.T) {
 	}
 	must(n.Publish("a", []Port{{"tcp", 80, 1}}))
 	must(n.Publish("b", []Port{{"tcp", 81, 1}, {"udp", 80, 2}}))
-	if ports := n.wanted().ports; len(ports) != 3 {
+	if ports := n.desired().ports; len(ports) != 3 {
 		t.Errorf("ports %v, want 3", ports)
 	}
 	delete(b, "a")
-	if ports := n.wanted().ports; len(ports) != 2 {
+	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want b's 2", ports)
 	}
 	must(n.Publish("b", []Port{{"tcp", 80, 1}})) // a is gone
 	must(n.Publish("b", nil))
-	if ports := n.wanted().ports; len(ports) != 0 {
+	if ports := n.desired().ports; len(ports) != 0 {
 		t.Errorf("ports %v, want none", ports)
 	}
 }
@@ -151,20 +151,20 @@ func TestPortsAreBoundedAndGoWithTheirPod(t *testing.T) {
 func TestFlowsAreToBeForgottenUntilTheyAreOrCanNotBe(t *testing.T) {
 	var logged bytes.Buffer
 	n := open(t, t.TempDir(), nil, slog.New(slog.NewTextHandler(&logged, nil)))
-	if err := n.forgotten(unix.ENOBUFS); err == nil || !n.stale {
+	if err := n.flowsDeleted(unix.ENOBUFS); err == nil || !n.stale {
 		t.Errorf("after a failure: %v, to be forgotten %v", err, n.stale)
 	}
 	for range 3 {
 		n.stale = true
-		if err := n.forgotten(unix.EINVAL); err != nil || n.stale {
+		if err := n.flowsDeleted(unix.EINVAL); err != nil || n.stale {
 			t.Errorf("on a kernel that can't: %v, to be forgotten %v", err, n.stale)
 		}
 	}
-	if said := strings.Count(logged.String(), "ctnetlink"); said != 1 {
-		t.Errorf("said %d times, want once", said)
+	if lastErr := strings.Count(logged.String(), "ctnetlink"); lastErr != 1 {
+		t.Errorf("said %d times, want once", lastErr)
 	}
 	n.stale = true
-	if err := n.forgotten(nil); err != nil || n.stale {
+	if err := n.flowsDeleted(nil); err != nil || n.stale {
 		t.Errorf("after success: %v, to be forgotten %v", err, n.stale)
 	}
 }
@@ -177,13 +177,13 @@ type crowded struct {
 }
 
 func (c *crowded) Pods() map[string]netip.Addr {
-	held := c.books.Pods()
+	podIPs := c.books.Pods()
 	if other := c.other; other != nil && c.net.mu.TryLock() {
 		c.net.mu.Unlock()
 		c.other = nil
 		other()
 	}
-	return held
+	return podIPs
 }
 
 func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
@@ -199,8 +199,8 @@ func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
 	if err := n.Publish("a", []Port{{"tcp", 80, 1}}); err != nil {
 		t.Error(err)
 	}
-	n.wanted() // b has started by now, whoever was first
-	if ports := n.wanted().ports; len(ports) != 2 {
+	n.desired() // b has started by now, whoever was first
+	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want those of both", ports)
 	}
 }
@@ -244,7 +244,7 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 	const looks = 10
 	spent = cpu()
 	for range looks {
-		if err := h.net.pass(); err != nil {
+		if err := h.net.reconcile(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -264,8 +264,8 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		}
 	}
 	t.Logf("finding that none is due costs %v CPU", ((cpu() - spent) / looks).Round(time.Microsecond))
-	if !h.net.due(time.Now().Add(-anyway)) {
-		t.Errorf("no look is due %v after the last", anyway)
+	if !h.net.due(time.Now().Add(-resyncInterval)) {
+		t.Errorf("no look is due %v after the last", resyncInterval)
 	}
 	for i, p := range pods {
 		if i%2 == 0 { // the rest goes with its network namespace

@@ -106,7 +106,7 @@ func (s *space) route(cidr, via string) {
 }
 
 // do runs f in the namespace.
-func (s *space) do(f func() error) error { return inside(s.ns, f) }
+func (s *space) do(f func() error) error { return inNetNS(s.ns, f) }
 
 // answer serves "who" on an address until the test ends: every connection is told who it comes from.
 func (s *space) answer(at string) {
@@ -370,7 +370,7 @@ func TestPodsReachPodsOnOtherHostsAndAreSeenWithTheirOwnAddress(t *testing.T) {
 	}
 	must(t, func() error {
 		return pods[0].do(func() error {
-			for path, want := range settings {
+			for path, want := range podSysctls {
 				if data, err := os.ReadFile(path); err != nil || strings.Join(strings.Fields(string(data)), " ") != want {
 					return fmt.Errorf("%s is %q, %w; want %q", path, data, err, want)
 				}
@@ -424,7 +424,7 @@ func TestALinkThatGoesDownAndUpLeavesTheRoutesRight(t *testing.T) {
 			return err
 		}
 		defer k.close()
-		s, err := k.look(hosts[0].net.names)
+		s, err := k.observe(hosts[0].net.names)
 		if err == nil && len(ours(s)) > 0 {
 			err = fmt.Errorf("%d routes are left", len(ours(s)))
 		}
@@ -441,7 +441,7 @@ func TestALinkThatGoesDownAndUpLeavesTheRoutesRight(t *testing.T) {
 	}
 }
 
-func ours(s *seen) (out []route) {
+func ours(s *observed) (out []route) {
 	for _, r := range s.routes {
 		if r.ours {
 			out = append(out, r)
@@ -491,7 +491,7 @@ func TestWhatIsTakenAwayComesBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) { heal(t, harm) })
 	}
 	// With these there is no hurry, or nobody is told: they wait for the next look.
-	table := &ruler{ns: h.ns}
+	table := &tableClient{ns: h.ns}
 	defer table.close()
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
 	t.Run("the ports in the table, and the forwarding", func(t *testing.T) {
@@ -598,8 +598,8 @@ func (h *host) forgotten() error {
 	if err := h.settled(); err != nil {
 		return err
 	}
-	h.net.acting.Lock()
-	defer h.net.acting.Unlock()
+	h.net.kernelMu.Lock()
+	defer h.net.kernelMu.Unlock()
 	if h.net.stale {
 		return errors.New("flows are still to be forgotten")
 	}
@@ -657,9 +657,9 @@ func TestAnAgentThatDiedBeforeItForgotTheFlowsForgetsThemWhenItIsBack(t *testing
 	eventually(t, 20*time.Second, client.answered)
 	h.stop()
 	h.given.Release("a") // it is still there, and would answer
-	table := &ruler{ns: h.ns}
+	table := &tableClient{ns: h.ns}
 	defer table.close()
-	if err := table.set(h.net.names.table, h.net.wanted().rules()); err != nil {
+	if err := table.set(h.net.names.table, h.net.desired().rules()); err != nil {
 		t.Fatal(err)
 	}
 	must(t, client.answered) // its flow goes on
@@ -769,11 +769,11 @@ func (h *host) settled() error {
 		return err
 	}
 	defer k.close()
-	s, err := k.look(h.net.names)
+	s, err := k.observe(h.net.names)
 	if err != nil {
 		return err
 	}
-	if steps, problems := plan(h.net.wanted(), s); len(steps)+len(problems) > 0 {
+	if steps, problems := plan(h.net.desired(), s); len(steps)+len(problems) > 0 {
 		return fmt.Errorf("left to do: %v, %q", steps, problems)
 	}
 	return nil
@@ -787,7 +787,7 @@ func (h *host) listing() string {
 		h.t.Fatal(err)
 	}
 	defer k.close()
-	s, err := k.look(namesOf(h.name))
+	s, err := k.observe(namesOf(h.name))
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -808,7 +808,7 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 	if err := h.handle.RouteAdd(&netlink.Route{Dst: ipNet(netip.MustParsePrefix("10.77.8.0/24")), Gw: net.ParseIP("192.0.2.2"), Protocol: protocol, Priority: 5}); err != nil {
 		t.Fatal(err)
 	}
-	theirs := &ruler{ns: h.ns}
+	theirs := &tableClient{ns: h.ns}
 	defer theirs.close()
 	if err := theirs.set("theirs", &rules{own: netip.MustParsePrefix("10.9.0.0/24")}); err != nil {
 		t.Fatal(err)
@@ -832,7 +832,7 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 			return err
 		}
 		defer k.close()
-		s, err := k.look(h.net.names)
+		s, err := k.observe(h.net.names)
 		if err == nil && len(ours(s)) > 0 {
 			err = fmt.Errorf("routes %v are left", ours(s))
 		}
@@ -854,7 +854,7 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 	if err := h.clean(); err != nil {
 		t.Errorf("cleaned again: %v", err)
 	}
-	if got, err := theirs.look("theirs"); err != nil || got == nil {
+	if got, err := theirs.read("theirs"); err != nil || got == nil {
 		t.Errorf("the others' table: %v, %v", got, err)
 	}
 }
@@ -894,7 +894,7 @@ func TestWhatAnAgentLeftWhoseDirectoryIsGoneIsTakenAwayWithItsLastPod(t *testing
 		t.Fatal(err)
 	}
 	defer k.close()
-	if s, err := k.look(namesOf(h.name)); err != nil || s.table != nil || len(ours(s)) > 0 {
+	if s, err := k.observe(namesOf(h.name)); err != nil || s.table != nil || len(ours(s)) > 0 {
 		t.Errorf("left: %+v, %v", s, err)
 	}
 	p, q := h.pod("new"), hosts[1].pod("far")
@@ -919,7 +919,7 @@ func TestANodeBehindARouterIsNamedOnce(t *testing.T) {
 		return nil
 	})
 	for range 3 {
-		if err := h.net.pass(); err != nil {
+		if err := h.net.reconcile(); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -946,17 +946,17 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 		want.inside = append(want.inside, span{a, a})
 	}
 	for i := range 1000 {
-		want.ports = append(want.ports, published{"udp", uint16(i + 1), netip.AddrPortFrom(netip.MustParseAddr("10.77.1.5"), uint16(60000-i))})
+		want.ports = append(want.ports, portMapping{"udp", uint16(i + 1), netip.AddrPortFrom(netip.MustParseAddr("10.77.1.5"), uint16(60000-i))})
 	}
 	k := h.net.kernel
-	h.net.acting.Lock()
-	defer h.net.acting.Unlock()
+	h.net.kernelMu.Lock()
+	defer h.net.kernelMu.Unlock()
 	start := time.Now()
 	if err := k.rules.set("big", want); err != nil {
 		t.Fatal(err)
 	}
 	set := time.Since(start)
-	got, err := k.rules.look("big")
+	got, err := k.rules.read("big")
 	if err != nil {
 		t.Fatal(err)
 	}

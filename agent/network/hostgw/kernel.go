@@ -21,7 +21,7 @@ type kernel struct {
 	ns     netns.NsHandle
 	handle *netlink.Handle
 	socket *socket
-	rules  *ruler
+	rules  *tableClient
 }
 
 // openKernel works in the network namespace at a path.
@@ -35,8 +35,8 @@ func openKernel(path string) (*kernel, error) {
 		_ = ns.Close()
 		return nil, fmt.Errorf("speak to the kernel of routes: %w", err)
 	}
-	k := &kernel{ns: ns, handle: handle, rules: &ruler{ns: ns}}
-	err = inside(ns, func() (err error) {
+	k := &kernel{ns: ns, handle: handle, rules: &tableClient{ns: ns}}
+	err = inNetNS(ns, func() (err error) {
 		k.socket, err = openSocket()
 		return err
 	})
@@ -55,8 +55,8 @@ func (k *kernel) close() {
 	_ = k.ns.Close()
 }
 
-// inside runs f on a thread that is in a network namespace for as long as f takes.
-func inside(ns netns.NsHandle, f func() error) error {
+// inNetNS runs f on a thread that is in a network namespace for as long as f takes.
+func inNetNS(ns netns.NsHandle, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -81,7 +81,7 @@ func inside(ns netns.NsHandle, f func() error) error {
 
 // forwarding tells whether packets are forwarded.
 func (k *kernel) forwarding() (is bool, err error) {
-	err = inside(k.ns, func() error {
+	err = inNetNS(k.ns, func() error {
 		data, err := os.ReadFile(forwardingFile)
 		is = strings.TrimSpace(string(data)) == "1"
 		return err
@@ -89,9 +89,9 @@ func (k *kernel) forwarding() (is bool, err error) {
 	return is, err
 }
 
-// look sees how things are.
-func (k *kernel) look(n names) (*seen, error) {
-	s := &seen{}
+// observe sees how things are.
+func (k *kernel) observe(n names) (*observed, error) {
+	s := &observed{}
 	var err error
 	if s.forwarding, err = k.forwarding(); err != nil {
 		return nil, err
@@ -142,7 +142,7 @@ func (k *kernel) look(n names) (*seen, error) {
 			net: p, via: via, link: byIndex[out], ours: r.Protocol == protocol && r.Priority == n.metric,
 		})
 	}
-	if s.table, err = k.rules.look(n.table); err != nil {
+	if s.table, err = k.rules.read(n.table); err != nil {
 		return nil, fmt.Errorf("read table %s: %w", n.table, err)
 	}
 	return s, nil
@@ -161,15 +161,15 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), 32)}
 }
 
-// act does one step.
-func (k *kernel) act(w *wanted, st step) error {
+// apply does one step.
+func (k *kernel) apply(w *desired, st step) error {
 	switch st.do {
 	case forward:
-		return inside(k.ns, func() error { return os.WriteFile(forwardingFile, []byte("1\n"), 0) })
+		return inNetNS(k.ns, func() error { return os.WriteFile(forwardingFile, []byte("1\n"), 0) })
 	case setRules:
 		return k.rules.set(w.table, w.rules())
-	case forget:
-		return k.forget(w)
+	case deleteFlows:
+		return k.deleteStaleFlows(w)
 	case addBridge:
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name, attrs.HardwareAddr = st.link, w.mac[:]
@@ -180,13 +180,13 @@ func (k *kernel) act(w *wanted, st step) error {
 	}
 	l, err := k.handle.LinkByName(st.link)
 	if err != nil {
-		if missing := (netlink.LinkNotFoundError{}); errors.As(err, &missing) && (st.do == takeAway || st.do == deleteLink || st.do == deleteRoute) {
+		if missing := (netlink.LinkNotFoundError{}); errors.As(err, &missing) && (st.do == cleanOldAgent || st.do == deleteLink || st.do == deleteRoute) {
 			return nil
 		}
 		return fmt.Errorf("link %s: %w", st.link, err)
 	}
 	switch st.do {
-	case takeAway:
+	case cleanOldAgent:
 		of, _ := parseMark(l.Attrs().Alias)
 		return k.clean(namesOf(of.id))
 	case setAlias:
@@ -204,7 +204,7 @@ func (k *kernel) act(w *wanted, st step) error {
 		if err != nil {
 			return err
 		}
-		return k.port(l, int(bridge))
+		return k.addBridgePort(l, int(bridge))
 	case deleteLink:
 		return k.handle.LinkDel(l)
 	case setRoute, deleteRoute:
@@ -223,9 +223,9 @@ func (k *kernel) act(w *wanted, st step) error {
 	return fmt.Errorf("step %q is unknown", st.do)
 }
 
-// port makes a link a port of the bridge. Frames may leave through the port they came by: where the kernel filters
+// addBridgePort makes a link a port of the bridge. Frames may leave through the port they came by: where the kernel filters
 // bridged frames too, a pod that comes back to itself through a port of the node is not routed but bridged.
-func (k *kernel) port(l netlink.Link, bridge int) error {
+func (k *kernel) addBridgePort(l netlink.Link, bridge int) error {
 	if err := k.handle.LinkSetMasterByIndex(l, bridge); err != nil {
 		return err
 	}

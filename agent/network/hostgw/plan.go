@@ -139,8 +139,8 @@ type route struct {
 // span is a range of addresses, both ends in it.
 type span struct{ from, to netip.Addr }
 
-// published is a port of the node with the pod's address it leads to.
-type published struct {
+// portMapping is a port of the node with the pod's address it leads to.
+type portMapping struct {
 	protocol string
 	host     uint16
 	to       netip.AddrPort
@@ -152,7 +152,7 @@ type rules struct {
 	// inside are the addresses to which the source of pods' traffic is never translated, merged and in order.
 	inside []span
 	// ports are in order.
-	ports []published
+	ports []portMapping
 }
 
 // tags stand in the comments of the rules, in their order: a table whose rules have others, or more, is not as we made it.
@@ -168,24 +168,24 @@ func (r *rules) tags() []string {
 type table struct {
 	tags   []string
 	inside []span
-	ports  []published
+	ports  []portMapping
 }
 
-// wanted is how things should be.
-type wanted struct {
+// desired is how things should be.
+type desired struct {
 	names
 	mark    mark
 	cluster Cluster
 	// self is the node's own address.
 	self netip.Addr
 	// ports are those of the pods, with their addresses.
-	ports []published
+	ports []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
 }
 
-// seen is how things are.
-type seen struct {
+// observed is how things are.
+type observed struct {
 	forwarding bool
 	links      []link
 	addresses  []address
@@ -201,7 +201,7 @@ type seen struct {
 type verb string
 
 const (
-	takeAway      verb = "take away what is left with"
+	cleanOldAgent verb = "take away what is left with"
 	addBridge     verb = "add bridge"
 	setAlias      verb = "set alias"
 	setMTU        verb = "set mtu"
@@ -214,7 +214,7 @@ const (
 	setRoute      verb = "set route"
 	deleteRoute   verb = "delete route"
 	setRules      verb = "set rules"
-	forget        verb = "forget flows"
+	deleteFlows   verb = "forget flows"
 )
 
 // step is one thing to do. Doing it again does no harm.
@@ -245,12 +245,12 @@ func (s step) String() string {
 
 // plan says what to do, in this order, and what no step can mend, in sentences for people. Without a network of its own
 // a node does nothing.
-func plan(w *wanted, s *seen) (steps []step, problems []string) {
+func plan(w *desired, s *observed) (steps []step, problems []string) {
 	own := w.cluster.Own
 	if !own.IsValid() {
 		return nil, nil
 	}
-	if steps := planLeft(w, s); len(steps) > 0 {
+	if steps := planOldAgents(w, s); len(steps) > 0 {
 		return steps, nil // and then another look
 	}
 	if at, ok := s.overlap(own, w.bridge); ok {
@@ -303,27 +303,27 @@ func plan(w *wanted, s *seen) (steps []step, problems []string) {
 		stale = stale || s.table == nil || !slices.Equal(udpOf(s.table.ports), udpOf(r.ports))
 	}
 	if stale {
-		steps = append(steps, step{do: forget})
+		steps = append(steps, step{do: deleteFlows})
 	}
 	return steps, problems
 }
 
-// planLeft takes away what an earlier agent of this node has left, whose data directory is gone, once no pod is on its bridge.
-func planLeft(w *wanted, s *seen) (steps []step) {
+// planOldAgents takes away what an earlier agent of this node has left, whose data directory is gone, once no pod is on its bridge.
+func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		of, ok := parseMark(l.alias)
 		if !ok || l.kind != "bridge" || of.node != w.mark.node || of.id == w.mark.id {
 			continue
 		}
 		if !slices.ContainsFunc(s.links, func(port link) bool { return port.master == l.name }) {
-			steps = append(steps, step{do: takeAway, link: l.name})
+			steps = append(steps, step{do: cleanOldAgent, link: l.name})
 		}
 	}
 	return steps
 }
 
 // planLinks keeps the pods' links on the bridge, and takes those away that no pod stands behind.
-func planLinks(w *wanted, s *seen) (steps []step) {
+func planLinks(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		if _, ok := parseAlias(l.alias); !ok || !strings.HasPrefix(l.name, w.pods) || l.kind != "veth" {
 			continue
@@ -344,7 +344,7 @@ func planLinks(w *wanted, s *seen) (steps []step) {
 
 // planRoutes leads to every other node that is on a network of this one; the kernel drops routes with the interface they
 // go through.
-func planRoutes(w *wanted, s *seen) (steps []step, problems []string) {
+func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 	want := map[netip.Prefix]route{}
 	var behind []string
 	for _, n := range w.cluster.Nodes {
@@ -355,7 +355,7 @@ func planRoutes(w *wanted, s *seen) (steps []step, problems []string) {
 			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s", n.Name, n.Pods, at.net, at.link))
 			continue
 		}
-		through, ok := s.way(n.Address, w.bridge)
+		through, ok := s.routeTo(n.Address, w.bridge)
 		switch {
 		case !ok: // the interface is down: nothing leads there until it is back
 		case through.via.IsValid():
@@ -365,9 +365,9 @@ func planRoutes(w *wanted, s *seen) (steps []step, problems []string) {
 		}
 	}
 	if len(behind) > 0 {
-		const told = 3
-		text := strings.Join(behind[:min(told, len(behind))], ", ")
-		if more := len(behind) - told; more > 0 {
+		const maxListed = 3
+		text := strings.Join(behind[:min(maxListed, len(behind))], ", ")
+		if more := len(behind) - maxListed; more > 0 {
 			text += fmt.Sprintf(", and %d more nodes", more)
 		}
 		problems = append(problems, fmt.Sprintf("%s, not on a network segment of this node (%s): their pods are out of reach, for --network host-gw needs one segment", text, w.self))
@@ -394,7 +394,7 @@ func planRoutes(w *wanted, s *seen) (steps []step, problems []string) {
 // gatewayOf is the node's own address in its pods' network: the first.
 func gatewayOf(own netip.Prefix) netip.Addr { return own.Addr().Next() }
 
-func (s *seen) link(name string) (link, bool) {
+func (s *observed) link(name string) (link, bool) {
 	for _, l := range s.links {
 		if l.name == name {
 			return l, true
@@ -404,22 +404,22 @@ func (s *seen) link(name string) (link, bool) {
 }
 
 // local tells whether the address is one of this machine's.
-func (s *seen) local(a netip.Addr) bool {
+func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
 // overlap finds an address of this machine, but for those of one link, whose network overlaps.
-func (s *seen) overlap(net netip.Prefix, but string) (address, bool) {
+func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
-		if a.link != but && a.net.Overlaps(net) {
+		if a.link != except && a.net.Overlaps(net) {
 			return address{a.link, a.net.Masked()}, true
 		}
 	}
 	return address{}, false
 }
 
-// way is the route that leads to an address without our doing: the most specific one.
-func (s *seen) way(to netip.Addr, bridge string) (best route, ok bool) {
+// routeTo is the route that leads to an address without our doing: the most specific one.
+func (s *observed) routeTo(to netip.Addr, bridge string) (best route, ok bool) {
 	for _, r := range s.routes {
 		if !r.ours && r.link != bridge && r.net.Contains(to) && (!ok || r.net.Bits() > best.net.Bits()) {
 			best, ok = r, true
@@ -429,7 +429,7 @@ func (s *seen) way(to netip.Addr, bridge string) (best route, ok bool) {
 }
 
 // mtu is that of the link which the node's own address is on; 0 while that is not seen.
-func (s *seen) mtu(self netip.Addr) int {
+func (s *observed) mtu(self netip.Addr) int {
 	for _, a := range s.addresses {
 		if a.net.Addr() == self {
 			l, _ := s.link(a.link)
@@ -440,7 +440,7 @@ func (s *seen) mtu(self netip.Addr) int {
 }
 
 // rules says what the table holds: pods reach pods, and the nodes that have routes back to them, untranslated.
-func (w *wanted) rules() *rules {
+func (w *desired) rules() *rules {
 	spans := []span{spanOf(w.cluster.All), spanOf(w.cluster.Own), {w.self, w.self}}
 	for _, n := range w.cluster.Nodes {
 		spans = append(spans, spanOf(n.Pods), span{n.Address, n.Address})
@@ -450,11 +450,11 @@ func (w *wanted) rules() *rules {
 	return r
 }
 
-func udpOf(ports []published) []published {
-	return slices.DeleteFunc(slices.Clone(ports), func(p published) bool { return p.protocol != "udp" })
+func udpOf(ports []portMapping) []portMapping {
+	return slices.DeleteFunc(slices.Clone(ports), func(p portMapping) bool { return p.protocol != "udp" })
 }
 
-func comparePorts(a, b published) int {
+func comparePorts(a, b portMapping) int {
 	return cmp.Or(cmp.Compare(a.protocol, b.protocol), cmp.Compare(a.host, b.host), a.to.Compare(b.to))
 }
 

@@ -14,8 +14,8 @@ func cidr(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 func ip(s string) netip.Addr     { return netip.MustParseAddr(s) }
 
 // node1 is what node 1 of three wants.
-func node1() *wanted {
-	return &wanted{names: namesOf("n1"), mark: markOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
+func node1() *desired {
+	return &desired{names: namesOf("n1"), mark: markOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
 		Own: cidr("10.77.1.0/24"), All: cidr("10.77.0.0/16"), Nodes: []Node{
 			{"n2", ip("192.0.2.2"), cidr("10.77.2.0/24")}, {"n3", ip("192.0.2.3"), cidr("10.77.3.0/24")},
 		},
@@ -23,15 +23,15 @@ func node1() *wanted {
 }
 
 // bare is a machine of which nobody has asked anything, settled one on which nothing is left to do.
-func bare(*wanted) *seen {
-	return &seen{
+func bare(*desired) *observed {
+	return &observed{
 		links:     []link{{name: "lo", kind: "device", up: true}, {name: "eth0", kind: "device", up: true, mtu: 9000}},
 		addresses: []address{{"lo", cidr("127.0.0.1/8")}, {"eth0", cidr("192.0.2.1/24")}},
 		routes:    []route{{net: cidr("0.0.0.0/0"), via: ip("192.0.2.254"), link: "eth0"}, {net: cidr("192.0.2.0/24"), link: "eth0"}},
 	}
 }
 
-func settled(w *wanted) *seen {
+func settled(w *desired) *observed {
 	s := bare(w)
 	s.forwarding = true
 	s.links = append(s.links, link{name: w.bridge, kind: "bridge", alias: w.mark.String(), up: true, mtu: 9000}, podLinkOf(w, "a"))
@@ -44,12 +44,12 @@ func settled(w *wanted) *seen {
 }
 
 // before adds the bridge of an agent that was there before, with the same address.
-func before(s *seen, of mark) {
+func before(s *observed, of mark) {
 	s.links = append(s.links, link{name: "muster-0", kind: "bridge", alias: of.String(), up: true})
 	s.addresses = append(s.addresses, address{"muster-0", cidr("10.77.1.1/24")})
 }
 
-func podLinkOf(w *wanted, uid string) link {
+func podLinkOf(w *desired, uid string) link {
 	return link{name: w.link(uid + " 1"), kind: "veth", alias: alias{uid, 1, ip("10.77.1.2")}.String(), master: w.bridge, up: true}
 }
 
@@ -57,9 +57,9 @@ func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
 	w := node1()
 	pod := podLinkOf(w, "a").name
 	for name, tc := range map[string]struct {
-		want func(*wanted)
-		see  func(*seen)
-		from func(*wanted) *seen
+		want func(*desired)
+		see  func(*observed)
+		from func(*desired) *observed
 		// steps have BRIDGE and POD for the names; problems have what each contains.
 		steps, problems []string
 	}{
@@ -68,76 +68,80 @@ func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
 			"add bridge BRIDGE", "set alias BRIDGE", "add address 10.77.1.1/24 BRIDGE", "set mtu 9000 BRIDGE", "set up BRIDGE", "forward",
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "forget flows",
 		}},
-		"no network yet": {from: bare, want: func(w *wanted) { w.cluster.Own = netip.Prefix{} }},
-		"an interface that went down and up": {see: func(s *seen) { s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.ours }) }, steps: []string{
+		"no network yet": {from: bare, want: func(w *desired) { w.cluster.Own = netip.Prefix{} }},
+		"an interface that went down and up": {see: func(s *observed) { s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.ours }) }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0",
 		}},
-		"an interface that is down": {see: func(s *seen) { s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.link == "eth0" }) }},
-		"a node that is gone": {want: func(w *wanted) { w.cluster.Nodes = w.cluster.Nodes[1:] }, steps: []string{
+		"an interface that is down": {see: func(s *observed) {
+			s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.link == "eth0" })
+		}},
+		"a node that is gone": {want: func(w *desired) { w.cluster.Nodes = w.cluster.Nodes[1:] }, steps: []string{
 			"delete route 10.77.2.0/24 192.0.2.2 eth0", "set rules",
 		}},
-		"a node that has moved": {want: func(w *wanted) { w.cluster.Nodes[0].Address = ip("192.0.2.22") }, steps: []string{
+		"a node that has moved": {want: func(w *desired) { w.cluster.Nodes[0].Address = ip("192.0.2.22") }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.22 eth0", "set rules",
 		}},
-		"a route through another link": {see: func(s *seen) { s.routes[3].link = "eth1" }, steps: []string{"set route 10.77.2.0/24 192.0.2.2 eth0"}},
-		"another's route to the same pods": {see: func(s *seen) { s.routes[3].ours = false }, steps: []string{
+		"a route through another link": {see: func(s *observed) { s.routes[3].link = "eth1" }, steps: []string{"set route 10.77.2.0/24 192.0.2.2 eth0"}},
+		"another's route to the same pods": {see: func(s *observed) { s.routes[3].ours = false }, steps: []string{
 			"set route 10.77.2.0/24 192.0.2.2 eth0",
 		}},
-		"another agent of this machine": {see: func(s *seen) { s.addresses = append(s.addresses, address{"eth0", cidr("192.0.2.3/24")}) }, steps: []string{
+		"another agent of this machine": {see: func(s *observed) { s.addresses = append(s.addresses, address{"eth0", cidr("192.0.2.3/24")}) }, steps: []string{
 			"delete route 10.77.3.0/24 192.0.2.3 eth0",
 		}},
 		"a node behind a router": {
-			want:     func(w *wanted) { w.cluster.Nodes[1].Address = ip("198.51.100.7") },
+			want:     func(w *desired) { w.cluster.Nodes[1].Address = ip("198.51.100.7") },
 			steps:    []string{"delete route 10.77.3.0/24 192.0.2.3 eth0", "set rules"},
 			problems: []string{"node n3 (198.51.100.7) is behind 192.0.2.254, not on a network segment of this node (192.0.2.1): their pods are out of reach"},
 		},
 		"many nodes behind a router": {
-			want: func(w *wanted) {
+			want: func(w *desired) {
 				for i := range 5 {
 					w.cluster.Nodes = append(w.cluster.Nodes, Node{fmt.Sprint("f", i), netip.AddrFrom4([4]byte{198, 51, 100, byte(i)}), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 77, byte(10 + i), 0}), 24)})
 				}
 			},
 			steps: []string{"set rules"}, problems: []string{"f2 (198.51.100.2) is behind 192.0.2.254, and 2 more nodes, not on"},
 		},
-		"our own pods' network is somebody else's too": {from: bare, see: func(s *seen) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")}) },
+		"our own pods' network is somebody else's too": {from: bare, see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")}) },
 			problems: []string{"pod cidr 10.77.1.0/24 overlaps 10.77.0.0/16 of docker0"}},
-		"another node's pods' network is somebody else's here": {see: func(s *seen) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
+		"another node's pods' network is somebody else's here": {see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
 			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0"}},
-		"a bridge of this node's agent before": {see: func(s *seen) { before(s, markOf("n0", "node 1")) }, steps: []string{"take away what is left with muster-0"}},
-		"a bridge of this node's agent before, with a pod": {see: func(s *seen) {
+		"a bridge of this node's agent before": {see: func(s *observed) { before(s, markOf("n0", "node 1")) }, steps: []string{"take away what is left with muster-0"}},
+		"a bridge of this node's agent before, with a pod": {see: func(s *observed) {
 			before(s, markOf("n0", "node 1"))
 			s.links[3].master = "muster-0"
 		}, problems: []string{"whose bridge is muster-0: if that agent is gone for good, end its pods and take away what is left (ip link delete muster-0; nft delete table ip muster_0; ip route flush proto 77), else"}},
-		"a bridge of another cluster's node":         {see: func(s *seen) { before(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
-		"a bridge without a mark":                    {see: func(s *seen) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
-		"a link with the bridge's name":              {see: func(s *seen) { s.links[2].kind = "veth" }, problems: []string{"is no bridge but a veth"}},
-		"a bridge that is down":                      {see: func(s *seen) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
-		"a bridge with another address":              {see: func(s *seen) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
-		"an interface that takes larger packets now": {see: func(s *seen) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
-		"no forwarding":                              {see: func(s *seen) { s.forwarding = false }, steps: []string{"forward"}},
-		"a pod's link off the bridge":                {see: func(s *seen) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
-		"a pod's link that is down":                  {see: func(s *seen) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a pod's link for some time no pod's":        {see: func(s *seen) { s.links[3].unclaimed = staleAfter - 1 }},
-		"a pod's link for long no pod's":             {see: func(s *seen) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
-		"a link like a pod's without our alias": {see: func(s *seen) {
+		"a bridge of another cluster's node":         {see: func(s *observed) { before(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
+		"a bridge without a mark":                    {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
+		"a link with the bridge's name":              {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is no bridge but a veth"}},
+		"a bridge that is down":                      {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
+		"a bridge with another address":              {see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
+		"an interface that takes larger packets now": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
+		"no forwarding":                              {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
+		"a pod's link off the bridge":                {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
+		"a pod's link that is down":                  {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
+		"a pod's link for some time no pod's":        {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
+		"a pod's link for long no pod's":             {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
+		"a link like a pod's without our alias": {see: func(s *observed) {
 			s.links[3].alias, s.links[3].up, s.links[3].unclaimed = "mine", false, staleAfter
 		}},
-		"another's link with an alias like ours": {see: func(s *seen) {
+		"another's link with an alias like ours": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = "veth0", false, staleAfter
 		}},
-		"another agent's link": {see: func(s *seen) {
+		"another agent's link": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = namesOf("n2").link("a 1"), false, staleAfter
 		}},
-		"no table":               {see: func(s *seen) { s.table = nil }, steps: []string{"set rules", "forget flows"}},
-		"a rule too many":        {see: func(s *seen) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
-		"a rule of another make": {see: func(s *seen) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
-		"a range taken out":      {see: func(s *seen) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
-		"a port": {want: func(w *wanted) { w.ports = []published{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
+		"no table":               {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "forget flows"}},
+		"a rule too many":        {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
+		"a rule of another make": {see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
+		"a range taken out":      {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
+		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
 			steps: []string{"set rules"}},
-		"a port of UDP": {want: func(w *wanted) { w.ports = []published{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
+		"a port of UDP": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
 			steps: []string{"set rules", "forget flows"}},
-		"flows that were not forgotten": {see: func(s *seen) { s.stale = true }, steps: []string{"forget flows"}},
-		"a port that nobody wants": {see: func(s *seen) { s.table.ports = []published{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
+		"flows that were not forgotten": {see: func(s *observed) { s.stale = true }, steps: []string{"forget flows"}},
+		"a port that nobody wants": {see: func(s *observed) {
+			s.table.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}}
+		},
 			steps: []string{"set rules"}},
 	} {
 		t.Run(name, func(t *testing.T) {

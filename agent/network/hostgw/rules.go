@@ -18,14 +18,14 @@ import (
 
 const insideSet, portsMap = "inside", "ports"
 
-// ruler reads and writes one table of nftables.
-type ruler struct {
+// tableClient reads and writes one table of nftables.
+type tableClient struct {
 	ns   netns.NsHandle
 	conn *nft.Conn
 }
 
 // with calls f with the lasting connection. It closes the connection after an error, since replies may still be queued.
-func (r *ruler) with(f func(*nft.Conn) error) (err error) {
+func (r *tableClient) with(f func(*nft.Conn) error) (err error) {
 	if r.conn == nil {
 		if r.conn, err = nft.Dial(r.ns); err != nil {
 			return err
@@ -37,15 +37,15 @@ func (r *ruler) with(f func(*nft.Conn) error) (err error) {
 	return err
 }
 
-func (r *ruler) close() {
+func (r *tableClient) close() {
 	if r.conn != nil {
 		_ = r.conn.CloseLasting()
 		r.conn = nil
 	}
 }
 
-// look reads the table; nil when there is none, or when it is not of our making.
-func (r *ruler) look(name string) (t *table, err error) {
+// read reads the table; nil when there is none, or when it is not of our making.
+func (r *tableClient) read(name string) (t *table, err error) {
 	err = r.with(func(c *nft.Conn) error {
 		t, err = readTable(c, name)
 		return err
@@ -95,7 +95,7 @@ func readTable(c *nft.Conn, name string) (*table, error) {
 		return nil, err
 	}
 	for _, e := range elements {
-		if p, ok := publishedOf(e); ok {
+		if p, ok := portMappingOf(e); ok {
 			out.ports = append(out.ports, p)
 		}
 	}
@@ -116,7 +116,7 @@ func chainsOf(t *nftables.Table) []*nftables.Chain {
 }
 
 // set puts the table in place of what is there, in one transaction: no packet sees half of it.
-func (r *ruler) set(name string, want *rules) error {
+func (r *tableClient) set(name string, want *rules) error {
 	return r.with(func(c *nft.Conn) error { return writeTable(c, name, want) })
 }
 
@@ -175,7 +175,7 @@ var masquerade = []expr.Any{&expr.Masq{}}
 
 var protocols = map[string]byte{"tcp": unix.IPPROTO_TCP, "udp": unix.IPPROTO_UDP}
 
-func portElements(ports []published) (out []nftables.SetElement) {
+func portElements(ports []portMapping) (out []nftables.SetElement) {
 	for _, p := range ports {
 		key := binary.BigEndian.AppendUint16([]byte{protocols[p.protocol], 0, 0, 0}, p.host)
 		to := binary.BigEndian.AppendUint16(p.to.Addr().AsSlice(), p.to.Port())
@@ -184,12 +184,12 @@ func portElements(ports []published) (out []nftables.SetElement) {
 	return out
 }
 
-// publishedOf is the inverse of portElements.
-func publishedOf(e nftables.SetElement) (published, bool) {
+// portMappingOf is the inverse of portElements.
+func portMappingOf(e nftables.SetElement) (portMapping, bool) {
 	if len(e.Key) != 8 || len(e.Val) != 8 {
-		return published{}, false
+		return portMapping{}, false
 	}
-	p := published{
+	p := portMapping{
 		host: binary.BigEndian.Uint16(e.Key[4:]),
 		to:   netip.AddrPortFrom(netip.AddrFrom4([4]byte(e.Val)), binary.BigEndian.Uint16(e.Val[4:])),
 	}
@@ -229,7 +229,7 @@ func spansOf(elements []nftables.SetElement) (out []span) {
 }
 
 // remove deletes the table, if there is one.
-func (r *ruler) remove(name string) error {
+func (r *tableClient) remove(name string) error {
 	return r.with(func(c *nft.Conn) error {
 		c.DelTable(c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: name})) // deleting a missing table would fail
 		return c.Flush()

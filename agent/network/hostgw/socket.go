@@ -19,8 +19,8 @@ type socket struct {
 	seq uint32
 }
 
-// answerLimit is how long an answer may take, in seconds: it is there when the kernel has taken the request.
-const answerLimit = 10
+// replyTimeoutSeconds is how long an answer may take, in seconds: it is there when the kernel has taken the request.
+const replyTimeoutSeconds = 10
 
 // openSocket works in the network namespace of the calling thread.
 func openSocket() (*socket, error) {
@@ -28,7 +28,7 @@ func openSocket() (*socket, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("socket", err)
 	}
-	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: answerLimit}); err != nil {
+	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: replyTimeoutSeconds}); err != nil {
 		_ = unix.Close(fd)
 		return nil, os.NewSyscallError("setsockopt", err)
 	}
@@ -38,10 +38,10 @@ func openSocket() (*socket, error) {
 func (s *socket) close() { _ = unix.Close(s.fd) }
 
 // index is a link's number, mtu what it carries. ENODEV where there is no such link.
-func (s *socket) index(name string) (int32, error) { return s.ask(unix.SIOCGIFINDEX, name) }
-func (s *socket) mtu(name string) (int32, error)   { return s.ask(unix.SIOCGIFMTU, name) }
+func (s *socket) index(name string) (int32, error) { return s.ioctl(unix.SIOCGIFINDEX, name) }
+func (s *socket) mtu(name string) (int32, error)   { return s.ioctl(unix.SIOCGIFMTU, name) }
 
-func (s *socket) ask(what uint, name string) (int32, error) {
+func (s *socket) ioctl(what uint, name string) (int32, error) {
 	r, err := unix.NewIfreq(name)
 	if err == nil {
 		err = unix.IoctlIfreq(s.fd, what, r)
@@ -55,18 +55,18 @@ func (s *socket) ask(what uint, name string) (int32, error) {
 // request is one thing to ask of the kernel, and what it is called in an error.
 type request struct {
 	*nl.NetlinkRequest
-	what     string
+	op       string
 	optional bool
 }
 
-// ifPossible has do keep silent about its failure.
-func (r request) ifPossible() request {
+// bestEffort has do keep silent about its failure.
+func (r request) bestEffort() request {
 	r.optional = true
 	return r
 }
 
-func ask(what string, kind, flags int, data ...nl.NetlinkRequestData) request {
-	r := request{NetlinkRequest: nl.NewNetlinkRequest(kind, flags), what: what}
+func newRequest(what string, kind, flags int, data ...nl.NetlinkRequestData) request {
+	r := request{NetlinkRequest: nl.NewNetlinkRequest(kind, flags), op: what}
 	for _, d := range data {
 		r.AddData(d)
 	}
@@ -112,7 +112,7 @@ func (s *socket) do(all ...request) error {
 				continue // of what was given up before
 			}
 			if errno := -int32(binary.NativeEndian.Uint32(a.Data)); errno != 0 && failed == nil && !all[at].optional {
-				failed = fmt.Errorf("%s: %w", all[at].what, unix.Errno(errno))
+				failed = fmt.Errorf("%s: %w", all[at].op, unix.Errno(errno))
 			}
 			if at == len(all)-1 {
 				return failed
@@ -128,9 +128,11 @@ func up(index int32) *nl.IfInfomsg {
 	return m
 }
 
-func text(kind int, value string) *nl.RtAttr { return nl.NewRtAttr(kind, nl.ZeroTerminated(value)) }
+func stringAttr(kind int, value string) *nl.RtAttr {
+	return nl.NewRtAttr(kind, nl.ZeroTerminated(value))
+}
 
-func number(kind int, value uint32) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(value)) }
+func uint32Attr(kind int, value uint32) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(value)) }
 
 // nested is an attribute that is made of others.
 func nested(kind int, parts ...nl.NetlinkRequestData) *nl.RtAttr {

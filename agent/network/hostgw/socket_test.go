@@ -16,7 +16,7 @@ import (
 func TestWhatFailsIsNamedAndTheRestIsDone(t *testing.T) {
 	s := newSpace(t)
 	loopback := netip.MustParsePrefix("10.9.8.7/24")
-	if err := inside(s.ns, func() error {
+	if err := inNetNS(s.ns, func() error {
 		to, err := openSocket()
 		if err != nil {
 			return err
@@ -25,16 +25,16 @@ func TestWhatFailsIsNamedAndTheRestIsDone(t *testing.T) {
 		if _, err := to.index("none"); !errors.Is(err, unix.ENODEV) {
 			t.Errorf("index of no link: %v", err)
 		}
-		failing := ask("give nobody an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(999, loopback)...)
-		rest := ask("set lo up", unix.RTM_SETLINK, 0, up(loopbackIndex))
-		err = to.do(failing, ask("the same", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(998, loopback)...), rest)
+		failing := newRequest("give nobody an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(999, loopback)...)
+		rest := newRequest("set lo up", unix.RTM_SETLINK, 0, up(loopbackIndex))
+		err = to.do(failing, newRequest("the same", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(998, loopback)...), rest)
 		if !errors.Is(err, unix.ENODEV) || !strings.Contains(err.Error(), "give nobody an address") {
 			t.Errorf("the first of two failures: %v", err)
 		}
-		if err := to.do(failing.ifPossible(), rest); err != nil {
+		if err := to.do(failing.bestEffort(), rest); err != nil {
 			t.Errorf("a failure that nobody minds: %v", err)
 		}
-		return to.do(ask("give lo an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(loopbackIndex, loopback)...))
+		return to.do(newRequest("give lo an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(loopbackIndex, loopback)...))
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// signs is what is known of changes without looking.
-type signs struct {
+// changeTracker is what is known of changes without looking.
+type changeTracker struct {
 	mu sync.Mutex
 	// changed is whether anything may have changed since the last look began. It is, until the kernel is heard.
 	changed bool
@@ -22,9 +22,11 @@ type signs struct {
 	urgent chan struct{}
 }
 
-func newSigns() *signs { return &signs{changed: true, urgent: make(chan struct{}, 1)} }
+func newChangeTracker() *changeTracker {
+	return &changeTracker{changed: true, urgent: make(chan struct{}, 1)}
+}
 
-func (s *signs) see(urgent bool) {
+func (s *changeTracker) mark(urgent bool) {
 	s.mu.Lock()
 	s.changed = true
 	s.mu.Unlock()
@@ -38,7 +40,7 @@ func (s *signs) see(urgent bool) {
 }
 
 // take tells whether anything may have changed, and begins anew.
-func (s *signs) take() bool {
+func (s *changeTracker) take() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	was := s.changed
@@ -49,15 +51,15 @@ func (s *signs) take() bool {
 // watch hears of changes from the kernel until ctx ends. Those of pods' own links come with every pod, and those of
 // rules with everybody's: they are no reason to hurry.
 func (n *Network) watch(ctx context.Context) {
-	var hearing sync.WaitGroup
-	defer hearing.Wait()
-	hearing.Go(func() {
-		n.hear(ctx, unix.NETLINK_ROUTE, func(m *syscall.NetlinkMessage) bool {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		n.subscribe(ctx, unix.NETLINK_ROUTE, func(m *syscall.NetlinkMessage) bool {
 			return m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK || !strings.HasPrefix(linkName(m.Data), n.names.pods)
 		}, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV4_ROUTE)
 	})
-	hearing.Go(func() {
-		n.hear(ctx, unix.NETLINK_NETFILTER, func(*syscall.NetlinkMessage) bool { return false }, unix.NFNLGRP_NFTABLES)
+	wg.Go(func() {
+		n.subscribe(ctx, unix.NETLINK_NETFILTER, func(*syscall.NetlinkMessage) bool { return false }, unix.NFNLGRP_NFTABLES)
 	})
 }
 
@@ -78,8 +80,8 @@ func linkName(data []byte) string {
 	return ""
 }
 
-// hear listens to groups of one netlink protocol.
-func (n *Network) hear(ctx context.Context, protocol int, urgent func(*syscall.NetlinkMessage) bool, groups ...uint) {
+// subscribe listens to groups of one netlink protocol.
+func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*syscall.NetlinkMessage) bool, groups ...uint) {
 	for ctx.Err() == nil {
 		s, err := nl.SubscribeAt(n.kernel.ns, netns.None(), protocol, groups...)
 		if err == nil {
@@ -95,24 +97,24 @@ func (n *Network) hear(ctx context.Context, protocol int, urgent func(*syscall.N
 		n.log.Warn("kernel's changes not heard of", "protocol", protocol, "err", err)
 		select {
 		case <-ctx.Done():
-		case <-time.After(every):
-			n.signs.see(true)
+		case <-time.After(checkInterval):
+			n.changes.mark(true)
 		}
 	}
 }
 
 func (n *Network) listen(s *nl.NetlinkSocket, urgent func(*syscall.NetlinkMessage) bool) error {
-	n.signs.see(true) // what changed before
+	n.changes.mark(true) // what changed before
 	for {
 		messages, _, err := s.Receive()
 		switch {
 		case errors.Is(err, unix.ENOBUFS):
-			n.signs.see(true) // some were lost
+			n.changes.mark(true) // some were lost
 		case err != nil:
 			return err
 		}
 		for i := range messages {
-			n.signs.see(urgent(&messages[i]))
+			n.changes.mark(urgent(&messages[i]))
 		}
 	}
 }

@@ -260,7 +260,7 @@ func (a *agent) send(services ...*spec.ServiceRoute) {
 func (a *agent) set(services ...*spec.ServiceRoute) {
 	a.t.Helper()
 	a.send(services...)
-	eventually(a.t, "the rules are written", func() bool { return a.model.holds(a.model.sum) && a.routes() > 0 })
+	eventually(a.t, "the rules are written", func() bool { return a.model.hasChecksum(a.model.sum) && a.routes() > 0 })
 }
 
 func (a *agent) routes() int {

@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// auditEvery limits how long damage by other programs lasts.
-	auditEvery = 2 * time.Second
+	// auditInterval limits how long damage by other programs lasts.
+	auditInterval = 2 * time.Second
 	// retryAfter is the pause after a failure. In that time an agent also catches up with others that share its table.
 	retryAfter = 100 * time.Millisecond
 	// maxFailures is the number of failed audits in a row after which the table is replaced. One more is reported.
@@ -175,14 +175,14 @@ func (p *Proxy) applyPending() bool {
 		return !p.dirty
 	}
 	// Only a shared or outdated table is worth reading first. A failed transaction takes milliseconds.
-	if (p.cfg.loopback() || p.dirty) && !p.holds(before) || p.kernel.commit(d) != nil {
-		return p.holds(p.sum)
+	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
+		return p.hasChecksum(p.sum)
 	}
 	return !sweep || p.sweep() == nil
 }
 
-// holds reports whether the table has this checksum.
-func (p *Proxy) holds(sum checksum) bool {
+// hasChecksum reports whether the table has this checksum.
+func (p *Proxy) hasChecksum(sum checksum) bool {
 	has := delta{}
 	return p.kernel.subtract(has, checksumSet) == nil && has[sum.element()] != 0
 }
@@ -215,7 +215,7 @@ func (p *Proxy) audit() (err error) {
 		err = k.route(p.cidr, p.cfg.Address())
 	}
 	// This repeats the sweep of applyPending, which misses packets that were passing the rules at that moment.
-	if err == nil && len(p.unswept) > 0 && (p.idle() || p.holds(p.sum)) {
+	if err == nil && len(p.unswept) > 0 && (p.idle() || p.hasChecksum(p.sum)) {
 		err = p.sweep()
 	}
 	return err
@@ -228,7 +228,7 @@ func (p *Proxy) repair() error {
 	if err != nil {
 		return fmt.Errorf("read nftables: %w", err)
 	}
-	if intact && !p.dirty && p.cfg.loopback() && !p.holds(p.sum) {
+	if intact && !p.dirty && p.cfg.loopback() && !p.hasChecksum(p.sum) {
 		return nil // another agent has newer Services
 	}
 	d := delta{p.sum.element(): 1}
@@ -271,7 +271,7 @@ func (p *Proxy) finish(err error) time.Duration {
 		p.status = status
 		p.cfg.Report(status)
 	}
-	return auditEvery
+	return auditInterval
 }
 
 // Clean removes a cluster's rules and route from a network namespace; empty means the process's own.

@@ -209,7 +209,7 @@ func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
 			check(t, c.a.ask("tcp", web).err)
 		}
 		c.n1.send(service(clusterIP, []*machine{c.a, c.b, c.c}[i%3:]...))
-		for end := time.Now().Add(20 * time.Second); !c.n1.model.holds(c.n1.model.sum) && time.Now().Before(end); {
+		for end := time.Now().Add(20 * time.Second); !c.n1.model.hasChecksum(c.n1.model.sum) && time.Now().Before(end); {
 			check(t, c.a.ask("tcp", web).err)
 		}
 	}
@@ -251,7 +251,7 @@ func TestRepairsWhatOthersRemove(t *testing.T) {
 		check(t, c.n1.model.kernel.conn.Flush())
 		agents[name] = c.n1
 	}
-	time.Sleep(auditEvery)
+	time.Sleep(auditInterval)
 	for name, a := range agents {
 		eventually(t, name, func() bool { return a.ask("tcp", web).err == nil })
 	}
@@ -269,7 +269,7 @@ func TestAgentsAndClustersShareLoopback(t *testing.T) {
 	other.set(service(clusterIP, x))
 
 	second.set(service("127.128.0.1", y)) // the first agent has lost its session
-	for end := time.Now().Add(auditEvery * 5 / 4); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(auditInterval * 5 / 4); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		if a := m.ask("tcp", "127.128.0.1:80"); a.server != y.ip {
 			t.Fatalf("an outdated agent undid a change: %v", a)
 		}
