@@ -26,15 +26,15 @@ var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileK
 // A new field of Kubernetes fails this test until its default is accepted, or it is listed as having none.
 func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 	tested := 0
-	var visit func(typ reflect.Type, pattern string, uses fieldUses)
-	visit = func(typ reflect.Type, pattern string, uses fieldUses) {
+	var visit func(typ reflect.Type, pattern string, uses fieldTable)
+	visit = func(typ reflect.Type, pattern string, uses fieldTable) {
 		for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
 			typ = typ.Elem()
 		}
 		for f := range visible(typ) {
 			shape, parent := join(pattern, f.name), reflect.New(typ).Elem()
 			v := parent.FieldByIndex(f.index)
-			if uses[shape] == parts {
+			if uses[shape] == nested {
 				visit(v.Type(), shape, uses)
 			}
 			if strings.HasSuffix(pattern, ".volumes") || strings.HasSuffix(pattern, ".sources") || slices.Contains(withoutDefault, f.name) {
@@ -57,7 +57,7 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 		}
 	}
 	for _, k := range known {
-		visit(k.root, "", k.fields)
+		visit(k.schema, "", k.fields())
 	}
 	if tested < 1000 {
 		t.Errorf("only %d fields tested", tested)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
@@ -13,12 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Form describes how Decode reads the manifests of one kind.
+// Form is the Kubernetes format of one kind.
 type Form struct {
 	APIVersion, Kind string
 
-	fields fieldUses
-	decode func(d *decoder, j []byte, fields map[string]any)
+	schema   reflect.Type      // the Kubernetes type, which defines the known fields
+	fields   func() fieldTable // computed on first use
+	newValue func() spec.Object
+	mapping  func(*Mapper, spec.Object)
+	check    func(spec.Object) []spec.FieldError
 }
 
 // forms has all registered forms. It changes only during initialization.
@@ -26,31 +30,55 @@ var forms []*Form
 
 // Register makes Decode accept manifests of the Kubernetes type K. It must be called during initialization.
 //
-// paths lists the fields that convert reads besides the metadata, separated by spaces. Decode reports all other fields as
-// not built. check applies defaults to a converted object and validates it.
-func Register[K any, T spec.Object](apiVersion, paths string, convert func(*K) T, check func(T) []spec.FieldError) *Form {
-	fields := objectFields()
-	fields.set("", paths, converted)
-	return register(apiVersion, fields, func(_ *decoder, k *K) (spec.Object, []spec.FieldError) { return convert(k), check(convert(k)) })
-}
-
-// register is Register for conversions that need the decoder. convert returns the object without defaults, and its validation errors.
-func register[K any](apiVersion string, uses fieldUses, convert func(*decoder, *K) (spec.Object, []spec.FieldError)) *Form {
-	form := &Form{APIVersion: apiVersion, Kind: reflect.TypeFor[K]().Name(), fields: uses}
-	form.decode = func(d *decoder, j []byte, fields map[string]any) {
-		k := new(K)
-		if !d.strictly(j, fields, k) {
-			return
-		}
-		d.unsupported(k, form.fields)
-		value, errs := convert(d, k)
-		if d.merge(errs); !d.object.Failed() {
-			d.object.Value = value
-		}
+// mapping names the supported fields other than the metadata. Decode reports all other fields of K as not built.
+// check applies defaults to a copy of a decoded object and validates it.
+func Register[K, T any, P interface {
+	*T
+	spec.Object
+}](apiVersion string, mapping func(*Mapper, P), check func(P) []spec.FieldError) *Form {
+	form := &Form{APIVersion: apiVersion, Kind: reflect.TypeFor[K]().Name(), schema: reflect.TypeFor[K]()}
+	form.newValue = func() spec.Object { return P(new(T)) }
+	form.check = func(o spec.Object) []spec.FieldError { return check(o.(P)) }
+	form.mapping = func(m *Mapper, o spec.Object) {
+		mapMeta(m.Object("metadata"), o.ObjectMeta())
+		mapping(m, o.(P))
 	}
+	form.fields = sync.OnceValue(func() fieldTable {
+		table := fieldTable{"apiVersion": supported, "kind": supported}
+		form.read(nil, &pass{decoder: discardErrors(), listed: table})
+		return table
+	})
 	forms = append(forms, form)
 	return form
 }
+
+// Encode returns the manifest of an object, which must be of the form's kind. The result shares slices and maps with the object.
+func (f *Form) Encode(o spec.Object) JSON {
+	m := &Mapper{pass: &pass{}, object: JSON{"apiVersion": f.APIVersion, "kind": f.Kind}}
+	f.mapping(m, o)
+	return m.object
+}
+
+// decode checks a manifest, given both as JSON text and as parsed fields. If it has no errors, decode sets d.object.Value.
+func (f *Form) decode(d *decoder, text []byte, fields JSON) {
+	typed := reflect.New(f.schema).Interface()
+	if !d.strictly(text, fields, typed) {
+		return
+	}
+	d.unsupported(typed, f.fields())
+	d.merge(f.check(f.read(fields, &pass{decoder: d, validating: true})))
+	if !d.object.Failed() {
+		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // a second copy, without defaults
+	}
+}
+
+func (f *Form) read(fields JSON, p *pass) spec.Object {
+	o := f.newValue()
+	f.mapping(&Mapper{pass: p, object: fields}, o)
+	return o
+}
+
+func discardErrors() *decoder { return new(newDecoder(Options{}, &Object{})) }
 
 func formOf(kind string) *Form {
 	for _, form := range forms {
@@ -72,35 +100,24 @@ func supportedKinds() string {
 
 // The forms of the kinds whose plain values are defined in internal/spec.
 var (
-	PodForm = register("v1", podFields, func(d *decoder, k *corev1.Pod) (spec.Object, []spec.FieldError) {
-		pod := d.pod(k)
-		full := pod.Clone()
-		dropIgnoredEnv(&pod.Spec, &k.Spec)
-		return pod, append(spec.DefaultPod(full), spec.ValidatePod(full, anyHost)...)
+	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod) []spec.FieldError {
+		return append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)
 	})
-	DeploymentForm = register("apps/v1", deploymentFields, func(d *decoder, k *appsv1.Deployment) (spec.Object, []spec.FieldError) {
-		dep := d.deployment(k)
-		full := dep.Clone()
-		dropIgnoredEnv(&dep.Spec.Template.Spec, &k.Spec.Template.Spec)
-		d.object.AnyReplicas = k.Spec.Replicas == nil
-		return dep, append(spec.DefaultDeployment(full), spec.ValidateDeployment(full, anyHost)...)
+	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment) []spec.FieldError {
+		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, anyHost)...)
 	})
-	ServiceForm = register("v1", serviceFields, func(d *decoder, k *corev1.Service) (spec.Object, []spec.FieldError) {
-		s := d.service(k)
-		return s, validate(s.Clone(), spec.DefaultService, spec.ValidateService)
-	})
+	ServiceForm   = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))
+	ConfigMapForm = Register[corev1.ConfigMap]("v1", mapConfigMap, withDefaults(spec.DefaultConfigMap, spec.ValidateConfigMap))
+	SecretForm    = Register[corev1.Secret]("v1", mapSecret, withDefaults(spec.DefaultSecret, spec.ValidateSecret))
+	BudgetForm    = Register[policyv1.PodDisruptionBudget]("policy/v1", mapBudget,
+		withDefaults(spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget))
 	//nolint:staticcheck // deprecated, but manifests use it
-	EndpointsForm = register("v1", endpointsFields, func(_ *decoder, k *corev1.Endpoints) (spec.Object, []spec.FieldError) {
-		return endpoints(k)
-	})
-	ConfigMapForm = Register("v1", "data binaryData immutable", configMap, func(m *spec.ConfigMap) []spec.FieldError {
-		return validate(m, spec.DefaultConfigMap, spec.ValidateConfigMap)
-	})
-	SecretForm = Register("v1", "data stringData type immutable", secret, func(s *spec.Secret) []spec.FieldError {
-		return validate(s, spec.DefaultSecret, spec.ValidateSecret)
-	})
-	BudgetForm = register("policy/v1", budgetFields, func(d *decoder, k *policyv1.PodDisruptionBudget) (spec.Object, []spec.FieldError) {
-		b := d.budget(k)
-		return b, validate(b.Clone(), spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget)
-	})
+	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints) []spec.FieldError { return nil })
 )
+
+func withDefaults[T any](setDefaults func(T), validate func(T) []spec.FieldError) func(T) []spec.FieldError {
+	return func(object T) []spec.FieldError {
+		setDefaults(object)
+		return validate(object)
+	}
+}

@@ -530,12 +530,6 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	formOf(d.object.Kind).decode(d, j, fields)
 }
 
-// validate fills in the defaults of object and checks it.
-func validate[T any](object T, setDefaults func(T), check func(T) []spec.FieldError) []spec.FieldError {
-	setDefaults(object)
-	return check(object)
-}
-
 // merge takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.
 func (d *decoder) merge(found []spec.FieldError) {
 	own := len(d.object.Findings)

@@ -13,9 +13,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
-	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	policyv1 "k8s.io/api/policy/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
@@ -337,33 +335,24 @@ func fillLeaf(v reflect.Value) {
 // TestNoFieldThatIsSetIsDroppedInSilence sets every field that Kubernetes' types have, one at a time: the object changes,
 // or a finding names the field or what it is a part of.
 func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
-	for _, c := range []struct {
-		name    string
-		root    reflect.Type
-		fields  fieldUses
-		convert func(d *decoder, k any) any
-	}{
-		{"Pod", reflect.TypeFor[corev1.Pod](), podFields, func(d *decoder, k any) any { return d.pod(k.(*corev1.Pod)) }},
-		{"Deployment", reflect.TypeFor[appsv1.Deployment](), deploymentFields, func(d *decoder, k any) any { return d.deployment(k.(*appsv1.Deployment)) }},
-		{"Service", reflect.TypeFor[corev1.Service](), serviceFields, func(d *decoder, k any) any { return d.service(k.(*corev1.Service)) }},
-		{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), ConfigMapForm.fields, func(d *decoder, k any) any { return configMap(k.(*corev1.ConfigMap)) }},
-		{"Secret", reflect.TypeFor[corev1.Secret](), SecretForm.fields, func(d *decoder, k any) any { return secret(k.(*corev1.Secret)) }},
-		{"PodDisruptionBudget", reflect.TypeFor[policyv1.PodDisruptionBudget](), budgetFields, func(d *decoder, k any) any { return d.budget(k.(*policyv1.PodDisruptionBudget)) }},
-	} {
+	for _, c := range forms {
 		for _, ignore := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s ignore=%v", c.name, ignore), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s ignore=%v", c.Kind, ignore), func(t *testing.T) {
 				seen, found, changed := 0, 0, 0
-				leaves(c.root, "", 0, func(path string, fill func(reflect.Value)) {
+				leaves(c.schema, "", 0, func(path string, fill func(reflect.Value)) {
 					if path == "apiVersion" || path == "kind" {
 						return
 					}
 					seen++
 					convert := func(fill func(reflect.Value)) (any, []spec.FieldError) {
-						v := reflect.New(c.root)
+						v := reflect.New(c.schema)
 						fill(v.Elem())
+						if e, ok := v.Interface().(*corev1.Endpoints); ok && len(e.Subsets) > 0 { //nolint:staticcheck // deprecated, but manifests use it
+							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are stored with each address
+						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
-						d.unsupported(v.Interface(), c.fields)
-						return c.convert(&d, v.Interface()), d.object.Findings
+						d.unsupported(v.Interface(), c.fields())
+						return c.read(parsed(t, v.Interface()), &pass{decoder: &d}), d.object.Findings
 					}
 					got, findings := convert(fill)
 					for _, f := range findings {
@@ -374,14 +363,14 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 					}
 					// The same without the last value: its parents alone make no difference.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
-					if reflect.DeepEqual(got, parents(convert, fill, c.root)) && !defaultsToTrue {
+					if reflect.DeepEqual(got, parents(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped in silence", path)
 						return
 					}
 					changed++
 				})
 				t.Logf("%d fields: %d converted, %d found", seen, changed, found)
-				if least := map[string]int{"Pod": 50, "Deployment": 50}[c.name]; changed < max(least, 5) || found < max(least, 5) {
+				if least := map[string]int{"Pod": 50, "Deployment": 50}[c.Kind]; changed < max(least, 5) || found < max(least, 5) {
 					t.Error("the walk saw too little")
 				}
 			})
@@ -430,10 +419,11 @@ func zeroLeaves(v reflect.Value) {
 }
 
 func TestEveryFieldOfTheTableExistsInKubernetes(t *testing.T) {
-	for root, fields := range map[reflect.Type]fieldUses{
-		reflect.TypeFor[corev1.Pod](): podFields, reflect.TypeFor[appsv1.Deployment](): deploymentFields, reflect.TypeFor[corev1.List](): listFields,
-		reflect.TypeFor[corev1.Service](): serviceFields, reflect.TypeFor[corev1.ConfigMap](): ConfigMapForm.fields, reflect.TypeFor[corev1.Secret](): SecretForm.fields,
-	} {
+	tables := map[reflect.Type]fieldTable{reflect.TypeFor[corev1.List](): listFields}
+	for _, form := range forms {
+		tables[form.schema] = form.fields()
+	}
+	for root, fields := range tables {
 		for path := range fields {
 			at := root
 			for name := range strings.SplitSeq(path, ".") {
@@ -465,7 +455,7 @@ func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
 		if len(found) == 0 { // a few fields may be set once
 			found = spec.ValidatePodUpdate(&pod, &old)
 		}
-		if len(found) != 1 || podFields[keys.ReplaceAllString(found[0].Path, "")] == 0 {
+		if len(found) != 1 || PodForm.fields()[keys.ReplaceAllString(found[0].Path, "")] == 0 {
 			t.Errorf("%s: %v", path, lines(found))
 		}
 	})

@@ -8,10 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
-	policyv1 "k8s.io/api/policy/v1"
 )
 
 // page is for those who come from Kubernetes; what follows the mark is made from the code.
@@ -21,19 +17,7 @@ const (
 )
 
 // known are the kinds that a manifest may have, and what becomes of their fields.
-var known = []struct {
-	name   string
-	root   reflect.Type
-	fields fieldUses
-}{
-	{"Pod", reflect.TypeFor[corev1.Pod](), podFields},
-	{"Deployment", reflect.TypeFor[appsv1.Deployment](), deploymentFields},
-	{"Service", reflect.TypeFor[corev1.Service](), serviceFields},
-	{"Endpoints", reflect.TypeFor[corev1.Endpoints](), endpointsFields}, //nolint:staticcheck // deprecated, but manifests use it
-	{"ConfigMap", reflect.TypeFor[corev1.ConfigMap](), ConfigMapForm.fields},
-	{"Secret", reflect.TypeFor[corev1.Secret](), SecretForm.fields},
-	{"PodDisruptionBudget", reflect.TypeFor[policyv1.PodDisruptionBudget](), budgetFields},
-}
+var known = []*Form{PodForm, DeploymentForm, ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm}
 
 // row is one struct whose fields differ in what becomes of them.
 type row struct {
@@ -42,7 +26,7 @@ type row struct {
 }
 
 // rows describes a struct, and those in it that are looked into.
-func rows(t reflect.Type, path, pattern string, uses fieldUses) []row {
+func rows(t reflect.Type, path, pattern string, uses fieldTable) []row {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
@@ -50,11 +34,11 @@ func rows(t reflect.Type, path, pattern string, uses fieldUses) []row {
 	for f := range visible(t) {
 		shape, ft := join(pattern, f.name), t.FieldByIndex(f.index).Type
 		switch uses[shape] {
-		case converted:
+		case supported:
 			own.supported = append(own.supported, f.name)
-		case harmless:
+		case ignored:
 			own.warned = append(own.warned, f.name)
-		case parts:
+		case nested:
 			list := ""
 			if ft.Kind() == reflect.Slice {
 				list = "[]"
@@ -91,12 +75,12 @@ func without(all []row, path string) []row {
 
 func generated() string {
 	var b strings.Builder
-	pod := rows(known[0].root, "", "", podFields)
+	pod := rows(known[0].schema, "", "", PodForm.fields())
 	for _, k := range known {
-		fmt.Fprintf(&b, "\n### %s\n\n| where | supported | left out, with a warning | refused |\n|---|---|---|---|\n", k.name)
-		all := rows(k.root, "", "", k.fields)
+		fmt.Fprintf(&b, "\n### %s\n\n| where | supported | left out, with a warning | refused |\n|---|---|---|---|\n", k.Kind)
+		all := rows(k.schema, "", "", k.fields())
 		var same []string
-		if k.name == "Deployment" && reflect.DeepEqual(below(all, "spec.template.spec"), below(pod, "spec")) {
+		if k.Kind == "Deployment" && reflect.DeepEqual(below(all, "spec.template.spec"), below(pod, "spec")) {
 			all = without(all, "spec.template.spec")
 			same = append(same, "`spec.template.spec`: as a Pod's `spec`.")
 		}
@@ -156,26 +140,26 @@ func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
 	// Every field of the kinds is in the page: in a row, or as part of one that is.
 	for _, k := range known {
 		n := 0
-		leaves(k.root, "", 0, func(path string, _ func(reflect.Value)) {
+		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {
 			n++
-			if _, ok := standing(strings.ReplaceAll(strings.ReplaceAll(path, "[0]", ""), "[]", ""), k.fields); !ok {
-				t.Errorf("%s: what becomes of %s?", k.name, path)
+			if _, ok := standing(strings.ReplaceAll(strings.ReplaceAll(path, "[0]", ""), "[]", ""), k.fields()); !ok {
+				t.Errorf("%s: what becomes of %s?", k.Kind, path)
 			}
 		})
 		if n < 10 {
-			t.Errorf("%s: only %d fields", k.name, n)
+			t.Errorf("%s: only %d fields", k.Kind, n)
 		}
 	}
 }
 
 // standing is what becomes of a field, by its own path or that of what it is in; false when it ends in the middle of one that is
 // looked into.
-func standing(path string, uses fieldUses) (use, bool) {
+func standing(path string, uses fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := uses[at]; {
-		case u == converted || u == harmless:
+		case u == supported || u == ignored:
 			return u, true
-		case u == parts:
+		case u == nested:
 			return 0, at != path
 		}
 		i := strings.LastIndexByte(at, '.')

@@ -90,21 +90,6 @@ func intOrPercentValue(v *musterv1.IntOrPercent) any {
 	return nil
 }
 
-// setIntOrPercent gives f a number or a share that is set, 0 among them.
-func setIntOrPercent(f fields, key string, v *musterv1.IntOrPercent) {
-	if value := intOrPercentValue(v); value != nil {
-		f.set(key, value)
-	}
-}
-
-func selectorFields(s *musterv1.LabelSelector) fields {
-	return fields{}.
-		put("matchLabels", s.GetMatchLabels()).
-		put("matchExpressions", each(s.GetMatchExpressions(), func(e *musterv1.LabelExpression) fields {
-			return fields{"key": e.GetKey(), "operator": operatorWord(e.GetOperator())}.put("values", e.GetValues())
-		}))
-}
-
 func unhealthyPolicy(p musterv1.UnhealthyPodEvictionPolicy) string {
 	switch p {
 	case musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW:
@@ -113,23 +98,6 @@ func unhealthyPolicy(p musterv1.UnhealthyPodEvictionPolicy) string {
 		return "IfHealthyBudget"
 	}
 	return ""
-}
-
-func budgetValue(b *musterv1.PodDisruptionBudget) any {
-	s, st := b.GetSpec(), b.GetStatus()
-	f := fields{}.put("unhealthyPodEvictionPolicy", unhealthyPolicy(s.GetUnhealthyPodEvictionPolicy()))
-	setIntOrPercent(f, "minAvailable", s.GetMinAvailable())
-	setIntOrPercent(f, "maxUnavailable", s.GetMaxUnavailable())
-	if s.GetSelector() != nil {
-		f.set("selector", selectorFields(s.GetSelector()))
-	}
-	return fields{
-		"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metaFields(b.GetMeta()), "spec": f,
-		"status": fields{
-			"observedGeneration": b.GetMeta().GetGeneration(), "currentHealthy": st.GetCurrentHealthy(), "desiredHealthy": st.GetDesiredHealthy(),
-			"disruptionsAllowed": st.GetDisruptionsAllowed(), "expectedPods": st.GetExpectedPods(),
-		},
-	}
 }
 
 func (d *description) budget(b *musterv1.PodDisruptionBudget) {

@@ -3,7 +3,6 @@ package client
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
@@ -89,26 +88,6 @@ func serviceItem(s *musterv1.Service) item {
 	}
 }
 
-func serviceValue(s *musterv1.Service) any {
-	in := s.GetSpec()
-	out := fields{"type": cmp.Or(in.GetType(), spec.ServiceClusterIP)}.
-		put("selector", in.GetSelector()).put("publishNotReadyAddresses", in.GetPublishNotReadyAddresses()).
-		put("externalName", in.GetExternalName()).put("sessionAffinity", in.GetSessionAffinity()).
-		put("internalTrafficPolicy", in.GetInternalTrafficPolicy()).put("externalTrafficPolicy", in.GetExternalTrafficPolicy()).
-		put("ports", each(in.GetPorts(), func(p *musterv1.ServicePort) fields {
-			return fields{"port": p.GetPort(), "protocol": p.GetProtocol(), "targetPort": portValue(p.GetTargetPort())}.
-				put("name", p.GetName()).put("nodePort", p.GetNodePort())
-		}))
-	if ip := in.GetClusterIp(); ip != "" {
-		maps.Copy(out, fields{"clusterIP": ip, "clusterIPs": []string{ip}, "ipFamilies": []string{"IPv4"}, "ipFamilyPolicy": "SingleStack"})
-	}
-	if n := in.GetSessionAffinitySeconds(); n != 0 {
-		out["sessionAffinityConfig"] = fields{"clientIP": fields{"timeoutSeconds": n}}
-	}
-	status := fields{"loadBalancer": fields{}}
-	return fields{"apiVersion": "v1", "kind": "Service", "metadata": metaFields(s.GetMeta()), "spec": out, "status": status}
-}
-
 var endpointsKind = &kind{
 	title: "Endpoints", singular: "endpoints", plural: "endpoints", short: []string{"ep", "endpoint"}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "ENDPOINTS"}, {name: "AGE"}, {"NOT READY", true}},
@@ -176,37 +155,6 @@ func endpointsItem(e *musterv1.Endpoints) item {
 	}
 }
 
-// endpointsValue groups the addresses by their ports, as Kubernetes does.
-func endpointsValue(e *musterv1.Endpoints) any {
-	subsets := map[string]struct{ ports, ready, unready []fields }{}
-	for _, x := range e.GetEndpoints() {
-		ports := each(x.GetPorts(), func(p *musterv1.EndpointPort) fields {
-			return fields{"port": p.GetPort(), "protocol": p.GetProtocol()}.put("name", p.GetName())
-		})
-		key := fmt.Sprint(ports)
-		s := subsets[key]
-		s.ports = ports
-		address := fields{"ip": x.GetIp()}.
-			put("hostname", x.GetHostname()).
-			put("nodeName", x.GetNode())
-		if x.GetPod() != "" {
-			address["targetRef"] = fields{"kind": "Pod", "namespace": e.GetMeta().GetNamespace(), "name": x.GetPod(), "uid": x.GetPodUid()}
-		}
-		if x.GetReady() {
-			s.ready = append(s.ready, address)
-		} else {
-			s.unready = append(s.unready, address)
-		}
-		subsets[key] = s
-	}
-	list := []fields{}
-	for _, key := range slices.Sorted(maps.Keys(subsets)) {
-		s := subsets[key]
-		list = append(list, fields{}.put("addresses", s.ready).put("notReadyAddresses", s.unready).put("ports", s.ports))
-	}
-	return fields{"apiVersion": "v1", "kind": "Endpoints", "metadata": metaFields(e.GetMeta()), "subsets": list}
-}
-
 var configMapKind = &kind{
 	title: "ConfigMap", singular: "configmap", plural: "configmaps", short: []string{"cm"}, namespaced: true,
 	columns: []column{{name: "NAME"}, {name: "DATA"}, {name: "AGE"}},
@@ -257,19 +205,8 @@ func configMapItem(x *musterv1.ConfigMap) item {
 	return item{
 		namespace: m.GetNamespace(), name: m.GetName(), uid: m.GetUid(),
 		cells: []string{m.GetName(), strconv.Itoa(len(x.GetData()) + len(x.GetBinaryData())), age(m.GetCreateTime())},
-		value: func() any {
-			return fields{"apiVersion": "v1", "kind": "ConfigMap", "metadata": metaFields(m)}.
-				put("data", x.GetData()).put("binaryData", base64Values(x.GetBinaryData())).put("immutable", x.GetImmutable())
-		},
+		value: func() any { return configMapValue(x) },
 	}
-}
-
-func base64Values(values map[string][]byte) map[string]string {
-	out := make(map[string]string, len(values))
-	for k, v := range values {
-		out[k] = base64.StdEncoding.EncodeToString(v)
-	}
-	return out
 }
 
 var secretKind = &kind{
@@ -318,74 +255,8 @@ func secretItem(x *musterv1.Secret) item {
 	return item{
 		namespace: m.GetNamespace(), name: m.GetName(), uid: m.GetUid(),
 		cells: []string{m.GetName(), orNone(x.GetType()), strconv.Itoa(len(x.GetData())), age(m.GetCreateTime())},
-		value: func() any {
-			return fields{"apiVersion": "v1", "kind": "Secret", "metadata": metaFields(m), "type": x.GetType()}.
-				put("data", base64Values(x.GetData())).put("immutable", x.GetImmutable())
-		},
+		value: func() any { return secretValue(x) },
 	}
-}
-
-func dnsFields(d *musterv1.DnsConfig) fields {
-	if d == nil {
-		return nil
-	}
-	return fields{}.put("nameservers", d.GetNameservers()).put("searches", d.GetSearches()).
-		put("options", each(d.GetOptions(), func(o *musterv1.DnsOption) fields { return fields{"name": o.GetName()}.put("value", o.GetValue()) }))
-}
-
-// refField is how the fields begin that name an object of a kind.
-func refField(kind string) string {
-	if kind == "Secret" {
-		return "secret"
-	}
-	return "configMap"
-}
-
-func envFromFields(e *musterv1.EnvFrom) fields {
-	ref := fields{"name": e.GetName()}.put("optional", e.GetOptional())
-	return fields{refField(e.GetKind()) + "Ref": ref}.put("prefix", e.GetPrefix())
-}
-
-func resourceRefFields(r *musterv1.ResourceReference) fields {
-	f := fields{"resource": r.GetResource()}.put("containerName", r.GetContainer())
-	if n := r.GetDivisorMilli(); n%1000 != 0 {
-		f.set("divisor", fmt.Sprintf("%dm", n))
-	} else if n != 0 {
-		f.set("divisor", strconv.FormatInt(n/1000, 10))
-	}
-	return f
-}
-
-func filesFields(v *musterv1.FilesVolume) fields {
-	f := fields{}.put("defaultMode", v.GetDefaultMode())
-	source := func(s *musterv1.FileSource, name string) fields {
-		return fields{}.put(name, s.GetName()).put("optional", s.GetOptional()).put("items", each(s.GetItems(), fileItemFields))
-	}
-	if v.GetKind() == "projected" {
-		return f.set("sources", each(v.GetSources(), func(s *musterv1.FileSource) fields { return fields{s.GetKind(): source(s, "name")} }))
-	}
-	for _, s := range v.GetSources() {
-		name := "name"
-		if v.GetKind() == "secret" {
-			name = "secretName"
-		}
-		maps.Copy(f, source(s, name))
-	}
-	return f
-}
-
-func fileItemFields(i *musterv1.FileItem) fields {
-	f := fields{"path": i.GetPath()}.put("key", i.GetKey())
-	if i.Mode != nil {
-		f.set("mode", i.GetMode())
-	}
-	if i.GetFieldPath() != "" {
-		f.set("fieldRef", fields{"apiVersion": "v1", "fieldPath": i.GetFieldPath()})
-	}
-	if r := i.GetResource(); r != nil {
-		f.set("resourceFieldRef", resourceRefFields(r))
-	}
-	return f
 }
 
 // service describes a Service with what is behind it.

@@ -319,7 +319,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	d.head(1, c.GetName())
 	if c.GetImage() != "" {
 		d.line(2, "Image", c.GetImage())
-		d.line(2, "Pull Policy", pullPolicy(c))
+		d.line(2, "Pull Policy", cmp.Or(c.GetImagePullPolicy(), string(spec.DefaultPullPolicy(c.GetImage()))))
 	}
 	if cs.GetImageId() != "" {
 		d.line(2, "Image ID", cs.GetImageId())

@@ -85,8 +85,8 @@ func (i nodeImage) names() []string {
 	return []string{i.GetId()}
 }
 
-func (i nodeImage) value() fields {
-	return fields{
+func (i nodeImage) value() any {
+	return map[string]any{
 		"node": i.node, "id": i.GetId(), "tags": append([]string{}, i.GetTags()...), "digests": append([]string{}, i.GetDigests()...),
 		"size_bytes": i.GetSizeBytes(), "last_used": timeText(i.GetLastUseTime()), "in_use": i.GetInUse(),
 	}

@@ -104,11 +104,11 @@ func TestPrintedDeploymentsAndBudgetsAreThoseThatWereApplied(t *testing.T) {
 		return objects
 	}
 	for i, o := range decode([]byte(rolling)) {
-		var printed fields
+		var printed any
 		if o.Kind == "PodDisruptionBudget" {
-			printed = budgetValue(wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil)).(fields)
+			printed = budgetValue(wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
 		} else {
-			printed = deploymentValue(wire.DeploymentToProto(o.Value.(*spec.Deployment))).(fields)
+			printed = deploymentValue(wire.DeploymentToProto(o.Value.(*spec.Deployment)))
 		}
 		text, err := json.Marshal(printed)
 		if err != nil {

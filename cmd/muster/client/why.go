@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/manifest"
 )
 
 func whyCommand(o *options) *cobra.Command {
@@ -97,32 +98,22 @@ func agoText(d time.Duration) string {
 
 // storyValue is a story as JSON shows it; an absent figure or time is null.
 func storyValue(s *musterv1.PodStory) any {
-	steps := []fields{}
+	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
-		f := fields{"time": nullTime(step.GetTime()), "kind": enumWord(step.GetKind().String(), "STORY_STEP_KIND_"), "text": step.GetText()}.
-			put("container", step.GetContainer()).put("phase", step.GetPhase())
-		if step.GetAttempt() != nil {
-			f.set("attempt", attemptValue(step.GetAttempt()))
-		}
+		f := manifest.WithOptional(
+			manifest.JSON{"time": timeText(step.GetTime()), "kind": enumWord(step.GetKind().String(), "STORY_STEP_KIND_"), "text": step.GetText()},
+			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": attemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
-			state := &musterv1.ContainerState{State: &musterv1.ContainerState_Terminated{Terminated: t}}
-			f.set("terminated", stateFields(state, false)["terminated"])
+			f["terminated"] = terminatedValue(t)
 		}
 		if step.GetDuration() != nil {
-			f.set("duration_ms", step.GetDuration().AsDuration().Milliseconds())
+			f["duration_ms"] = step.GetDuration().AsDuration().Milliseconds()
 		}
 		steps = append(steps, f)
 	}
-	return fields{
+	return manifest.JSON{
 		"pod":  podRefJSON{s.GetPod().GetNamespace(), s.GetPod().GetName(), s.GetPod().GetUid()},
-		"node": s.GetNode(), "kind": enumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": nullTime(s.GetSince()),
-		"time": nullTime(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
+		"node": s.GetNode(), "kind": enumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": timeText(s.GetSince()),
+		"time": timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}
-}
-
-func nullTime(t *timestamppb.Timestamp) any {
-	if t == nil {
-		return nil
-	}
-	return timeText(t)
 }

@@ -49,6 +49,9 @@ func Draw[T any](t *rapid.T) *T {
 	return v
 }
 
+// Fill is like Draw, but it fills the zero value that p points to.
+func Fill(t *rapid.T, p any) { fill(t, reflect.ValueOf(p).Elem()) }
+
 func fill(t *rapid.T, v reflect.Value) {
 	if some := choices[v.Type()]; some != nil {
 		v.Set(reflect.ValueOf(rapid.SampledFrom(some).Draw(t, v.Type().Name())))

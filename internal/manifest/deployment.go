@@ -1,0 +1,46 @@
+package manifest
+
+import "github.com/musterhq/muster/internal/spec"
+
+func mapDeployment(m *Mapper, d *spec.Deployment) {
+	mapDeploymentSpec(m.Object("spec"), &d.Spec)
+	m.Ignore("status")
+	m.emit(JSON{"status": encodeDeploymentStatus(d)})
+}
+
+func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
+	if !m.Field("replicas", &s.Replicas) && !m.encoding() {
+		s.Replicas, m.decoder.object.AnyReplicas = 1, true
+	}
+	m.emit(JSON{"replicas": 0})
+	mapSelector(m.Object("selector"), &s.Selector)
+	mapPodTemplate(m.Object("template"), &s.Template)
+	strategy := m.Object("strategy")
+	strategy.Field("type", &s.Strategy.Type)
+	strategy.Object("rollingUpdate").intOrPercent("maxSurge", &s.Strategy.MaxSurge)
+	strategy.Object("rollingUpdate").intOrPercent("maxUnavailable", &s.Strategy.MaxUnavailable)
+	strategy.emit(JSON{"type": spec.RollingUpdate})
+	m.seconds("minReadySeconds", &s.MinReady)
+	m.Field("revisionHistoryLimit", &s.RevisionHistoryLimit)
+	m.Field("paused", &s.Paused)
+	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 { // defaulting would replace the zero
+		m.fail("progressDeadlineSeconds", spec.Invalid, 0, "must be greater than minReadySeconds")
+	}
+}
+
+func mapPodTemplate(m *Mapper, t *spec.PodTemplate) {
+	m.emit(JSON{"metadata": JSON{}})
+	m.Object("metadata").Field("labels", &t.Labels)
+	m.Object("metadata").Field("annotations", &t.Annotations)
+	m.Object("metadata").Ignore(ignoredMetadata + " name namespace") // the Deployment names its pods
+	mapPodSpec(m.Object("spec"), &t.Spec)
+}
+
+func mapBudget(m *Mapper, b *spec.PodDisruptionBudget) {
+	m.Ignore("status")
+	m = m.Object("spec")
+	m.intOrPercent("minAvailable", &b.Spec.MinAvailable)
+	m.intOrPercent("maxUnavailable", &b.Spec.MaxUnavailable)
+	m.Field("unhealthyPodEvictionPolicy", &b.Spec.UnhealthyPodPolicy)
+	Optional(m, "selector", &b.Spec.Selector, mapSelector)
+}

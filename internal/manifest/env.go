@@ -1,0 +1,108 @@
+package manifest
+
+import (
+	"strings"
+
+	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/utils/ptr"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// mapEnv maps the variables of a container. With IgnoreUnsupported, a variable from an unsupported source is dropped rather than
+// left empty, because a program can see the difference.
+func mapEnv(m *Mapper, env *[]spec.EnvVar) {
+	var kept []spec.EnvVar
+	List(m, "env", env, func(m *Mapper, e *spec.EnvVar) {
+		mapEnvVar(m, e)
+		if !m.has("valueFrom") || m.Object("valueFrom").count(envSources...) > 0 {
+			kept = append(kept, *e)
+		}
+	})
+	if !m.encoding() && !m.validating {
+		*env = kept
+	}
+}
+
+// envSources lists the supported fields of valueFrom.
+var envSources = []string{"fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef"}
+
+func mapEnvVar(m *Mapper, e *spec.EnvVar) {
+	m.Field("name", &e.Name)
+	m.Field("value", &e.Value)
+	from := m.Object("valueFrom")
+	switch sources := from.count(envSources...); {
+	case sources == 0 && m.has("valueFrom") && !from.has("fileKeyRef"):
+		from.fail("", spec.Invalid, nil, "must specify a source")
+	case sources > 1:
+		from.fail("", spec.Invalid, nil, "may not have more than one field specified at a time")
+	case sources == 1 && e.Value != "":
+		from.fail("", spec.Invalid, nil, "may not be specified when `value` is not empty")
+	default:
+		mapFieldRef(from, &e.FieldPath)
+		Optional(from, "resourceFieldRef", &e.Resource, mapResourceRef)
+		key := ptr.Deref(e.Key, spec.KeyRef{})
+		mapConfigRef(from, "KeyRef", &key.Kind, func(m *Mapper) {
+			m.Field("name", &key.Name)
+			m.Field("key", &key.Key)
+			m.Field("optional", &key.Optional)
+			if !m.encoding() {
+				e.Key = &key
+			}
+		})
+	}
+}
+
+func mapEnvFrom(m *Mapper, e *spec.EnvFrom) {
+	m.Field("prefix", &e.Prefix)
+	if m.count("configMapRef", "secretRef") > 1 {
+		m.fail("", spec.Invalid, nil, "may not have more than one field specified at a time")
+	}
+	mapConfigRef(m, "Ref", &e.Kind, func(m *Mapper) {
+		m.Field("name", &e.Name)
+		m.Field("optional", &e.Optional)
+	})
+}
+
+// mapConfigRef maps a reference to a ConfigMap or Secret. The field's name is the kind followed by suffix, as in "secretRef".
+func mapConfigRef(m *Mapper, suffix string, kind *string, mapping func(*Mapper)) {
+	for _, k := range []string{spec.KindConfigMap, spec.KindSecret} {
+		if ref := m.objectIf(strings.ToLower(k[:1])+k[1:]+suffix, *kind == k); ref != nil {
+			if !m.encoding() {
+				*kind = k
+			}
+			mapping(ref)
+		}
+	}
+}
+
+// mapFieldRef maps the field fieldRef, which selects a field of the pod itself.
+func mapFieldRef(m *Mapper, fieldPath *string) {
+	ref, version := m.objectIf("fieldRef", *fieldPath != ""), "v1"
+	if ref == nil {
+		return
+	}
+	ref.Field("fieldPath", fieldPath)
+	missing := *fieldPath == ""
+	if ref.Field("apiVersion", &version) && version != "" && version != "v1" {
+		ref.fail("apiVersion", spec.NotSupported, version, `supported values: "v1"`)
+		*fieldPath = "" // a path of an unknown version cannot be validated
+	}
+	if missing {
+		ref.fail("fieldPath", spec.Required, nil, "")
+	}
+}
+
+func mapResourceRef(m *Mapper, r *spec.ResourceRef) {
+	m.Field("containerName", &r.Container)
+	m.Field("resource", &r.Resource)
+	var divisor resource.Quantity
+	switch {
+	case m.Field("divisor", &divisor):
+		r.DivisorMilli = m.amount("divisor", divisor, resource.Milli, maxMemory)
+	case r.DivisorMilli%1000 != 0:
+		m.emit(JSON{"divisor": quantityText(r.DivisorMilli, "m")})
+	case r.DivisorMilli != 0:
+		m.emit(JSON{"divisor": quantityText(r.DivisorMilli/1000, "")})
+	}
+}

@@ -1,0 +1,62 @@
+package manifest
+
+import "github.com/musterhq/muster/internal/spec"
+
+func mapPod(m *Mapper, p *spec.Pod) {
+	mapPodSpec(m.Object("spec"), &p.Spec)
+	m.Ignore("status")
+}
+
+func mapPodSpec(m *Mapper, s *spec.PodSpec) {
+	m.Field("restartPolicy", &s.RestartPolicy)
+	m.Field("hostname", &s.Hostname)
+	m.Field("hostNetwork", &s.HostNetwork)
+	m.Field("hostPID", &s.HostPID)
+	m.Field("hostIPC", &s.HostIPC)
+	m.Field("shareProcessNamespace", &s.ShareProcessNamespace)
+	m.Field("dnsPolicy", &s.DNSPolicy)
+	Optional(m, "dnsConfig", &s.DNS, mapDNSConfig)
+	if enable := !s.DisableServiceLinks; m.Field("enableServiceLinks", &enable) {
+		s.DisableServiceLinks = !enable
+	}
+	List(m, "imagePullSecrets", &s.ImagePullSecrets, func(m *Mapper, name *string) { m.Field("name", name) })
+	List(m, "readinessGates", &s.ReadinessGates, func(m *Mapper, gate *string) { m.Field("conditionType", gate) })
+	mapPodSecurity(m.Object("securityContext"), &s.Security)
+	if !m.seconds("terminationGracePeriodSeconds", &s.TerminationGrace) && !m.encoding() {
+		s.TerminationGrace = spec.UnsetGrace
+	}
+	if s.TerminationGrace == 0 {
+		m.emit(JSON{"terminationGracePeriodSeconds": 0})
+	}
+	List(m, "volumes", &s.Volumes, mapVolume)
+	mapPlacement(m, s)
+	List(m, "initContainers", &s.InitContainers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, true) })
+	List(m, "containers", &s.Containers, func(m *Mapper, c *spec.Container) { mapContainer(m, c, false) })
+	m.Ignore("automountServiceAccountToken preemptionPolicy priorityClassName schedulerName serviceAccount serviceAccountName")
+	m.emit(JSON{"restartPolicy": spec.RestartAlways, "enableServiceLinks": false})
+}
+
+func mapDNSConfig(m *Mapper, c *spec.DNSConfig) {
+	m.Field("nameservers", &c.Nameservers)
+	m.Field("searches", &c.Searches)
+	List(m, "options", &c.Options, func(m *Mapper, o *spec.DNSOption) {
+		m.Field("name", &o.Name)
+		m.Field("value", &o.Value)
+	})
+}
+
+func mapPodSecurity(m *Mapper, s *spec.PodSecurity) {
+	m.Field("runAsUser", &s.RunAsUser)
+	m.Field("runAsGroup", &s.RunAsGroup)
+	m.Field("runAsNonRoot", &s.RunAsNonRoot)
+	m.Field("supplementalGroups", &s.SupplementalGroups)
+	m.Field("fsGroup", &s.FSGroup)
+	mapSeccomp(m, &s.Seccomp)
+}
+
+func mapSeccomp(m *Mapper, profileType *string) {
+	m.Object("seccompProfile").Field("type", profileType)
+	if m.has("seccompProfile") && *profileType == "" {
+		m.fail("seccompProfile.type", spec.Required, nil, "type is required when seccompProfile is set")
+	}
+}

@@ -1,0 +1,127 @@
+package manifest
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"time"
+
+	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// This file maps the values that several kinds share: metadata, selectors, durations, ports and quantities.
+
+// ignoredMetadata lists the metadata that only a server may set.
+const ignoredMetadata = "creationTimestamp deletionGracePeriodSeconds deletionTimestamp generation managedFields resourceVersion " +
+	"selfLink uid"
+
+func mapMeta(m *Mapper, meta *spec.Meta) {
+	m.Field("name", &meta.Name)
+	m.Field("namespace", &meta.Namespace)
+	m.Field("labels", &meta.Labels)
+	m.Field("annotations", &meta.Annotations)
+	m.Ignore(ignoredMetadata)
+	m.emit(nonEmpty(JSON{"uid": meta.UID, "creationTimestamp": timestamp(meta.CreateTime), "generation": meta.Generation}))
+	if meta.Revision != 0 {
+		m.emit(JSON{"resourceVersion": strconv.FormatInt(meta.Revision, 10)})
+	}
+	if meta.Deleting() {
+		m.emit(JSON{"deletionTimestamp": timestamp(meta.DeleteTime), "deletionGracePeriodSeconds": wholeSeconds(meta.DeleteGrace)})
+	}
+	if o := meta.Owner; o != nil {
+		m.emit(JSON{"ownerReferences": []JSON{{"apiVersion": "apps/v1", "kind": o.Kind, "name": o.Name, "uid": o.UID, "controller": true}}})
+	}
+}
+
+func mapSelector(m *Mapper, s *spec.Selector) {
+	m.Field("matchLabels", &s.Labels)
+	List(m, "matchExpressions", &s.Expressions, func(m *Mapper, e *spec.SelectorExpression) {
+		m.Field("key", &e.Key)
+		m.Field("operator", &e.Operator)
+		m.Field("values", &e.Values)
+	})
+}
+
+// timestamp returns t in RFC 3339, or nil for the zero time. Unlike Kubernetes, it keeps fractions of a second.
+func timestamp(t time.Time) any {
+	if t.IsZero() {
+		return nil
+	}
+	return t.UTC().Format(time.RFC3339Nano)
+}
+
+// wholeSeconds rounds d up. The exact times of a sub-second probe are in an annotation of its pod.
+func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
+
+// seconds is like Field for a duration in whole seconds. It rejects numbers beyond 32 bits, which could overflow a Duration.
+func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
+	n := wholeSeconds(*d)
+	if !m.Field(name, &n) {
+		return false
+	}
+	if n < math.MinInt32 || n > math.MaxInt32 {
+		m.fail(name, spec.Invalid, n, fmt.Sprintf("must be between 0 and %d", math.MaxInt32))
+		n = 0
+	}
+	*d = time.Duration(n) * time.Second
+	return true
+}
+
+// port maps a port number or a port name.
+func (m *Mapper) port(name string, p *spec.PortRef) {
+	v := intstr.FromInt32(p.Number)
+	if p.Name != "" {
+		v = intstr.FromString(p.Name)
+	}
+	if m.Field(name, &v) {
+		*p = spec.PortRef{Number: v.IntVal, Name: v.StrVal}
+	}
+}
+
+// intOrPercent maps an optional value such as 3 or "25%".
+func (m *Mapper) intOrPercent(name string, p **spec.IntOrPercent) {
+	var v *intstr.IntOrString
+	if *p != nil {
+		v = new(intstr.Parse((*p).String()))
+	}
+	if !m.Field(name, &v) {
+		return
+	}
+	*p = &spec.IntOrPercent{Value: v.IntVal}
+	if v.Type == intstr.String {
+		var err error
+		if **p, err = spec.ParsePercent(v.StrVal); err != nil {
+			m.fail(name, spec.Invalid, v.StrVal, err.Error())
+		}
+	}
+}
+
+// Quantities are limited so that their sums over a pod cannot overflow.
+const (
+	maxMilliCPU = 1_000_000_000
+	maxMemory   = 1 << 50
+)
+
+// amount returns q in units of scale, rounded up. It reports an error in the field name unless the result is between 0 and limit.
+func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, limit int64) int64 {
+	switch {
+	case q.Sign() < 0:
+		m.fail(name, spec.Invalid, q.String(), "must be greater than or equal to 0")
+		return 0
+	case q.Cmp(*resource.NewScaledQuantity(limit, scale)) > 0:
+		m.fail(name, spec.Invalid, q.String(), "must be at most "+resource.NewScaledQuantity(limit, scale).String())
+		return 0
+	}
+	return q.ScaledValue(scale)
+}
+
+// quantityText returns n with a unit suffix, or "" if n is zero.
+func quantityText(n int64, suffix string) string {
+	if n == 0 {
+		return ""
+	}
+	return strconv.FormatInt(n, 10) + suffix
+}
