@@ -15,6 +15,8 @@ rest  = $$(go list ./... | grep -v /internal/clustertest)
 nobody := 65534
 # Where the images of real servers are cached.
 IMAGES ?= .cache/images
+# The commit in "muster version". Set it by hand to build without a Git checkout.
+COMMIT ?= $(shell test -e .git && git describe --always --abbrev=8 --exclude='*' --dirty=.dirty 2>/dev/null)
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
@@ -26,7 +28,7 @@ help: ## list the targets
 .PHONY: build
 build: ## build bin/muster, with the tiny binary in it
 	go build -ldflags '-s -w' -o agent/supervisor/embedded/supervisor ./cmd/muster-supervisor
-	go build -ldflags '-s -w' -tags supervisor_embedded -o bin/muster ./cmd/muster
+	go build -ldflags '-s -w -X github.com/musterhq/muster/internal/version.build=$(COMMIT:%=+%)' -tags supervisor_embedded -o bin/muster ./cmd/muster
 
 .PHONY: build-arm64
 build-arm64: ## check that the supervisor and the agent compile for arm64

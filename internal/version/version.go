@@ -1,6 +1,9 @@
-// Package version has muster's own version, which agents and coordinators show each other.
+// Package version provides the version of this build.
 package version
 
-// Version is this build's version, in the form of semantic versioning without a leading v. Agent and coordinator may be
-// one minor version apart.
-const Version = "0.1.0"
+// build is "+COMMIT", or "+COMMIT.dirty" with uncommitted changes. "make build" sets it through the linker. It is empty otherwise.
+var build string
+
+// Version is a semantic version without a leading v, such as "0.1.0+1a2b3c4d". An agent and its coordinator may differ by one minor
+// version.
+var Version = "0.1.0" + build
