@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bufio"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -9,13 +8,10 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/coordinator/restored"
 	"github.com/musterhq/muster/coordinator/snapshot"
@@ -62,44 +58,11 @@ func saveSnapshot(ctx context.Context, c *client, path string, force bool) (s *s
 		}
 		return nil, exists
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*.tmp") // 0600
-	if err != nil {
-		return nil, fmt.Errorf("save %s: %w", path, errors.Unwrap(err))
-	}
-	defer os.Remove(f.Name()) // gone by then if all went well
-	out := bufio.NewWriterSize(f, 1<<20)
-	err = receiveSnapshot(ctx, c, out)
-	if err == nil {
-		err = errors.Join(out.Flush(), f.Sync())
-	}
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
-	}
-	if err != nil {
-		if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-			return nil, fmt.Errorf("save %s: the disk is full: free some space, or choose another place", path)
-		}
-		return nil, err
-	}
-	if s, err = snapshot.Read(f.Name(), nil); err != nil {
-		return nil, fmt.Errorf("what the coordinator sent is not whole: try again: %w", err)
-	}
-	if force {
-		err = os.Rename(f.Name(), path)
-	} else if err = unix.Renameat2(unix.AT_FDCWD, f.Name(), unix.AT_FDCWD, path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
-		err = os.Link(f.Name(), path) // a file system that cannot
-	}
+	s, err = snapshot.Save(path, force, func(out io.Writer) error { return receiveSnapshot(ctx, c, out) })
 	if errors.Is(err, os.ErrExist) {
 		return nil, exists
 	}
-	if err != nil {
-		return nil, fmt.Errorf("save %s: %w", path, err)
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return nil, err
-	}
-	return s, errors.Join(dir.Sync(), dir.Close())
+	return s, err
 }
 
 func receiveSnapshot(ctx context.Context, c *client, out io.Writer) error {

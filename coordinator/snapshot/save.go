@@ -1,0 +1,54 @@
+package snapshot
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// Save stores the snapshot that write produces at path, with mode 0600. The file appears atomically, after it is synced and verified.
+// If path exists and replace is false, the error matches [os.ErrExist].
+func Save(path string, replace bool, write func(io.Writer) error) (*Summary, error) {
+	f, err := os.CreateTemp(filepath.Dir(path), tempPattern(filepath.Base(path)))
+	if err != nil {
+		return nil, fmt.Errorf("save %s: %w", path, errors.Unwrap(err))
+	}
+	defer os.Remove(f.Name())
+	out := bufio.NewWriterSize(f, 1<<20)
+	if err := cmp.Or(write(out), out.Flush(), f.Sync(), f.Close()); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		return nil, fmt.Errorf("save %s: the disk is full: free some space, or choose another directory", path)
+	} else if err != nil {
+		return nil, err
+	}
+	summary, err := Read(f.Name(), nil)
+	if err != nil {
+		return nil, fmt.Errorf("the new snapshot is incomplete or damaged: try again: %w", err)
+	}
+	if err := rename(f.Name(), path, replace); err != nil {
+		return nil, fmt.Errorf("save %s: %w", path, err)
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return nil, err
+	}
+	return summary, errors.Join(dir.Sync(), dir.Close())
+}
+
+func tempPattern(name string) string { return "." + name + ".*.tmp" }
+
+func rename(from, to string, replace bool) error {
+	if replace {
+		return os.Rename(from, to)
+	}
+	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
+		return os.Link(from, to) // some file systems, such as NFS, lack RENAME_NOREPLACE
+	}
+	return err
+}

@@ -1,0 +1,126 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// timeLayout is the end of a scheduled snapshot's file name. Names in this format sort by time.
+	timeLayout = "20060102T150405Z.snapshot"
+	// maxSleep limits the delay before a retry, and before the scheduler notices a change of the clock.
+	maxSleep = time.Minute
+)
+
+// Schedule configures periodic snapshots.
+type Schedule struct {
+	// Dir is the directory for the snapshots. It is created if it is missing.
+	Dir string
+	// Every is the interval between snapshots. Zero disables them.
+	Every time.Duration
+	// Keep is the number of snapshots to retain.
+	Keep int
+}
+
+// Check validates the schedule. An error names the invalid flag.
+func (s Schedule) Check() error {
+	switch {
+	case s.Every == 0 && s.Dir != "":
+		return errors.New("--snapshot-dir requires --snapshot-every")
+	case s.Every != 0 && s.Every < time.Second:
+		return fmt.Errorf("--snapshot-every %v: must be 0 or at least 1s", s.Every)
+	case s.Every != 0 && s.Keep < 1:
+		return fmt.Errorf("--snapshot-keep %d: must be at least 1", s.Keep)
+	}
+	return nil
+}
+
+// Scheduler saves snapshots as muster-CLUSTER-TIME.snapshot and deletes the oldest ones. The file names are its only persistent
+// state. It never touches other files, so several clusters can share a directory.
+type Scheduler struct {
+	schedule       Schedule
+	prefix         string
+	write          func(context.Context, io.Writer) error
+	log            *slog.Logger
+	last, failures atomic.Int64
+}
+
+// NewScheduler returns a scheduler for the cluster with the given ID. write produces the content of one snapshot.
+func NewScheduler(s Schedule, cluster string, write func(context.Context, io.Writer) error, log *slog.Logger) *Scheduler {
+	return &Scheduler{schedule: s, prefix: "muster-" + cluster + "-", write: write, log: log}
+}
+
+// Status returns the Unix time of the newest snapshot, or 0 if none is known, and the number of failed attempts.
+func (s *Scheduler) Status() (last, failures int64) { return s.last.Load(), s.failures.Load() }
+
+// Run saves a snapshot whenever the newest one is older than the interval, until ctx is canceled. It logs and retries failures.
+func (s *Scheduler) Run(ctx context.Context) error {
+	for {
+		err := s.saveIfDue(ctx)
+		delay := time.Until(s.due())
+		if err != nil && ctx.Err() == nil {
+			s.failures.Add(1)
+			s.log.Error("scheduled snapshot failed", "dir", s.schedule.Dir, "err", err)
+			delay = s.schedule.Every
+		}
+		if !wake.Sleep(ctx, min(delay, maxSleep)) {
+			return nil
+		}
+	}
+}
+
+func (s *Scheduler) due() time.Time { return time.Unix(s.last.Load(), 0).Add(s.schedule.Every) }
+
+// saveIfDue deletes old snapshots only after the new one is verified and synced to disk.
+func (s *Scheduler) saveIfDue(ctx context.Context) error {
+	now := time.Now().UTC()
+	old, err := s.scan(now)
+	if err != nil || now.Before(s.due()) {
+		return err
+	}
+	path := filepath.Join(s.schedule.Dir, s.prefix+now.Format(timeLayout))
+	summary, err := Save(path, false, func(w io.Writer) error { return s.write(ctx, w) })
+	if err != nil {
+		return err
+	}
+	s.last.Store(now.Unix())
+	s.log.Info("snapshot saved", "path", path, "revision", summary.Revision)
+	for _, expired := range old[:max(0, len(old)+1-s.schedule.Keep)] {
+		err = errors.Join(err, os.Remove(expired))
+	}
+	return err
+}
+
+// scan returns the paths of this cluster's snapshots, oldest first, and updates s.last. It removes temporary files left by a crash.
+// It ignores snapshots dated after now, which would otherwise suspend the schedule after the clock is set back.
+func (s *Scheduler) scan(now time.Time) (paths []string, err error) {
+	if err := os.MkdirAll(s.schedule.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	entries, err := os.ReadDir(s.schedule.Dir)
+	if err != nil {
+		return nil, err
+	}
+	last := int64(0)
+	for _, e := range entries {
+		path := filepath.Join(s.schedule.Dir, e.Name())
+		stamp, ours := strings.CutPrefix(e.Name(), s.prefix)
+		if at, err := time.Parse(timeLayout, stamp); ours && err == nil && !at.After(now) {
+			paths, last = append(paths, path), at.Unix()
+		} else if temporary, _ := filepath.Match(tempPattern(s.prefix+"*"), e.Name()); temporary {
+			_ = os.Remove(path) // the next scan retries
+		}
+	}
+	s.last.Store(last)
+	return paths, nil
+}
