@@ -93,6 +93,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
 	// A step may only use parts that earlier steps have built.
 	for _, step := range []func(context.Context) error{
+		a.exportLogs,
 		a.findUser,
 		a.lockDataDir,
 		a.joinCluster,
@@ -194,6 +195,16 @@ func newInstance() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
 	return hex.EncodeToString(b[:])
+}
+
+// exportLogs also sends the log to an OpenTelemetry collector, if the environment names one.
+func (a *Agent) exportLogs(context.Context) error {
+	log, flush, err := telemetry.ExportLogs("agent", a.cfg.Node, version.Version, a.log)
+	if err == nil {
+		a.log, a.cfg.Log = log, log
+		a.onStop(flush)
+	}
+	return err
 }
 
 // openTelemetry binds the port for metrics and health, and creates the metrics registry.

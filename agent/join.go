@@ -174,18 +174,22 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate replaces the certificate at two thirds of its life; while that fails it is tried again each minute.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
+	// Certificates from older coordinators lack the name that Prometheus verifies. They are renewed early, once per run.
+	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
+	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	for wake.Sleep(ctx, time.Minute) { // a longer sleep would not notice that the clock was set, or the machine suspended
-		if time.Now().Before(identity.RenewAt(c.holder.Get())) {
+		if !due() {
 			continue
 		}
 		err := c.replace(ctx, nil)
-		if err == nil && !time.Now().Before(identity.RenewAt(c.holder.Get())) {
+		if err == nil && due() {
 			err = c.renew(ctx, dial)
 		}
 		if err != nil {
 			c.cfg.Log.Warn("certificate not renewed", "err", err)
 			continue
 		}
+		outdated = false
 		c.cfg.Log.Info("certificate renewed")
 	}
 	return nil

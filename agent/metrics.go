@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"sync"
@@ -62,19 +63,13 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	return m, err
 }
 
-// watchSession shows whether there is a session with a coordinator.
-func watchSession(t *telemetry.Metrics, up func() (bool, error)) error {
-	_, err := t.Meter("agent").Int64ObservableGauge("muster_session_up",
-		metric.WithDescription("1 while the agent has a session with a coordinator."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			n := int64(0)
-			if ok, _ := up(); ok {
-				n = 1
-			}
-			o.Observe(n)
-			return nil
-		}))
-	return err
+// registerMetrics registers the agent's own metrics. docs/monitoring.md lists them all.
+func (a *Agent) registerMetrics() error {
+	err := a.metrics.Gauge("muster_session_up", "1 while the agent has a session with a coordinator.", func() float64 {
+		up, _ := a.session.Up()
+		return telemetry.Bool(up)
+	})
+	return errors.Join(err, a.metrics.ObserveServer(&a.cert.holder, a.dir.Path()))
 }
 
 var resultLabels = [...]string{spec.ResultUnknown: "unknown", spec.ResultSuccess: "successful", spec.ResultFailure: "failed"}
@@ -188,7 +183,8 @@ func (m *metrics) Collect(to chan<- prometheus.Metric) {
 			below[buckets[j]] = sum
 		}
 		if sum += uint64(c.took.buckets[len(buckets)]); sum > 0 {
-			to <- prometheus.MustNewConstHistogram(durationDesc, sum, c.took.sum.Seconds(), below, kind, c.id.Container, c.pod.Name, c.pod.Namespace)
+			to <- prometheus.MustNewConstHistogram(durationDesc, sum, c.took.sum.Seconds(), below,
+				kind, c.id.Container, c.pod.Name, c.pod.Namespace)
 		}
 	}
 }

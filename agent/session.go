@@ -25,7 +25,7 @@ func (a *Agent) buildSession(context.Context) error {
 	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder, connected: a.followAddress}
 	cfg := session.Config{
 		Node: a.cfg.Node, Incarnation: a.lease.Incarnation(), Version: version.Version, NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
-		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.gossip.welcomed, Services: a.services.update,
+		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
 	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
@@ -34,7 +34,7 @@ func (a *Agent) buildSession(context.Context) error {
 		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Probes: a.probing, Results: a.results, Events: a.events, Usage: a.usage,
 		Images: a.runtime.Images(), Standby: a.standby.Set, Log: a.log,
 	})
-	return errors.Join(watchSession(a.metrics, a.session.Up), a.metrics.Certificate(&a.cert.holder))
+	return a.registerMetrics()
 }
 
 // dialSession connects to the next coordinator, after replacing an expired or revoked certificate. lastErr ended the previous session.
@@ -48,7 +48,14 @@ func (a *Agent) dialSession(ctx context.Context, lastErr error) (*grpc.ClientCon
 	if err := a.cert.replace(ctx, lastErr); err != nil {
 		return nil, err
 	}
+	a.dialer.beginSession()
 	return a.dialer.dial(ctx)
+}
+
+// welcomed is called when a coordinator accepts a session.
+func (a *Agent) welcomed(w session.Welcome) {
+	a.dialer.unconfirmed.Store(false)
+	a.gossip.welcomed(w)
 }
 
 // checkSession is a health check that fails while the agent has no session.
@@ -63,18 +70,26 @@ func (a *Agent) checkSession(context.Context) error {
 	}
 }
 
-// dialer connects to one coordinator after the other.
+// dialer connects to one of the coordinators in join. It stays with the same coordinator for as long as that accepts sessions.
 type dialer struct {
 	join        []string
 	ca          *x509.Certificate
 	certificate *identity.Holder
 	// connected is told the local end of each connection.
-	connected func(netip.Addr)
-	next      atomic.Uint32
+	connected   func(netip.Addr)
+	current     atomic.Uint32 // index into join, modulo its length
+	unconfirmed atomic.Bool   // the latest session attempt has not been accepted
+}
+
+// beginSession switches to the next coordinator if the previous session attempt failed.
+func (d *dialer) beginSession() {
+	if d.unconfirmed.Swap(true) {
+		d.current.Add(1)
+	}
 }
 
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) {
-	to := d.join[int(d.next.Add(1)-1)%len(d.join)]
+	to := d.join[int(d.current.Load())%len(d.join)]
 	// The name by which coordinators know the agent changes with its certificate.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
 	opts := append(session.DialOptions(len(d.join)), session.WithDialer(d.connected), grpc.WithTransportCredentials(creds))

@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/events"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/lease"
+	"github.com/musterhq/muster/coordinator/monitor"
 	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/restarts"
 	"github.com/musterhq/muster/coordinator/store"
@@ -66,8 +66,8 @@ func (r *run) buildTelemetry() (err error) {
 	}
 	r.onExit(func() { telemetry.Shutdown(r.log, r.meters, tracing) })
 	r.traces = &traces{tracing.Tracer("coordinator")}
-	r.metrics, err = newMetrics(r.meters, r.cache, r.fleet)
-	return errors.Join(err, r.meters.Certificate(&r.certificate))
+	r.metrics, err = newMetrics(r.meters)
+	return err
 }
 
 // buildHTTPS builds the server for metrics and health checks.
@@ -80,7 +80,7 @@ func (r *run) buildHTTPS() (err error) {
 	if r.cfg.OpenMetrics {
 		cfg.MetricsAuth = telemetry.AuthNone
 	}
-	r.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Log: r.log})
+	r.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Agents: monitor.Agents(r.cache), Log: r.log})
 	return err
 }
 
@@ -105,7 +105,7 @@ func (r *run) buildLeader() error {
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: r.restarts.DeferralReason, StandbyChanged: r.registry.Wake,
 		Events: r.recorder, Metrics: r.metrics, Traces: r.traces, Log: r.log,
 	})
-	return errors.Join(guardMetrics(r.meters, r.restarts), watchBrake(r.meters, r.leader.Frozen))
+	return nil
 }
 
 // buildSessions builds the service that agents connect to.
@@ -131,7 +131,8 @@ func (r *run) buildAPI() error {
 	}, api.Deps{
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
 		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
-		Members: r.gossip.Members, Waits: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
+		Members: r.gossip.Members, MemberState: r.gossip.State,
+		Waits: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
 	})
 	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
 		r.api.Register(s)

@@ -16,10 +16,13 @@ import (
 	"github.com/musterhq/muster/coordinator/podnet"
 	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/serving"
+	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/version"
 )
 
 // maxGrace is the largest allowed Config.AgentGrace.
@@ -54,6 +57,8 @@ type Config struct {
 	AllowProbeHosts []netip.Prefix
 	// Etcd is a cluster of one's own to keep the records in; nil: an etcd in this process.
 	Etcd *etcd.ClientConfig
+	// Snapshots configures periodic snapshots. The default directory is DataDir/snapshots.
+	Snapshots snapshot.Schedule
 	// OpenMetrics serves metrics and health to everybody.
 	OpenMetrics bool
 	// Heap is told how much there is to do; nil: nobody is.
@@ -69,7 +74,7 @@ func New(cfg Config) (*Coordinator, error) {
 	if cfg.DataDir == "" {
 		return nil, errors.New("data directory: required")
 	}
-	if err := fence.CheckTTL(cfg.LeaseTTL); err != nil {
+	if err := cmp.Or(fence.CheckTTL(cfg.LeaseTTL), cfg.Snapshots.Check()); err != nil {
 		return nil, err
 	}
 	if cfg.AgentGrace < 0 || cfg.AgentGrace > maxGrace {
@@ -101,6 +106,12 @@ func New(cfg Config) (*Coordinator, error) {
 // leadership, the store. It takes at most 10 s to stop. On a cluster of one's own it waits until no other coordinator serves there.
 // It starts again, as another run, when it is no longer certain of that, and when this machine's address has changed.
 func (c *Coordinator) Run(ctx context.Context) error {
+	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer flush()
+	c.cfg.Log = log
 	dir, err := datadir.Lock(c.cfg.DataDir, datadir.Coordinator, "")
 	if err != nil {
 		return err

@@ -2,129 +2,77 @@ package coordinator
 
 import (
 	"context"
+	"errors"
+	"path/filepath"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
-	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restarts"
-	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/monitor"
+	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// metrics are the coordinator's: how failovers went, phase by phase, and how the fleet stands.
-type metrics struct {
-	phases map[string]metric.Float64Histogram
-	total  metric.Float64Histogram
-}
-
-// failoverBuckets are in seconds.
-var failoverBuckets = []float64{0.05, 0.1, 0.25, 0.5, 1, 2, 3.5, 5, 7.5, 10, 15, 20, 30, 60, 180}
-
-func newMetrics(t *telemetry.Metrics, cache *store.Cache, seen *fleet.SharedIndex) (*metrics, error) {
-	meter := t.Meter("coordinator")
-	m := &metrics{phases: map[string]metric.Float64Histogram{}}
-	buckets := metric.WithExplicitBucketBoundaries(failoverBuckets...)
-	for _, phase := range []string{"detect", "confirm", "fence", "place", "deliver", "start", "ready"} {
-		h, err := meter.Float64Histogram("muster_failover_"+phase, metric.WithUnit("s"), buckets,
-			metric.WithDescription("How long the phase "+phase+" of failovers took."))
-		if err != nil {
-			return nil, err
+// registerMetrics registers the metrics that are computed on each scrape. docs/monitoring.md lists them all.
+func (r *run) registerMetrics() error {
+	err := r.meters.Observe(telemetry.Help{
+		"muster_failover_frozen":                "1 while the circuit breaker has frozen failover.",
+		"muster_restart_guard_held":             "Deployments and pods whose liveness restarts are deferred by the restart limiter.",
+		"muster_ca_not_after_timestamp_seconds": "Unix time at which the cluster's CA expires.",
+		"muster_store_size_bytes":               "Size of the embedded etcd's database file.",
+		"muster_store_quota_bytes":              "Size at which the embedded etcd becomes read-only.",
+	}, func(report telemetry.Report) {
+		report("muster_failover_frozen", telemetry.Bool(r.leader.Frozen() != ""))
+		deployments, pods := r.restarts.Deferred()
+		report("muster_restart_guard_held", float64(deployments), "kind", "deployments")
+		report("muster_restart_guard_held", float64(pods), "kind", "pods")
+		report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
+		if r.cfg.Etcd == nil {
+			report("muster_store_size_bytes", float64(etcd.Size(filepath.Join(r.dir.Path(), "etcd"))))
+			report("muster_store_quota_bytes", etcd.DefaultQuota)
 		}
-		m.phases[phase] = h
-	}
-	var err error
-	if m.total, err = meter.Float64Histogram("muster_failover", metric.WithUnit("s"), buckets,
-		metric.WithDescription("How long failovers took, from the last sign of life to ready.")); err != nil {
-		return nil, err
-	}
-	_, err = meter.Int64ObservableGauge("muster_nodes", metric.WithDescription("Nodes by verdict."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			counts := map[spec.Verdict]int64{}
-			seen.Read(func(f *fleet.Index) {
-				for _, n := range f.Nodes {
-					counts[n.Verdict()]++
-				}
-			})
-			for v, n := range counts {
-				o.Observe(n, metric.WithAttributes(attribute.String("verdict", string(v))))
-			}
-			return nil
-		}))
-	if err != nil {
-		return nil, err
-	}
-	_, err = meter.Int64ObservableGauge("muster_pods", metric.WithDescription("Pods by phase, as they are shown."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			counts := map[spec.Phase]int64{}
-			seen.Read(func(f *fleet.Index) {
-				for _, p := range f.Pods {
-					counts[p.Phase()]++
-				}
-			})
-			for phase, n := range counts {
-				o.Observe(n, metric.WithAttributes(attribute.String("phase", string(phase))))
-			}
-			return nil
-		}))
-	if err != nil {
-		return nil, err
-	}
-	_, err = meter.Int64ObservableGauge("muster_store_revision", metric.WithDescription("The newest store revision seen."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			o.Observe(cache.View().Revision())
-			return nil
-		}))
-	return m, err
+	})
+	return errors.Join(err, r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet))
 }
 
-// guardMetrics has how many Deployments, and pods of them, wait because too many fail at once.
-func guardMetrics(t *telemetry.Metrics, guards *restarts.Table) error {
-	_, err := t.Meter("coordinator").Int64ObservableGauge("muster_restart_guard_held",
-		metric.WithDescription("Deployments whose liveness restarts are held, and pods whose restart waits."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			deployments, pods := guards.Deferred()
-			o.Observe(int64(deployments), metric.WithAttributes(attribute.String("kind", "deployments")))
-			o.Observe(int64(pods), metric.WithAttributes(attribute.String("kind", "pods")))
-			return nil
-		}))
-	return err
+// metrics records the number and duration of completed failovers.
+type metrics struct {
+	count  metric.Int64Counter
+	total  metric.Float64Histogram
+	phases []metric.Float64Histogram // in chronological order
 }
 
-// watchBrake shows whether failover is frozen: frozen says why, or nothing.
-func watchBrake(t *telemetry.Metrics, frozen func() string) error {
-	_, err := t.Meter("coordinator").Int64ObservableGauge("muster_failover_frozen",
-		metric.WithDescription("1 while the brake holds failover: muster status says why, muster resume lets it go on."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			n := int64(0)
-			if frozen() != "" {
-				n = 1
-			}
-			o.Observe(n)
-			return nil
-		}))
-	return err
+func newMetrics(t *telemetry.Metrics) (*metrics, error) {
+	meter := t.Meter("coordinator")
+	count, errs := meter.Int64Counter("muster_failovers", metric.WithDescription("Pods that moved to another node and became ready."))
+	count.Add(context.Background(), 0) // without a first sample of 0, increase() would miss the first failovers
+	histogram := func(name, help string) metric.Float64Histogram {
+		h, err := meter.Float64Histogram(name, metric.WithUnit("s"), metric.WithDescription(help),
+			metric.WithExplicitBucketBoundaries(0.05, 0.1, 0.25, 0.5, 1, 2, 3.5, 5, 7.5, 10, 15, 20, 30, 60, 180))
+		errs = errors.Join(errs, err)
+		return h
+	}
+	m := &metrics{count: count, total: histogram("muster_failover", "Time from a node's last sign of life until its pod is ready elsewhere.")}
+	for _, phase := range []string{"detect", "confirm", "fence", "place", "deliver", "start", "ready"} {
+		m.phases = append(m.phases, histogram("muster_failover_"+phase, "Duration of the "+phase+" phase of failovers."))
+	}
+	return m, errs
 }
 
-// Failover takes a failover whose phases are known.
+// Failover records a completed failover.
 func (m *metrics) Failover(f *spec.Failover) {
 	ctx := context.Background()
-	class := metric.WithAttributes(attribute.String("class", string(f.Class)), attribute.String("cause", f.Cause))
+	labels := metric.WithAttributes(attribute.String("class", string(f.Class)), attribute.String("cause", f.Cause))
 	var total time.Duration
 	p := &f.Phases
-	for _, phase := range []struct {
-		name string
-		took time.Duration
-	}{
-		{"detect", p.Detect}, {"confirm", p.Confirm}, {"fence", p.Fence}, {"place", p.Place},
-		{"deliver", p.Deliver}, {"start", p.Start}, {"ready", p.Ready},
-	} {
-		if phase.took >= 0 {
-			m.phases[phase.name].Record(ctx, phase.took.Seconds(), class)
-			total += phase.took
+	for i, took := range []time.Duration{p.Detect, p.Confirm, p.Fence, p.Place, p.Deliver, p.Start, p.Ready} {
+		if took >= 0 {
+			m.phases[i].Record(ctx, took.Seconds(), labels)
+			total += took
 		}
 	}
-	m.total.Record(ctx, total.Seconds(), class)
+	m.total.Record(ctx, total.Seconds(), labels)
+	m.count.Add(ctx, 1)
 }

@@ -125,7 +125,9 @@ func (c *Coordinator) run(ctx context.Context, dir *datadir.Dir) error {
 		r.buildLeader,
 		r.buildSessions,
 		r.buildAPI,
+		r.registerMetrics,
 		r.startWorkers,
+		r.startSnapshots,
 		r.startServing,
 		r.announce,
 	} {

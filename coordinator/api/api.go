@@ -111,8 +111,10 @@ type Deps struct {
 	Snapshot func(ctx context.Context, out io.Writer) error
 	// Members lists the gossip.
 	Members func() []membership.Member
-	Log     *slog.Logger
-	Now     func() time.Time
+	// MemberState returns the current gossip state of one member, or "" if it is unknown.
+	MemberState func(name string) membership.State
+	Log         *slog.Logger
+	Now         func() time.Time
 }
 
 // API is the services of muster.v1.

@@ -183,8 +183,9 @@ func serve(t *testing.T) *world {
 	server := grpc.NewServer(grpc.UnaryInterceptor(UnaryErrors(w.log)), grpc.StreamInterceptor(StreamErrors(w.log)))
 	New(Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, Deps{
 		Store: w.faults, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Probes: w.probes, Usage: w.usage, Endpoints: w.endpoints, Sessions: w, Leader: w, ResumeRestarts: w.resumeRestarts, Tokens: tokens{w},
-		Members: func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
-		Log:     w.log, Now: time.Now,
+		MemberState: func(string) membership.State { return "alive" },
+		Members:     func() []membership.Member { return []membership.Member{{Name: "n1", State: "alive"}} },
+		Log:         w.log, Now: time.Now,
 	}).Register(server)
 	l := bufconn.Listen(1 << 20)
 	wg.Go(func() { _ = server.Serve(l) })

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,7 @@ func (s *nodeService) shown(v *store.View, n *fleet.Node, pods int32) *musterv1.
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
+		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member) // the stored state is as old as the verdict
 	}
 	if n.Lease != nil {
 		pb.Lease = wire.NodeLeaseToProto(n.Lease)

@@ -47,7 +47,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		f.Refusal = s.deps.Leader.Explain(p.Pod)
 	} else {
 		if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
-			f.Refusal = p.StayReason()
+			f.Refusal = s.whyNotMoved(&p)
 		}
 		rows := s.deps.Probes.List(probes.Filter{Namespace: p.Namespace, Pod: p.Name, Match: func(r *probes.Row) bool { return r.ID.PodUID == p.UID }})
 		for i := range rows {
@@ -127,4 +127,18 @@ func (s *podService) recentEvidence(rows []probes.Row) (all []spec.ContainerHist
 		}
 	}
 	return all
+}
+
+// whyNotMoved explains why a pod is still bound to a lost node. It returns "" if nothing prevents the move.
+func (a *API) whyNotMoved(p *fleet.Pod) string {
+	if why := p.StayReason(); why != "" {
+		return why
+	}
+	if why := a.deps.Leader.Frozen(); why != "" {
+		return "failover is frozen: " + why
+	}
+	if why := a.deps.Leader.Explain(p.Pod); why != "" {
+		return "the pod fits on no other node: " + why
+	}
+	return ""
 }

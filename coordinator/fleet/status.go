@@ -39,9 +39,11 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	s.Conditions = slices.Clone(s.Conditions)
 	for i := range s.Conditions {
 		c := &s.Conditions[i]
-		if (c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady) && c.Status == spec.ConditionTrue {
+		if c.Type == spec.ConditionReady || c.Type == spec.ConditionContainersReady {
+			if c.Status == spec.ConditionTrue {
+				c.TransitionTime = node.Since
+			}
 			c.Status, c.Reason, c.Message = spec.ConditionFalse, "NodeUnreachable", "node "+p.Node()+": "+node.Cause
-			c.TransitionTime = node.Since
 		}
 	}
 	s.Containers, s.InitContainers = slices.Clone(s.Containers), slices.Clone(s.InitContainers)

@@ -221,7 +221,7 @@ func (a *Authority) signNode(node identity.Principal, csr *x509.CertificateReque
 	template := &x509.Certificate{
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 		// Not the bare name, nor an address: a node could be called like a coordinator's host.
-		DNSNames: []string{node.Name + ".node.muster.internal"},
+		DNSNames: []string{node.Name + "." + identity.AnyNode, identity.AnyNode},
 	}
 	return a.sign(node, template, csr.PublicKey, nodeLife)
 }

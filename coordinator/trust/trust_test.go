@@ -150,7 +150,7 @@ func TestANodeGetsACertificateThatSpeaksForItAlone(t *testing.T) {
 		if p.Series = 0; p != (identity.Principal{Kind: identity.KindNode, Name: "node-1", Role: identity.RoleNode}) {
 			t.Errorf("it speaks for %v", p)
 		}
-		if leaf.IsCA || len(leaf.IPAddresses) != 0 || len(leaf.DNSNames) != 1 || leaf.DNSNames[0] != "node-1.node.muster.internal" {
+		if leaf.IsCA || len(leaf.IPAddresses) != 0 || strings.Join(leaf.DNSNames, " ") != "node-1.node.muster.internal node.muster.internal" {
 			t.Errorf("it can pose as %v %v, CA %v", leaf.DNSNames, leaf.IPAddresses, leaf.IsCA)
 		}
 	}

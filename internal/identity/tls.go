@@ -54,6 +54,9 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
 }
 
+// AnyNode is a DNS name in every node's certificate, because Prometheus verifies one server name for all targets of a job.
+const AnyNode = "node.muster.internal"
+
 // ToAgents is the name by which agents ask for a coordinator (SNI): it can tell them from others before it has shaken hands.
 const ToAgents = "agents.muster"
 

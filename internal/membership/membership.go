@@ -330,6 +330,13 @@ func (m *Membership) sees(seeds []string) bool {
 	return len(seeds) == 0
 }
 
+// State returns the current state of the named member, or "" if it is unknown.
+func (m *Membership) State(name string) State {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.members[name].State
+}
+
 // Members lists all members by name, this one included, those that are dead or left for an hour. Before Run has begun it
 // is empty.
 func (m *Membership) Members() []Member {

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -65,6 +66,8 @@ type HTTPS struct {
 	server *http.Server
 	// refused rate-limits log lines about invalid bearer tokens.
 	refused LineLimiter
+	// scraperExpiry is the Unix time at which the client certificate of the latest scrape expires, or 0 if it had none.
+	scraperExpiry atomic.Int64
 }
 
 // NewHTTPS validates cfg and returns a server. Call Run to start it.
@@ -74,7 +77,7 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 	}
 	h := &HTTPS{cfg: cfg, deps: deps}
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", deps.Metrics.Handler())
+	mux.Handle("GET /metrics", h.trackScraper(deps.Metrics.Handler()))
 	mux.HandleFunc("GET /healthz", live)
 	mux.HandleFunc("GET /readyz", deps.Health.ready)
 	if deps.Probes != nil {
@@ -95,7 +98,24 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: 2 * time.Minute,
 		MaxHeaderBytes: maxHeader, ErrorLog: log.New(&errorLog{deps.Log}, "", 0),
 	}
-	return h, nil
+	const name = "muster_scraper_certificate_not_after_timestamp_seconds"
+	return h, deps.Metrics.Observe(Help{name: "Unix time at which the client certificate of the latest scrape expires."}, func(report Report) {
+		if expiry := h.scraperExpiry.Load(); expiry != 0 {
+			report(name, float64(expiry))
+		}
+	})
+}
+
+// trackScraper records when the client's certificate expires, so that Prometheus can alert before it loses access.
+func (h *HTTPS) trackScraper(next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		expiry := int64(0)
+		if chain := r.TLS.PeerCertificates; len(chain) > 0 {
+			expiry = chain[0].NotAfter.Unix()
+		}
+		h.scraperExpiry.Store(expiry)
+		next.ServeHTTP(w, r)
+	}
 }
 
 // Run serves until ctx is canceled, then waits up to stopTimeout for in-flight requests. It returns an error only if serving fails.

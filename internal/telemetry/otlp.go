@@ -19,7 +19,6 @@ import (
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracegrpc"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
-	"go.opentelemetry.io/otel/metric"
 	sdk "go.opentelemetry.io/otel/sdk/metric"
 	"go.opentelemetry.io/otel/sdk/metric/metricdata"
 	"go.opentelemetry.io/otel/sdk/resource"
@@ -99,7 +98,7 @@ func exportProtocol(signal string) (protocol string, err error) {
 
 // CheckExport validates the OpenTelemetry environment variables, so that a server can fail early. An error names the invalid variable.
 func CheckExport() error {
-	for _, signal := range []string{"TRACES", "METRICS"} {
+	for _, signal := range []string{"TRACES", "METRICS", "LOGS"} {
 		if _, err := exportProtocol(signal); err != nil {
 			return err
 		}
@@ -178,9 +177,6 @@ type Traces struct {
 // fails. m counts them in muster_otlp_spans_dropped_total.
 func NewTraces(service, instance, version string, m *Metrics, log *slog.Logger) (*Traces, error) {
 	t := &Traces{provider: noop.NewTracerProvider(), shutdown: func(context.Context) error { return nil }}
-	if text := os.Getenv("OTEL_LOGS_EXPORTER"); text != "" && text != "none" {
-		log.Warn("logs are not exported: they are on stderr", "variable", "OTEL_LOGS_EXPORTER")
-	}
 	protocol, err := exportProtocol("TRACES")
 	if err != nil || protocol == "" {
 		return t, err
@@ -215,13 +211,11 @@ func newTraces(res *resource.Resource, exporter sdktrace.SpanExporter, size int,
 	if err := out.status.registerMetric(m); err != nil {
 		return nil, err
 	}
-	_, err := m.Meter("telemetry").Int64ObservableCounter("muster_otlp_spans_dropped",
-		metric.WithDescription("Spans that were not exported: there was no room for them in the queue, or the collector did not take them."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			o.Observe(q.full.Load(), metric.WithAttributes(attribute.String("reason", "queue")))
-			o.Observe(q.refused.Load(), metric.WithAttributes(attribute.String("reason", "export")))
-			return nil
-		}))
+	const name = "muster_otlp_spans_dropped_total"
+	err := m.Observe(Help{name: "Spans dropped because the queue was full or their export failed."}, func(report Report) {
+		report(name, float64(q.full.Load()), "reason", "queue")
+		report(name, float64(q.refused.Load()), "reason", "export")
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -316,13 +310,10 @@ type exportStatus struct {
 
 // registerMetric adds the number of failed exports to m.
 func (c *exportStatus) registerMetric(m *Metrics) error {
-	_, err := m.Meter("telemetry").Int64ObservableCounter("muster_otlp_failed_exports",
-		metric.WithDescription("Exports by OTLP that failed, retries within their time included."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			o.Observe(c.failed.Load(), metric.WithAttributes(attribute.String("signal", c.signal)))
-			return nil
-		}))
-	return err
+	const name = "muster_otlp_failed_exports_total"
+	return m.Observe(Help{name: "OTLP exports that failed after all retries."}, func(report Report) {
+		report(name, float64(c.failed.Load()), "signal", c.signal)
+	})
 }
 
 // record counts and logs the result of one export.

@@ -71,13 +71,29 @@ func TestAllSignalsAreExportedOverBothProtocols(t *testing.T) {
 			n.Add(t.Context(), 1)
 			_, span := traces.Tracer("test").Start(t.Context(), "failover")
 			span.End()
+			for _, signal := range []string{"metrics", "traces"} {
+				if want := `muster_otlp_failed_exports_total{signal="` + signal; !strings.Contains(scraped(t, m), want) {
+					t.Errorf("%s is not served", want)
+				}
+			}
 			Shutdown(quiet, m, traces)
+			var local buffer
+			log, flush, err := ExportLogs("coordinator", "c1", "1.2.3", slog.New(slog.NewTextHandler(&local, nil)))
+			if err != nil {
+				t.Fatal(err)
+			}
+			log.Debug("hidden")
+			log.Info("shown")
+			flush()
+			if c.Log("hidden") != nil || !strings.Contains(local.String(), "shown") {
+				t.Errorf("want no exported debug record and a complete local log, got %v and %q", c.Log("hidden"), local.String())
+			}
 
 			spans := c.Spans()
 			if len(spans) != 1 || spans[0].GetName() != "failover" {
 				t.Fatalf("spans %v, want one", spans)
 			}
-			for what, got := range map[string]map[string]string{"span": spans[0].Resource, "metric": c.Metric("muster_test")} {
+			for what, got := range map[string]map[string]string{"span": spans[0].Resource, "metric": c.Metric("muster_test"), "log": c.Log("shown")} {
 				for key, want := range map[string]string{
 					"service.name": "fleet", "service.instance.id": "c1", "service.version": "1.2.3", "deployment.environment.name": "lab",
 				} {

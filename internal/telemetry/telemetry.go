@@ -21,8 +21,6 @@ import (
 	otelprom "go.opentelemetry.io/otel/exporters/prometheus"
 	"go.opentelemetry.io/otel/metric"
 	sdk "go.opentelemetry.io/otel/sdk/metric"
-
-	"github.com/musterhq/muster/internal/identity"
 )
 
 // LogConfig configures a server's log.
@@ -62,13 +60,14 @@ func NewLogger(w io.Writer, c LogConfig) (*slog.Logger, error) {
 type Metrics struct {
 	provider *sdk.MeterProvider
 	registry *prometheus.Registry
+	version  string
 }
 
 // NewMetrics returns the metrics of a server. service is "coordinator" or "agent", and instance is the server's name. The metrics
 // of meters are also exported by OTLP if the environment enables it. Those of the process and the Go runtime are only served by
 // Handler.
 func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, error) {
-	m := &Metrics{registry: prometheus.NewRegistry()}
+	m := &Metrics{registry: prometheus.NewRegistry(), version: version}
 	m.registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	exporter, err := otelprom.New(otelprom.WithRegisterer(m.registry), otelprom.WithoutScopeInfo())
 	if err != nil {
@@ -82,7 +81,8 @@ func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, 
 	if err != nil {
 		return nil, err
 	}
-	options := []sdk.Option{sdk.WithReader(exporter), sdk.WithResource(res)}
+	// The SDK's default limit of 2,000 series per metric is too low for per-node metrics.
+	options := []sdk.Option{sdk.WithCardinalityLimit(0), sdk.WithReader(exporter), sdk.WithResource(res)}
 	if exported != nil {
 		options = append(options, sdk.WithReader(exported))
 	}
@@ -98,20 +98,6 @@ func (m *Metrics) Meter(name string) metric.Meter { return m.provider.Meter(name
 
 // Registerer returns the registry for native Prometheus collectors. Their metrics are not exported by OTLP.
 func (m *Metrics) Registerer() prometheus.Registerer { return m.registry }
-
-// Certificate shows until when the server's certificate is valid, as a Unix time in seconds. It is replaced at two thirds
-// of its life, so a time that comes near means that this fails.
-func (m *Metrics) Certificate(holder *identity.Holder) error {
-	_, err := m.Meter("telemetry").Int64ObservableGauge("muster_certificate_not_after_timestamp", metric.WithUnit("s"),
-		metric.WithDescription("When the server's certificate ends, as a Unix time."),
-		metric.WithInt64Callback(func(_ context.Context, o metric.Int64Observer) error {
-			if c := holder.Get(); c != nil {
-				o.Observe(c.Leaf.NotAfter.Unix())
-			}
-			return nil
-		}))
-	return err
-}
 
 // Handler serves the metrics in the Prometheus or OpenMetrics format.
 func (m *Metrics) Handler() http.Handler {

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs what the tests need beside Go and make and this machine lacks: a C compiler for the race detector, git for
 # make fresh, setpriv to run as an ordinary user, systemd-analyze to verify the units, BusyBox for test images,
-# nft to list rules, redis for the shop, and Chromium to open load tests' reports.
+# nft to list rules, redis for the shop, Prometheus for the alert rules, and Chromium to open load tests' reports.
 set -eu
 packages=
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
@@ -13,7 +13,19 @@ need systemd-analyze systemd
 need busybox busybox-static
 need redis-server redis-server
 need chromium "chromium fonts-dejavu-core"
+need prometheus prometheus
 [ -n "$packages" ] || exit 0
 apt-get update -q
+# Debian starts a server when it is installed, unless policy-rc.d forbids it. The tests start their own servers.
+if [ ! -e /usr/sbin/policy-rc.d ]; then
+	trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+	trap 'exit 1' HUP INT TERM
+	printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
+	chmod 755 /usr/sbin/policy-rc.d
+fi
 # shellcheck disable=SC2086 # a list of packages
 apt-get install -q -y --no-install-recommends $packages
+# Keep the newly installed servers from starting at the next boot.
+for package in $packages; do
+	case $package in prometheus | redis-server) systemctl disable "$package" ;; esac
+done

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/podnet"
 	"github.com/musterhq/muster/coordinator/servicenet"
+	"github.com/musterhq/muster/coordinator/snapshot"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 )
 
@@ -23,6 +24,7 @@ import (
 type coordinatorFlags struct {
 	serverFlags
 	listen, name         string
+	snapshots            snapshot.Schedule
 	leaseTTL, agentGrace time.Duration
 	allowProbeHost       []string
 	podCIDR, serviceCIDR string
@@ -40,6 +42,9 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 		"time before pods move off a node whose agent is down but whose machine is up, 0 to 1h")
 	f.StringVar(&s.podCIDR, "pod-cidr", podnet.Default,
 		"IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs")
+	f.DurationVar(&s.snapshots.Every, "snapshot-every", 0, "interval between automatic snapshots of the store, at least 1s; 0 disables them")
+	f.IntVar(&s.snapshots.Keep, "snapshot-keep", 24, "number of automatic snapshots to keep, at least 1")
+	f.StringVar(&s.snapshots.Dir, "snapshot-dir", "", "directory for automatic snapshots (default: snapshots in the data directory)")
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	f.StringSliceVar(&s.allowProbeHost, "allow-probe-host", nil, "CIDR ranges that probes may reach in addition to the pod's address")
 	f.StringSliceVar(&s.etcd.Endpoints, "etcd-endpoints", nil, "URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)")
@@ -109,7 +114,7 @@ It uses an embedded etcd unless --etcd-endpoints is set. It writes an admin clie
 			Etcd:    external,
 			DataDir: s.dataDir, Listen: s.listen, HTTPListen: s.httpListen, GossipListen: s.gossipListen, Advertise: s.advertise,
 			Name: s.name, LeaseTTL: s.leaseTTL, AgentGrace: s.agentGrace, AllowProbeHosts: hosts, OpenMetrics: s.metricsAuth == "none",
-			PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
+			Snapshots: s.snapshots, PodCIDR: pool, ServiceCIDR: services, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {
 			return cli.Usage(err)

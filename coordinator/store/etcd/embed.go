@@ -51,6 +51,9 @@ type Config struct {
 
 const minQuota = 16 << 20
 
+// DefaultQuota is the default of Config.QuotaBytes.
+const DefaultQuota = 2 << 30
+
 // Size is how large a member's file is in its directory, in bytes; 0 for one that is new.
 func Size(dir string) int64 {
 	fi, err := os.Stat(databaseFile(dir))
@@ -65,7 +68,7 @@ func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap
 // Open starts an embedded member without any listener and returns the store on it. Close ends both.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if cfg.QuotaBytes == 0 {
-		cfg.QuotaBytes = 2 << 30
+		cfg.QuotaBytes = DefaultQuota
 	}
 	if cfg.QuotaBytes < minQuota {
 		return nil, fmt.Errorf("store quota: %d bytes, at least %d", cfg.QuotaBytes, minQuota)

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	logscollector "go.opentelemetry.io/proto/otlp/collector/logs/v1"
 	metricscollector "go.opentelemetry.io/proto/otlp/collector/metrics/v1"
 	tracecollector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	commonpb "go.opentelemetry.io/proto/otlp/common/v1"
@@ -43,19 +44,21 @@ type Collector struct {
 	mu      sync.Mutex
 	spans   []Span
 	metrics map[string]map[string]string
+	logs    map[string]map[string]string
 	header  string
 }
 
 // New starts a collector and stops it when the test ends.
 func New(t testing.TB) *Collector {
 	t.Helper()
-	c := &Collector{metrics: map[string]map[string]string{}}
+	c := &Collector{metrics: map[string]map[string]string{}, logs: map[string]map[string]string{}}
 	g, h := listen(t), listen(t)
 	c.GRPC, c.HTTP = "http://"+g.Addr().String(), "http://"+h.Addr().String()
 
 	rpc := grpc.NewServer()
 	tracecollector.RegisterTraceServiceServer(rpc, traces{c: c})
 	metricscollector.RegisterMetricsServiceServer(rpc, metrics{c: c})
+	logscollector.RegisterLogsServiceServer(rpc, logs{c: c})
 	web := &http.Server{Handler: c.handler()} //nolint:gosec // on loopback, for a test
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = rpc.Serve(g) })
@@ -89,6 +92,13 @@ func (c *Collector) Metric(name string) map[string]string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.metrics[name]
+}
+
+// Log returns the resource attributes of the log record with the given message, or nil if it was not received.
+func (c *Collector) Log(message string) map[string]string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.logs[message]
 }
 
 // Header returns the last value of the header x-test.
@@ -150,6 +160,9 @@ func (c *Collector) handler() http.Handler {
 	take("/v1/metrics", func() proto.Message { return &metricscollector.ExportMetricsServiceRequest{} }, func(m proto.Message, header string) {
 		c.takeMetrics(m.(*metricscollector.ExportMetricsServiceRequest).GetResourceMetrics(), header)
 	})
+	take("/v1/logs", func() proto.Message { return &logscollector.ExportLogsServiceRequest{} }, func(m proto.Message, _ string) {
+		_, _ = logs{c: c}.Export(context.Background(), m.(*logscollector.ExportLogsServiceRequest))
+	})
 	return mux
 }
 
@@ -168,9 +181,29 @@ type metrics struct {
 	c *Collector
 }
 
-func (s metrics) Export(ctx context.Context, r *metricscollector.ExportMetricsServiceRequest) (*metricscollector.ExportMetricsServiceResponse, error) {
+func (s metrics) Export(
+	ctx context.Context, r *metricscollector.ExportMetricsServiceRequest,
+) (*metricscollector.ExportMetricsServiceResponse, error) {
 	s.c.takeMetrics(r.GetResourceMetrics(), header(ctx))
 	return &metricscollector.ExportMetricsServiceResponse{}, nil
+}
+
+type logs struct {
+	logscollector.UnimplementedLogsServiceServer
+	c *Collector
+}
+
+func (s logs) Export(_ context.Context, req *logscollector.ExportLogsServiceRequest) (*logscollector.ExportLogsServiceResponse, error) {
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	for _, r := range req.GetResourceLogs() {
+		for _, scope := range r.GetScopeLogs() {
+			for _, record := range scope.GetLogRecords() {
+				s.c.logs[record.GetBody().GetStringValue()] = named(r.GetResource())
+			}
+		}
+	}
+	return &logscollector.ExportLogsServiceResponse{}, nil
 }
 
 func header(ctx context.Context) string {

@@ -1,0 +1,61 @@
+package fleet
+
+import (
+	"slices"
+
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// State summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.
+type State string
+
+// The states of a pod. If several apply, the pod has the first of them.
+const (
+	Succeeded     State = "Succeeded"
+	Failed        State = "Failed"
+	Terminating   State = "Terminating"
+	Unschedulable State = "Unschedulable" // not bound to a node
+	Unreachable   State = "Unreachable"   // its node is lost or does not respond
+	Ready         State = "Ready"
+	CrashLooping  State = "CrashLooping" // a container is in CrashLoopBackOff
+	Starting      State = "Starting"     // bound to a node, but still Pending
+	NotReady      State = "NotReady"
+)
+
+// States lists all states.
+var States = []State{Succeeded, Failed, Terminating, Unschedulable, Unreachable, Ready, CrashLooping, Starting, NotReady}
+
+// State returns the pod's state.
+func (p *Pod) State(v *store.View) State {
+	s := &spec.PodStatus{Phase: spec.PhasePending}
+	if reported := p.Current(); reported != nil {
+		s = &reported.Status
+	}
+	switch {
+	case s.Phase.Final():
+		return State(s.Phase)
+	case p.Deleting():
+		return Terminating
+	case p.Binding == nil:
+		return Unschedulable
+	case p.unreachable(v):
+		return Unreachable
+	case s.Ready():
+		return Ready
+	case slices.ContainsFunc(s.Containers, crashLooping), slices.ContainsFunc(s.InitContainers, crashLooping):
+		return CrashLooping
+	case s.Phase == spec.PhasePending:
+		return Starting
+	}
+	return NotReady
+}
+
+func (p *Pod) unreachable(v *store.View) bool {
+	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
+	return ok && (node.PodsNotReady || p.RunsOnce() && Orphaned(v, p))
+}
+
+func crashLooping(c spec.ContainerStatus) bool {
+	return c.State.Waiting != nil && c.State.Waiting.Reason == "CrashLoopBackOff"
+}

@@ -1,0 +1,28 @@
+package monitor
+
+import (
+	"encoding/json"
+	"net/http"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+)
+
+// Agents serves the agents' metrics addresses in the format of Prometheus' HTTP service discovery. A lost node stays in the list
+// until it is deleted, so that Prometheus reports it as down.
+func Agents(cache *store.Cache) http.HandlerFunc {
+	type group struct {
+		Targets []string          `json:"targets"`
+		Labels  map[string]string `json:"labels"`
+	}
+	return func(w http.ResponseWriter, _ *http.Request) {
+		groups := []group{}
+		for _, n := range fleet.Nodes(cache.View()) {
+			if n.Info != nil && n.Info.HTTPAddress != "" {
+				groups = append(groups, group{[]string{n.Info.HTTPAddress}, map[string]string{"node": n.Name}})
+			}
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(groups) // fails only if the client has disconnected
+	}
+}

@@ -1,0 +1,182 @@
+// Package monitor exposes the state of the cluster to Prometheus, as kube-state-metrics does for Kubernetes.
+//
+// [Register] adds metrics about nodes, pods and Deployments, which are computed from the store's cache on each scrape. Healthy pods
+// are only counted, so the number of series depends on the number of nodes and Deployments. [Agents] lists the agents as scrape targets.
+package monitor
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/telemetry"
+)
+
+// These limits on per-pod series keep a scrape small even if every pod is broken. The counts by state are always complete.
+const (
+	maxUnhealthyPerState = 250
+	maxRestarted         = 1000
+)
+
+var help = telemetry.Help{
+	"muster_nodes":                         "Nodes by verdict.",
+	"muster_node_status":                   "Always 1. The labels contain the node's current verdict.",
+	"muster_node_disk_pressure":            "1 if the node can't start pods because its data directory is full or not writable.",
+	"muster_node_allocatable":              "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
+	"muster_node_requested":                "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
+	"muster_pods":                          "Pods by phase.",
+	"muster_pods_by_state":                 "Pods by state, as in muster status.",
+	"muster_pod_unhealthy":                 "1 for each pod that is neither ready nor finished. The number of series per state is limited.",
+	"muster_pod_restarts_total":            "Container restarts of the most recently restarted pods.",
+	"muster_deployment_replicas_desired":   "Replicas in the Deployment's spec.",
+	"muster_deployment_replicas_available": "Available replicas of the Deployment.",
+	"muster_failovers_in_progress":         "Pods that are waiting on a lost node, or starting on their new node.",
+	"muster_store_revision":                "Newest store revision that this coordinator has seen.",
+}
+
+// Register adds the metrics about the cluster's state to m.
+func Register(m *telemetry.Metrics, index *fleet.SharedIndex) error {
+	return m.Observe(help, func(report telemetry.Report) {
+		// The leader shares the index, so the lock is held only for copying.
+		var v *store.View
+		var nodes []fleet.Node
+		var pods []fleet.Pod
+		index.Read(func(x *fleet.Index) { v, nodes, pods = x.View, copyAll(x.Nodes), copyAll(x.Pods) })
+		report("muster_store_revision", float64(v.Revision()))
+		reportNodes(report, nodes)
+		reportCapacity(report, nodes, pods)
+		reportPods(report, v, pods)
+		reportRestarts(report, pods)
+		reportDeployments(report, v)
+	})
+}
+
+func copyAll[T any](items []*T) []T {
+	out := make([]T, len(items))
+	for i, item := range items {
+		out[i] = *item
+	}
+	return out
+}
+
+func reportNodes(report telemetry.Report, nodes []fleet.Node) {
+	counts := map[spec.Verdict]float64{spec.VerdictReady: 0, spec.VerdictUnreachable: 0, spec.VerdictAgentDown: 0, spec.VerdictLost: 0}
+	for _, n := range nodes {
+		verdict := cmp.Or(n.Verdict(), "Unknown")
+		counts[verdict]++
+		report("muster_node_status", 1, "node", n.Name, "verdict", string(verdict))
+		report("muster_node_disk_pressure", telemetry.Bool(n.Info != nil && n.Info.CannotStart != ""), "node", n.Name)
+	}
+	for verdict, n := range counts {
+		report("muster_nodes", n, "verdict", string(verdict))
+	}
+}
+
+func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Pod) {
+	type resources struct{ milliCPU, memory, pods int64 }
+	requested := make(map[string]resources, len(nodes))
+	for _, p := range pods {
+		if !p.Phase().Final() {
+			sum, r := requested[p.Node()], p.Spec.Requests()
+			requested[p.Node()] = resources{sum.milliCPU + r.MilliCPU, sum.memory + r.MemoryBytes, sum.pods + 1}
+		}
+	}
+	reportEach := func(name, node string, r resources) {
+		report(name, float64(r.milliCPU)/1000, "node", node, "resource", "cpu")
+		report(name, float64(r.memory), "node", node, "resource", "memory")
+		report(name, float64(r.pods), "node", node, "resource", "pods")
+	}
+	for _, n := range nodes {
+		if n.Info != nil {
+			a := n.Info.Allocatable
+			reportEach("muster_node_allocatable", n.Name, resources{a.MilliCPU, a.MemoryBytes, int64(n.Info.MaxPods)})
+			reportEach("muster_node_requested", n.Name, requested[n.Name])
+		}
+	}
+}
+
+func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {
+	phases, states, stages := map[spec.Phase]float64{}, map[fleet.State]float64{}, map[string]float64{}
+	for i := range pods {
+		p := &pods[i]
+		phase, state := p.Phase(), p.State(v)
+		phases[phase]++
+		states[state]++
+		if state == fleet.Ready || phase.Final() {
+			continue
+		}
+		stages[failoverStage(v, p)]++
+		if states[state] <= maxUnhealthyPerState {
+			report("muster_pod_unhealthy", 1, "namespace", p.Namespace, "pod", p.Name, "node", p.Node(), "state", string(state))
+		}
+	}
+	for _, phase := range []spec.Phase{spec.PhasePending, spec.PhaseRunning, spec.PhaseSucceeded, spec.PhaseFailed} {
+		report("muster_pods", phases[phase], "phase", string(phase))
+	}
+	for _, state := range fleet.States {
+		report("muster_pods_by_state", states[state], "state", string(state))
+	}
+	for _, stage := range []string{"waiting", "starting"} {
+		report("muster_failovers_in_progress", stages[stage], "stage", stage)
+	}
+}
+
+// failoverStage returns "waiting" for a pod on a lost node, "starting" for a moved pod that has not been ready yet, and "" otherwise.
+func failoverStage(v *store.View, p *fleet.Pod) string {
+	if p.Binding == nil || p.Deleting() {
+		return ""
+	}
+	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
+	if ok && node.Verdict == spec.VerdictLost {
+		return "waiting"
+	}
+	move, _, ok := store.Get[*spec.Failover](v, store.Key{Family: store.Failovers, Name: p.Binding.Cause})
+	if ok && move.Phases.Ready < 0 {
+		return "starting"
+	}
+	return ""
+}
+
+func reportRestarts(report telemetry.Report, pods []fleet.Pod) {
+	type restarted struct {
+		pod   *spec.Pod
+		count int32
+		last  time.Time
+	}
+	var all []restarted
+	for _, p := range pods {
+		if p.Reported == nil {
+			continue
+		}
+		r := restarted{pod: p.Pod}
+		for _, containers := range [][]spec.ContainerStatus{p.Reported.Status.InitContainers, p.Reported.Status.Containers} {
+			for _, c := range containers {
+				r.count += c.Restarts
+				if end := c.Last.Terminated; end != nil && end.FinishedAt.After(r.last) {
+					r.last = end.FinishedAt
+				}
+			}
+		}
+		if r.count > 0 {
+			all = append(all, r)
+		}
+	}
+	slices.SortFunc(all, func(a, b restarted) int { return b.last.Compare(a.last) })
+	for _, r := range all[:min(len(all), maxRestarted)] {
+		report("muster_pod_restarts_total", float64(r.count), "namespace", r.pod.Namespace, "pod", r.pod.Name)
+	}
+}
+
+func reportDeployments(report telemetry.Report, v *store.View) {
+	for rec := range v.All(store.Deployments) {
+		d, available := rec.Value.(*spec.Deployment), int32(0)
+		if s, _, ok := store.Get[*spec.DeploymentStatus](v, store.Key{Family: store.DeployState, Namespace: d.Namespace, Name: d.Name}); ok {
+			available = s.Available
+		}
+		report("muster_deployment_replicas_desired", float64(d.Spec.Replicas), "namespace", d.Namespace, "deployment", d.Name)
+		report("muster_deployment_replicas_available", float64(available), "namespace", d.Namespace, "deployment", d.Name)
+	}
+}

@@ -1,0 +1,61 @@
+package telemetry
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"go.opentelemetry.io/contrib/bridges/otelslog"
+	"go.opentelemetry.io/otel/exporters/otlp/otlplog/otlploggrpc"
+	"go.opentelemetry.io/otel/exporters/otlp/otlplog/otlploghttp"
+	sdklog "go.opentelemetry.io/otel/sdk/log"
+)
+
+// ExportLogs returns a logger that writes to local and, if the environment enables it, also exports by OTLP. Logging never waits
+// for the collector: the oldest records are dropped if the queue is full. Call flush before the process exits.
+func ExportLogs(service, instance, version string, local *slog.Logger) (log *slog.Logger, flush func(), err error) {
+	protocol, err := exportProtocol("LOGS")
+	if err != nil || protocol == "" {
+		return local, func() {}, err
+	}
+	res, err := newResource(service, instance, version)
+	if err != nil {
+		return nil, nil, err
+	}
+	// Export failures are logged only locally. Otherwise each failure would cause another export.
+	exporter := &logExporter{status: exportStatus{signal: "logs", log: local}}
+	if protocol == protocolGRPC {
+		exporter.Exporter, err = otlploggrpc.New(context.Background())
+	} else {
+		exporter.Exporter, err = otlploghttp.New(context.Background())
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("export of logs by OTLP: %w", err)
+	}
+	local.Info("logs are exported by OTLP", "protocol", protocol)
+	processor := levelFilter{sdklog.NewBatchProcessor(exporter), local}
+	provider := sdklog.NewLoggerProvider(sdklog.WithProcessor(processor), sdklog.WithResource(res))
+	remote := otelslog.NewHandler("muster", otelslog.WithLoggerProvider(provider))
+	return slog.New(slog.NewMultiHandler(local.Handler(), remote)), func() { Shutdown(local, provider) }, nil
+}
+
+// levelFilter applies the level of the local log to exported records.
+type levelFilter struct {
+	sdklog.Processor
+	local *slog.Logger
+}
+
+func (f levelFilter) Enabled(ctx context.Context, p sdklog.EnabledParameters) bool {
+	const severityInfo = 9 // slog's levels have the same spacing, but its Info is 0
+	return f.local.Enabled(ctx, slog.Level(p.Severity-severityInfo))
+}
+
+type logExporter struct {
+	sdklog.Exporter
+	status exportStatus
+}
+
+func (e *logExporter) Export(ctx context.Context, records []sdklog.Record) error {
+	e.status.record(e.Exporter.Export(ctx, records))
+	return nil
+}

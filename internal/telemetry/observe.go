@@ -1,0 +1,90 @@
+package telemetry
+
+import (
+	"context"
+	"strings"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/metric"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/identity"
+)
+
+// Help maps the Prometheus names of metrics to their help texts. Names that end in _total are counters, and all others are gauges.
+type Help map[string]string
+
+// Report records the current value of one series. labels are alternating names and values.
+type Report func(name string, value float64, labels ...string)
+
+// Observe registers metrics that are computed on demand. collect is called for every scrape and every OTLP export, possibly
+// concurrently, and may report only the metrics in help. A series that it no longer reports disappears.
+func (m *Metrics) Observe(help Help, collect func(Report)) error {
+	meter := m.Meter("muster")
+	byName := map[string]metric.Float64Observable{}
+	var all []metric.Observable
+	for name, text := range help {
+		instrument, err := newInstrument(meter, name, metric.WithDescription(text))
+		if err != nil {
+			return err
+		}
+		byName[name], all = instrument, append(all, instrument)
+	}
+	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
+		collect(func(name string, value float64, labels ...string) {
+			attrs := make([]attribute.KeyValue, len(labels)/2)
+			for i := range attrs {
+				attrs[i] = attribute.String(labels[2*i], labels[2*i+1])
+			}
+			o.ObserveFloat64(byName[name], value, metric.WithAttributeSet(attribute.NewSet(attrs...)))
+		})
+		return nil
+	}, all...)
+	return err
+}
+
+// newInstrument turns the suffix of a Prometheus name into OpenTelemetry's type or unit. The Prometheus exporter appends it again.
+func newInstrument(meter metric.Meter, name string, help metric.InstrumentOption) (metric.Float64Observable, error) {
+	if base, ok := strings.CutSuffix(name, "_total"); ok {
+		return meter.Float64ObservableCounter(base, help)
+	}
+	for suffix, unit := range map[string]string{"_seconds": "s", "_bytes": "By"} {
+		if base, ok := strings.CutSuffix(name, suffix); ok {
+			return meter.Float64ObservableGauge(base, help, metric.WithUnit(unit))
+		}
+	}
+	return meter.Float64ObservableGauge(name, help)
+}
+
+// Gauge registers a single gauge without labels.
+func (m *Metrics) Gauge(name, help string, value func() float64) error {
+	return m.Observe(Help{name: help}, func(report Report) { report(name, value()) })
+}
+
+// Bool returns 1 for true and 0 for false.
+func Bool(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// ObserveServer registers the metrics that agents and coordinators have in common: version, certificate expiry and disk space.
+func (m *Metrics) ObserveServer(certificate *identity.Holder, dataDir string) error {
+	return m.Observe(Help{
+		"muster_build_info": "Always 1. The label contains the server's version.",
+		"muster_certificate_not_after_timestamp_seconds": "Unix time at which the server's certificate expires.",
+		"muster_data_dir_size_bytes":                     "Size of the file system that contains the data directory.",
+		"muster_data_dir_available_bytes":                "Space that non-root users can still use on the file system of the data directory.",
+	}, func(report Report) {
+		report("muster_build_info", 1, "version", m.version)
+		if c := certificate.Get(); c != nil {
+			report("muster_certificate_not_after_timestamp_seconds", float64(c.Leaf.NotAfter.Unix()))
+		}
+		var fs unix.Statfs_t
+		if unix.Statfs(dataDir, &fs) == nil {
+			report("muster_data_dir_size_bytes", float64(fs.Blocks)*float64(fs.Frsize))
+			report("muster_data_dir_available_bytes", float64(fs.Bavail)*float64(fs.Frsize))
+		}
+	})
+}
