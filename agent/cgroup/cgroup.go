@@ -1,13 +1,9 @@
-// Package cgroup gives pods and their containers control groups, of version 1, of version 2, or of both at once as a
-// hybrid machine mounts them: limits, accounting, the count of OOM kills, and the killing of everything in a group,
-// whatever became of its parents, sessions and process groups.
+// Package cgroup creates cgroups for pods and containers, sets their limits, reads their usage, and kills their processes. It
+// supports cgroup v1, v2 and hybrid machines.
 //
-// All groups are below one root, PARENT/HASH, HASH being made from the agent's data directory: agents that share a
-// machine never meet. A pod's group is ROOT/UID-EPOCH, and below it has one for each container. In version 2 only
-// groups without groups below may hold processes, so nothing is to be put into the pod's own.
-//
-// The package decides nothing about pods and starts no processes: who starts one gets an Entry. It imports the standard
-// library and golang.org/x/sys only.
+// A [Manager] owns the root PARENT/HASH. HASH is derived from the agent's data directory, so several agents can share a machine.
+// Each pod has the [Group] ROOT/UID-EPOCH, with one child per container. Processes must go into the containers' groups, because
+// cgroup v2 allows them only in leaves. agent/supervisor puts them there.
 package cgroup
 
 import (
@@ -27,13 +23,13 @@ import (
 )
 
 var (
-	// ErrUnavailable means that this machine, or this user's rights, do not offer what was asked; the text says why.
+	// ErrUnavailable means that the machine lacks a controller, or that this user may not use it.
 	ErrUnavailable = errors.New("not available")
-	// ErrBusy means that processes, or groups that hold them, were still there at the end of the time given.
-	ErrBusy = errors.New("still there")
+	// ErrBusy means that a group still had processes when a timeout expired.
+	ErrBusy = errors.New("still present")
 )
 
-// The controllers that are used. In version 2, cpuacct and freezer are not controllers but part of every group.
+// The controllers that muster uses. In cgroup v2, every group has the features of cpuacct and freezer built in.
 const (
 	CPU     = "cpu"
 	CPUAcct = "cpuacct"
@@ -44,38 +40,38 @@ const (
 
 var controllers = []string{CPU, CPUAcct, Memory, PIDs, Freezer}
 
-// DefaultParent is where the roots of all agents of a machine are, in every hierarchy.
+// DefaultParent is the cgroup that contains the roots of all agents on a machine.
 const DefaultParent = "/muster"
 
-// Config says where the groups are.
+// Config selects the location of an agent's cgroups.
 type Config struct {
-	// DataDir is the agent's data directory, an absolute path, which its root is named after.
+	// DataDir is the absolute path of the agent's data directory. Its hash names the root.
 	DataDir string
-	// Parent is the group in which the root is made, in every hierarchy, as a path below its mount; default
-	// DefaultParent. An ordinary user's is one that has been delegated to them.
+	// Parent is the cgroup in which the root is created, relative to each hierarchy's mount point. The default is DefaultParent.
+	// A non-root user needs a delegated cgroup.
 	Parent string
-	// Mountinfo says what is mounted where; default /proc/self/mountinfo.
+	// Mountinfo is the path of the mount table. The default is /proc/self/mountinfo.
 	Mountinfo string
 }
 
-// Controller is what the machine offers of one.
+// Controller describes the availability of one cgroup controller.
 type Controller struct {
 	Name string
-	// Version is 1 or 2, or 0 when it is not available.
+	// Version is the cgroup version, or 0 if the controller is unavailable.
 	Version int
-	// Reason says in a sentence why it is not available; empty when it is.
+	// Reason explains why the controller is unavailable.
 	Reason string
 }
 
-// Manager knows the root. It holds no state but what New has found, and may be used from any goroutine.
+// Manager manages the cgroups of one agent. It is safe for concurrent use.
 type Manager struct {
 	root   Group
 	parent Group
 	found  []Controller
 }
 
-// New looks at what is mounted, and makes the root in every hierarchy that lets it. A machine without cgroups, or on
-// which this user may make none, is no error: Controllers says so, and MakePod refuses.
+// New detects the mounted hierarchies and creates the root in each one that is writable. It succeeds even if cgroups are
+// unavailable. Available and MakePod then return ErrUnavailable.
 func New(cfg Config) (*Manager, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q of cgroups is not an absolute path", cfg.DataDir)
@@ -91,7 +87,7 @@ func New(cfg Config) (*Manager, error) {
 	}
 	text, err := os.ReadFile(cfg.Mountinfo)
 	if err != nil {
-		return nil, fmt.Errorf("read what is mounted: %w", err)
+		return nil, fmt.Errorf("read mount table: %w", err)
 	}
 	hash := fnv.New64a()
 	hash.Write([]byte(filepath.Clean(cfg.DataDir)))
@@ -129,11 +125,11 @@ func New(cfg Config) (*Manager, error) {
 	return m, nil
 }
 
-// builtinV2Files has the files by which version 2 does for every group what version 1 has hierarchies of their own for: each of
-// these costs two directories a pod, and as many entries into them.
+// builtinV2Files maps v1 controllers to the v2 files that replace them. Hybrid machines use v2 for these, because each extra
+// hierarchy slows down the start of a pod.
 var builtinV2Files = map[string]string{CPUAcct: "cpu.stat", Freezer: "cgroup.freeze"}
 
-// hasV2Builtin tells whether version 2 does that for every group of the root.
+// hasV2Builtin reports whether the v2 root has the built-in replacement for the named controller.
 func (m *Manager) hasV2Builtin(name string) bool {
 	file := builtinV2Files[name]
 	if file == "" || m.root.Unified == "" {
@@ -143,8 +139,8 @@ func (m *Manager) hasV2Builtin(name string) bool {
 	return err == nil
 }
 
-// hierarchies finds where version 1 has each controller, and where version 2 is mounted. Of several mounts of one, the
-// last below /sys/fs/cgroup counts, which covers those before it, else the last.
+// hierarchies returns the mount point of each v1 controller and of the v2 hierarchy. If there are several, it prefers those below
+// /sys/fs/cgroup, and then the last one mounted.
 func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 	const usual = "/sys/fs/cgroup"
 	better := func(old, point string) string {
@@ -176,7 +172,7 @@ func hierarchies(mountinfo string) (v1 map[string]string, v2 string) {
 	return v1, v2
 }
 
-// makeRoot makes a root and what is above it. Another agent may take the parent away, empty, between two steps.
+// makeRoot creates the root and its parents. It retries, because another agent may concurrently remove the empty parent.
 func makeRoot(mount, root string) (err error) {
 	if _, err := os.Stat(mount); err != nil {
 		return err
@@ -189,7 +185,7 @@ func makeRoot(mount, root string) (err error) {
 	return err
 }
 
-// makeRootV2 makes the root in version 2 and has its controllers reach it; usable is nil where there can be no groups.
+// makeRootV2 creates the root in the v2 hierarchy and enables the controllers along its path. usable is nil if no group can be created.
 func makeRootV2(mount, root string) (usable []string, reasons map[string]string) {
 	reasons = map[string]string{}
 	if mount == "" {
@@ -224,7 +220,7 @@ next:
 	return usable, reasons
 }
 
-// unavailableReason says why a hierarchy is of no use.
+// unavailableReason explains to the user why a controller cannot be used in dir.
 func unavailableReason(name, dir string, err error) string {
 	switch {
 	case errors.Is(err, unix.EROFS):
@@ -232,15 +228,15 @@ func unavailableReason(name, dir string, err error) string {
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Sprintf("%s for %s is not delegated to user %d", dir, name, os.Geteuid())
 	case errors.Is(err, unix.EBUSY):
-		return fmt.Sprintf("%s holds processes, which keeps %s from groups below it", dir, name)
+		return fmt.Sprintf("%s contains processes, so %s cannot be enabled for its children", dir, name)
 	}
 	return fmt.Sprintf("%s for %s: %v", dir, name, err)
 }
 
-// Controllers has what was found of each: cpu, cpuacct, memory, pids, freezer.
+// Controllers returns the availability of cpu, cpuacct, memory, pids and freezer.
 func (m *Manager) Controllers() []Controller { return slices.Clone(m.found) }
 
-// Available is nil when the controller can be used, else an ErrUnavailable that says why not.
+// Available returns nil if the controller can be used. Otherwise it returns ErrUnavailable with the reason.
 func (m *Manager) Available(controller string) error {
 	for _, c := range m.found {
 		if c.Name == controller && c.Version == 0 {
@@ -250,17 +246,17 @@ func (m *Manager) Available(controller string) error {
 	return nil
 }
 
-// PodName is the name of a pod's group.
+// PodName returns the name of a pod's group.
 func PodName(uid string, epoch int64) string { return uid + "-" + strconv.FormatInt(epoch, 10) }
 
-// Pod is the group of that PodName, whether it exists or not.
+// Pod returns the group with the given PodName. The group need not exist.
 func (m *Manager) Pod(name string) Group { return m.root.Child(name) }
 
-// MakePod makes a pod's group, unless it exists, and sets its limits. It fails with ErrUnavailable where there are no
-// groups, or no controller for a limit asked for; then nothing is left of it unless it existed.
+// MakePod creates a pod's group if necessary and sets its limits. It fails with ErrUnavailable if cgroups or a required
+// controller are unavailable. A newly created group is removed on failure.
 func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
 	if len(m.root.uniqueDirs()) == 0 {
-		return Group{}, fmt.Errorf("make cgroup %s: %w", name, m.Available(Freezer))
+		return Group{}, fmt.Errorf("create cgroup %s: %w", name, m.Available(Freezer))
 	}
 	g, err := m.root.MakeChild(name, limits)
 	if err != nil {
@@ -271,13 +267,13 @@ func (m *Manager) MakePod(name string, limits Limits) (Group, error) {
 			continue
 		}
 		if err := write(dir, "cgroup.subtree_control", "+"+c); err != nil {
-			return Group{}, errors.Join(fmt.Errorf("make cgroup %s: %w", name, err), g.Remove(0))
+			return Group{}, errors.Join(fmt.Errorf("create cgroup %s: %w", name, err), g.Remove(0))
 		}
 	}
 	return g, nil
 }
 
-// List has the names of all pods' groups below the root, sorted, those left by an agent that was killed among them.
+// List returns the sorted names of all pod groups, including those left by an earlier agent.
 func (m *Manager) List() ([]string, error) {
 	names := map[string]bool{}
 	for _, dir := range m.root.uniqueDirs() {
@@ -292,8 +288,8 @@ func (m *Manager) List() ([]string, error) {
 	return slices.Sorted(maps.Keys(names)), nil
 }
 
-// Sweep kills and removes the groups of pods that nobody wants, giving each the time, and returns their names. Groups
-// that could not be removed are in the error.
+// Sweep kills and removes each pod group for which wanted returns false. The timeout applies to each kill and each removal. Sweep
+// continues after an error.
 func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (removed []string, err error) {
 	names, err := m.List()
 	if err != nil {
@@ -314,15 +310,14 @@ func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (r
 	return removed, errors.Join(errs...)
 }
 
-// Close removes the root, and its parent when no other agent has one in it, unless pods have groups there: those stay.
-// Nothing can be made afterwards.
+// Close removes the root and its parent if they are empty. The Manager must not be used afterwards.
 func (m *Manager) Close() {
 	for _, dir := range append(m.root.uniqueDirs(), m.parent.uniqueDirs()...) {
 		unix.Rmdir(dir) //nolint:errcheck // What is not empty stays.
 	}
 }
 
-// childNames has the names of the groups in a directory; one that is gone has none.
+// childNames returns the names of a group's children, or nil if the group does not exist.
 func childNames(dir string) (names []string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !isGone(err) {
@@ -336,11 +331,11 @@ func childNames(dir string) (names []string, err error) {
 	return names, nil
 }
 
-// isGone says whether an error means that the group is no more: its files answer ENODEV while it goes.
+// isGone reports whether err means that the group was removed. Its files return ENODEV during the removal.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
-// write and slurp are what os.WriteFile and os.ReadFile are without the wait for readiness, which these files don't know, and
-// which costs as much as the rest.
+// write writes a cgroup file. Like readFile it avoids package os, whose attempt to register the file with the poller would double
+// the cost.
 func write(dir, file, value string) error {
 	path := dir + "/" + file
 	fd, err := open(path, unix.O_WRONLY|unix.O_TRUNC)
@@ -354,7 +349,7 @@ func write(dir, file, value string) error {
 	return nil
 }
 
-// maxFile bounds what is read of a group's file, in bytes: the longest, memory.stat, has 3 KiB.
+// maxFile limits the size of a cgroup file in bytes. The largest, memory.stat, has about 3 KiB.
 const maxFile = 64 << 10
 
 func readFile(path string, into []byte) ([]byte, error) {

@@ -15,25 +15,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Group is one group, in all hierarchies. It is a plain value that may be stored and sent; methods on a group that does
-// not exist find it empty.
+// Group is one cgroup across all hierarchies. It contains only paths, so the cgroup need not exist.
 type Group struct {
-	// Dirs has its directory for each controller that is available; where version 2 has it, that is Unified.
+	// Dirs maps each available controller to the group's directory. For a v2 controller this equals Unified.
 	Dirs map[string]string
-	// Unified is its directory in version 2, which a hybrid machine has beside those of version 1; empty without.
+	// Unified is the group's directory in the v2 hierarchy, or empty if there is none.
 	Unified string
 }
 
-// Limits are what a group is held to; zero means none. They have the fields of container.Limits.
+// Limits are a group's resource settings. Zero means unlimited. The fields must match those of container.Limits.
 type Limits struct {
-	// MilliCPU is in thousandths of a core, as a quota of each 100 ms, at least 1 ms.
+	// MilliCPU is the CPU limit in thousandths of a core. It becomes a quota of at least 1 ms per 100 ms.
 	MilliCPU int64
-	// CPURequest weighs against other groups, in thousandths of a core; zero means MilliCPU, and without that the
-	// least weight. A machine without the controller cpu ignores it, for it limits nothing.
+	// CPURequest sets the CPU weight, in thousandths of a core. It defaults to MilliCPU. It is ignored if the cpu controller is
+	// unavailable.
 	CPURequest int64
-	// MemoryBytes is in bytes, and leaves no swap.
+	// MemoryBytes is the memory limit. Setting it also disables swap.
 	MemoryBytes int64
-	// PIDs is a number of processes and threads.
+	// PIDs limits the number of processes and threads.
 	PIDs int64
 }
 
@@ -49,7 +48,7 @@ type Usage struct {
 	PIDs int64
 }
 
-// Child is the group of that name below g, whether it exists or not.
+// Child returns the named child of g, which need not exist.
 func (g Group) Child(name string) Group {
 	child := Group{Dirs: make(map[string]string, len(g.Dirs))}
 	for c, dir := range g.Dirs {
@@ -61,7 +60,7 @@ func (g Group) Child(name string) Group {
 	return child
 }
 
-// uniqueDirs are its directories, once each.
+// uniqueDirs returns the group's directories without duplicates.
 func (g Group) uniqueDirs() (dirs []string) {
 	for _, c := range controllers {
 		if dir := g.Dirs[c]; dir != "" && !slices.Contains(dirs, dir) {
@@ -74,11 +73,10 @@ func (g Group) uniqueDirs() (dirs []string) {
 	return dirs
 }
 
-// MakeChild makes the group of that name below g, unless it exists, and sets its limits: one for a container in a
-// pod's. On failure nothing is left of it unless it existed.
+// MakeChild creates the named child of g if necessary and sets its limits. A newly created child is removed on failure.
 func (g Group) MakeChild(name string, limits Limits) (Group, error) {
 	if name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\n\x00") || len(name) > 255 {
-		return Group{}, fmt.Errorf("make cgroup %q: not a name", name)
+		return Group{}, fmt.Errorf("create cgroup %q: invalid name", name)
 	}
 	child := g.Child(name)
 	var made []string
@@ -97,31 +95,30 @@ func (g Group) MakeChild(name string, limits Limits) (Group, error) {
 		for _, dir := range made {
 			err = errors.Join(err, unix.Rmdir(dir))
 		}
-		return Group{}, fmt.Errorf("make cgroup %s: %w", name, err)
+		return Group{}, fmt.Errorf("create cgroup %s: %w", name, err)
 	}
 	return child, nil
 }
 
-// Shares is the weight of version 1 for a request in thousandths of a core, as Kubernetes counts it: 2 to 262144.
+// Shares converts a CPU request to v1 shares (2 to 262144), as Kubernetes does.
 func Shares(milliCPU int64) int64 {
 	return min(max(min(milliCPU, math.MaxInt64/1024)*1024/1000, 2), 262144)
 }
 
-// Weight is the weight of version 2, 1 to 10000, for one of version 1, 2 to 262144, as Kubernetes maps them.
+// Weight converts v1 shares to a v2 weight (1 to 10000), as Kubernetes does.
 func Weight(shares int64) int64 { return 1 + (shares-2)*9999/262142 }
 
 const periodMicros = 100_000
 
-// quota is the part of a period that a limit allows, in microseconds.
+// quota converts a CPU limit to microseconds per period.
 func quota(milliCPU int64) int64 {
 	return max(min(milliCPU, math.MaxInt64/periodMicros)*periodMicros/1000, 1000)
 }
 
-// Limit sets all limits: one that is zero is lifted. It fails with ErrUnavailable when there is no controller for one
-// that is not.
+// Limit sets all limits and removes those that are zero. It fails with ErrUnavailable if a nonzero limit has no controller.
 func (g Group) Limit(l Limits) error { return g.limit(l, false) }
 
-// limit does so; a new group has none to be lifted.
+// limit implements Limit. For a new group it skips the writes that would only remove a limit.
 func (g Group) limit(l Limits, isNew bool) error {
 	for _, wanted := range []struct {
 		controller, text string
@@ -147,7 +144,7 @@ func (g Group) limit(l Limits, isNew bool) error {
 	}
 	var errs []error
 	set := func(c, file, value string) { errs = append(errs, write(g.Dirs[c], file, value)) }
-	// Without swap accounting there is no such file, and nothing to set.
+	// The swap files do not exist if the kernel has no swap accounting.
 	setSwap := func(file, value string) {
 		if err := write(g.Dirs[Memory], file, value); !errors.Is(err, os.ErrNotExist) {
 			errs = append(errs, err)
@@ -188,7 +185,7 @@ func (g Group) limit(l Limits, isNew bool) error {
 			setSwap("memory.swap.max", "max")
 		}
 	default:
-		// Memory with swap may at no moment be limited to less than memory is.
+		// The kernel requires memsw to be at least the memory limit at all times, so remove it first.
 		if !isNew {
 			setSwap("memory.memsw.limit_in_bytes", "-1")
 		}
@@ -201,8 +198,8 @@ func (g Group) limit(l Limits, isNew bool) error {
 	return errors.Join(errs...)
 }
 
-// Unlimit lifts the CPU limit of the group, and of those below it that are named, or all. Processes that have been killed need
-// processor time to end.
+// Unlimit removes the CPU limit of the group and of the named children, or of all children if none is named. Killed processes
+// need CPU time to exit.
 func (g Group) Unlimit(children ...string) error {
 	dir := g.Dirs[CPU]
 	if dir == "" {
@@ -294,7 +291,7 @@ func (g Group) OOMKills() (int64, error) {
 	return readInt(dir, file, "oom_kill")
 }
 
-// readInt takes a number from a file: all there is for an empty key, else what follows the key in a line.
+// readInt reads the integer that follows key in a cgroup file. If key is empty, the whole file is the integer.
 func readInt(dir, file, key string) (int64, error) {
 	var room [4096]byte
 	path := dir + "/" + file

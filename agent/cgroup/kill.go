@@ -121,14 +121,14 @@ func (g Group) Kill(timeout time.Duration) error {
 	}
 }
 
-// killOnce asks version 2 to kill all, which takes it an instant. Where there is none, and for what is still there
-// later, it freezes the group, so that none can fork and no id passes to another, and kills one by one.
+// killOnce sends SIGKILL to all processes of the group. The first rounds use v2's cgroup.kill if it exists. Otherwise it freezes
+// the group, which prevents forks and PID reuse, and kills each process individually.
 func (g Group) killOnce(round int, left []int, end time.Time) error {
 	if slices.Contains(left, os.Getpid()) {
 		return errors.New("this process is in it")
 	}
 	if g.Unified != "" && round < 4 {
-		// A kernel before 5.14 has no such file.
+		// cgroup.kill requires Linux 5.14.
 		if err := write(g.Unified, "cgroup.kill", "1"); err == nil {
 			return nil
 		} else if !isGone(err) {
@@ -147,8 +147,8 @@ func (g Group) killOnce(round int, left []int, end time.Time) error {
 	return errors.Join(err, thaw())
 }
 
-// freeze stops every process of the group until thaw. One in the middle of a call that can't be interrupted may keep it
-// from being complete: it waits up to 100 ms for that.
+// freeze suspends the group's processes until thaw is called. It waits at most 100 ms for this, because a process in an
+// uninterruptible system call cannot be frozen.
 func (g Group) freeze(end time.Time) (thaw func() error) {
 	dir, file, on, off := g.Dirs[Freezer], "freezer.state", "FROZEN", "THAWED"
 	frozen := func() bool {
@@ -179,8 +179,8 @@ func (g Group) freeze(end time.Time) (thaw func() error) {
 	}
 }
 
-// Remove removes the group and all below it, none of which may hold a process any more, and tries for the time given
-// while the kernel still holds them; then the error is ErrBusy. One that is gone is no error.
+// Remove removes the group and its descendants. It retries while they are in use, and fails with ErrBusy after the timeout. It
+// returns nil if the group does not exist.
 func (g Group) Remove(timeout time.Duration) error {
 	end := time.Now().Add(timeout)
 	for wait := time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {
@@ -203,7 +203,7 @@ func (g Group) Remove(timeout time.Duration) error {
 }
 
 func remove(dir string) error {
-	if unix.Rmdir(dir) == nil { // saves listing the many files of a leaf
+	if unix.Rmdir(dir) == nil { // fast path for a leaf, which avoids listing its files
 		return nil
 	}
 	children, err := childNames(dir)

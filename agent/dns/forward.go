@@ -15,40 +15,40 @@ import (
 )
 
 const (
-	// upstreamTimeout is how long one resolver may take to answer.
+	// upstreamTimeout is how long one upstream resolver may take to respond.
 	upstreamTimeout = 2 * time.Second
-	// maxCache bounds the answers that are kept.
+	// maxCache limits the number of cached responses.
 	maxCache = 4096
-	// maxTTL and maxNegativeTTL bound how long an answer is kept, and that there is none.
+	// maxTTL and maxNegativeTTL limit how long positive and negative responses are cached.
 	maxTTL, maxNegativeTTL = 5 * time.Minute, 30 * time.Second
-	// reloadInterval is how often the file that names the resolvers is looked at.
+	// reloadInterval is how often resolv.conf is checked for changes.
 	reloadInterval = 5 * time.Second
-	// maxResolv bounds that file, in bytes.
+	// maxResolv limits the size of resolv.conf in bytes.
 	maxResolv = 64 << 10
 )
 
-// errNoUpstream means that this node has nobody to ask.
-var errNoUpstream = errors.New("no resolver to ask")
+// errNoUpstream means that the node's resolv.conf lists no usable resolver.
+var errNoUpstream = errors.New("no upstream resolver")
 
-// forwarder asks whom the node asks, and keeps what they say for as long as it may be kept.
+// forwarder sends queries to the node's resolvers and caches the responses.
 type forwarder struct {
 	path  string
 	cache *lru.Cache[cacheKey, cached]
 	now   func() time.Time
-	// exchange asks one resolver; a test's may be another.
+	// exchange queries one resolver. Tests replace it.
 	exchange func(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg, error)
 
 	mu        sync.Mutex
 	own       netip.AddrPort
 	servers   []string
 	checkedAt time.Time
-	modTime   time.Time // the file's time when it was read; zero when it was not
+	modTime   time.Time // modification time of the loaded resolv.conf, or zero
 }
 
 type cacheKey struct {
 	name  string
 	qtype uint16
-	// dnssecOK asks for signatures, checked does not want them checked.
+	// The DNSSEC flags of the query, which affect the response.
 	dnssecOK, checkingDisabled bool
 }
 
@@ -61,12 +61,12 @@ type cached struct {
 func newForwarder(path string) *forwarder {
 	c, err := lru.New[cacheKey, cached](maxCache)
 	if err != nil {
-		panic(err) // the size is positive
+		panic(err) // lru.New fails only if the size is not positive
 	}
 	return &forwarder{path: path, cache: c, now: time.Now, exchange: exchange}
 }
 
-// exchange asks one resolver, until ctx ends.
+// exchange sends a query to one resolver and returns the response.
 func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg, error) {
 	client := dns.Client{Net: network, Timeout: upstreamTimeout}
 	conn, err := client.DialContext(ctx, server)
@@ -74,20 +74,20 @@ func exchange(ctx context.Context, m *dns.Msg, network, server string) (*dns.Msg
 		return nil, err
 	}
 	defer conn.Close()
-	// The client itself minds a deadline only.
+	// The client honors the context's deadline, but not its cancellation.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	answer, _, err := client.ExchangeWithConnContext(ctx, m, conn)
 	return answer, err
 }
 
-// exclude names this server's own address, which must not be asked.
+// exclude removes this server's own address from the upstream resolvers, which prevents a forwarding loop.
 func (f *forwarder) exclude(own netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.own, f.checkedAt, f.modTime = own, time.Time{}, time.Time{}
 }
 
-// resolvers are whom the node asks now.
+// resolvers returns the upstream resolvers, reloading resolv.conf if it has changed.
 func (f *forwarder) resolvers() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,7 +100,7 @@ func (f *forwarder) resolvers() []string {
 	if err == nil && info.ModTime().Equal(f.modTime) {
 		return f.servers
 	}
-	f.modTime, f.servers = time.Time{}, nil // what fails is tried again at the next look
+	f.modTime, f.servers = time.Time{}, nil // after an error, the next check retries
 	if err != nil {
 		return nil
 	}
@@ -121,7 +121,7 @@ func (f *forwarder) resolvers() []string {
 	return f.servers
 }
 
-// query answers a question from the cache, or asks one resolver after the other.
+// query returns a cached response, or tries the upstream resolvers in order.
 func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, error) {
 	q := question.Question[0]
 	key := cacheKey{name: strings.ToLower(q.Name), qtype: q.Qtype, checkingDisabled: question.CheckingDisabled}
@@ -161,7 +161,7 @@ func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, err
 	return nil, last
 }
 
-// lifetime is how long an answer may be kept.
+// lifetime returns how long a response may be cached.
 func lifetime(m *dns.Msg) time.Duration {
 	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError || m.Truncated {
 		return 0
@@ -181,7 +181,7 @@ func lifetime(m *dns.Msg) time.Duration {
 	return 0
 }
 
-// aged is an answer that was kept for a while.
+// aged returns a copy of m whose TTLs are reduced by the time spent in the cache.
 func aged(m *dns.Msg, by time.Duration) *dns.Msg {
 	m = m.Copy()
 	s := uint32(by / time.Second)

@@ -31,8 +31,8 @@ func (n *Names) ServiceLinks(namespace string) (links []string, known bool) {
 
 func variableName(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// serviceLinks returns the kubelet's variables for a Service with a working virtual address. Another Service gets only NAME_SERVICE_*,
-// with its DNS name and the pods' ports.
+// serviceLinks returns the kubelet's environment variables for a Service. If the Service has no working cluster IP, it returns
+// only NAME_SERVICE_*, with the DNS name and the pods' ports.
 func serviceLinks(namespace, service string, r *spec.ServiceRoute, virtual bool) (links []string) {
 	if len(r.Ports) == 0 {
 		return nil

@@ -1,7 +1,13 @@
-// Package dns resolves the cluster's names for the pods of a node, and forwards other queries to the node's resolvers.
-// NAME.NAMESPACE.svc.cluster.local is a Service's virtual address, or its ready pods if it has no address that works on this node.
-// POD.NAME.NAMESPACE.svc.cluster.local is one pod, and _PORT._PROTOCOL.NAME.NAMESPACE.svc.cluster.local has SRV records.
-// Names keeps the coordinator's last update while there is no session.
+// Package dns is the DNS server for a node's pods. [Server] answers queries in the cluster domain from [Names], and forwards all
+// others to the node's resolvers. Names keeps the last known Services while the coordinator is unreachable.
+//
+// These names exist below svc.cluster.local:
+//
+//	NAME.NAMESPACE                  a Service's cluster IP, or its ready pods if it has no working cluster IP
+//	POD.NAME.NAMESPACE              one pod of the Service
+//	_PORT._PROTOCOL.NAME.NAMESPACE  the SRV records of a named port
+//
+// The package also generates a pod's resolv.conf (resolv.go) and its Service environment variables (links.go).
 package dns
 
 import (
@@ -16,35 +22,35 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Domain is the cluster's own.
+// Domain is the cluster's DNS domain.
 const Domain = "cluster.local."
 
 const (
 	zone     = Domain
 	services = "svc." + zone
-	// ttl is how long an answer may be kept, in seconds: a pod that is ready no more is not asked for longer.
+	// ttl is the TTL of cluster records in seconds. It is short so that clients quickly stop using a pod that is no longer ready.
 	ttl = 1
 )
 
-// Names are the Services of the cluster and where they lead. Its methods may be called from any goroutine.
+// Names stores the cluster's Services and their endpoints. It is safe for concurrent use.
 type Names struct {
 	mu sync.RWMutex
-	// known is set once they were told in full.
+	// known is set after the first full update.
 	known bool
-	// virtual is whether virtual addresses work on this node.
+	// virtual is true if cluster IPs work on this node.
 	virtual bool
 	// all has the Services by namespace and name.
 	all map[string]map[string]*spec.ServiceRoute
-	// hosts has the name of each address.
+	// hosts maps addresses to names, for PTR queries.
 	hosts map[netip.Addr]string
 }
 
-// NewNames knows nothing yet, and says so.
+// NewNames returns an empty Names. Queries fail with SERVFAIL until the first full update.
 func NewNames() *Names {
 	return &Names{all: map[string]map[string]*spec.ServiceRoute{}, hosts: map[netip.Addr]string{}}
 }
 
-// SetVirtual sets whether virtual addresses work on this node. Until they do, all Services resolve like headless ones.
+// SetVirtual sets whether cluster IPs work on this node. If they do not, all Services resolve like headless Services.
 func (n *Names) SetVirtual(works bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -96,16 +102,16 @@ func (n *Names) setLocked(name spec.ObjectName, route *spec.ServiceRoute) {
 	}
 }
 
-// hostLabel is an endpoint's hostname, or else its address, as one lower-case label.
+// hostLabel returns an endpoint's hostname, or else its address, as one lower-case DNS label.
 func hostLabel(e spec.Endpoint) string {
 	return strings.ToLower(strings.ReplaceAll(cmp.Or(e.Hostname, e.IP), ".", "-"))
 }
 
-// inClusterDomain tells whether a name, in small letters, is the cluster's to answer for.
+// inClusterDomain reports whether a lower-case name is in the cluster domain.
 func inClusterDomain(name string) bool { return name == zone || strings.HasSuffix(name, "."+zone) }
 
-// answer fills in the reply to a question of the cluster's domain. shuffle orders addresses, so that clients which take the first
-// take different ones.
+// answer fills in the reply to a query in the cluster domain. It shuffles the records to spread clients that always use the first
+// address.
 func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap func(i, j int))) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
@@ -130,15 +136,15 @@ func (n *Names) answer(q dns.Question, reply *dns.Msg, shuffle func(n int, swap 
 	}
 }
 
-// lookupResult is what a name leads to; nothing for one that only others are below.
+// lookupResult is the data for one name. It has no records if the name exists only as a parent of other names.
 type lookupResult struct {
 	// service is the Service's full name.
 	service string
 	// alias is the target of an ExternalName Service.
 	alias string
-	// virtual means that the only endpoint of ports is the virtual address.
+	// virtual means that SRV records point to the Service itself instead of its pods.
 	virtual bool
-	// addresses are the endpoints for A and AAAA, ports those for SRV.
+	// addresses provides the A and AAAA records, and ports provides the SRV records.
 	addresses []spec.Endpoint
 	ports     []port
 }
@@ -148,7 +154,7 @@ type port struct {
 	endpoint spec.Endpoint
 }
 
-// lookupLocked finds a name of the cluster's domain; false where there is none.
+// lookupLocked looks up a name in the cluster domain and reports whether it exists.
 func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	rest, ok := strings.CutSuffix(name, "."+services)
 	if !ok {
@@ -177,7 +183,7 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 		f.addresses, f.ports = endpoints, portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" })
 		return f, true
 	case 1:
-		if protocol, ok := strings.CutPrefix(host[0], "_"); ok { // _tcp, which only others are below
+		if protocol, ok := strings.CutPrefix(host[0], "_"); ok { // a name such as _tcp exists only as a parent of SRV names
 			return f, len(portsOf(endpoints, func(p spec.EndpointPort) bool { return p.Name != "" && strings.EqualFold(p.Protocol, protocol) })) > 0
 		}
 		for _, e := range route.Endpoints {
@@ -255,14 +261,14 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	return answer, extra
 }
 
-// host is the name of an address; empty where the cluster knows none.
+// host returns the cluster name of an address, or "" if it has none.
 func (n *Names) host(ip netip.Addr) string {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	return n.hosts[ip]
 }
 
-// reverse is the address that a name below in-addr.arpa or ip6.arpa asks for; not valid for others.
+// reverse returns the IPv4 address of a name in in-addr.arpa, or the zero Addr for any other name.
 func reverse(name string) netip.Addr {
 	if rest, ok := strings.CutSuffix(name, ".in-addr.arpa."); ok {
 		labels := strings.Split(rest, ".")

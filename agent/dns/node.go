@@ -8,15 +8,15 @@ import (
 	"strings"
 )
 
-// hostResolv are where the host says who resolves names. The second is there where a local resolver stands before those that it
-// asks itself.
+// hostResolv lists the host's resolver configurations. With systemd-resolved, the first names a local stub and the second names
+// the upstream servers.
 var hostResolv = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
-// NodeResolv is what this node tells its pods of who resolves names, those with a network of their own or the others.
+// NodeResolv returns the node's resolv.conf for use in a pod. ownNetwork is true if the pod has a network namespace.
 func NodeResolv(ownNetwork bool) string { return nodeResolv(hostResolv, ownNetwork) }
 
-// nodeResolv is what a pod is told of who resolves names: what the host is told, but where the pod has a network of its own
-// no resolver that listens on the host's loopback, where another file names the ones behind it.
+// nodeResolv returns the first of files that the pod can use. A pod with a network namespace cannot reach resolvers on the host's
+// loopback. If no file is usable, it returns the first.
 func nodeResolv(files []string, ownNetwork bool) string {
 	first := ""
 	for i, path := range files {

@@ -9,16 +9,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The most search domains that a file may have, and the most characters of all of them: what resolvers take.
+// The limits of resolv.conf: the number of search domains, their total length, and the number of name servers.
 const (
 	maxSearches   = 32
 	maxSearchText = 2048
 	maxServers    = 3
 )
 
-// ResolvConf is what a pod's /etc/resolv.conf has to say; empty where it is to be what the node's own says. server is where the
-// cluster's names are answered, on port 53; empty where they are not, or on another port, which the file can't say. node is what
-// the node's own file says.
+// ResolvConf returns the content of a pod's /etc/resolv.conf, or "" if the pod should use the node's file unchanged. node is the
+// content of that file. server is the address of the cluster's DNS server. It must be empty unless the server listens on port 53,
+// because resolv.conf cannot specify a port.
 func ResolvConf(p *spec.Pod, server, node string) string {
 	s := &p.Spec
 	cluster := s.ClusterDNS() && server != ""

@@ -22,31 +22,31 @@ import (
 )
 
 const (
-	// Port is where programs ask unless they are told otherwise.
+	// Port is the standard DNS port.
 	Port = 53
-	// maxInFlight bounds the questions that are worked on at once; more are refused.
+	// maxInFlight limits concurrent queries. Further queries get SERVFAIL.
 	maxInFlight = 1024
-	// rebindInterval is how long an address that can't be listened at is let be.
+	// rebindInterval is the delay before retrying after a failure to listen.
 	rebindInterval = 5 * time.Second
-	// maxUDP is how many bytes one packet has at most: what passes every network whole.
+	// maxUDP is the largest UDP response in bytes. This size avoids IP fragmentation.
 	maxUDP = 1232
-	// tcpIdle is how long a connection may be silent, and an answer wait to be read.
+	// tcpIdle is the read and write timeout of a TCP connection.
 	tcpIdle = 10 * time.Second
-	// maxConns limits the connections. A question takes up to 64 KiB of each.
+	// maxConns limits TCP connections, each of which can buffer a query of up to 64 KiB.
 	maxConns = 200
-	// maxQueries bounds the questions of one connection.
+	// maxQueries limits the queries on one TCP connection.
 	maxQueries = 128
 )
 
-// Config says where to answer and whom.
+// Config configures a Server.
 type Config struct {
-	// Allow tells whether an address may ask; nobody else is answered. Nil allows everybody.
+	// Allow reports whether a client may send queries. Queries from other clients are dropped. If Allow is nil, all clients are allowed.
 	Allow func(netip.Addr) bool
-	// Resolv is the file that says whom this node asks for names; default /etc/resolv.conf.
+	// Resolv is the file that lists the upstream resolvers. The default is /etc/resolv.conf.
 	Resolv string
 }
 
-// Server answers questions. Its methods may be called from any goroutine.
+// Server is a DNS server for UDP and TCP. It is safe for concurrent use.
 type Server struct {
 	cfg      Config
 	names    *Names
@@ -54,24 +54,24 @@ type Server struct {
 	log      *slog.Logger
 	inFlight chan struct{}
 
-	// tried is closed once it has tried to listen for the first time.
+	// tried is closed after the first attempt to listen.
 	tried chan struct{}
 
 	mu      sync.Mutex
 	wanted  Address
 	changed chan struct{}
-	bound   netip.AddrPort // not valid while nobody listens
+	bound   netip.AddrPort // invalid while the server is not listening
 }
 
-// Address is where to answer.
+// Address selects where a Server listens.
 type Address struct {
-	// IP need not be the machine's yet; not valid: nowhere.
+	// IP does not have to be assigned to an interface yet. The zero value stops the listener.
 	IP netip.Addr
-	// AnyPort takes any port where Port is not to be had.
+	// AnyPort allows a fallback to a free port if port 53 is unavailable.
 	AnyPort bool
 }
 
-// New builds a server that answers nowhere before Run and Listen.
+// New returns a server. It starts serving once both Run and Listen have been called.
 func New(cfg Config, names *Names, log *slog.Logger) *Server {
 	if cfg.Resolv == "" {
 		cfg.Resolv = "/etc/resolv.conf"
@@ -82,7 +82,7 @@ func New(cfg Config, names *Names, log *slog.Logger) *Server {
 	}
 }
 
-// Listen says where to answer from now on.
+// Listen sets the listen address. Run applies the change asynchronously.
 func (s *Server) Listen(a Address) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,14 +102,14 @@ func (s *Server) isWanted(a Address) bool {
 	return s.wanted == a
 }
 
-// Bound is where it answers; not valid while it does not.
+// Bound returns the current listen address, or the zero value if the server is not listening.
 func (s *Server) Bound() netip.AddrPort {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.bound
 }
 
-// Tried is closed once the first attempt to listen is over.
+// Tried returns a channel that is closed after the first attempt to listen.
 func (s *Server) Tried() <-chan struct{} { return s.tried }
 
 func (s *Server) setBound(a netip.AddrPort) {
@@ -119,7 +119,7 @@ func (s *Server) setBound(a netip.AddrPort) {
 	s.forward.exclude(a)
 }
 
-// Run answers until ctx ends.
+// Run serves queries until ctx is done.
 func (s *Server) Run(ctx context.Context) error {
 	lastErr := ""
 	for ctx.Err() == nil {
@@ -140,7 +140,7 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		if text := err.Error(); text != lastErr {
 			lastErr = text
-			s.log.Warn("names are not answered", "address", at.IP.String(), "err", err)
+			s.log.Warn("cannot serve DNS", "address", at.IP.String(), "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -151,7 +151,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// serve answers at one address until another one is wanted.
+// serve serves one address until Listen changes it or ctx is done.
 func (s *Server) serve(ctx context.Context, at Address) error {
 	packets, conns, err := bind(ctx, at)
 	if err == nil {
@@ -166,7 +166,7 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	if err != nil {
 		return err
 	}
-	s.log.Info("names are answered", "address", packets.LocalAddr().String())
+	s.log.Info("serving DNS", "address", packets.LocalAddr().String())
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
 	g, serving := errgroup.WithContext(serving)
@@ -176,7 +176,7 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 		{Listener: &listener{(&connlimit.Limit{Total: maxConns, Each: 1}).Listener(conns), serving}, Handler: handler, IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries},
 	} {
 		g.Go(func() error {
-			// Only who has started can be shut down.
+			// Shutdown works only after the server has started.
 			server.NotifyStartedFunc = func() { context.AfterFunc(serving, func() { _ = server.Shutdown() }) }
 			if err := server.ActivateAndServe(); serving.Err() == nil {
 				return err
@@ -200,9 +200,9 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	return err
 }
 
-// bind takes one port for both protocols.
+// bind listens on the same port for UDP and TCP.
 func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error) {
-	// The address may be that of a bridge that is only about to be made.
+	// Use IP_FREEBIND, because the bridge with this address may not exist yet.
 	free := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
 		if cerr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1) }); cerr != nil {
@@ -224,20 +224,20 @@ func bind(ctx context.Context, at Address) (net.PacketConn, net.Listener, error)
 		return packets, conns, nil
 	}
 	packets, conns, err := both(Port)
-	for range 10 { // somebody may have the one port of the two
+	for range 10 { // a free UDP port may be in use for TCP, so retry
 		if err == nil || !at.AnyPort {
 			break
 		}
 		packets, conns, err = both(0)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("listen for questions at %s: %w", at.IP, err)
+		return nil, nil, fmt.Errorf("listen for DNS queries at %s: %w", at.IP, err)
 	}
 	return packets, conns, nil
 }
 
-// listener has connections that end with a context, and with an answer that is not read in time: the server waits for them when it
-// ends, and sets no limit to a write.
+// listener closes its connections when a context is done or a write times out. dns.Server has no write timeout and waits for
+// connections on shutdown, so a client that does not read could block it.
 type listener struct {
 	net.Listener
 	until context.Context
@@ -260,7 +260,7 @@ func (c *conn) Write(answer []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(tcpIdle))
 	n, err := c.Conn.Write(answer)
 	if err != nil {
-		c.Close() // what follows a part of an answer can't be read
+		c.Close() // a partial write breaks the message framing
 	}
 	return n, err
 }
@@ -270,7 +270,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// answer answers one message, until ctx ends.
+// answer handles one DNS request.
 func (s *Server) answer(ctx context.Context, w dns.ResponseWriter, question *dns.Msg) {
 	if !s.allowed(w.RemoteAddr()) {
 		return
@@ -307,7 +307,7 @@ func (s *Server) allowed(from net.Addr) bool {
 	return err == nil && s.cfg.Allow(at.Addr().Unmap())
 }
 
-// resolve answers one question.
+// resolve fills in reply from the cluster's names or from the upstream resolvers.
 func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	q := question.Question[0]
 	name := strings.ToLower(q.Name)
@@ -327,7 +327,7 @@ func (s *Server) resolve(ctx context.Context, question, reply *dns.Msg) {
 	if err != nil {
 		reply.Rcode = dns.RcodeServerFailure
 		if !errors.Is(err, errNoUpstream) {
-			s.log.Debug("name not resolved", "name", name, "err", err)
+			s.log.Debug("upstream DNS query failed", "name", name, "err", err)
 		}
 		return
 	}
@@ -361,7 +361,7 @@ func (s *Server) followAlias(ctx context.Context, question, reply *dns.Msg) {
 	}
 }
 
-// write sends a reply as large as whoever asked takes it.
+// write sends a reply, truncated to the size that the client accepts.
 func (s *Server) write(w dns.ResponseWriter, question, reply *dns.Msg) {
 	size := dns.MinMsgSize
 	if opt := question.IsEdns0(); opt != nil {
@@ -372,5 +372,5 @@ func (s *Server) write(w dns.ResponseWriter, question, reply *dns.Msg) {
 		size = dns.MaxMsgSize
 	}
 	reply.Truncate(size)
-	_ = w.WriteMsg(reply) // whoever asked has gone, and asks again
+	_ = w.WriteMsg(reply) // the client retries if the reply is lost
 }

@@ -1,8 +1,11 @@
-// Package network gives pods their addresses: in a flat network those of the node's pod CIDR; without one
-// 127.77.NODE.POD where the node's own address is loopback (127.76, 127.75 and 127.74 follow when those are taken), else the
-// node's address for all. It only keeps books: the
-// flat network is agent/network/hostgw's to set up, loopback needs no setting up, and which NODE number is this node's
-// is for whoever holds its socket to say.
+// Package network allocates pod IP addresses. The source of the addresses depends on the node:
+//
+//   - With the host-gw pod network (the "flat" network), they come from the node's pod CIDR.
+//   - On a loopback node they are 127.77.NODE.1 to 250, followed by the same ranges in 127.76, 127.75 and 127.74.
+//   - Otherwise all pods use the node's address.
+//
+// This package does not configure the kernel. Package hostgw sets up the pod network, package proxy implements Service addresses,
+// and the node's guard reserves the number NODE.
 package network
 
 import (
@@ -22,29 +25,27 @@ import (
 )
 
 const (
-	// MaxPods is how many addresses a node of a flat network has: the third to the 252nd of its pod CIDR, whose second is the
-	// node's own.
+	// MaxPods is the number of pod addresses in a pod CIDR. Pods get .2 to .251, and the node has .1.
 	MaxPods = 250
-	// MaxLoopbackPods is how many a node on loopback has: 127.77.NODE.1 to 127.77.NODE.250, and as many of each of the next three.
+	// MaxLoopbackPods is the number of pod addresses on a loopback node.
 	MaxLoopbackPods = 4 * MaxPods
-	// ReuseDelay is how long an address that was given back is not given again, unless to the same pod.
+	// ReuseDelay is how long a released address stays reserved for its previous pod.
 	ReuseDelay = 10 * time.Second
-	// MaxNode is the highest NODE number; the lowest is 1.
+	// MaxNode is the highest node number. The lowest is 1.
 	MaxNode = 254
 
 	maxFile = 1 << 20
 )
 
 var (
-	// ErrExhausted means that every address is taken or resting.
+	// ErrExhausted means that every address is in use or was released less than ReuseDelay ago.
 	ErrExhausted = errors.New("no pod address is free")
-	// ErrNoNetwork means that the coordinator has given this node no pod CIDR yet.
+	// ErrNoNetwork means that the coordinator has not assigned a pod CIDR to this node yet.
 	ErrNoNetwork = errors.New("this node has been given no pod CIDR yet")
 )
 
-// Mode is which network a node's pods have: spec.NetworkHostGW or spec.NetworkNone. asked is the setting, empty for the
-// default: host-gw where it is possible, for which it takes the right to set up links, routes and rules, and an address
-// that other nodes reach.
+// Mode validates the --network setting and returns spec.NetworkHostGW or spec.NetworkNone. An empty setting selects host-gw if
+// the agent is permitted to configure the network and has a non-loopback IPv4 address.
 func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	switch {
 	case setting == "" && permitted && !address.IsLoopback() && address.Is4():
@@ -54,7 +55,7 @@ func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	case setting != spec.NetworkHostGW:
 		return "", fmt.Errorf("network: %q, must be host-gw or none", setting)
 	case !permitted:
-		return "", errors.New("network host-gw: only root, with the capability NET_ADMIN, can set up links, routes and rules (--network none does without)")
+		return "", errors.New("network host-gw: only root with the capability NET_ADMIN can set it up (otherwise use --network none)")
 	case address.IsLoopback():
 		return "", fmt.Errorf("network host-gw: other nodes can't reach this one at its address %s, which is loopback (give --advertise, or --network none)", address)
 	case !address.Is4():
@@ -63,25 +64,25 @@ func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	return spec.NetworkHostGW, nil
 }
 
-// Config says where addresses come from.
+// Config selects the source of pod addresses.
 type Config struct {
-	// Path is the file that keeps the addresses over restarts of the agent.
+	// Path is the file in which allocations persist across agent restarts.
 	Path string
-	// Node is NODE, 1 to 254; 0 means that pods use NodeAddress.
+	// Node is the number of a loopback node, from 1 to 254. If it is 0, pods use NodeAddress.
 	Node int
 	// NodeAddress returns the node's own address, used when Node is 0.
 	NodeAddress func() string
-	// Flat means that pods have addresses of the CIDR that Use names; Node and NodeAddress don't matter then.
+	// Flat allocates addresses from the CIDR passed to Use. Node and NodeAddress are then ignored.
 	Flat bool
 }
 
-// Allocator gives addresses. Its methods may be called from any goroutine.
+// Allocator assigns addresses to pods. It is safe for concurrent use.
 type Allocator struct {
 	cfg Config
 	log *slog.Logger
 
 	mu      sync.Mutex
-	cidr    netip.Prefix // of a flat network; not valid before it is known
+	cidr    netip.Prefix // the pod CIDR; invalid until it is known
 	pods    map[string]uint16
 	cooling map[uint16]cooldown
 }
@@ -91,15 +92,15 @@ type cooldown struct {
 	until time.Time
 }
 
-// file is what is stored.
+// file is the stored form of the allocations. Pods maps each UID to an address index that starts at 1.
 type file struct {
 	Node int               `json:"node,omitempty"`
 	CIDR netip.Prefix      `json:"cidr,omitzero"`
 	Pods map[string]uint16 `json:"pods"`
 }
 
-// Open reads the file, if there is one. A file that can't be understood is logged and counts as none: the addresses of
-// pods that still run come back through Claim.
+// Open returns an allocator with the stored allocations. A corrupt file is logged and ignored, because Claim restores the
+// addresses of running pods.
 func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	if cfg.Node < 0 || cfg.Node > MaxNode {
 		return nil, fmt.Errorf("node number %d: must be 0 to %d", cfg.Node, MaxNode)
@@ -122,7 +123,7 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	}
 	var f file
 	if err := decode(data, &f); err != nil {
-		log.Warn("pod addresses forgotten: the file is damaged", "path", cfg.Path, "err", err)
+		log.Warn("ignoring corrupt pod address file", "path", cfg.Path, "err", err)
 		return a, nil
 	}
 	switch {
@@ -134,7 +135,7 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	return a, nil
 }
 
-// Use names the CIDR of a flat network: IPv4, a /24 or larger. The addresses of another one are forgotten.
+// Use sets the pod CIDR, an IPv4 network from /8 to /24. If the CIDR changes, all allocations are dropped.
 func (a *Allocator) Use(cidr netip.Prefix) error {
 	if err := checkCIDR(cidr); err != nil {
 		return err
@@ -145,7 +146,7 @@ func (a *Allocator) Use(cidr netip.Prefix) error {
 		return nil
 	}
 	if len(a.pods) > 0 {
-		a.log.Warn("pod addresses forgotten: the node has another pod cidr", "pod_cidr", cidr.String(), "was", a.cidr.String(), "pods", len(a.pods))
+		a.log.Warn("pod CIDR changed, dropping pod addresses", "pod_cidr", cidr.String(), "was", a.cidr.String(), "pods", len(a.pods))
 	}
 	a.cidr = cidr
 	clear(a.pods)
@@ -160,7 +161,7 @@ func checkCIDR(cidr netip.Prefix) error {
 	return nil
 }
 
-// Pods returns the addresses that are given in a flat network, by the pods' uids.
+// Pods returns the addresses allocated from the pod CIDR, by pod UID.
 func (a *Allocator) Pods() map[string]netip.Addr {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -173,10 +174,10 @@ func (a *Allocator) Pods() map[string]netip.Addr {
 	return out
 }
 
-// nth is the address of the n-th pod: the network's own and the node's come first.
+// nth returns the pod address with index n. It skips the network address and the node's address.
 func nth(cidr netip.Prefix, n uint16) netip.Addr {
 	b := cidr.Addr().As4()
-	b[3] += byte(n + 1) // no carry: the last byte of a /24 or larger is 0
+	b[3] += byte(n + 1) // cannot overflow, because the last byte of the network address is 0
 	return netip.AddrFrom4(b)
 }
 
@@ -205,9 +206,8 @@ func decode(data []byte, f *file) error {
 	return nil
 }
 
-// Allocate gives the pod its address: the one it has or had last, else the lowest that is free. ErrExhausted when none
-// is, ErrNoNetwork before a flat network's CIDR is known; other errors mean that it could not be stored, and then it was
-// not given.
+// Allocate returns the pod's current or recently released address, or else the lowest free address. It fails with ErrExhausted,
+// or with ErrNoNetwork before the pod CIDR is known. If the allocation cannot be saved, it is undone.
 func (a *Allocator) Allocate(uid string) (string, error) {
 	if a.cfg.Node == 0 && !a.cfg.Flat {
 		return a.cfg.NodeAddress(), nil
@@ -256,8 +256,8 @@ func (a *Allocator) pickLocked(uid string, now time.Time) (uint16, error) {
 	return 0, fmt.Errorf("%w: all %d from %s to %s are taken", ErrExhausted, a.capacity(), a.addressLocked(1), a.addressLocked(a.capacity()))
 }
 
-// Claim tells of a pod that runs with that address. It reports false when another pod has it; addresses of other
-// networks are nobody's here, and no conflict.
+// Claim records that a running pod uses address. It returns false if the address is allocated to another pod. Addresses outside
+// this node's range are accepted but not recorded.
 func (a *Allocator) Claim(uid, address string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -275,12 +275,12 @@ func (a *Allocator) Claim(uid, address string) bool {
 	}
 	a.pods[uid] = num
 	if err := a.storeLocked(); err != nil {
-		a.log.Warn("pod address not stored", "pod_uid", uid, "err", err)
+		a.log.Warn("cannot save pod addresses", "pod_uid", uid, "err", err)
 	}
 	return true
 }
 
-// Release gives the pod's address back; it rests before another pod gets it.
+// Release frees the pod's address. Other pods can get it after ReuseDelay.
 func (a *Allocator) Release(uid string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -291,11 +291,11 @@ func (a *Allocator) Release(uid string) {
 	delete(a.pods, uid)
 	a.cooling[n] = cooldown{uid, time.Now().Add(ReuseDelay)}
 	if err := a.storeLocked(); err != nil {
-		a.log.Warn("pod address not stored", "pod_uid", uid, "err", err)
+		a.log.Warn("cannot save pod addresses", "pod_uid", uid, "err", err)
 	}
 }
 
-// capacity is the number of the last pod that has an address.
+// capacity returns the number of pod addresses.
 func (a *Allocator) capacity() uint16 {
 	if a.cfg.Flat {
 		return MaxPods
@@ -311,7 +311,7 @@ func (a *Allocator) addressLocked(n uint16) string {
 	return netip.AddrFrom4([4]byte{127, byte(77 - n/MaxPods), byte(a.cfg.Node), byte(1 + n%MaxPods)}).String()
 }
 
-// numberLocked is the inverse of addressLocked; 0 for what is no pod's address here.
+// numberLocked is the inverse of addressLocked. It returns 0 for an address outside this node's range.
 func (a *Allocator) numberLocked(address string) uint16 {
 	for n := uint16(1); n <= a.capacity(); n++ {
 		if (a.cfg.Node != 0 || a.cidr.IsValid()) && a.addressLocked(n) == address {

@@ -1,4 +1,4 @@
-// Package seccomp compiles filters of system calls. It knows no process: what it gives is installed elsewhere.
+// Package seccomp compiles the RuntimeDefault seccomp profile to a BPF program. agent/supervisor installs the program in containers.
 package seccomp
 
 import (
@@ -16,10 +16,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// RuntimeDefault is the filter that RuntimeDefault of a seccompProfile stands for: the profile that container engines share,
-// for this machine's own architecture and for a container with those capabilities at most. What it does not allow fails with
-// EPERM; what is newer than the profile, with ENOSYS, so that programs fall back; all that a program of another architecture
-// calls, with EPERM. The result is the kernel's array of struct sock_filter in its own byte order, below 8 KiB.
+// RuntimeDefault compiles Docker's default profile for this architecture and the capability bounding set caps. The result is an
+// array of struct sock_filter in native byte order, and is smaller than 8 KiB.
+//
+// Denied system calls and calls of other architectures fail with EPERM. Calls that are newer than the profile fail with ENOSYS,
+// so that programs fall back to older ones.
 func RuntimeDefault(caps spec.CapabilitySet) ([]byte, error) {
 	p, err := profile.GetDefaultProfile(&specs.Spec{Process: &specs.Process{
 		Capabilities: &specs.LinuxCapabilities{Bounding: kernelNames(caps)},
@@ -46,27 +47,26 @@ func kernelNames(caps spec.CapabilitySet) []string {
 	return names
 }
 
-// What the kernel shows a filter: struct seccomp_data of linux/seccomp.h.
+// Field offsets in struct seccomp_data from linux/seccomp.h, the input of a filter.
 const (
 	callOffset = 0
 	archOffset = 4
 	argsOffset = 16
 )
 
-// x32Bit is in the numbers of x32's calls, which come as the same architecture as x86-64's.
+// x32Bit is set in the system call numbers of the x32 ABI, which has the same architecture ID as x86-64.
 const x32Bit = 0x4000_0000
 
-// rules are a profile by the calls' numbers. A call of sure is not looked for in maybe: what the profile says of it without
-// a condition holds.
+// rules is a profile indexed by system call number. An unconditional rule overrides conditional rules for the same call.
 type rules struct {
-	defaultAction uint32 // to all other calls
+	defaultAction uint32
 	newest        uint32
 	unconditional map[uint32]uint32
 	conditional   map[uint32][]rule
 }
 
 type rule struct {
-	args   []specs.LinuxSeccompArg // all of them must hold
+	args   []specs.LinuxSeccompArg // all conditions must match
 	action uint32
 }
 
@@ -106,7 +106,7 @@ func compile(p *specs.LinuxSeccomp, machine *arch.Info) ([]byte, error) {
 	return b, nil
 }
 
-// indexRules leaves out the calls that this architecture has not.
+// indexRules converts a profile to rules, skipping system calls that this architecture lacks.
 func indexRules(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
 	r := &rules{unconditional: map[uint32]uint32{}, conditional: map[uint32][]rule{}}
 	var err error
@@ -154,12 +154,12 @@ func returnValue(a specs.LinuxSeccompAction, errno *uint) (uint32, error) {
 	return 0, fmt.Errorf("action %s is not known", a)
 }
 
-// returnIf ends the program where the call's number is as said, and goes on with the number loaded.
+// returnIf emits instructions that return action if the loaded system call number satisfies the comparison with n.
 func returnIf(cond bpf.JumpTest, n, action uint32) []bpf.Instruction {
 	return []bpf.Instruction{bpf.JumpIf{Cond: cond, Val: n, SkipFalse: 1}, bpf.RetConstant{Val: action}}
 }
 
-// ranges answer the calls of sure, neighbours in one comparison.
+// ranges emits the unconditional rules. Consecutive system call numbers with the same action share one range check.
 func (r *rules) ranges() (program []bpf.Instruction) {
 	numbers := slices.Sorted(maps.Keys(r.unconditional))
 	for len(numbers) > 0 {
@@ -176,13 +176,13 @@ func (r *rules) ranges() (program []bpf.Instruction) {
 	return program
 }
 
-// conditional answers one call by its arguments, and goes on with the call's number loaded where it is another call. Where no
-// rule holds the number is loaded again, and no later part of the program knows it.
+// conditional emits the rules that check the arguments of one system call. If none matches, execution falls through with the
+// system call number loaded, and ends at the default action.
 func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {
 		var tests []bpf.Instruction
-		for _, arg := range slices.Backward(r.args) { // from the end, for what fails skips the rest
+		for _, arg := range slices.Backward(r.args) { // build backwards, because each check needs the length of the remaining checks
 			t, err := compareArg(arg, len(tests)+1)
 			if err != nil {
 				return nil, fmt.Errorf("call %d: %w", number, err)
@@ -198,8 +198,8 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	}, body...), nil
 }
 
-// compareArg goes on after itself where the condition holds, and skips that many instructions more where it does not. A condition it
-// does not know is an error: to guess would be to allow.
+// compareArg emits a check of one argument that falls through on a match, and otherwise skips the next skip instructions. An
+// unknown operator is an error, because ignoring it would allow too much.
 func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	high, low := uint32(a.Value>>32), uint32(a.Value)
 	over, after := uint8(skip), uint8(skip+2)
@@ -207,7 +207,7 @@ func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	program := []bpf.Instruction{bpf.LoadAbsolute{Off: wordOffset(a.Index, true), Size: 4}}
 	switch {
 	case skip > 250:
-		return nil, fmt.Errorf("its conditions are too many")
+		return nil, fmt.Errorf("too many conditions")
 	case a.Op == specs.OpEqualTo:
 		return append(program, bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: high, SkipTrue: after}, loadLow,
 			bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: low, SkipTrue: over}), nil
@@ -221,7 +221,7 @@ func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	return nil, fmt.Errorf("condition %s %#x %#x is not known", a.Op, a.Value, a.ValueTwo)
 }
 
-// wordOffset is where one half of an argument is.
+// wordOffset returns the offset of the high or low 32 bits of a system call argument.
 func wordOffset(arg uint, high bool) uint32 {
 	at := argsOffset + 8*uint32(arg)
 	littleEndian := binary.NativeEndian.Uint16([]byte{1, 0}) == 1

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// podLink is what a pod's own link is called inside.
+// podLink is the name of the interface inside a pod.
 const podLink = "eth0"
 
-// podSysctls of a pod's network namespace: it may be told of no other gateway than the node, and its programs, which are not
-// root, may bind any port and ping.
+// podSysctls are set in each pod's network namespace. They disable ICMP redirects so that the node stays the only gateway, and
+// let non-root users bind any port and ping.
 var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/conf/all/accept_redirects":             "0",
 	"/proc/sys/net/ipv4/conf/" + podLink + "/accept_redirects": "0",
@@ -25,7 +25,7 @@ var podSysctls = map[string]string{
 	"/proc/sys/net/ipv4/ping_group_range":                      "0 2147483647",
 }
 
-// bridge is what a pod's link is made a port of.
+// bridge identifies the bridge to which pods' links are attached.
 type bridge struct{ index, mtu int32 }
 
 func (k *kernel) bridge(name string) (b bridge, err error) {
@@ -35,7 +35,7 @@ func (k *kernel) bridge(name string) (b bridge, err error) {
 	return b, err
 }
 
-// attach makes a pod's link, unless it is there as it should be.
+// attach creates a pod's veth pair, unless a correctly configured pair already exists.
 func (k *kernel) attach(a alias, name, netNS string, own netip.Prefix, to bridge) error {
 	pod, err := netns.GetFromPath(netNS)
 	if err != nil {
@@ -55,11 +55,11 @@ func (k *kernel) attach(a alias, name, netNS string, own netip.Prefix, to bridge
 	return k.connect(a, name, pod, own, to)
 }
 
-// reuse sees to it that a link that is there goes on if it is as it should be; else it is taken away.
+// reuse keeps an existing veth pair if it is correctly configured, and reports whether it did. Otherwise it deletes the pair.
 func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) (done bool, err error) {
 	in, err := netlink.NewHandleAt(pod, unix.NETLINK_ROUTE)
 	if err != nil {
-		return false, fmt.Errorf("speak to the kernel of the pod's routes: %w", err)
+		return false, fmt.Errorf("open netlink socket in the pod's namespace: %w", err)
 	}
 	defer in.Close()
 	outer, err := k.handle.LinkByName(name)
@@ -78,12 +78,12 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 			return false, fmt.Errorf("set link %s up: %w", name, err)
 		}
 		return true, nil
-	default: // left half done, or of an earlier address
+	default: // the setup did not finish, or the address has changed
 		if err := k.handle.LinkDel(outer); err != nil {
 			return false, fmt.Errorf("delete link %s: %w", name, err)
 		}
 	}
-	// The pod's old one, whose other end is gone, or not on our bridge.
+	// The pod may still have an interface from another veth pair.
 	if left, err := in.LinkByName(podLink); err == nil && left.Type() == "veth" {
 		if err := in.LinkDel(left); err != nil {
 			return false, fmt.Errorf("delete the pod's old %s: %w", podLink, err)
@@ -92,7 +92,7 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 	return false, nil
 }
 
-// attached tells whether the pod's side is as connect leaves it.
+// attached reports whether the pod's interface is up and has its address and default route.
 func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 	eth, err := in.LinkByName(podLink)
 	if err != nil || eth.Attrs().Flags&net.FlagUp == 0 {
@@ -121,12 +121,11 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 	return has && hasRoute
 }
 
-// connect makes the pair of links, one end of it in the pod. EEXIST when one of the two is there.
+// connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST if either end exists.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
-	// By itself the kernel makes queues at both ends for each processor that there could be, and each costs time and memory.
-	// What is sent over such a link waits in none of them.
+	// By default the kernel allocates one queue per possible CPU at each end. That costs time and memory, and a veth does not use them.
 	mtu, transmit, receive := uint32Attr(unix.IFLA_MTU, uint32(to.mtu)), uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
-	// The hardware address follows from the IP: nobody's memory of who had it before is wrong.
+	// Derive the MAC address from the IP address, so that ARP caches stay valid when the IP address is reused.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
 	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), stringAttr(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
 		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), uint32Attr(unix.IFLA_NET_NS_FD, uint32(pod)))
@@ -135,7 +134,7 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr, mtu, transmit, receive,
 			uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
-		// Without IPv6 there is nothing to save.
+		// This optimization fails harmlessly if the kernel has no IPv6.
 		newRequest("keep link "+name+" from IPv6", unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).bestEffort(),
 		newRequest("let frames leave through link "+name+" that came by it", unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
@@ -149,16 +148,16 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		err = inNetNS(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
-		// The alias is the mark of a link that is whole.
+		// Set the alias last, because it marks the link as fully configured.
 		err = k.socket.do(newRequest("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), nameAttr, stringAttr(unix.IFLA_IFALIAS, a.String())))
 	}
 	if err != nil {
-		_ = k.remove(name) // the next attempt begins anew
+		_ = k.remove(name) // let the next attempt start from scratch
 	}
 	return err
 }
 
-// configurePodNetNS sets up the network namespace that this thread is in, a pod's whose link has been made.
+// configurePodNetNS sets the address, default route and sysctls of a pod. The calling thread must be in the pod's network namespace.
 func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	s, err := openSocket()
 	if err != nil {
@@ -188,7 +187,7 @@ func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 	return nil
 }
 
-// writeSysctl writes a setting of the kernel, without what a file that may block takes.
+// writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with the poller.
 func writeSysctl(path, value string) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err == nil {
@@ -201,13 +200,13 @@ func writeSysctl(path, value string) error {
 	return nil
 }
 
-// loopbackIndex is that of a namespace's first link, which the kernel makes with it.
+// loopbackIndex is the interface index of lo in every network namespace.
 const loopbackIndex = 1
 
-// ip6None keeps a link from making itself an IPv6 address: IN6_ADDR_GEN_MODE_NONE of the kernel.
+// ip6None is IN6_ADDR_GEN_MODE_NONE, which disables automatic IPv6 addresses on a link.
 const ip6None = 1
 
-// remove deletes a link; one that is gone is no error.
+// remove deletes a link if it exists.
 func (k *kernel) remove(name string) error {
 	l, err := k.handle.LinkByName(name)
 	if err == nil {
@@ -219,7 +218,7 @@ func (k *kernel) remove(name string) error {
 	return fmt.Errorf("delete link %s: %w", name, err)
 }
 
-// clean takes away all that has an agent's names.
+// clean removes an agent's nftables table, routes and links.
 func (k *kernel) clean(n names) error {
 	s, err := k.observe(n)
 	if err != nil {
@@ -233,7 +232,7 @@ func (k *kernel) clean(n names) error {
 		}
 	}
 	if failed != nil {
-		return failed // the bridge stays: by it the rest is found again
+		return failed // keep the bridge, because the next attempt finds the rest through its alias
 	}
 	for _, l := range s.links {
 		_, pod := parseAlias(l.alias)

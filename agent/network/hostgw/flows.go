@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// staleFlows are flows of UDP that do not go where the node's ports lead now. The kernel asks the rules about a flow's first packet
-// only, and a client that keeps its own port and goes on sending has the same flow for ever.
+// staleFlows matches UDP conntrack entries whose DNAT target is out of date. NAT rules apply only to the first packet of a flow,
+// so a client that keeps sending from the same port would never reach the new pod.
 type staleFlows struct {
 	own    netip.Prefix
 	ports  []portMapping
 	podIPs []netip.Addr
-	// local are the node's addresses, without loopback.
+	// local contains the node's addresses, except loopback.
 	local map[netip.Addr]bool
 }
 
@@ -31,11 +31,11 @@ func (m *staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
 			return p.to != netip.AddrPortFrom(target, f.Reverse.SrcPort)
 		}
 	}
-	// Host ports end with their pod. A flow to a pod that still exists belongs to a Service's node port.
+	// A host port is removed only together with its pod. A flow to a pod that still exists must belong to a Service's node port.
 	return target != to && m.own.Contains(target) && !slices.Contains(m.podIPs, target)
 }
 
-// deleteStaleFlows has the kernel ask the rules anew about flows that are misled.
+// deleteStaleFlows deletes the conntrack entries that staleFlows matches.
 func (k *kernel) deleteStaleFlows(w *desired) error {
 	addresses, err := k.handle.AddrList(nil, netlink.FAMILY_V4)
 	if err != nil {

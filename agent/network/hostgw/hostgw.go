@@ -1,12 +1,12 @@
-// Package hostgw sets up a node's part of the flat pod network: a bridge for its pods, a link and an address in each
-// pod's network namespace, routes through the other nodes to theirs, forwarding, and the translation of what leaves the
-// cluster and of what comes in by ports of the node. Pod to pod is never translated.
+// Package hostgw sets up a node's part of the pod network, in the style of flannel's host-gw backend. It creates a bridge, a veth
+// pair for each pod, a route to each other node's pod CIDR, and nftables rules for host ports and for masquerading traffic that
+// leaves the cluster. Traffic between pods is never translated.
 //
-// All of it is held as it should be: it is looked at every few seconds, and at once when the kernel tells of a change,
-// for a link that goes down takes its routes with it. What to do is decided by plan, a function of what is wanted and
-// what is seen. Everything has a name of this agent's own, and what has another name is never touched.
+// [Network.Run] is a reconcile loop, triggered by netlink events (watch.go) and a timer. It reads the kernel's state (kernel.go),
+// computes the necessary steps with a pure function (plan.go), and applies them. [Network.Attach] connects a pod (attach.go).
 //
-// Who has which address is agent/network's to say, and which node has which network the coordinator's.
+// The names of all kernel objects are derived from the agent's ID, so those of other programs are never modified. Pod addresses
+// come from agent/network, and pod CIDRs from the coordinator.
 package hostgw
 
 import (
@@ -34,47 +34,47 @@ import (
 )
 
 const (
-	// checkInterval is how often is looked whether all is as it should be, anyway how often even if the kernel told of no change.
+	// checkInterval is how often Run checks whether it must reconcile. It reconciles at least every resyncInterval.
 	checkInterval, resyncInterval = 3 * time.Second, 30 * time.Second
-	// minPause is the least time between two looks: changes come in bursts.
+	// minPause is the minimum time between two reconciles. It batches bursts of changes.
 	minPause = 200 * time.Millisecond
-	// maxRounds bounds the looks of one pass: what a step makes may ask for the next.
+	// maxRounds limits the iterations of one reconcile. Several may be needed, because one step can enable further steps.
 	maxRounds = 4
 
 	maxFile = 8 << 20
-	// maxPorts bounds the ports of one pod.
+	// maxPorts limits the host ports of one pod.
 	maxPorts = 256
 )
 
-// ErrPortTaken means that another pod here has the node's port.
-var ErrPortTaken = errors.New("port of the node is taken")
+// ErrPortTaken means that another pod on this node uses the host port.
+var ErrPortTaken = errors.New("host port is taken")
 
-// Config says whose network this is.
+// Config configures a Network.
 type Config struct {
-	// ID names the agent for good, such as its instance; the names of all it makes are derived from it.
+	// ID is a stable identifier of the agent, such as its instance ID. The names of all kernel objects are derived from it.
 	ID string
-	// Node names the node, among those of all clusters: what it has left under another ID is taken away.
+	// Node identifies the node across clusters. Objects that the same node created under another ID are removed.
 	Node string
-	// Path is the file that keeps what the coordinator said and the pods' ports over restarts of the agent.
+	// Path is the file in which the cluster's layout and the host ports persist across agent restarts.
 	Path string
-	// Address is the node's own, IPv4, until SetAddress.
+	// Address is the node's initial IPv4 address. See SetAddress.
 	Address netip.Addr
-	// NetNS is the path of the network namespace to work in; empty: the process's own.
+	// NetNS is the path of the network namespace to configure. If it is empty, the process's namespace is used.
 	NetNS string
-	// Problem is told, at each change, what keeps pods out of reach: a sentence for people, or empty when nothing does. It
-	// must not block.
+	// Problem, if not nil, is called when the reason for unreachable pods changes. text is a message for the user, or empty once
+	// the problem is solved. It must not block.
 	Problem func(text string)
 }
 
-// Addresses is what is needed of agent/network's Allocator.
+// Addresses is the part of network.Allocator that this package uses.
 type Addresses interface {
-	// Use names the network that pods' addresses come from.
+	// Use sets the pod CIDR.
 	Use(cidr netip.Prefix) error
 	// Pods returns the address of each pod, by uid.
 	Pods() map[string]netip.Addr
 }
 
-// Network is one node's part. Its methods may be called from any goroutine.
+// Network manages one node's part of the pod network. It is safe for concurrent use.
 type Network struct {
 	cfg       Config
 	names     names
@@ -84,28 +84,28 @@ type Network struct {
 	changes   *changeTracker
 	now       func() time.Time
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields of this block
 	self     netip.Addr // the node's own address
 	state    state
 	unsaved  bool // the state is newer than the file
 	problems string
 
-	kernelMu          sync.Mutex // guards the kernel and what follows
+	kernelMu          sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel            *kernel
-	links             map[string]alias     // pods' links, by name; nil before the first look
-	unclaimed         map[string]time.Time // links whose pod has no address, by name
-	ports             []portMapping        // those of the last look
-	stale             bool                 // flows are still to be forgotten; at first too, for an earlier agent may not have come to it
-	warnedNoConntrack bool                 // the kernel forgets no flows, which was said
+	links             map[string]alias     // pods' links by name; nil before the first reconcile
+	unclaimed         map[string]time.Time // since when each link's address has been unallocated
+	ports             []portMapping        // host ports at the last reconcile
+	stale             bool                 // stale flows may exist; initially true, as an earlier agent may have left some
+	warnedNoConntrack bool
 }
 
-// state is what is kept in the file. It is replaced, never changed.
+// state is the content of the file at Config.Path. Its maps and slices are replaced, never modified.
 type state struct {
 	Cluster Cluster           `json:"cluster"`
 	Ports   map[string][]Port `json:"ports"`
 }
 
-// Permitted tells whether this process may set up links, routes and rules: root, with NET_ADMIN.
+// Permitted reports whether this process may configure the network, which requires root with CAP_NET_ADMIN.
 func Permitted() bool {
 	if os.Geteuid() != 0 {
 		return false
@@ -115,7 +115,7 @@ func Permitted() bool {
 	return unix.Capget(&header, &data[0]) == nil && data[0].Effective&(1<<unix.CAP_NET_ADMIN) != 0
 }
 
-// New opens the network as it was left; nothing is changed before Run. Close it.
+// New loads the saved state and opens netlink sockets, but does not change the kernel. The caller must call Close.
 func New(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	n, err := build(cfg, addresses, log)
 	if err != nil {
@@ -127,7 +127,7 @@ func New(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	return n, nil
 }
 
-// build is New without the kernel.
+// build is New without the netlink sockets.
 func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) {
 	if cfg.ID == "" || cfg.Path == "" || !cfg.Address.Is4() {
 		return nil, fmt.Errorf("id, path and an IPv4 address of the node are required, not %q, %q and %s", cfg.ID, cfg.Path, cfg.Address)
@@ -142,7 +142,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	}
 	var err error
 	if n.state, err = load(cfg.Path); err != nil {
-		log.Warn("pod network forgotten: the file is damaged", "path", cfg.Path, "err", err)
+		log.Warn("ignoring corrupt pod network file", "path", cfg.Path, "err", err)
 	}
 	if own := n.state.Cluster.Own; own.IsValid() {
 		if err := addresses.Use(own); err != nil {
@@ -152,7 +152,7 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	return n, nil
 }
 
-// Close lets go of the kernel; what is set up stays.
+// Close closes the netlink sockets. The network stays configured.
 func (n *Network) Close() {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -180,7 +180,7 @@ func load(path string) (state, error) {
 	return s, nil
 }
 
-// check holds what comes from outside to what plan expects.
+// check validates a Cluster from the coordinator or the state file.
 func (c *Cluster) check() error {
 	ok := func(p netip.Prefix) bool { return p.Addr().Is4() && p == p.Masked() && p.Bits() >= 8 && p.Bits() <= 24 }
 	if c.Own.IsValid() && !ok(c.Own) {
@@ -197,7 +197,7 @@ func (c *Cluster) check() error {
 	return nil
 }
 
-// storeLocked replaces the state, once it is on disk.
+// storeLocked saves s and, if that succeeds, makes it the current state.
 func (n *Network) storeLocked(s state) error {
 	data, err := json.Marshal(s)
 	if err != nil {
@@ -211,7 +211,7 @@ func (n *Network) storeLocked(s state) error {
 	return nil
 }
 
-// save brings the file up to date.
+// save writes the state if it has unsaved changes.
 func (n *Network) save() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -228,7 +228,7 @@ func (n *Network) notify() {
 	}
 }
 
-// Set takes in what the coordinator says of the network: all of it, at each change.
+// Set replaces the cluster's layout with the latest one from the coordinator.
 func (n *Network) Set(c Cluster) error {
 	if err := c.check(); err != nil {
 		return err
@@ -241,7 +241,7 @@ func (n *Network) Set(c Cluster) error {
 	return n.addresses.Use(c.Own)
 }
 
-// SetAddress says that the node has another address, IPv4.
+// SetAddress changes the node's IPv4 address.
 func (n *Network) SetAddress(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -255,16 +255,16 @@ func (n *Network) replace(c Cluster) error {
 	s := state{Cluster: c, Ports: n.state.Ports}
 	switch {
 	case c.Own != n.state.Cluster.Own:
-		return n.storeLocked(s) // before any pod has an address of it
+		return n.storeLocked(s) // save the pod CIDR before any address is allocated from it
 	case !reflect.DeepEqual(n.state.Cluster, c):
-		// Of the other nodes there may be thousands, and each is a change: the file waits for Run.
+		// Let Run save the state later, because thousands of joining nodes would otherwise cause one write each.
 		n.state, n.unsaved = s, true
 		n.notify()
 	}
 	return nil
 }
 
-// Gateway is the node's own address in its pods' network; not valid while it has none.
+// Gateway returns the node's address in its pod CIDR, or the zero Addr if it has no pod CIDR.
 func (n *Network) Gateway() netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -274,20 +274,20 @@ func (n *Network) Gateway() netip.Addr {
 	return netip.Addr{}
 }
 
-// Has tells whether an address is a pod's, of whatever node, or a node's in its pods' network.
+// Has reports whether ip belongs to the pod network of the cluster.
 func (n *Network) Has(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	c := &n.state.Cluster
-	// Nodes keep the networks that they were given while the cluster's was another one.
+	// If the cluster CIDR was changed, existing nodes keep pod CIDRs outside it.
 	return c.Own.Contains(ip) || c.All.Contains(ip) || slices.ContainsFunc(c.Nodes, func(o Node) bool { return o.Pods.Contains(ip) })
 }
 
-// Publish makes ports of the node lead to a pod's, in place of those it had, for as long as the pod has its address.
-// ErrPortTaken when another pod has one of them; then nothing changes.
+// Publish replaces a pod's host ports. They are forwarded for as long as the pod has an address. If another pod uses one of them,
+// Publish fails with ErrPortTaken and changes nothing.
 func (n *Network) Publish(uid string, ports []Port) error {
 	if len(ports) > maxPorts {
-		return fmt.Errorf("%d ports of the node for one pod, at most %d", len(ports), maxPorts)
+		return fmt.Errorf("%d host ports for one pod, at most %d", len(ports), maxPorts)
 	}
 	for _, p := range ports {
 		if _, ok := protocols[p.Protocol]; !ok || p.Host == 0 || p.Pod == 0 {
@@ -303,7 +303,7 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	podIPs := n.addresses.Pods() // not from before the lock: whoever had it may have come with an address since
+	podIPs := n.addresses.Pods() // read under the lock, or the ports of a concurrently added pod would be dropped
 	maps.DeleteFunc(next, func(other string, _ []Port) bool { _, ok := podIPs[other]; return !ok })
 	delete(next, uid)
 	for other, theirs := range next {
@@ -319,7 +319,7 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	return n.storeLocked(state{Cluster: n.state.Cluster, Ports: next})
 }
 
-// desired is how things should be now.
+// desired returns the current desired state.
 func (n *Network) desired() *desired {
 	podIPs := n.addresses.Pods()
 	n.mu.Lock()
@@ -339,7 +339,7 @@ func (n *Network) desired() *desired {
 	return w
 }
 
-// Run keeps the network as it should be until ctx ends. What is set up stays: pods outlive the agent.
+// Run reconciles the network until ctx is done. It leaves the network configured, because pods outlive the agent.
 func (n *Network) Run(ctx context.Context) error {
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -368,8 +368,7 @@ func (n *Network) Run(ctx context.Context) error {
 	return n.save()
 }
 
-// due tells whether it is time to look. Where the kernel has told of no change, forwarding and the ports that are wanted
-// are all that may have changed, and all is looked at now and then only.
+// due reports whether a reconcile is needed. IP forwarding and the desired host ports can change without an event, so they are polled.
 func (n *Network) due(lastSync time.Time) bool {
 	if n.changes.take() || n.now().Sub(lastSync) >= resyncInterval {
 		return true
@@ -380,24 +379,24 @@ func (n *Network) due(lastSync time.Time) bool {
 	return err != nil || !forwarding || !slices.Equal(n.desired().ports, n.ports)
 }
 
-// logResult logs what a pass came to; what fails alike is one line.
+// logResult logs the result of a reconcile if it differs from lastErr, and returns the new error text.
 func (n *Network) logResult(err error, lastErr string) string {
 	text := ""
 	if err != nil {
 		text = err.Error()
-		n.changes.mark(false) // it is not done
+		n.changes.mark(false) // retry at the next check
 	}
 	switch {
 	case text == lastErr:
 	case err != nil:
-		n.log.Warn("pod network not as it should be", "err", err)
+		n.log.Warn("cannot configure the pod network", "err", err)
 	default:
-		n.log.Info("pod network as it should be again")
+		n.log.Info("pod network recovered")
 	}
 	return text
 }
 
-// reconcile looks and acts until nothing is left to do.
+// reconcile applies steps until the kernel matches the desired state, for at most maxRounds.
 func (n *Network) reconcile() error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -410,10 +409,10 @@ func (n *Network) reconcileLocked() error {
 		w := n.desired()
 		s, err := n.kernel.observe(n.names)
 		if errors.Is(err, netlink.ErrDumpInterrupted) {
-			continue // it changed under our eyes
+			continue // the kernel's state changed during the listing
 		}
 		if err != nil {
-			return fmt.Errorf("look at the network: %w", err)
+			return fmt.Errorf("read the network configuration: %w", err)
 		}
 		n.trackUnclaimed(s)
 		n.ports = w.ports
@@ -442,12 +441,12 @@ func (n *Network) reconcileLocked() error {
 	return failed
 }
 
-// flowsDeleted takes in how it went to forget flows, and returns what a new try may mend.
+// flowsDeleted records the result of deleting stale flows. It returns err only if a retry could help.
 func (n *Network) flowsDeleted(err error) error {
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) {
 		if !n.warnedNoConntrack {
 			n.warnedNoConntrack = true
-			n.log.Warn("clients of UDP ports may go on to reach the pod before: the kernel lacks ctnetlink", "err", err)
+			n.log.Warn("the kernel lacks ctnetlink, so UDP clients of a host port may keep sending to the previous pod", "err", err)
 		}
 		err = nil
 	}
@@ -455,7 +454,7 @@ func (n *Network) flowsDeleted(err error) error {
 	return err
 }
 
-// trackUnclaimed notes how long links have been there without a pod that has their address.
+// trackUnclaimed indexes the pods' links, and records how long each link's address has not been allocated to its pod.
 func (n *Network) trackUnclaimed(s *observed) {
 	podIPs := n.addresses.Pods()
 	now := n.now()
@@ -480,7 +479,7 @@ func (n *Network) trackUnclaimed(s *observed) {
 	n.unclaimed = unclaimed
 }
 
-// reportProblems tells of a change.
+// reportProblems logs text and passes it to Config.Problem if it has changed.
 func (n *Network) reportProblems(text string) {
 	n.mu.Lock()
 	changed := n.problems != text
@@ -490,16 +489,16 @@ func (n *Network) reportProblems(text string) {
 		return
 	}
 	if text != "" {
-		n.log.Error("pods out of reach", "err", text)
+		n.log.Error("pods are unreachable", "err", text)
 	} else {
-		n.log.Info("no pods out of reach any more")
+		n.log.Info("pods are reachable again")
 	}
 	if n.cfg.Problem != nil {
 		n.cfg.Problem(text)
 	}
 }
 
-// Err says what keeps pods out of reach; nil when nothing does, and before the first look.
+// Err returns network.ErrNoNetwork if the node has no pod CIDR, or the problems that the last reconcile found.
 func (n *Network) Err() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -512,9 +511,8 @@ func (n *Network) Err() error {
 	return nil
 }
 
-// Attach gives a pod's network namespace, at a path such as /proc/PID/ns/net, its link and address: eth0 in it, with the
-// node as its gateway. It is done when it returns, and may be said again. network.ErrNoNetwork before the node has a
-// network.
+// Attach creates eth0 in the network namespace at the path netNS, with the address ip and the node as its gateway. It is
+// synchronous and idempotent. It fails with network.ErrNoNetwork if the node has no pod CIDR yet.
 func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip string) error {
 	a := alias{uid: ref.UID, epoch: ref.Epoch}
 	var err error
@@ -525,15 +523,15 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	own := n.state.Cluster.Own
 	n.mu.Unlock()
 	for other, ip := range n.addresses.Pods() {
-		if ip == a.ip && other != ref.UID { // a pod that has finished is taken up, too
-			return fmt.Errorf("attach pod %s: address %s is pod %s's by now", ref.UID, a.ip, other)
+		if ip == a.ip && other != ref.UID { // an adopted pod may have finished and released its address
+			return fmt.Errorf("attach pod %s: address %s now belongs to pod %s", ref.UID, a.ip, other)
 		}
 	}
 	switch {
 	case !own.IsValid():
 		return fmt.Errorf("attach pod %s: %w", ref.UID, network.ErrNoNetwork)
 	case !own.Contains(a.ip):
-		return fmt.Errorf("attach pod %s: address %s is not of the node's pod cidr %s", ref.UID, a.ip, own)
+		return fmt.Errorf("attach pod %s: address %s is outside the node's pod cidr %s", ref.UID, a.ip, own)
 	}
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -550,7 +548,7 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 		}
 	}
 	name := n.names.link(podName(ref.UID, ref.Epoch))
-	for other, was := range n.links { // whoever has the address now says so
+	for other, was := range n.links { // remove the link of the address's previous owner
 		if was.ip == a.ip && other != name {
 			if err := n.kernel.remove(other); err != nil {
 				return fmt.Errorf("attach pod %s: %w", ref.UID, err)
@@ -564,8 +562,7 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 	return nil
 }
 
-// Detach takes a pod's link away. The kernel takes it with the pod's network namespace, too, but not at once. Unknown
-// pods are no error.
+// Detach deletes a pod's link if it exists. The kernel would also delete it with the network namespace, but only after a delay.
 func (n *Network) Detach(ref container.PodRef) error {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -579,7 +576,7 @@ func (n *Network) Detach(ref container.PodRef) error {
 
 func podName(uid string, epoch int64) string { return fmt.Sprintf("%s %d", uid, epoch) }
 
-// Leave removes the node's links, routes and rules, until Set gives it a network again. It does nothing while pods have addresses.
+// Leave removes the node's links, routes and rules until Set is called again. It does nothing while any pod has an address.
 func (n *Network) Leave() {
 	if len(n.addresses.Pods()) > 0 {
 		return
@@ -587,12 +584,12 @@ func (n *Network) Leave() {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
 	if err := errors.Join(n.Set(Cluster{}), n.kernel.clean(n.names)); err != nil {
-		n.log.Warn("pod network not removed", "err", err)
+		n.log.Warn("cannot remove the pod network", "err", err)
 	}
 }
 
-// Clean takes away what an agent with this ID and Path has left where it takes no part in the network any more, pods' links
-// among it. Without a file it has never taken part, and nothing is done.
+// Clean removes the links, routes, rules and state file of an agent that no longer uses the pod network. It does nothing if
+// cfg.Path does not exist.
 func Clean(cfg Config) error {
 	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -606,7 +603,7 @@ func Clean(cfg Config) error {
 	}
 	defer k.close()
 	if err := k.clean(namesOf(cfg.ID)); err != nil {
-		return fmt.Errorf("take the pod network away: %w", err)
+		return fmt.Errorf("remove the pod network: %w", err)
 	}
 	return os.Remove(cfg.Path)
 }

@@ -16,7 +16,7 @@ import (
 
 const forwardingFile = "/proc/sys/net/ipv4/ip_forward"
 
-// kernel looks and acts in one network namespace. One goroutine at a time may use it.
+// kernel reads and changes the configuration of one network namespace. It is not safe for concurrent use.
 type kernel struct {
 	ns     netns.NsHandle
 	handle *netlink.Handle
@@ -24,7 +24,7 @@ type kernel struct {
 	rules  *tableClient
 }
 
-// openKernel works in the network namespace at a path.
+// openKernel opens netlink sockets in the network namespace at path.
 func openKernel(path string) (*kernel, error) {
 	ns, err := netns.GetFromPath(path)
 	if err != nil {
@@ -33,7 +33,7 @@ func openKernel(path string) (*kernel, error) {
 	handle, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE, unix.NETLINK_NETFILTER)
 	if err != nil {
 		_ = ns.Close()
-		return nil, fmt.Errorf("speak to the kernel of routes: %w", err)
+		return nil, fmt.Errorf("open netlink handle: %w", err)
 	}
 	k := &kernel{ns: ns, handle: handle, rules: &tableClient{ns: ns}}
 	err = inNetNS(ns, func() (err error) {
@@ -43,7 +43,7 @@ func openKernel(path string) (*kernel, error) {
 	if err != nil {
 		handle.Close()
 		_ = ns.Close()
-		return nil, fmt.Errorf("speak to the kernel of links: %w", err)
+		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
 	return k, nil
 }
@@ -55,7 +55,7 @@ func (k *kernel) close() {
 	_ = k.ns.Close()
 }
 
-// inNetNS runs f on a thread that is in a network namespace for as long as f takes.
+// inNetNS runs f on a thread that has temporarily entered the network namespace ns.
 func inNetNS(ns netns.NsHandle, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -72,14 +72,14 @@ func inNetNS(ns netns.NsHandle, f func() error) error {
 		}
 		err = f()
 		if back := netns.Set(was); back == nil {
-			runtime.UnlockOSThread() // otherwise the thread ends with the goroutine
+			runtime.UnlockOSThread() // a thread that stays locked is terminated with its goroutine
 		}
 		done <- err
 	}()
 	return <-done
 }
 
-// forwarding tells whether packets are forwarded.
+// forwarding reports whether IP forwarding is enabled.
 func (k *kernel) forwarding() (is bool, err error) {
 	err = inNetNS(k.ns, func() error {
 		data, err := os.ReadFile(forwardingFile)
@@ -89,7 +89,7 @@ func (k *kernel) forwarding() (is bool, err error) {
 	return is, err
 }
 
-// observe sees how things are.
+// observe reads the current links, addresses, routes and nftables table.
 func (k *kernel) observe(n names) (*observed, error) {
 	s := &observed{}
 	var err error
@@ -161,7 +161,7 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), 32)}
 }
 
-// apply does one step.
+// apply performs one step of a plan.
 func (k *kernel) apply(w *desired, st step) error {
 	switch st.do {
 	case forward:
@@ -223,8 +223,8 @@ func (k *kernel) apply(w *desired, st step) error {
 	return fmt.Errorf("step %q is unknown", st.do)
 }
 
-// addBridgePort makes a link a port of the bridge. Frames may leave through the port they came by: where the kernel filters
-// bridged frames too, a pod that comes back to itself through a port of the node is not routed but bridged.
+// addBridgePort attaches a link to the bridge in hairpin mode. With br_netfilter, a pod's traffic to its own host port is bridged
+// instead of routed, and must leave through the port on which it arrived.
 func (k *kernel) addBridgePort(l netlink.Link, bridge int) error {
 	if err := k.handle.LinkSetMasterByIndex(l, bridge); err != nil {
 		return err

@@ -15,46 +15,45 @@ import (
 )
 
 const (
-	// protocol marks our routes, with the metric of the agent.
+	// protocol is the routing protocol number of muster's routes. The metric identifies the agent.
 	protocol = 77
-	// staleAfter is how long a pod's link stays whose pod has no address: at an agent's start pods are found again.
+	// staleAfter is how long a link is kept after its pod has lost its address. It gives a restarted agent time to adopt its pods.
 	staleAfter = time.Minute
 )
 
-// Cluster is the flat network as the coordinator told it: whole.
+// Cluster is the complete layout of the pod network, as sent by the coordinator.
 type Cluster struct {
-	// Own is the network of this node's pods; the zero Prefix while it has none.
+	// Own is this node's pod CIDR, or the zero Prefix if it has none.
 	Own netip.Prefix `json:"own,omitzero"`
-	// All is what the networks are cut from.
+	// All is the cluster CIDR, from which pod CIDRs are allocated.
 	All netip.Prefix `json:"all,omitzero"`
 	// Nodes are the other nodes of the network.
 	Nodes []Node `json:"nodes"`
 }
 
-// Node is another node, and where its pods are.
+// Node is another node and its pod CIDR.
 type Node struct {
 	Name    string       `json:"name"`
 	Address netip.Addr   `json:"address"`
 	Pods    netip.Prefix `json:"pods"`
 }
 
-// Port is a port of the node that leads to one of a pod.
+// Port forwards a host port to a port of a pod.
 type Port struct {
 	// Protocol is tcp or udp.
 	Protocol string `json:"protocol"`
-	// Host is the node's port, Pod the pod's; 1 to 65535.
+	// Host and Pod are the port numbers, from 1 to 65535.
 	Host uint16 `json:"host"`
 	Pod  uint16 `json:"pod"`
 }
 
-// names are what the things of one agent are called in the kernel, so that those of two never meet in one network
-// namespace.
+// names identifies one agent's kernel objects, so that several agents can share a network namespace.
 type names struct {
-	// bridge is the bridge's name, pods what the names of pods' links begin with, table the table's.
+	// bridge and table are the names of the bridge and the nftables table. pods is the prefix of the pods' link names.
 	bridge, pods, table string
-	// metric is that of the routes.
+	// metric is the metric of the agent's routes.
 	metric int
-	// mac is the bridge's hardware address: fixed, or it would change as pods come and go.
+	// mac is the bridge's MAC address. Unless it is set explicitly, it changes when ports are added or removed.
 	mac [6]byte
 }
 
@@ -69,13 +68,13 @@ func namesOf(id string) names {
 	}
 }
 
-// link is the name of a pod's link: at most 15 bytes.
+// link returns the name of a pod's link. It fits the kernel's limit of 15 bytes.
 func (n names) link(pod string) string {
 	sum := sha256.Sum256([]byte(pod))
 	return n.pods + hex.EncodeToString(sum[:4])
 }
 
-// alias says whose a pod's link is: the pod's uid, epoch and address stand in it.
+// alias is stored as the interface alias of a pod's link, and identifies the pod.
 type alias struct {
 	uid   string
 	epoch int64
@@ -95,11 +94,11 @@ func parseAlias(s string) (alias, bool) {
 	return a, err == nil && a.String() == s
 }
 
-// mark is the alias of a bridge. It says whose the bridge is: an agent's, by its id, and a node's, which may have had another
-// agent before.
+// mark is stored as the interface alias of a bridge. It identifies the agent and the node, so that a node can find the bridges of
+// its earlier agents.
 type mark struct{ id, node string }
 
-// markOf is the mark of an agent's bridge; node is of any length.
+// markOf returns the mark of an agent's bridge. It hashes node to limit the length.
 func markOf(id, node string) mark {
 	sum := sha256.Sum256([]byte(node))
 	return mark{id, hex.EncodeToString(sum[:8])}
@@ -112,50 +111,50 @@ func parseMark(s string) (m mark, ok bool) {
 	return m, err == nil && m.String() == s
 }
 
-// link, address and route are what is seen in the kernel.
+// link is an observed network interface.
 type link struct {
 	name, kind, alias string
-	// master is the name of the bridge it is a port of; empty for none.
+	// master is the name of the link's bridge, if any.
 	master string
 	up     bool
 	mtu    int
-	// unclaimed is how long its pod has had no address.
+	// unclaimed is how long the link's address has not been allocated to its pod.
 	unclaimed time.Duration
 }
 
 type address struct {
 	link string
-	net  netip.Prefix // with the address's own bits
+	net  netip.Prefix // includes the host bits
 }
 
 type route struct {
 	net  netip.Prefix
-	via  netip.Addr // not valid: on-link
+	via  netip.Addr // invalid for an on-link route
 	link string
-	// ours is whether it has our protocol and our metric.
+	// ours is true if the route has this agent's protocol and metric.
 	ours bool
 }
 
-// span is a range of addresses, both ends in it.
+// span is an inclusive range of addresses.
 type span struct{ from, to netip.Addr }
 
-// portMapping is a port of the node with the pod's address it leads to.
+// portMapping forwards a host port to a pod's address and port.
 type portMapping struct {
 	protocol string
 	host     uint16
 	to       netip.AddrPort
 }
 
-// rules are what our table is made from.
+// rules is the desired content of the nftables table.
 type rules struct {
 	own netip.Prefix
-	// inside are the addresses to which the source of pods' traffic is never translated, merged and in order.
+	// inside lists the destinations that pods reach without masquerading, sorted and merged.
 	inside []span
-	// ports are in order.
+	// ports is sorted by comparePorts.
 	ports []portMapping
 }
 
-// tags stand in the comments of the rules, in their order: a table whose rules have others, or more, is not as we made it.
+// tags returns the comments of the table's rules, in order. A table with different comments is outdated or was modified.
 func (r *rules) tags() []string {
 	var out []string
 	for _, rule := range []string{"prerouting ports", "output ports", "postrouting hairpin", "postrouting masquerade"} {
@@ -164,44 +163,44 @@ func (r *rules) tags() []string {
 	return out
 }
 
-// table is our table as it is seen.
+// table is the observed content of the nftables table.
 type table struct {
 	tags   []string
 	inside []span
 	ports  []portMapping
 }
 
-// desired is how things should be.
+// desired is the state that the kernel should have.
 type desired struct {
 	names
 	mark    mark
 	cluster Cluster
 	// self is the node's own address.
 	self netip.Addr
-	// ports are those of the pods, with their addresses.
+	// ports lists the host ports of all pods.
 	ports []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
 }
 
-// observed is how things are.
+// observed is the state that was read from the kernel.
 type observed struct {
 	forwarding bool
 	links      []link
 	addresses  []address
-	// routes are those of the main table, IPv4.
+	// routes lists the IPv4 routes of the main table.
 	routes []route
-	// table is nil where there is none of ours.
+	// table is nil if the agent's table is missing or has the wrong chains.
 	table *table
-	// stale tells that flows may go where ports led before: they were not forgotten since the table was last changed.
+	// stale is true if stale flows have not been deleted since the table last changed.
 	stale bool
 }
 
-// verb is what a step does.
+// verb is the kind of a step, as shown in logs.
 type verb string
 
 const (
-	cleanOldAgent verb = "take away what is left with"
+	cleanOldAgent verb = "remove earlier agent's network"
 	addBridge     verb = "add bridge"
 	setAlias      verb = "set alias"
 	setMTU        verb = "set mtu"
@@ -214,10 +213,10 @@ const (
 	setRoute      verb = "set route"
 	deleteRoute   verb = "delete route"
 	setRules      verb = "set rules"
-	deleteFlows   verb = "forget flows"
+	deleteFlows   verb = "delete stale flows"
 )
 
-// step is one thing to do. Doing it again does no harm.
+// step is one idempotent change to the kernel.
 type step struct {
 	do   verb
 	link string
@@ -243,15 +242,15 @@ func (s step) String() string {
 	return b.String()
 }
 
-// plan says what to do, in this order, and what no step can mend, in sentences for people. Without a network of its own
-// a node does nothing.
+// plan returns the ordered steps from the observed to the desired state, and messages about problems that only the user can fix.
+// It returns nothing if the node has no pod CIDR.
 func plan(w *desired, s *observed) (steps []step, problems []string) {
 	own := w.cluster.Own
 	if !own.IsValid() {
 		return nil, nil
 	}
 	if steps := planOldAgents(w, s); len(steps) > 0 {
-		return steps, nil // and then another look
+		return steps, nil // the next round plans the rest
 	}
 	if at, ok := s.overlap(own, w.bridge); ok {
 		if id, ok := strings.CutPrefix(at.link, "muster-"); ok {
@@ -265,7 +264,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	case !ok:
 		steps = append(steps, step{do: addBridge, link: w.bridge})
 	case bridge.kind != "bridge":
-		return nil, []string{fmt.Sprintf("link %s is no bridge but a %s: take it away, its name is this agent's", w.bridge, bridge.kind)}
+		return nil, []string{fmt.Sprintf("link %s is a %s, but this agent needs the name for its bridge: delete the link", w.bridge, bridge.kind)}
 	}
 	if bridge.alias != w.mark.String() {
 		steps = append(steps, step{do: setAlias, link: w.bridge})
@@ -286,7 +285,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		steps = append(steps, step{do: addAddress, link: w.bridge, net: gateway})
 	}
 	if mtu := s.mtu(w.self); mtu != 0 && bridge.mtu != mtu {
-		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // and pods' links take theirs from it
+		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // new pod links copy the bridge's MTU
 	}
 	if !bridge.up {
 		steps = append(steps, step{do: setUp, link: w.bridge})
@@ -308,7 +307,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	return steps, problems
 }
 
-// planOldAgents takes away what an earlier agent of this node has left, whose data directory is gone, once no pod is on its bridge.
+// planOldAgents removes the networks that this node created with an earlier data directory, once their bridges have no pods.
 func planOldAgents(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		of, ok := parseMark(l.alias)
@@ -322,7 +321,7 @@ func planOldAgents(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planLinks keeps the pods' links on the bridge, and takes those away that no pod stands behind.
+// planLinks keeps the pods' links up and attached to the bridge, and deletes the links of pods that are gone.
 func planLinks(w *desired, s *observed) (steps []step) {
 	for _, l := range s.links {
 		if _, ok := parseAlias(l.alias); !ok || !strings.HasPrefix(l.name, w.pods) || l.kind != "veth" {
@@ -342,14 +341,14 @@ func planLinks(w *desired, s *observed) (steps []step) {
 	return steps
 }
 
-// planRoutes leads to every other node that is on a network of this one; the kernel drops routes with the interface they
-// go through.
+// planRoutes maintains a route to the pod CIDR of every node on a directly connected network. This also restores routes that the
+// kernel dropped when an interface went down.
 func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 	want := map[netip.Prefix]route{}
 	var behind []string
 	for _, n := range w.cluster.Nodes {
 		if n.Address == w.self || s.local(n.Address) {
-			continue // another agent of this very machine: its bridge is here
+			continue // another agent on this machine, whose bridge needs no route
 		}
 		if at, ok := s.overlap(n.Pods, ""); ok {
 			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s", n.Name, n.Pods, at.net, at.link))
@@ -357,7 +356,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 		}
 		through, ok := s.routeTo(n.Address, w.bridge)
 		switch {
-		case !ok: // the interface is down: nothing leads there until it is back
+		case !ok: // no route to the node while the interface is down
 		case through.via.IsValid():
 			behind = append(behind, fmt.Sprintf("node %s (%s) is behind %s", n.Name, n.Address, through.via))
 		default:
@@ -383,7 +382,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 			steps = append(steps, step{do: deleteRoute, net: r.net, via: r.via, link: r.link})
 		}
 	}
-	for _, n := range w.cluster.Nodes { // in the order they were told in
+	for _, n := range w.cluster.Nodes { // iterate over the slice for a stable order
 		if r, ok := want[n.Pods]; ok {
 			steps = append(steps, step{do: setRoute, net: r.net, via: r.via, link: r.link})
 		}
@@ -391,7 +390,7 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 	return steps, problems
 }
 
-// gatewayOf is the node's own address in its pods' network: the first.
+// gatewayOf returns the node's address in its pod CIDR, which is the first host address.
 func gatewayOf(own netip.Prefix) netip.Addr { return own.Addr().Next() }
 
 func (s *observed) link(name string) (link, bool) {
@@ -403,12 +402,12 @@ func (s *observed) link(name string) (link, bool) {
 	return link{}, false
 }
 
-// local tells whether the address is one of this machine's.
+// local reports whether a is an address of this machine.
 func (s *observed) local(a netip.Addr) bool {
 	return slices.ContainsFunc(s.addresses, func(at address) bool { return at.net.Addr() == a })
 }
 
-// overlap finds an address of this machine, but for those of one link, whose network overlaps.
+// overlap returns a local network that overlaps net, ignoring the link named except.
 func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	for _, a := range s.addresses {
 		if a.link != except && a.net.Overlaps(net) {
@@ -418,7 +417,7 @@ func (s *observed) overlap(net netip.Prefix, except string) (address, bool) {
 	return address{}, false
 }
 
-// routeTo is the route that leads to an address without our doing: the most specific one.
+// routeTo returns the most specific route to an address, ignoring this agent's routes and bridge.
 func (s *observed) routeTo(to netip.Addr, bridge string) (best route, ok bool) {
 	for _, r := range s.routes {
 		if !r.ours && r.link != bridge && r.net.Contains(to) && (!ok || r.net.Bits() > best.net.Bits()) {
@@ -428,7 +427,7 @@ func (s *observed) routeTo(to netip.Addr, bridge string) (best route, ok bool) {
 	return best, ok
 }
 
-// mtu is that of the link which the node's own address is on; 0 while that is not seen.
+// mtu returns the MTU of the link that has the node's address, or 0 if no link has it.
 func (s *observed) mtu(self netip.Addr) int {
 	for _, a := range s.addresses {
 		if a.net.Addr() == self {
@@ -439,7 +438,7 @@ func (s *observed) mtu(self netip.Addr) int {
 	return 0
 }
 
-// rules says what the table holds: pods reach pods, and the nodes that have routes back to them, untranslated.
+// rules returns the desired table. Traffic to pods and to the cluster's nodes is not masqueraded, because these have routes back.
 func (w *desired) rules() *rules {
 	spans := []span{spanOf(w.cluster.All), spanOf(w.cluster.Own), {w.self, w.self}}
 	for _, n := range w.cluster.Nodes {
@@ -458,7 +457,7 @@ func comparePorts(a, b portMapping) int {
 	return cmp.Or(cmp.Compare(a.protocol, b.protocol), cmp.Compare(a.host, b.host), a.to.Compare(b.to))
 }
 
-// spanOf is the range of a network.
+// spanOf returns the address range of a network.
 func spanOf(p netip.Prefix) span {
 	if !p.IsValid() {
 		return span{}
@@ -470,7 +469,7 @@ func spanOf(p netip.Prefix) span {
 	return span{p.Masked().Addr(), netip.AddrFrom4(last)}
 }
 
-// merge puts ranges in order and joins those that touch.
+// merge sorts ranges and joins those that overlap or are adjacent.
 func merge(spans []span) []span {
 	spans = slices.DeleteFunc(spans, func(s span) bool { return !s.from.Is4() })
 	slices.SortFunc(spans, func(a, b span) int { return a.from.Compare(b.from) })

@@ -18,13 +18,13 @@ import (
 
 const insideSet, portsMap = "inside", "ports"
 
-// tableClient reads and writes one table of nftables.
+// tableClient reads and writes the agent's nftables table.
 type tableClient struct {
 	ns   netns.NsHandle
 	conn *nft.Conn
 }
 
-// with calls f with the lasting connection. It closes the connection after an error, since replies may still be queued.
+// with calls f with a cached connection. It closes the connection after an error, since replies may still be queued.
 func (r *tableClient) with(f func(*nft.Conn) error) (err error) {
 	if r.conn == nil {
 		if r.conn, err = nft.Dial(r.ns); err != nil {
@@ -44,7 +44,7 @@ func (r *tableClient) close() {
 	}
 }
 
-// read reads the table; nil when there is none, or when it is not of our making.
+// read returns the table's content, or nil if the table is missing or has the wrong chains.
 func (r *tableClient) read(name string) (t *table, err error) {
 	err = r.with(func(c *nft.Conn) error {
 		t, err = readTable(c, name)
@@ -103,7 +103,7 @@ func readTable(c *nft.Conn, name string) (*table, error) {
 	return out, nil
 }
 
-// chainsOf are the chains of the table, in the order of tags.
+// chainsOf returns the table's chains in the order that rules.tags assumes.
 func chainsOf(t *nftables.Table) []*nftables.Chain {
 	chain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
 		return &nftables.Chain{Table: t, Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: priority}
@@ -115,17 +115,17 @@ func chainsOf(t *nftables.Table) []*nftables.Chain {
 	}
 }
 
-// set puts the table in place of what is there, in one transaction: no packet sees half of it.
+// set atomically replaces the table.
 func (r *tableClient) set(name string, want *rules) error {
 	return r.with(func(c *nft.Conn) error { return writeTable(c, name, want) })
 }
 
 func writeTable(c *nft.Conn, name string, want *rules) error {
 	t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: name}
-	c.AddTable(t) // so that there is one to delete
+	c.AddTable(t) // deleting a missing table would fail
 	c.DelTable(t)
 	c.AddTable(t)
-	// Numbers of the transaction's own: those the library would give come from a counter that knows no other goroutine.
+	// Set the IDs explicitly, because the library's ID counter is not safe for concurrent use.
 	within := &nftables.Set{Table: t, ID: 1, Name: insideSet, KeyType: nftables.TypeIPAddr, Interval: true}
 	ports := &nftables.Set{
 		Table: t, ID: 2, Name: portsMap, IsMap: true, Concatenation: true,
@@ -159,9 +159,9 @@ func writeTable(c *nft.Conn, name string, want *rules) error {
 	// fib daddr type local dnat to meta l4proto . th dport map @ports
 	dnat := append([]expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, nft.Port(nft.Register + 1)}, nft.DNAT(portsMap)...)
 	add(0, chains[0], nft.ToThisNode, dnat)
-	// The node's own programs reach the ports too, but not through 127.0.0.0/8, whose source could not be answered.
+	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.
 	add(1, chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
-	// A pod that comes back to its own node's pods through a port must be answered through the node.
+	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
 	add(2, chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)
 	// ip saddr OWN ip daddr != @inside masquerade
 	add(3, chains[2], nft.InNet(nft.Source, own, expr.CmpOpEq), []expr.Any{
@@ -201,7 +201,7 @@ func portMappingOf(e nftables.SetElement) (portMapping, bool) {
 	return p, true
 }
 
-// intervals are the elements of a set of ranges: each begins at one and ends before the other.
+// intervals converts ranges to the elements of an nftables interval set, whose upper bounds are exclusive.
 func intervals(spans []span) (out []nftables.SetElement) {
 	for _, s := range spans {
 		out = append(out, nftables.SetElement{Key: s.from.AsSlice()})
@@ -212,7 +212,7 @@ func intervals(spans []span) (out []nftables.SetElement) {
 	return out
 }
 
-// spansOf is the inverse of intervals, in whatever order the elements come.
+// spansOf is the inverse of intervals. The elements may be in any order.
 func spansOf(elements []nftables.SetElement) (out []span) {
 	slices.SortFunc(elements, func(a, b nftables.SetElement) int { return bytes.Compare(a.Key, b.Key) })
 	for _, e := range elements {

@@ -12,17 +12,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// socket speaks to the kernel of links, addresses and routes in one network namespace. Unlike the library's handle it asks for
-// several things at once, and reads no more of the answers than whether they failed.
+// socket is a minimal rtnetlink client for attaching pods quickly. Unlike netlink.Handle, it sends several requests in one system
+// call and parses only their error codes.
 type socket struct {
 	fd  int
 	seq uint32
 }
 
-// replyTimeoutSeconds is how long an answer may take, in seconds: it is there when the kernel has taken the request.
+// replyTimeoutSeconds limits the wait for a netlink reply. Normally the reply is ready as soon as the request has been sent.
 const replyTimeoutSeconds = 10
 
-// openSocket works in the network namespace of the calling thread.
+// openSocket opens a socket in the network namespace of the calling thread.
 func openSocket() (*socket, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -37,7 +37,7 @@ func openSocket() (*socket, error) {
 
 func (s *socket) close() { _ = unix.Close(s.fd) }
 
-// index is a link's number, mtu what it carries. ENODEV where there is no such link.
+// index and mtu return a link's interface index and MTU. They fail with ENODEV if the link does not exist.
 func (s *socket) index(name string) (int32, error) { return s.ioctl(unix.SIOCGIFINDEX, name) }
 func (s *socket) mtu(name string) (int32, error)   { return s.ioctl(unix.SIOCGIFMTU, name) }
 
@@ -52,14 +52,14 @@ func (s *socket) ioctl(what uint, name string) (int32, error) {
 	return int32(r.Uint32()), nil
 }
 
-// request is one thing to ask of the kernel, and what it is called in an error.
+// request is a netlink request. op describes it in error messages.
 type request struct {
 	*nl.NetlinkRequest
 	op       string
 	optional bool
 }
 
-// bestEffort has do keep silent about its failure.
+// bestEffort marks the request so that socket.do ignores its failure.
 func (r request) bestEffort() request {
 	r.optional = true
 	return r
@@ -73,8 +73,7 @@ func newRequest(what string, kind, flags int, data ...nl.NetlinkRequestData) req
 	return r
 }
 
-// do has the kernel carry out all requests, one after the other. None is left out because one before it fails; the first failure is
-// told.
+// do sends the requests as one batch and returns the first error. The kernel executes them in order, and continues after a failure.
 func (s *socket) do(all ...request) error {
 	var out []byte
 	first := s.seq + 1
@@ -82,7 +81,7 @@ func (s *socket) do(all ...request) error {
 		s.seq++
 		r.Seq = s.seq
 		if int(s.seq-first) == len(all)-1 {
-			r.Flags |= unix.NLM_F_ACK // failures are answered anyway
+			r.Flags |= unix.NLM_F_ACK // only the last request needs an ack, since failures always get a reply
 		}
 		out = append(out, r.Serialize()...)
 	}
@@ -104,12 +103,12 @@ func (s *socket) do(all ...request) error {
 		}
 		answers, err := syscall.ParseNetlinkMessage(in[:n])
 		if err != nil {
-			return fmt.Errorf("answer of the kernel: %w", err)
+			return fmt.Errorf("parse netlink reply: %w", err)
 		}
 		for _, a := range answers {
 			at := int(int32(a.Header.Seq - first))
 			if a.Header.Type != unix.NLMSG_ERROR || len(a.Data) < 4 || at < 0 || at >= len(all) {
-				continue // of what was given up before
+				continue // such as a late reply to an earlier batch
 			}
 			if errno := -int32(binary.NativeEndian.Uint32(a.Data)); errno != 0 && failed == nil && !all[at].optional {
 				failed = fmt.Errorf("%s: %w", all[at].op, unix.Errno(errno))
@@ -121,7 +120,7 @@ func (s *socket) do(all ...request) error {
 	}
 }
 
-// up asks for a link to be up: the one with that number, or for 0 the one of a name that follows.
+// up returns a message that brings a link up. If index is 0, an IFLA_IFNAME attribute must select the link.
 func up(index int32) *nl.IfInfomsg {
 	m := nl.NewIfInfomsg(unix.AF_UNSPEC)
 	m.Index, m.Flags, m.Change = index, unix.IFF_UP, unix.IFF_UP
@@ -134,7 +133,7 @@ func stringAttr(kind int, value string) *nl.RtAttr {
 
 func uint32Attr(kind int, value uint32) *nl.RtAttr { return nl.NewRtAttr(kind, nl.Uint32Attr(value)) }
 
-// nested is an attribute that is made of others.
+// nested returns an attribute that contains other attributes.
 func nested(kind int, parts ...nl.NetlinkRequestData) *nl.RtAttr {
 	var data []byte
 	for _, p := range parts {
@@ -143,7 +142,7 @@ func nested(kind int, parts ...nl.NetlinkRequestData) *nl.RtAttr {
 	return nl.NewRtAttr(kind, data)
 }
 
-// address4 is an address with the length of its network, for the link of that number.
+// address4 returns the payload of an RTM_NEWADDR request that adds p to the link with the given index.
 func address4(index int32, p netip.Prefix) []nl.NetlinkRequestData {
 	m := nl.NewIfAddrmsg(unix.AF_INET)
 	m.Index, m.Prefixlen = uint32(index), uint8(p.Bits())

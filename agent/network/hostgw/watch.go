@@ -13,12 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// changeTracker is what is known of changes without looking.
+// changeTracker records whether netlink events have arrived since the last reconcile.
 type changeTracker struct {
 	mu sync.Mutex
-	// changed is whether anything may have changed since the last look began. It is, until the kernel is heard.
+	// changed is initially true, which forces the first reconcile.
 	changed bool
-	// urgent is signalled when a look should not wait.
+	// urgent is signalled if the reconcile should not wait for the next check.
 	urgent chan struct{}
 }
 
@@ -39,7 +39,7 @@ func (s *changeTracker) mark(urgent bool) {
 	}
 }
 
-// take tells whether anything may have changed, and begins anew.
+// take reports whether anything may have changed, and resets the flag.
 func (s *changeTracker) take() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -48,8 +48,8 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch hears of changes from the kernel until ctx ends. Those of pods' own links come with every pod, and those of
-// rules with everybody's: they are no reason to hurry.
+// watch receives netlink events until ctx is done. Events for pods' links and for nftables are not urgent, because every pod
+// start and every other program's firewall change causes them.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -63,7 +63,7 @@ func (n *Network) watch(ctx context.Context) {
 	})
 }
 
-// linkName is the name that a message about a link has, empty for none.
+// linkName returns the interface name in a link message, or "" if it has none.
 func linkName(data []byte) string {
 	if len(data) < unix.SizeofIfInfomsg {
 		return ""
@@ -80,7 +80,7 @@ func linkName(data []byte) string {
 	return ""
 }
 
-// subscribe listens to groups of one netlink protocol.
+// subscribe listens to multicast groups of a netlink protocol, and reconnects after errors.
 func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*syscall.NetlinkMessage) bool, groups ...uint) {
 	for ctx.Err() == nil {
 		s, err := nl.SubscribeAt(n.kernel.ns, netns.None(), protocol, groups...)
@@ -94,7 +94,7 @@ func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*sysc
 		if ctx.Err() != nil {
 			return
 		}
-		n.log.Warn("kernel's changes not heard of", "protocol", protocol, "err", err)
+		n.log.Warn("cannot watch netlink events", "protocol", protocol, "err", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(checkInterval):
@@ -104,12 +104,12 @@ func (n *Network) subscribe(ctx context.Context, protocol int, urgent func(*sysc
 }
 
 func (n *Network) listen(s *nl.NetlinkSocket, urgent func(*syscall.NetlinkMessage) bool) error {
-	n.changes.mark(true) // what changed before
+	n.changes.mark(true) // changes before the subscription were missed
 	for {
 		messages, _, err := s.Receive()
 		switch {
 		case errors.Is(err, unix.ENOBUFS):
-			n.changes.mark(true) // some were lost
+			n.changes.mark(true) // the kernel has dropped events
 		case err != nil:
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file works around two gaps of google/nftables v0.3.0 with "ct original". See findings/nftables-ct-direction.sh.
+// This file works around two limitations of google/nftables v0.3.0 with "ct original". See findings/nftables-ct-direction.sh.
 
 // OriginalDestination loads a connection's destination address from before its translation. Write it with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}

@@ -1,4 +1,4 @@
-// Package nft has the nftables connection and expressions that the pod network and the Service proxy share.
+// Package nft provides the nftables connection and rule expressions that packages hostgw and proxy share.
 package nft
 
 import (
@@ -15,11 +15,11 @@ import (
 )
 
 const (
-	// Chunk limits the set elements of one message: an attribute holds 64 KiB.
+	// Chunk limits the set elements in one message, because a netlink attribute can be at most 64 KiB.
 	Chunk = 500
-	// socketBytes limits a transaction to about a million elements.
+	// socketBytes is the socket's buffer size, which allows transactions of about a million elements.
 	socketBytes = 32 << 20
-	// BridgePrefix starts the name of every bridge that has pods.
+	// BridgePrefix is the name prefix of muster's pod bridges.
 	BridgePrefix = "muster-"
 	// Source and Destination are the offsets of the addresses in the IPv4 header.
 	Source, Destination = 12, 16
@@ -27,7 +27,7 @@ const (
 	Register = unix.NFT_REG32_00
 )
 
-// Conn is a lasting connection. Close it after an error: it may still hold replies to the failed request.
+// Conn is a persistent nftables connection. Close it after an error, because replies to the failed request may still be queued.
 type Conn struct {
 	*nftables.Conn
 	socket *netlink.Conn
@@ -79,7 +79,7 @@ var (
 	}
 )
 
-// Mask sets Register to Register & and ^ xor.
+// Mask computes Register = (Register & and) ^ xor.
 func Mask(and, xor []byte) expr.Any {
 	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
 }

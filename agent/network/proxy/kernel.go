@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// routeProtocol marks the route to the service CIDR. Its metric is the owner.
+	// routeProtocol is the protocol number of the route to the service CIDR. The route's metric identifies the cluster (see owner).
 	routeProtocol = 78
 	loopbackIndex = 1
 )
@@ -56,7 +56,7 @@ type kernel struct {
 	conn  *nft.Conn
 	tx    *nftables.Conn // collects the next transaction
 	ip    *netlink.Handle
-	// generation is that of the last audit plus our own transactions. The kernel's differs once another process has changed rules.
+	// generation is the expected nftables generation. If the kernel reports another, a different process has changed the rules.
 	generation uint32
 }
 
@@ -87,13 +87,13 @@ func (k *kernel) close() {
 	}
 }
 
-// comment identifies a rule's content, so that an agent notices the rules of another version or service CIDR.
+// comment returns a rule comment with a checksum of the rule. It lets an agent detect rules from another version or service CIDR.
 func comment(r rule) []byte {
 	text, _ := json.Marshal(r) // expressions are plain data
 	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)))
 }
 
-// hasRules reports whether the chains have exactly their rules.
+// hasRules reports whether the kernel's chains contain exactly the expected rules.
 func (k *kernel) hasRules(chains []chain) (bool, error) {
 	for _, c := range chains {
 		rules, err := k.conn.RawRules(k.table.Name, c.name)
@@ -104,7 +104,7 @@ func (k *kernel) hasRules(chains []chain) (bool, error) {
 	return true, nil
 }
 
-// subtract counts -1 for each element of the sets.
+// subtract reads the named sets from the kernel and decrements d for each of their elements.
 func (k *kernel) subtract(d delta, sets ...string) error {
 	seen := map[element]bool{} // a listing can repeat elements while the kernel resizes a set
 	for _, name := range sets {
@@ -126,7 +126,7 @@ func (k *kernel) subtract(d delta, sets ...string) error {
 	return nil
 }
 
-// chainOfVerdict returns the name in a jump, which follows the verdict's code and an attribute header.
+// chainOfVerdict returns the target chain of an encoded jump verdict. The name follows the verdict code and an attribute header.
 func chainOfVerdict(data []byte) string {
 	return strings.TrimRight(string(data[min(12, len(data)):]), "\x00")
 }
@@ -142,7 +142,7 @@ func (k *kernel) queueChain(c chain) {
 		if c.hook == nftables.ChainHookPostrouting || c.hook == nftables.ChainHookInput {
 			ch.Priority = nftables.ChainPriorityNATSource
 		}
-		// Run before the pod network's chains: the first translation ends the hook.
+		// Run before the pod network's chains, because only the first matching NAT rule of a hook applies.
 		ch.Priority = new(*ch.Priority - 1)
 	}
 	k.tx.FlushChain(k.tx.AddChain(ch))
@@ -202,7 +202,8 @@ func (k *kernel) commit(d delta) (err error) {
 	return k.tx.Flush()
 }
 
-// claim fails if the machine or another running cluster uses addresses of cidr. It removes what an earlier cluster left there.
+// claim fails if the machine or another running cluster uses addresses in cidr. It removes overlapping routes and tables of
+// clusters that are no longer running.
 func (k *kernel) claim(cidr netip.Prefix) error {
 	routes, err := k.ip.RouteList(nil, netlink.FAMILY_V4)
 	for _, r := range routes {
@@ -222,7 +223,8 @@ func (k *kernel) claim(cidr netip.Prefix) error {
 	return err
 }
 
-// route lets the node's programs dial cidr without a default route: the kernel picks a route and a source before it applies rules.
+// route adds a route to cidr, so that local programs can reach Services even without a default route. The kernel selects a route
+// and a source address before it applies NAT rules.
 func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	r := &netlink.Route{
 		Dst: &net.IPNet{IP: cidr.Addr().AsSlice(), Mask: net.CIDRMask(cidr.Bits(), 32)}, Src: source.AsSlice(),

@@ -27,11 +27,12 @@ type frontend struct {
 	port     uint16
 }
 
-// backend is where a frontend's connections go.
+// backend lists the endpoints that receive a frontend's connections.
 type backend struct {
 	endpoints []netip.AddrPort
 	affinity  time.Duration
-	// unreachable means that an endpoint has left because its node does not answer. Only then is TCP worth the cost of a sweep.
+	// unreachable means that an endpoint was removed because its node is unreachable. Stale TCP flows are deleted only in this
+	// case, because scanning conntrack is expensive.
 	unreachable bool
 }
 
@@ -74,7 +75,7 @@ type element struct{ set, key, value string }
 // delta has +1 for elements to add and -1 for elements to delete. Entries with 0 are unchanged.
 type delta map[element]int
 
-// count adds n for each element of a frontend.
+// count adds n to the entry of each set element that implements frontend f.
 func (d delta) count(f frontend, b backend, n int) {
 	key := string(f.addr.AsSlice()) + string([]byte{f.protocol, 0, 0, 0}) + encodePort(f.port)
 	if f.addr == anyClient || f.addr == externalClient {

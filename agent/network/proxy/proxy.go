@@ -1,10 +1,12 @@
-// Package proxy forwards the cluster IPs and node ports of Services to their endpoints, with nftables.
+// Package proxy forwards the cluster IPs and node ports of Services to their endpoints with nftables, like kube-proxy.
 //
-// The rules are fixed, and Services are elements of hash maps. So neither a connection nor a change costs more with more Services.
-// The table outlives the agent. The next agent leaves it alone until it knows all Services, and then writes only the difference.
+// The rules are fixed (rules.go), and Services are elements of hash maps (model.go). The cost of a connection or an update
+// therefore does not depend on the number of Services. The table outlives the agent. A restarted agent leaves it unchanged until
+// it has received all Services, and then writes only the difference.
 //
-// A cluster has one table per machine, so the agents of "muster dev" share it. It holds a checksum of its elements, which every
-// transaction swaps: the first agent applies a change, and the others find it done. No agent depends on another being alive.
+// A cluster has one table per machine, so the agents of "muster dev" share it. The table stores a checksum of its elements, which
+// every transaction replaces. The first agent applies an update, and the others see from the checksum that it is done. No agent
+// depends on another being alive.
 package proxy
 
 import (
@@ -25,11 +27,12 @@ import (
 )
 
 const (
-	// auditInterval limits how long damage by other programs lasts.
+	// auditInterval is how often the proxy checks for and repairs changes by other programs.
 	auditInterval = 2 * time.Second
 	// retryAfter is the pause after a failure. In that time an agent also catches up with others that share its table.
 	retryAfter = 100 * time.Millisecond
-	// maxFailures is the number of failed audits in a row after which the table is replaced. One more is reported.
+	// maxFailures is the number of consecutive failed audits after which the whole table is replaced. If that fails too, the
+	// error is reported.
 	maxFailures = 3
 )
 
@@ -58,7 +61,7 @@ type Proxy struct {
 	mu      sync.Mutex
 	pending spec.ServiceUpdate // merged updates
 
-	// The rest belongs to Run.
+	// Only Run uses the remaining fields.
 	kernel    *kernel
 	presence  *net.UnixConn // bound to owner.socket, unless another agent has it
 	cidr      netip.Prefix
@@ -79,7 +82,7 @@ func New(cfg Config, log *slog.Logger) *Proxy {
 	}
 }
 
-// Update queues a change, from any goroutine. The first one must be full. A full update without a CIDR removes the rules.
+// Update queues a change and is safe for concurrent use. The first update must be full. A full update without a CIDR removes the rules.
 func (p *Proxy) Update(u spec.ServiceUpdate) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -93,7 +96,7 @@ func (p *Proxy) Update(u spec.ServiceUpdate) {
 	}
 }
 
-// Run applies updates and repairs the rules until ctx ends. The rules stay.
+// Run applies updates and repairs the rules until ctx is done. It leaves the rules in place.
 func (p *Proxy) Run(ctx context.Context) error {
 	var due <-chan time.Time
 	for {
@@ -121,7 +124,8 @@ func (p *Proxy) Run(ctx context.Context) error {
 // idle reports whether the node needs no table. Without a pod network the machine stays untouched until there is a Service.
 func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
 
-// merge applies an update to the wanted state and returns the change of the table. sweep is whether it can leave stale state.
+// merge applies an update to the desired state and returns the changes to the table. sweep is true if flows or affinity records
+// may have become stale.
 func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	if u.Full {
 		p.cidr = u.CIDR
@@ -174,7 +178,7 @@ func (p *Proxy) applyPending() bool {
 	if p.idle() {
 		return !p.dirty
 	}
-	// Only a shared or outdated table is worth reading first. A failed transaction takes milliseconds.
+	// If the table is shared or outdated, check its checksum first, because a failed transaction takes milliseconds.
 	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
 		return p.hasChecksum(p.sum)
 	}
@@ -259,7 +263,7 @@ func (p *Proxy) finish(err error) time.Duration {
 		p.dirty, p.failures = false, 0
 		clear(p.unswept)
 	} else {
-		p.log.Debug("rules for Services not written", "err", err)
+		p.log.Debug("cannot write the rules for Services", "err", err)
 		p.kernel.close()
 		p.kernel = nil
 		if p.failures++; p.failures <= maxFailures {

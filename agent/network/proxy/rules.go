@@ -13,20 +13,20 @@ import (
 )
 
 const (
-	endpointsMap = "endpoints"  // frontend . index : address . port
-	nodePortsSet = "node_ports" // frontend
-	largeSet     = "large"      // frontend with more than fewEndpoints
-	timeoutsMap  = "timeouts"   // frontend : jump to a rememberChain
-	clientsMap   = "clients"    // dialed address . protocol . port . client : address . port; filled by the kernel
-	checksumSet  = "checksum"   // the checksum of the first four
+	endpointsMap = "endpoints"  // maps a frontend and an index to an endpoint
+	nodePortsSet = "node_ports" // the frontends that are node ports
+	largeSet     = "large"      // the frontends with more than fewEndpoints
+	timeoutsMap  = "timeouts"   // maps a frontend with session affinity to its rememberChain
+	clientsMap   = "clients"    // maps a dialed destination and a client to an endpoint; filled by the kernel
+	checksumSet  = "checksum"   // the checksum of all sets above except clientsMap
 
 	// rememberChain is the name format of the chains that fill clientsMap. There is one for each timeout, in seconds.
 	rememberChain = "remember_%d"
 	// maxClients limits clientsMap. Further clients get no session affinity.
 	maxClients = 65535
-	// maxEndpoints limits the endpoints of a frontend that get traffic.
+	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
-	// fewEndpoints limits the endpoints of a frontend that skips the rules with large bounds.
+	// A frontend with at most fewEndpoints endpoints takes a shorter path through the rules. See balance.
 	fewEndpoints = 8
 
 	reg = nft.Register
@@ -75,7 +75,7 @@ var (
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort loads a frontend, with a placeholder as its address.
+// nodePort is like the rule load, but replaces the loaded address with a placeholder.
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }
@@ -117,10 +117,12 @@ func chainsOf(cidr netip.Prefix, loopback bool) []chain {
 	})
 }
 
-// balance sends a connection to the client's last endpoint, or to a random one, or refuses it.
+// balance returns chains that send a connection to the client's previous endpoint or to a random one. They reject the connection
+// if there is no endpoint.
 //
-// A rule can't take the bound of a random number from a map, and a chain for each Service would make the kernel validate all of them
-// on every change. So the rules draw indexes below shrinking bounds until one exists (rejection sampling).
+// A rule cannot read the upper bound of a random number from a map. One chain per Service would avoid that, but the kernel
+// validates all chains on every change. The rules therefore draw random indexes with decreasing bounds until an endpoint exists
+// (rejection sampling).
 func balance(name string, frontend rule) []chain {
 	large := chain{name: name + "_large"}
 	rules := []rule{
@@ -142,12 +144,12 @@ func balance(name string, frontend rule) []chain {
 	return []chain{large, {name, nil, rules}}
 }
 
-// bounds shrink slowly enough that every endpoint gets its equal share within 1%, for up to maxEndpoints/4 endpoints.
+// bounds returns the decreasing upper bounds for balance. With up to maxEndpoints/4 endpoints, each gets an equal share within 1%.
 func bounds() (out []uint32) {
 	for n := uint32(maxEndpoints); n > 0; n -= max(1, n/5) {
 		out = append(out, n)
 	}
-	return append(out, 1) // a lookup can miss an element while a transaction replaces it
+	return append(out, 1) // try twice, because a lookup can miss an element while a transaction replaces it
 }
 
 // remember records the endpoint of a translated connection for its client, or restarts the record's timeout.

@@ -78,7 +78,7 @@ func (p *Proxy) sweep() error {
 	for f := range p.unswept {
 		if f.protocol == unix.IPPROTO_UDP || p.frontends[f].unreachable {
 			if _, err := p.kernel.ip.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, filter); err != nil {
-				p.log.Warn("stale flows not deleted", "err", err) // the rules work without it
+				p.log.Warn("cannot delete stale flows", "err", err) // new connections still work
 			}
 			break
 		}
