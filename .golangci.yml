@@ -141,6 +141,7 @@ linters:
             - "!$test"
             - "!${base-path}/gen/**"
             - "!${base-path}/internal/wire/*.go"
+            - "!${base-path}/internal/kind/*.go"
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
             - "!${base-path}/docs/examples/**"
@@ -155,7 +156,7 @@ linters:
             - pkg: github.com/musterhq/muster/gen
               desc: plain values inside, proto on the wire and in etcd
         k8s:
-          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/agent/container/cri/*.go"]
+          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go"]
           deny:
             - pkg: k8s.io
               desc: only internal/manifest knows Kubernetes' types

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wire"
@@ -49,7 +50,7 @@ func (r *run) prepareStore() (err error) {
 	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
 		return err
 	}
-	r.codec = wire.Codec{Secrets: r.secretKey, Specs: &wire.SpecCache{}}
+	r.codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
 	if r.cfg.Etcd == nil {
 		return r.dir.Room(minFreeBytes)
 	}

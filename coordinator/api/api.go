@@ -26,6 +26,7 @@ import (
 	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -133,20 +134,48 @@ func New(cfg Config, deps Deps) *API {
 
 // Register puts the services on a server.
 func (a *API) Register(s grpc.ServiceRegistrar) {
-	musterv1.RegisterPodServiceServer(s, &podService{API: a})
-	musterv1.RegisterNodeServiceServer(s, &nodeService{API: a})
+	for _, k := range kind.All() {
+		switch h := a.handlers(k); k { // three services also have typed methods
+		case kind.Pod:
+			s.RegisterService(k.ServiceDesc(h, musterv1.PodService_ServiceDesc), &podService{API: a})
+		case kind.Node:
+			s.RegisterService(k.ServiceDesc(h, musterv1.NodeService_ServiceDesc), &nodeService{API: a})
+		case kind.Deployment:
+			s.RegisterService(k.ServiceDesc(h, musterv1.DeploymentService_ServiceDesc), &deploymentService{API: a})
+		default:
+			s.RegisterService(k.ServiceDesc(h, grpc.ServiceDesc{}), nil)
+		}
+	}
 	musterv1.RegisterImageServiceServer(s, &imageService{API: a})
-	musterv1.RegisterEventServiceServer(s, &eventService{API: a})
-	musterv1.RegisterDeploymentServiceServer(s, &deploymentService{API: a})
-	musterv1.RegisterPodDisruptionBudgetServiceServer(s, &budgetService{API: a})
 	musterv1.RegisterProbeServiceServer(s, &probeService{API: a})
-	musterv1.RegisterServiceServiceServer(s, newServiceService(a))
-	musterv1.RegisterEndpointsServiceServer(s, newEndpointsService(a))
-	musterv1.RegisterConfigMapServiceServer(s, newConfigMapService(a))
-	musterv1.RegisterSecretServiceServer(s, newSecretService(a))
 	musterv1.RegisterPlacementServiceServer(s, &placementService{API: a})
 	musterv1.RegisterUsageServiceServer(s, &usageService{API: a})
 	musterv1.RegisterClusterServiceServer(s, &clusterService{API: a})
+}
+
+// handlers returns the standard methods of a kind. A kind without behaviour of its own needs no case here.
+func (a *API) handlers(k *kind.Kind) kind.Handlers {
+	switch k {
+	case kind.Pod:
+		s, r := &podService{API: a}, a.pods()
+		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch, Create: r.create, Update: r.update}
+	case kind.Node:
+		s := &nodeService{API: a}
+		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch}
+	case kind.Event:
+		s := &eventService{resource{API: a, kind: k}}
+		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch}
+	case kind.Endpoints:
+		s := &endpointsService{resource{API: a, kind: k, warn: a.selectorWarning}}
+		return kind.Handlers{Get: s.get, List: s.list, Watch: s.watch, Update: s.update, Delete: s.delete}
+	case kind.Deployment:
+		return a.deployments().handlers()
+	case kind.PodDisruptionBudget:
+		return a.budgets().handlers()
+	case kind.Service:
+		return a.services().handlers()
+	}
+	return (&resource{API: a, kind: k}).handlers()
 }
 
 // objectName reads a request's namespace and name.
@@ -231,12 +260,10 @@ func sortKey(parts ...string) string {
 	return key.String()
 }
 
-// commit writes one record under the condition that it is still as it was read.
-func (a *API) commit(ctx context.Context, key store.Key, revision int64, value store.Value) (int64, error) {
-	rev, err := a.deps.Store.Commit(ctx, store.Txn{
-		If:   []store.Cond{{Key: key, Revision: revision}},
-		Then: []store.Write{{Key: key, Value: value}},
-	})
+// commit applies writes in one transaction if the key of the first write is still at revision. It returns the new revision.
+func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write) (int64, error) {
+	key := writes[0].Key
+	rev, err := a.deps.Store.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: writes})
 	if err != nil {
 		return 0, fmt.Errorf("write %s: %w", key, err)
 	}

@@ -35,6 +35,7 @@ import (
 	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
@@ -550,7 +551,7 @@ func TestAListComesInOrderAndPageByPageAndWhole(t *testing.T) {
 		if _, err := w.deployments.CreateDeployment(ctx, &musterv1.CreateDeploymentRequest{Deployment: d}); err != nil {
 			t.Fatal(err)
 		}
-		w.put(eventKey(spec.ObjectName{Namespace: ns, Name: p.Meta.Name}), &spec.Event{
+		w.put(store.Key{Family: store.Events, Namespace: ns, Name: p.Meta.Name}, &spec.Event{
 			Meta: spec.Meta{Namespace: ns, Name: p.Meta.Name}, LastTime: time.Unix(int64(100-i), 0),
 		})
 		w.put(store.Key{Family: store.Failovers, Name: fmt.Sprint(i)}, &spec.Failover{ID: fmt.Sprint(i), Class: spec.Fast, Time: time.Unix(int64(i), 0)})
@@ -815,7 +816,7 @@ func TestAWatchFromWhatIsForgottenIsToldToListAgain(t *testing.T) {
 	defer cancel()
 	go func() { _ = cache.Run(ctx) }()
 	<-cache.Ready()
-	err := watched[string, *musterv1.Node]{}.run(ctx, cache, 1)
+	err := watched{}.run(ctx, cache, kind.Request{Revision: 1}, nil)
 	refused(t, "watch", Status(err).Err(), codes.OutOfRange, "REVISION_COMPACTED")
 }
 
@@ -824,28 +825,22 @@ func TestASlowWatcherIsToldWhereToGoOn(t *testing.T) {
 	entered, release := make(chan struct{}, 1), make(chan struct{})
 	done := make(chan error, 1)
 	go func() {
-		done <- watched[spec.ObjectName, *musterv1.Event]{
-			all: eventNames,
-			concerned: func(*store.View, store.Change, map[spec.ObjectName]*musterv1.Event) []spec.ObjectName {
-				return []spec.ObjectName{{Name: "x"}}
+		done <- watched{
+			all: func(*store.View) []spec.ObjectName { return nil },
+			look: func(v *store.View, _ spec.ObjectName) kind.Message {
+				return &musterv1.Event{Count: int32(v.Revision())}
 			},
-			look: func(v *store.View, _ spec.ObjectName) (*musterv1.Event, bool) {
-				return &musterv1.Event{Count: int32(v.Revision())}, true
-			},
-			send: func(t musterv1.ChangeType, _ *musterv1.Event, _ int64) error {
-				if t != musterv1.ChangeType_CHANGE_TYPE_SYNCED {
-					entered <- struct{}{}
-					<-release
-				} else {
-					entered <- struct{}{}
-				}
-				return nil
-			},
-		}.run(t.Context(), w.cache, 0)
+		}.run(t.Context(), w.cache, kind.Request{}, func(r kind.Response) error {
+			entered <- struct{}{}
+			if r.Type != musterv1.ChangeType_CHANGE_TYPE_SYNCED {
+				<-release
+			}
+			return nil
+		})
 	}()
 	<-entered
 	for i := range watchBuffer + 5 {
-		w.put(eventKey(spec.ObjectName{Namespace: "default", Name: "x"}), &spec.Event{Count: int32(i)})
+		w.put(store.Key{Family: store.Events, Namespace: "default", Name: "x"}, &spec.Event{Count: int32(i)})
 	}
 	go func() {
 		for range entered { // what was buffered is still told

@@ -4,29 +4,16 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"slices"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
-type endpointsService struct {
-	musterv1.UnimplementedEndpointsServiceServer
-	objects[spec.Endpoints, *musterv1.Endpoints]
-}
-
-func newEndpointsService(a *API) *endpointsService {
-	return &endpointsService{objects: objects[spec.Endpoints, *musterv1.Endpoints]{
-		API: a, kind: "endpoints", family: store.Endpoints,
-		meta: func(e *spec.Endpoints) *spec.Meta { return &e.Meta }, toPB: wire.EndpointsToProto, fromPB: wire.EndpointsFromProto,
-		check: a.checkEndpoints, checkUpdate: func(_, _ *spec.Endpoints) []spec.FieldError { return nil },
-	}}
-}
+// endpointsService reads from the table of computed endpoints, and stores the Endpoints that users write.
+type endpointsService struct{ resource }
 
 func (a *API) selectsPods(namespace, service string) bool {
 	key := store.Key{Family: store.Services, Namespace: cmp.Or(namespace, "default"), Name: service}
@@ -34,120 +21,90 @@ func (a *API) selectsPods(namespace, service string) bool {
 	return ok && s.Spec.SelectsPods()
 }
 
-func (a *API) checkEndpoints(e *spec.Endpoints) []spec.FieldError {
-	e.Namespace = cmp.Or(e.Namespace, "default")
-	found := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
-		return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)
-	})
-	slices.SortStableFunc(e.Endpoints, func(a, b spec.Endpoint) int { return cmp.Compare(a.IP, b.IP) })
-	if a.selectsPods(e.Namespace, e.Name) {
-		found = append(found, spec.FieldError{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"})
+func (a *API) selectorWarning(object spec.Object) []spec.FieldError {
+	if m := object.ObjectMeta(); !a.selectsPods(m.Namespace, m.Name) {
+		return nil
 	}
-	return found
+	return []spec.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector"}}
 }
 
-func (s *endpointsService) UpdateEndpoints(
-	ctx context.Context, req *musterv1.UpdateEndpointsRequest,
-) (*musterv1.UpdateEndpointsResponse, error) {
-	pb, result, warnings, err := s.update(ctx, req.GetEndpoints(), req.Endpoints != nil, req.GetAllowMissing(), req.GetValidateOnly())
-	return &musterv1.UpdateEndpointsResponse{Endpoints: pb, Result: result, Warnings: warnings}, err
-}
-
-func (s *endpointsService) DeleteEndpoints(
-	ctx context.Context, req *musterv1.DeleteEndpointsRequest,
-) (*musterv1.DeleteEndpointsResponse, error) {
-	pb, err := s.remove(ctx, req.GetNamespace(), req.GetName(), req.GetUid())
-	if errors.Is(err, store.ErrNotFound) && s.selectsPods(req.GetNamespace(), req.GetName()) {
-		return nil, invalid("name", "these endpoints are computed from pods: delete the Service or remove its selector")
+func (s *endpointsService) delete(ctx context.Context, req kind.Request) (kind.Response, error) {
+	resp, err := s.resource.delete(ctx, req)
+	if errors.Is(err, store.ErrNotFound) && s.selectsPods(req.Namespace, req.Name) {
+		err = invalid("name", "these endpoints are computed from pods: delete the Service or remove its selector")
 	}
-	return &musterv1.DeleteEndpointsResponse{Endpoints: pb}, err
+	return resp, err
 }
 
-func (s *endpointsService) GetEndpoints(ctx context.Context, req *musterv1.GetEndpointsRequest) (*musterv1.GetEndpointsResponse, error) {
-	name, err := objectName(req.GetNamespace(), req.GetName())
+func (s *endpointsService) get(ctx context.Context, req kind.Request) (resp kind.Response, err error) {
+	name, err := objectName(req.Namespace, req.Name)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
 	if err := s.deps.Endpoints.Wait(ctx); err != nil {
-		return nil, err
+		return resp, err
 	}
 	e, ok := s.deps.Endpoints.Get(name)
 	if !ok {
-		return nil, notFound("endpoints of service", name)
+		return resp, notFound("endpoints of service", name)
 	}
-	return &musterv1.GetEndpointsResponse{Endpoints: wire.EndpointsToProto(&e)}, nil
+	return kind.Response{Object: wire.EndpointsToProto(&e)}, nil
 }
 
-func (s *endpointsService) ListEndpoints(ctx context.Context, req *musterv1.ListEndpointsRequest) (*musterv1.ListEndpointsResponse, error) {
-	match, err := metaMatcher(req.GetFilter())
+func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kind.Response, err error) {
+	match, err := metaMatcher(req)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
 	if err := s.deps.Endpoints.Wait(ctx); err != nil {
-		return nil, err
+		return resp, err
 	}
 	all, revision := s.deps.Endpoints.List(match)
-	all, next, err := page(all, func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }, req.GetPageSize(), req.GetPageToken())
+	all, next, err := page(all, func(e *spec.Endpoints) string { return sortKey(e.Namespace, e.Name) }, req.PageSize, req.PageToken)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
-	resp := &musterv1.ListEndpointsResponse{NextPageToken: next, Revision: revision}
+	resp = kind.Response{NextPageToken: next, Revision: revision}
 	for i := range all {
-		resp.Endpoints = append(resp.Endpoints, wire.EndpointsToProto(&all[i]))
+		resp.Objects = append(resp.Objects, wire.EndpointsToProto(&all[i]))
 	}
 	return resp, nil
 }
 
 // WatchEndpoints tells what is there and then what changes. A watcher that is slow is told the newest only, so none is cut.
-func (s *endpointsService) WatchEndpoints(req *musterv1.WatchEndpointsRequest, stream musterv1.EndpointsService_WatchEndpointsServer) error {
-	match, err := metaMatcher(req.GetFilter())
+func (s *endpointsService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
+	match, err := metaMatcher(req)
 	if err != nil {
 		return err
 	}
-	if err := s.deps.Endpoints.Wait(stream.Context()); err != nil {
+	if err := s.deps.Endpoints.Wait(ctx); err != nil {
 		return err
 	}
 	w := s.deps.Endpoints.Watch()
 	defer w.Close()
-	known := map[spec.ObjectName]*musterv1.Endpoints{}
-	send := func(t musterv1.ChangeType, pb *musterv1.Endpoints, revision int64) error {
-		return stream.Send(&musterv1.WatchEndpointsResponse{Type: t, Endpoints: pb, Revision: revision})
-	}
-	tell := func(name spec.ObjectName, revision int64) error {
-		old, was := known[name]
-		e, ok := s.deps.Endpoints.Get(name)
-		if !ok || !match(&e.Meta) {
-			if !was {
-				return nil
-			}
-			delete(known, name)
-			return send(musterv1.ChangeType_CHANGE_TYPE_DELETED, old, revision)
-		}
-		pb := wire.EndpointsToProto(&e)
-		if was && proto.Equal(old, pb) {
-			return nil
-		}
-		known[name] = pb
-		if was {
-			return send(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, pb, revision)
-		}
-		return send(musterv1.ChangeType_CHANGE_TYPE_ADDED, pb, revision)
-	}
+	sent := sentObjects{}
 	for first := true; ; first = false {
 		names, revision := w.Take()
 		for _, name := range names {
-			if err := tell(name, revision); err != nil {
-				return err
+			var current kind.Message
+			if e, ok := s.deps.Endpoints.Get(name); ok && match(&e.Meta) {
+				current = wire.EndpointsToProto(&e)
+			}
+			if change := sent.update(name, current); change.Object != nil {
+				change.Revision = revision
+				if err := send(change); err != nil {
+					return err
+				}
 			}
 		}
 		if first {
-			if err := send(musterv1.ChangeType_CHANGE_TYPE_SYNCED, nil, revision); err != nil {
+			if err := send(kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED, Revision: revision}); err != nil {
 				return err
 			}
 		}
 		select {
-		case <-stream.Context().Done():
-			return stream.Context().Err()
+		case <-ctx.Done():
+			return ctx.Err()
 		case <-w.C():
 		}
 	}

@@ -8,10 +8,13 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -21,7 +24,7 @@ type nodeService struct {
 	*API
 }
 
-func (s *nodeService) shown(v *store.View, n *fleet.Node, pods int32) *musterv1.Node {
+func (s *nodeService) shown(n *fleet.Node, pods int32) *musterv1.Node {
 	pb := &musterv1.Node{Meta: wire.MetaToProto(n.Meta()), SessionUp: s.deps.Sessions.Connected(n.Name), Pods: pods}
 	pb.Meta.Revision = n.Revision
 	if n.User != nil {
@@ -60,19 +63,19 @@ func podCounts(f *fleet.Index, nodes []fleet.Node) []int32 {
 
 func nodeSortKey(n *fleet.Node) string { return sortKey(n.Name) }
 
-func (s *nodeService) GetNode(_ context.Context, req *musterv1.GetNodeRequest) (*musterv1.GetNodeResponse, error) {
+func (s *nodeService) get(_ context.Context, req kind.Request) (resp kind.Response, err error) {
 	v := s.deps.Cache.View()
-	n, ok := fleet.LookupNode(v, req.GetName())
+	n, ok := fleet.LookupNode(v, req.Name)
 	if !ok {
-		return nil, fmt.Errorf("node %s: %w", req.GetName(), store.ErrNotFound)
+		return resp, fmt.Errorf("node %s: %w", req.Name, store.ErrNotFound)
 	}
-	return &musterv1.GetNodeResponse{Node: s.shown(v, &n, s.podsOn(n.Name))}, nil
+	return kind.Response{Object: s.shown(&n, s.podsOn(n.Name))}, nil
 }
 
-func (s *nodeService) ListNodes(_ context.Context, req *musterv1.ListNodesRequest) (*musterv1.ListNodesResponse, error) {
-	sel, err := selector(req.GetLabelSelector())
+func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	sel, err := selector(req.LabelSelector)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
 	var v *store.View
 	var nodes []fleet.Node
@@ -81,49 +84,43 @@ func (s *nodeService) ListNodes(_ context.Context, req *musterv1.ListNodesReques
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		v = f.View
 		match := func(n *fleet.Node) bool { return sel.Matches(n.Meta().Labels) }
-		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.GetPageSize(), req.GetPageToken())
+		nodes, next, err = pageWhere(f.Nodes, match, nodeSortKey, req.PageSize, req.PageToken)
 		counts = podCounts(f, nodes)
 	})
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
-	resp := &musterv1.ListNodesResponse{NextPageToken: next, Revision: v.Revision()}
+	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
 	for i := range nodes {
-		resp.Nodes = append(resp.Nodes, s.shown(v, &nodes[i], counts[i]))
+		resp.Objects = append(resp.Objects, s.shown(&nodes[i], counts[i]))
 	}
 	return resp, nil
 }
 
-func (s *nodeService) WatchNodes(req *musterv1.WatchNodesRequest, stream musterv1.NodeService_WatchNodesServer) error {
-	sel, err := selector(req.GetLabelSelector())
+func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
+	sel, err := selector(req.LabelSelector)
 	if err != nil {
 		return err
 	}
-	return watched[string, *musterv1.Node]{
-		interest: store.Interest{Families: fleet.NodeFamilies},
-		all: func(*store.View) (names []string) {
+	return watched{
+		kind:     kind.Node,
+		families: fleet.NodeFamilies,
+		all: func(*store.View) (names []spec.ObjectName) {
 			s.deps.Fleet.Read(func(f *fleet.Index) {
 				for _, n := range f.Nodes {
-					names = append(names, n.Name)
+					names = append(names, spec.ObjectName{Name: n.Name})
 				}
 			})
 			return names
 		},
-		concerned: func(_ *store.View, c store.Change, _ map[string]*musterv1.Node) []string { return []string{c.Key.Name} },
-		look: func(v *store.View, name string) (*musterv1.Node, bool) {
-			n, ok := fleet.LookupNode(v, name)
-			if !ok || req.GetName() != "" && req.GetName() != name || !sel.Matches(n.Meta().Labels) {
-				return nil, false
+		look: func(v *store.View, name spec.ObjectName) kind.Message {
+			n, ok := fleet.LookupNode(v, name.Name)
+			if !ok || !matchesName(req, name) || !sel.Matches(n.Meta().Labels) {
+				return nil
 			}
-			return s.shown(v, &n, s.podsOn(name)), true
+			return s.shown(&n, s.podsOn(n.Name))
 		},
-		gone: func(name string) (*musterv1.Node, bool) {
-			return &musterv1.Node{Meta: &musterv1.ObjectMeta{Name: name}}, req.GetName() == "" || req.GetName() == name
-		},
-		send: func(t musterv1.ChangeType, n *musterv1.Node, revision int64) error {
-			return stream.Send(&musterv1.WatchNodesResponse{Type: t, Node: n, Revision: revision})
-		},
-	}.run(stream.Context(), s.deps.Cache, req.GetRevision())
+	}.run(ctx, s.deps.Cache, req, send)
 }
 
 func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRequest) (*musterv1.UpdateNodeResponse, error) {
@@ -143,7 +140,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		Meta:          spec.Meta{Name: meta.Name, Labels: meta.Labels, Annotations: meta.Annotations},
 		Unschedulable: req.GetNode().GetUnschedulable(), Taints: taints,
 	}
-	if _, bad := spec.SplitWarnings(spec.ValidateNode(node)); len(bad) > 0 {
+	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Findings: bad}
 	}
 	// What the agent says of its labels is not the user's to store, unless it was changed.
@@ -168,16 +165,16 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		return nil, err
 	}
 	resp := &musterv1.UpdateNodeResponse{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED}
-	if old == nil || !wire.Equal(old, node) {
+	if old == nil || !proto.Equal(kind.Node.ToProto(old), kind.Node.ToProto(node)) {
 		node.Generation++
-		if _, err := s.commit(ctx, key, revision, node); err != nil {
+		if _, err := s.commit(ctx, revision, store.Write{Key: key, Value: node}); err != nil {
 			return nil, err
 		}
 		resp.Result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED
 	}
 	v := s.deps.Cache.View()
 	n, _ = fleet.LookupNode(v, meta.Name)
-	resp.Node = s.shown(v, &n, s.podsOn(n.Name))
+	resp.Node = s.shown(&n, s.podsOn(n.Name))
 	return resp, nil
 }
 

@@ -2,15 +2,13 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
-	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -38,61 +36,55 @@ func shownPod(v *store.View, p *fleet.Pod) *musterv1.Pod {
 
 func podSortKey(p *fleet.Pod) string { return sortKey(p.Namespace, p.Name) }
 
-func (s *podService) GetPod(_ context.Context, req *musterv1.GetPodRequest) (*musterv1.GetPodResponse, error) {
-	name, err := objectName(req.GetNamespace(), req.GetName())
+func (s *podService) get(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	name, err := objectName(req.Namespace, req.Name)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
 	v := s.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
 	if !ok {
-		return nil, notFound("pod", name)
+		return resp, notFound("pod", name)
 	}
-	return &musterv1.GetPodResponse{Pod: shownPod(v, &p)}, nil
+	return kind.Response{Object: shownPod(v, &p)}, nil
 }
 
 // podMatcher turns a filter into a test of one pod.
-func podMatcher(f *musterv1.PodFilter) (func(*fleet.Pod) bool, error) {
-	sel, err := selector(f.GetLabelSelector())
-	if err != nil {
-		return nil, err
-	}
-	return func(p *fleet.Pod) bool {
-		return named(f, p.Key()) && (f.GetNode() == "" || f.GetNode() == p.Node()) && sel.Matches(p.Labels)
-	}, nil
+func podMatcher(req kind.Request) (func(*fleet.Pod) bool, error) {
+	match, err := metaMatcher(req)
+	return func(p *fleet.Pod) bool { return (req.Node == "" || req.Node == p.Node()) && match(&p.Meta) }, err
 }
 
-func (s *podService) ListPods(_ context.Context, req *musterv1.ListPodsRequest) (*musterv1.ListPodsResponse, error) {
-	match, err := podMatcher(req.GetFilter())
+func (s *podService) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	match, err := podMatcher(req)
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
 	var v *store.View
 	var pods []fleet.Pod
 	var next string
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		v = f.View
-		pods, next, err = pageWhere(f.Pods, match, podSortKey, req.GetPageSize(), req.GetPageToken())
+		pods, next, err = pageWhere(f.Pods, match, podSortKey, req.PageSize, req.PageToken)
 	})
 	if err != nil {
-		return nil, err
+		return resp, err
 	}
-	resp := &musterv1.ListPodsResponse{NextPageToken: next, Revision: v.Revision()}
+	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
 	for i := range pods {
-		resp.Pods = append(resp.Pods, shownPod(v, &pods[i]))
+		resp.Objects = append(resp.Objects, shownPod(v, &pods[i]))
 	}
 	return resp, nil
 }
 
-func (s *podService) WatchPods(req *musterv1.WatchPodsRequest, stream musterv1.PodService_WatchPodsServer) error {
-	match, err := podMatcher(req.GetFilter())
+func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
+	match, err := podMatcher(req)
 	if err != nil {
 		return err
 	}
-	return watched[spec.ObjectName, *musterv1.Pod]{
-		interest: store.Interest{
-			Families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...), Namespace: req.GetFilter().GetNamespace(),
-		},
+	return watched{
+		kind:     kind.Pod,
+		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
 			s.deps.Fleet.Read(func(f *fleet.Index) { // what it has seen later comes as a change too
 				for _, p := range f.Pods {
@@ -103,32 +95,26 @@ func (s *podService) WatchPods(req *musterv1.WatchPodsRequest, stream musterv1.P
 			})
 			return names
 		},
-		concerned: func(v *store.View, c store.Change, known map[spec.ObjectName]*musterv1.Pod) []spec.ObjectName {
+		concerned: func(v *store.View, c store.Change, known sentObjects) []spec.ObjectName {
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return podsConcerned(v, c)
 			}
 			var names []spec.ObjectName // a verdict makes no other pod match
 			for name, p := range known {
-				if p.GetNode() == c.Key.Name {
+				if p.(*musterv1.Pod).GetNode() == c.Key.Name {
 					names = append(names, name)
 				}
 			}
 			return names
 		},
-		look: func(v *store.View, name spec.ObjectName) (*musterv1.Pod, bool) {
+		look: func(v *store.View, name spec.ObjectName) kind.Message {
 			p, ok := fleet.LookupPod(v, name)
 			if !ok || !match(&p) {
-				return nil, false
+				return nil
 			}
-			return shownPod(v, &p), true
+			return shownPod(v, &p)
 		},
-		gone: func(name spec.ObjectName) (*musterv1.Pod, bool) {
-			return &musterv1.Pod{Meta: &musterv1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}}, named(req.GetFilter(), name)
-		},
-		send: func(t musterv1.ChangeType, pod *musterv1.Pod, revision int64) error {
-			return stream.Send(&musterv1.WatchPodsResponse{Type: t, Pod: pod, Revision: revision})
-		},
-	}.run(stream.Context(), s.deps.Cache, req.GetRevision())
+	}.run(ctx, s.deps.Cache, req, send)
 }
 
 // podsConcerned are the pods whose shown value a change may have changed: a verdict on a node changes all of its pods.
@@ -151,157 +137,39 @@ func podsConcerned(v *store.View, c store.Change) []spec.ObjectName {
 	return nil
 }
 
-// checked defaults and validates a pod that a user sent.
-func (s *podService) checked(pb *musterv1.Pod) (*spec.Pod, []string, error) {
-	if pb == nil {
-		return nil, nil, invalid("pod", "required")
-	}
-	pod, err := wire.PodFromProto(pb)
-	if err != nil {
-		return nil, nil, invalid("pod", err.Error())
-	}
-	pod.Owner, pod.Generation, pod.DeleteTime, pod.CreateTime, pod.DeleteGrace = nil, 0, time.Time{}, time.Time{}, 0
-	findings := spec.DefaultPod(pod)
-	findings = append(findings, spec.ValidatePod(pod, s.cfg.Validation)...)
-	warnings, bad := spec.SplitWarnings(findings)
-	if len(bad) > 0 {
-		return nil, nil, &InvalidError{Object: "pod/" + pod.Name, Findings: bad}
-	}
-	return pod, warnings, nil
+// pods returns the resource that creates and updates pods. podService has the other methods.
+func (a *API) pods() *resource {
+	return &resource{API: a, kind: kind.Pod, beforeWrite: a.warnIfUnschedulable, afterWrite: a.completePodResponse}
 }
 
-func (s *podService) create(ctx context.Context, pod *spec.Pod, validateOnly bool) (*musterv1.Pod, []string, error) {
-	if pod.UID != "" {
-		return nil, nil, invalid("metadata.uid", "must be empty for a new pod")
+func (a *API) warnIfUnschedulable(req kind.Request, old, pod spec.Object, resp *kind.Response) {
+	if old != nil || req.ValidateOnly {
+		return
 	}
-	pod.UID, pod.CreateTime, pod.Generation = fleet.NewUID(), s.deps.Now(), 1
-	if validateOnly {
-		pb, warnings := s.tryOut(pod)
-		return pb, warnings, nil
+	if why := a.deps.Leader.Explain(pod.(*spec.Pod)); why != "" {
+		resp.Warnings = append(resp.Warnings, why)
 	}
-	var warnings []string
-	if why := s.deps.Leader.Explain(pod); why != "" {
-		warnings = append(warnings, why)
-	}
-	_, err := s.commit(ctx, store.PodKey(pod.Key()), 0, pod)
-	if errors.Is(err, store.ErrConflict) {
-		return nil, nil, fmt.Errorf("pod %s: %w", pod.Key(), ErrExists)
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	v := s.deps.Cache.View()
-	if p, ok := fleet.LookupPod(v, pod.Key()); ok {
-		return shownPod(v, &p), warnings, nil
-	}
-	return wire.PodToProto(pod), warnings, nil
 }
 
-// tryOut is a new pod that is not stored, with the node that it would go to, or a warning that says why to none.
-func (s *podService) tryOut(pod *spec.Pod) (pb *musterv1.Pod, warnings []string) {
-	pb = wire.PodToProto(pod)
-	node, why := s.deps.Leader.DryRun(pod)
-	if pb.Node = node; why != "" {
-		warnings = append(warnings, why)
-	}
-	return pb, warnings
-}
-
-func (s *podService) CreatePod(ctx context.Context, req *musterv1.CreatePodRequest) (*musterv1.CreatePodResponse, error) {
-	pod, warnings, err := s.checked(req.GetPod())
-	if err != nil {
-		return nil, err
-	}
-	pb, more, err := s.create(ctx, pod, req.GetValidateOnly())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.CreatePodResponse{Pod: pb, Warnings: append(warnings, more...)}, nil
-}
-
-func (s *podService) UpdatePod(ctx context.Context, req *musterv1.UpdatePodRequest) (*musterv1.UpdatePodResponse, error) {
-	pod, warnings, err := s.checked(req.GetPod())
-	if err != nil {
-		return nil, err
-	}
-	key := store.PodKey(pod.Key())
-	old, revision, err := read[*spec.Pod](ctx, s.deps.Store, key)
-	if err != nil {
-		return nil, err
-	}
-	if old == nil {
-		if !req.GetAllowMissing() {
-			return nil, notFound("pod", pod.Key())
-		}
-		pb, more, err := s.create(ctx, pod, req.GetValidateOnly())
-		if err != nil {
-			return nil, err
-		}
-		return &musterv1.UpdatePodResponse{
-			Pod: pb, Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: append(warnings, more...),
-		}, nil
-	}
-	if err := checkUpdate("pod", &old.Meta, &pod.Meta); err != nil {
-		return nil, err
-	}
-	if err := checkRevision(key, req.GetPod().GetMeta().GetRevision(), revision); err != nil {
-		return nil, err
-	}
-	if _, bad := spec.SplitWarnings(spec.ValidatePodUpdate(old, pod)); len(bad) > 0 {
-		return nil, &InvalidError{Object: "pod/" + pod.Name, Findings: bad}
-	}
-	keepIdentity(&pod.Meta, &old.Meta)
-	resp := &musterv1.UpdatePodResponse{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED, Warnings: warnings}
-	if !wire.Equal(old, pod) {
-		resp.Result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED
-		pod.Generation++
-		if !req.GetValidateOnly() {
-			if _, err := s.commit(ctx, key, revision, pod); err != nil {
-				return nil, err
-			}
-		}
-	}
-	resp.Pod = wire.PodToProto(pod)
-	v := s.deps.Cache.View()
+// completePodResponse adds the status and node to the response of a write. A dry run of a new pod gets the node that the
+// scheduler would choose, or a last warning that explains why no node fits.
+func (a *API) completePodResponse(req kind.Request, old, object spec.Object, resp *kind.Response) {
+	pod, v := object.(*spec.Pod), a.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, pod.Key())
-	if ok && !req.GetValidateOnly() {
-		resp.Pod = shownPod(v, &p)
+	if ok && !req.ValidateOnly {
+		resp.Object = shownPod(v, &p)
 	}
-	if ok && p.Binding != nil && p.Binding.Class != spec.Fenced && pod.FailoverClass() == spec.Fenced && old.FailoverClass() != spec.Fenced {
+	if old == nil && req.ValidateOnly {
+		node, why := a.deps.Leader.DryRun(pod)
+		if resp.Object.(*musterv1.Pod).Node = node; why != "" {
+			resp.Warnings = append(resp.Warnings, why)
+		}
+	}
+	if ok && old != nil && p.Binding != nil && p.Binding.Class != spec.Fenced &&
+		pod.FailoverClass() == spec.Fenced && old.(*spec.Pod).FailoverClass() != spec.Fenced {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the pod runs on as %s: if its node is lost it stays there until a person moves it; "+
 			"\"muster move %s\" starts it elsewhere as fenced", p.Binding.Class, pod.Name))
 	}
-	return resp, nil
-}
-
-// keepIdentity carries over what a user's update never changes.
-func keepIdentity(m, old *spec.Meta) {
-	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
-	if m.UID == "" { // the old record can't be read
-		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
-	}
-	m.DeleteTime, m.DeleteGrace, m.Revision = old.DeleteTime, old.DeleteGrace, 0
-	if old.Owner == nil {
-		return
-	}
-	labels := maps.Clone(m.Labels)
-	if hash, ok := old.Labels[spec.LabelTemplateHash]; ok {
-		if labels == nil {
-			labels = map[string]string{}
-		}
-		labels[spec.LabelTemplateHash] = hash
-	}
-	m.Labels = labels
-}
-
-func checkUpdate(kind string, old, m *spec.Meta) error {
-	if m.UID != "" && m.UID != old.UID {
-		return fmt.Errorf("%s %s: uid is %s, not %s: %w", kind, m.Key(), old.UID, m.UID, store.ErrConflict)
-	}
-	if old.Deleting() {
-		return fmt.Errorf("%s %s: %w", kind, m.Key(), ErrDeleting)
-	}
-	return nil
 }
 
 func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodRequest) (*musterv1.DeletePodResponse, error) {
@@ -323,16 +191,11 @@ func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodReque
 
 // markDeleted gives a pod its time of deletion, or one that has it a shorter grace.
 func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req *musterv1.DeletePodRequest) (*spec.Pod, error) {
-	key := store.PodKey(name)
-	old, revision, err := read[*spec.Pod](ctx, s.deps.Store, key)
-	switch {
-	case err != nil:
+	stored, revision, err := s.pods().read(ctx, name, req.GetUid())
+	if err != nil {
 		return nil, err
-	case old == nil:
-		return nil, notFound("pod", name)
-	case req.GetUid() != "" && req.GetUid() != old.UID:
-		return nil, fmt.Errorf("pod %s: uid is %s, not %s: %w", name, old.UID, req.GetUid(), store.ErrConflict)
 	}
+	old := stored.(*spec.Pod)
 	grace := old.Spec.TerminationGrace
 	if g := req.GetGrace(); g != nil {
 		if grace = g.AsDuration(); grace < 0 {
@@ -347,7 +210,7 @@ func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req 
 	if !old.Deleting() {
 		pod.DeleteTime = s.deps.Now()
 	}
-	_, err = s.commit(ctx, key, revision, pod)
+	_, err = s.commit(ctx, revision, store.Write{Key: store.PodKey(name), Value: pod})
 	return pod, err
 }
 

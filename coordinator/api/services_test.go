@@ -11,20 +11,23 @@ import (
 	"github.com/musterhq/muster/coordinator/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
 
 // restartWith returns the Services' handlers of a new coordinator on the same store.
-func (w *world) restartWith(cidr string) *serviceService {
+func (w *world) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
-	return newServiceService(New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps))
+	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()
 }
 
-func applyService(t *testing.T, s *serviceService, name, kind, ip string, nodePort int32) (*musterv1.UpdateServiceResponse, error) {
+func applyService(t *testing.T, s *resource, name, typ, ip string, nodePort int32) (*musterv1.UpdateServiceResponse, error) {
 	t.Helper()
 	pb := service(name)
-	pb.Spec.Type, pb.Spec.ClusterIp, pb.Spec.Ports[0].NodePort = kind, ip, nodePort
-	return s.UpdateService(t.Context(), &musterv1.UpdateServiceRequest{Service: pb, AllowMissing: true})
+	pb.Spec.Type, pb.Spec.ClusterIp, pb.Spec.Ports[0].NodePort = typ, ip, nodePort
+	r, err := s.update(t.Context(), kind.Request{Object: pb, AllowMissing: true})
+	stored, _ := r.Object.(*musterv1.Service)
+	return &musterv1.UpdateServiceResponse{Service: stored, Result: r.Result, Warnings: r.Warnings}, err
 }
 
 func TestConcurrentCreatesGetUniqueValuesUntilNoneAreLeft(t *testing.T) {
@@ -47,12 +50,13 @@ func TestConcurrentCreatesGetUniqueValuesUntilNoneAreLeft(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for _, s := range []*serviceService{s, w.restartWith("10.96.0.0/24")} {
+	for _, s := range []*resource{s, w.restartWith("10.96.0.0/24")} {
 		if _, err := applyService(t, s, "more", "", "", 0); !strings.Contains(fmt.Sprint(err), "all 254 addresses") {
 			t.Errorf("exhausted: %v", err)
 		}
 	}
-	gone, _ := s.remove(t.Context(), "", "s7", "")
+	deleted, _ := s.delete(t.Context(), kind.Request{Name: "s7"})
+	gone := deleted.Object.(*musterv1.Service)
 	if r, err := applyService(t, s, "more", "", "", 0); err != nil || r.GetService().GetSpec().GetClusterIp() != gone.GetSpec().GetClusterIp() {
 		t.Errorf("after a deletion: %v, %v", r, err)
 	}
@@ -108,7 +112,8 @@ func TestOldServicesGetAnAddressAndOldAgentsCauseAWarning(t *testing.T) {
 	s := w.restartWith("10.96.0.0/24")
 	s.UpgradeServices(t.Context())
 	for name, want := range map[string]string{"plain": "10.96.0.", "headless": "None"} {
-		if pb, err := s.get("", name); !strings.HasPrefix(pb.GetSpec().GetClusterIp(), want) {
+		r, err := s.get(t.Context(), kind.Request{Name: name})
+		if pb, _ := r.Object.(*musterv1.Service); !strings.HasPrefix(pb.GetSpec().GetClusterIp(), want) {
 			t.Errorf("%s: %v, %v", name, pb, err)
 		}
 	}

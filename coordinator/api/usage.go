@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/probes"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -20,7 +21,10 @@ type usageService struct {
 }
 
 func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsagesRequest) (*musterv1.ListPodUsagesResponse, error) {
-	match, err := podMatcher(req.GetFilter())
+	f := req.GetFilter()
+	match, err := podMatcher(kind.Request{
+		Namespace: f.GetNamespace(), Name: f.GetName(), Node: f.GetNode(), LabelSelector: f.GetLabelSelector(),
+	})
 	if err != nil {
 		return nil, err
 	}

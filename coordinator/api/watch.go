@@ -9,98 +9,78 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// watched is how one kind of object is watched.
-type watched[K comparable, T proto.Message] struct {
-	// interest has every change that concerned may say anything of.
-	interest store.Interest
-	// all returns the keys of every object, in order.
-	all func(v *store.View) []K
-	// concerned returns the keys of the objects that a change may have changed. Known are those that the watcher has, nil where nobody
-	// can say.
-	concerned func(v *store.View, c store.Change, known map[K]T) []K
-	// look returns an object, or false when there is none or it does not match the filter.
-	look func(v *store.View, k K) (T, bool)
-	// gone is what is said of an object that was never seen whole; false of one that was not asked for.
-	gone func(k K) (T, bool)
-	send func(t musterv1.ChangeType, object T, revision int64) error
-}
-
-// news is what there is to say of one object; nothing where what is unspecified.
-type news[T proto.Message] struct {
-	what   musterv1.ChangeType
-	object T
-}
-
-// itself is that a change concerns the object of its key.
-func itself[T proto.Message](_ *store.View, c store.Change, _ map[spec.ObjectName]T) []spec.ObjectName {
-	return []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
-}
-
-// watchBuffer is how many batches of changes a watcher may be behind.
+// watchBuffer is the number of change batches by which a client may lag before its watch fails with ErrWatchTooSlow.
 const watchBuffer = 1024
 
-// run sends what is there, then what changes, until ctx ends or the watcher is too slow.
-func (w watched[K, T]) run(ctx context.Context, cache *store.Cache, after int64) error {
-	known := map[K]T{}
-	last := after // what was told is all that has changed up to it
+// watched turns changes in the store into watch responses for one kind.
+type watched struct {
+	kind *kind.Kind
+	// families are the store families from which the objects are built.
+	families []store.Family
+	// all returns the names of at least the matching objects, in the order in which they are sent.
+	all func(*store.View) []spec.ObjectName
+	// look returns an object, or nil if it does not exist or does not match the filter.
+	look func(*store.View, spec.ObjectName) kind.Message
+	// concerned returns the objects that a change may have modified. By default it is the object with the changed key's name.
+	// sent is nil in a resumed watch, because the client may have objects from an earlier stream.
+	concerned func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
+}
+
+// sentObjects has the last version of each object that a client has received.
+type sentObjects map[spec.ObjectName]kind.Message
+
+// update records the current version of an object, nil if it is gone, and returns the change to send.
+// The change has no Object if the client is up to date.
+func (s sentObjects) update(name spec.ObjectName, current kind.Message) kind.Response {
+	old := s[name]
+	switch {
+	case current == nil:
+		delete(s, name)
+		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_DELETED, Object: old}
+	case old == nil:
+		s[name] = current
+		return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_ADDED, Object: current}
+	case proto.Equal(old, current):
+		return kind.Response{}
+	}
+	s[name] = current
+	return kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_MODIFIED, Object: current}
+}
+
+// run sends the existing objects, unless req resumes after a revision. It then sends changes until ctx ends or the client lags.
+func (w watched) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
+	interest, sent := store.Interest{Families: w.families, Namespace: req.Namespace}, sentObjects{}
+	last := req.Revision // the client has all changes up to this revision
 	var sub *store.Subscription
-	var none T
-	if after > 0 {
-		var err error
-		if sub, err = cache.SubscribeAfter(w.interest, after, watchBuffer); err != nil {
-			return fmt.Errorf("watch after revision %d: %w", after, err)
+	if last > 0 {
+		if sub, err = cache.SubscribeAfter(interest, last, watchBuffer); err != nil {
+			return fmt.Errorf("watch after revision %d: %w", last, err)
 		}
 	} else {
 		var v *store.View
-		v, sub = cache.SubscribeTo(w.interest, watchBuffer)
-		for _, k := range w.all(v) {
-			if object, ok := w.look(v, k); ok {
-				known[k] = object
-				if err := w.send(musterv1.ChangeType_CHANGE_TYPE_ADDED, object, 0); err != nil {
-					sub.Close()
-					return err
-				}
-			}
-		}
-		if err := w.send(musterv1.ChangeType_CHANGE_TYPE_SYNCED, none, v.Revision()); err != nil {
-			sub.Close()
-			return err
-		}
-		last = v.Revision()
+		v, sub = cache.SubscribeTo(interest, watchBuffer)
+		last, err = v.Revision(), w.sendExisting(v, sent, send)
 	}
 	defer sub.Close()
-	for changes := range sub.C(ctx) {
-		v := cache.View()
-		seen := map[K]bool{}
-		has := known
-		if after > 0 {
-			has = nil
-		}
-		var all []news[T]
-		for _, c := range changes.Changes {
-			for _, k := range w.concerned(v, c, has) {
-				if seen[k] {
-					continue
-				}
-				seen[k] = true
-				if n := w.news(v, known, k, after > 0); n.what != musterv1.ChangeType_CHANGE_TYPE_UNSPECIFIED {
-					all = append(all, n)
-				}
+	if err != nil {
+		return err
+	}
+	for batch := range sub.C(ctx) {
+		responses := w.responses(cache.View(), req, batch.Changes, sent)
+		for i, resp := range responses {
+			// A client that resumes in the middle of a batch must receive the whole batch again.
+			if resp.Revision = last; i == len(responses)-1 {
+				resp.Revision = batch.Revision
 			}
-		}
-		for i, n := range all {
-			heard := last // who has heard a part of it has to hear all of it again
-			if i == len(all)-1 {
-				heard = changes.Revision
-			}
-			if err := w.send(n.what, n.object, heard); err != nil {
+			if err := send(resp); err != nil {
 				return err
 			}
 		}
-		last = changes.Revision
+		last = batch.Revision
 	}
 	if err := sub.Err(); errors.Is(err, store.ErrSlow) {
 		return fmt.Errorf("%w: go on after revision %d", ErrWatchTooSlow, max(last, sub.Revision()))
@@ -110,26 +90,40 @@ func (w watched[K, T]) run(ctx context.Context, cache *store.Cache, after int64)
 	return ctx.Err()
 }
 
-// news finds out what a watcher that knows these objects has to be told of one.
-func (w watched[K, T]) news(v *store.View, known map[K]T, k K, resumed bool) news[T] {
-	object, ok := w.look(v, k)
-	old, was := known[k]
-	switch {
-	case ok && was && proto.Equal(old, object):
-	case ok:
-		known[k] = object
-		if was || resumed {
-			return news[T]{musterv1.ChangeType_CHANGE_TYPE_MODIFIED, object}
-		}
-		return news[T]{musterv1.ChangeType_CHANGE_TYPE_ADDED, object}
-	case was:
-		delete(known, k)
-		return news[T]{musterv1.ChangeType_CHANGE_TYPE_DELETED, old}
-	case resumed:
-		// It may have been seen before the revision that this watch resumes after.
-		if object, asked := w.gone(k); asked {
-			return news[T]{musterv1.ChangeType_CHANGE_TYPE_DELETED, object}
+func (w watched) sendExisting(v *store.View, sent sentObjects, send func(kind.Response) error) error {
+	for _, name := range w.all(v) {
+		if object := w.look(v, name); object != nil {
+			if err := send(sent.update(name, object)); err != nil {
+				return err
+			}
 		}
 	}
-	return news[T]{}
+	return send(kind.Response{Type: musterv1.ChangeType_CHANGE_TYPE_SYNCED, Revision: v.Revision()})
+}
+
+// responses returns at most one response for each object that a batch of changes has modified.
+func (w watched) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
+	resumed, seen, known := req.Revision > 0, map[spec.ObjectName]bool{}, sent
+	if resumed {
+		known = nil
+	}
+	for _, c := range changes {
+		names := []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
+		if w.concerned != nil {
+			names = w.concerned(v, c, known)
+		}
+		for _, name := range names {
+			if seen[name] {
+				continue
+			}
+			seen[name] = true
+			if resumed && sent[name] == nil && matchesName(req, name) {
+				sent[name] = w.kind.NewMessage(name) // the client may have the object from an earlier stream
+			}
+			if resp := sent.update(name, w.look(v, name)); resp.Object != nil {
+				out = append(out, resp)
+			}
+		}
+	}
+	return out
 }

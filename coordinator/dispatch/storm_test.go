@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -38,7 +39,7 @@ func BenchmarkStorm(b *testing.B) {
 	log := slog.New(slog.DiscardHandler)
 	ctx, cancel := context.WithCancel(b.Context())
 	var running sync.WaitGroup
-	kv, err := etcd.Open(ctx, etcd.Config{Dir: b.TempDir() + "/member", Codec: wire.Codec{}, Log: log})
+	kv, err := etcd.Open(ctx, etcd.Config{Dir: b.TempDir() + "/member", Codec: wire.Codec{Kinds: kind.Records()}, Log: log})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -110,7 +111,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 	if err := mark.Room(minFreeBytes); err != nil {
 		return err
 	}
-	var codec wire.Codec
+	codec := wire.Codec{Kinds: kind.Records()}
 	if o.SecretsKey != "" {
 		text, err := os.ReadFile(o.SecretsKey)
 		if err != nil {

@@ -2,6 +2,7 @@ package restored
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -11,8 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"errors"
-
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/fleet"
@@ -21,6 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -268,7 +268,7 @@ func open(t *testing.T, dir string) *etcd.Store {
 	if err != nil {
 		t.Fatal(err)
 	}
-	db, err := etcd.Open(t.Context(), etcd.Config{Dir: filepath.Join(dir, "etcd"), Codec: wire.Codec{Secrets: key}, UnsafeNoSync: true, Log: quiet})
+	db, err := etcd.Open(t.Context(), etcd.Config{Dir: filepath.Join(dir, "etcd"), Codec: wire.Codec{Kinds: kind.Records(), Secrets: key}, UnsafeNoSync: true, Log: quiet})
 	if err != nil {
 		t.Fatal(err)
 	}

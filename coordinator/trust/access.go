@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
@@ -44,69 +46,16 @@ var methods = map[string]class{
 	"/muster.agent.v1.AgentService/Join": open,
 	"/muster.agent.v1.AgentService/*":    nodes,
 
-	"/muster.v1.PodService/GetPod":      read,
-	"/muster.v1.PodService/ListPods":    read,
-	"/muster.v1.PodService/WatchPods":   read,
 	"/muster.v1.PodService/ReadPodLogs": read,
 	"/muster.v1.PodService/GetPodStory": read,
-	"/muster.v1.PodService/CreatePod":   write,
-	"/muster.v1.PodService/UpdatePod":   write,
-	"/muster.v1.PodService/DeletePod":   write,
 	"/muster.v1.PodService/MovePod":     write,
 	"/muster.v1.PodService/ExecPod":     write,
 	"/muster.v1.PodService/EvictPod":    write,
 
 	"/muster.v1.PodService/PortForwardPod": write,
 
-	"/muster.v1.DeploymentService/GetDeployment":    read,
-	"/muster.v1.DeploymentService/ListDeployments":  read,
-	"/muster.v1.DeploymentService/WatchDeployments": read,
-	"/muster.v1.DeploymentService/CreateDeployment": write,
-	"/muster.v1.DeploymentService/UpdateDeployment": write,
-	"/muster.v1.DeploymentService/DeleteDeployment": write,
-
-	"/muster.v1.ServiceService/GetService":    read,
-	"/muster.v1.ServiceService/ListServices":  read,
-	"/muster.v1.ServiceService/WatchServices": read,
-	"/muster.v1.ServiceService/CreateService": write,
-	"/muster.v1.ServiceService/UpdateService": write,
-	"/muster.v1.ServiceService/DeleteService": write,
-
-	"/muster.v1.ConfigMapService/GetConfigMap":    read,
-	"/muster.v1.ConfigMapService/ListConfigMaps":  read,
-	"/muster.v1.ConfigMapService/WatchConfigMaps": read,
-	"/muster.v1.ConfigMapService/CreateConfigMap": write,
-	"/muster.v1.ConfigMapService/UpdateConfigMap": write,
-	"/muster.v1.ConfigMapService/DeleteConfigMap": write,
-
-	"/muster.v1.SecretService/GetSecret":    write,
-	"/muster.v1.SecretService/ListSecrets":  write,
-	"/muster.v1.SecretService/WatchSecrets": write,
-	"/muster.v1.SecretService/CreateSecret": write,
-	"/muster.v1.SecretService/UpdateSecret": write,
-	"/muster.v1.SecretService/DeleteSecret": write,
-
-	"/muster.v1.EndpointsService/GetEndpoints":    read,
-	"/muster.v1.EndpointsService/ListEndpoints":   read,
-	"/muster.v1.EndpointsService/WatchEndpoints":  read,
-	"/muster.v1.EndpointsService/UpdateEndpoints": write,
-	"/muster.v1.EndpointsService/DeleteEndpoints": write,
-
 	"/muster.v1.PlacementService/ExplainPod":               read,
 	"/muster.v1.DeploymentService/ListDeploymentRevisions": read,
-
-	"/muster.v1.PodDisruptionBudgetService/GetPodDisruptionBudget":    read,
-	"/muster.v1.PodDisruptionBudgetService/ListPodDisruptionBudgets":  read,
-	"/muster.v1.PodDisruptionBudgetService/WatchPodDisruptionBudgets": read,
-	"/muster.v1.PodDisruptionBudgetService/CreatePodDisruptionBudget": write,
-	"/muster.v1.PodDisruptionBudgetService/UpdatePodDisruptionBudget": write,
-	"/muster.v1.PodDisruptionBudgetService/DeletePodDisruptionBudget": write,
-
-	"/muster.v1.NodeService/GetNode":    read,
-	"/muster.v1.NodeService/ListNodes":  read,
-	"/muster.v1.NodeService/WatchNodes": read,
-	"/muster.v1.NodeService/UpdateNode": write,
-	"/muster.v1.NodeService/DeleteNode": administer, // it revokes a certificate, and lets another machine take the name
 
 	"/muster.v1.ImageService/ListImages": read,
 	"/muster.v1.ImageService/PullImage":  write, // a pod can do the same
@@ -114,9 +63,6 @@ var methods = map[string]class{
 	"/muster.v1.ImageService/ImportImages": administer,
 	"/muster.v1.ImageService/RemoveImage":  administer,
 
-	"/muster.v1.EventService/GetEvent":         read,
-	"/muster.v1.EventService/ListEvents":       read,
-	"/muster.v1.EventService/WatchEvents":      read,
 	"/muster.v1.ProbeService/ListProbes":       read,
 	"/muster.v1.ProbeService/WatchProbes":      read,
 	"/muster.v1.ProbeService/ListProbeResults": read,
@@ -141,7 +87,23 @@ var methods = map[string]class{
 // rank orders the roles of people.
 var rank = map[identity.Role]class{identity.RoleViewer: read, identity.RoleEditor: write, identity.RoleAdmin: administer}
 
+// kindMethods returns the class of each standard method of the declared kinds.
+var kindMethods = sync.OnceValue(func() map[string]class {
+	classes := map[string]class{}
+	for _, k := range kind.All() {
+		for _, verb := range kind.Verbs {
+			if method := k.FullMethod(verb); method != "" {
+				classes[method] = rank[k.Roles.For(verb)]
+			}
+		}
+	}
+	return classes
+})
+
 func classOf(method string) class {
+	if c, ok := kindMethods()[method]; ok {
+		return c
+	}
 	if c, ok := methods[method]; ok {
 		return c
 	}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -524,20 +525,45 @@ func TestWhoMayCallWhat(t *testing.T) {
 	}
 }
 
+// The classes are spelled out here so that a change to a kind's declaration can't widen access unnoticed.
 func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
-	for _, file := range []protoreflect.FileDescriptor{
-		musterv1.File_muster_v1_pod_proto, musterv1.File_muster_v1_node_proto, musterv1.File_muster_v1_event_proto,
-		musterv1.File_muster_v1_deployment_proto, musterv1.File_muster_v1_probe_proto, musterv1.File_muster_v1_cluster_proto,
-		agentv1.File_muster_agent_v1_session_proto,
-	} {
-		for i := range file.Services().Len() {
-			service := file.Services().Get(i)
-			for j := range service.Methods().Len() {
-				method := "/" + string(service.FullName()) + "/" + string(service.Methods().Get(j).Name())
-				if classOf(method) == 0 {
-					t.Errorf("nobody may call %s", method)
+	got := map[string]class{}
+	for _, pkg := range []protoreflect.FullName{"muster.v1", agentv1.File_muster_agent_v1_session_proto.Package()} {
+		protoregistry.GlobalFiles.RangeFilesByPackage(pkg, func(file protoreflect.FileDescriptor) bool {
+			for i := range file.Services().Len() {
+				service := file.Services().Get(i)
+				for j := range service.Methods().Len() {
+					name := string(service.Methods().Get(j).Name())
+					if got[name] = classOf("/" + string(service.FullName()) + "/" + name); got[name] == 0 {
+						t.Errorf("%s has no class", name)
+					}
 				}
 			}
+			return true
+		})
+	}
+	for want, names := range map[class]string{
+		read: `GetPod ListPods WatchPods ReadPodLogs GetPodStory GetDeployment ListDeployments WatchDeployments GetService ListServices
+			WatchServices GetConfigMap ListConfigMaps WatchConfigMaps GetEndpoints ListEndpoints WatchEndpoints ExplainPod
+			ListDeploymentRevisions GetPodDisruptionBudget ListPodDisruptionBudgets WatchPodDisruptionBudgets GetNode ListNodes
+			WatchNodes ListImages GetEvent ListEvents WatchEvents ListProbes WatchProbes ListProbeResults WatchProbeResults
+			ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers`,
+		write: `CreatePod UpdatePod DeletePod MovePod ExecPod EvictPod PortForwardPod CreateDeployment UpdateDeployment DeleteDeployment
+			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
+			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
+			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage`,
+		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot`,
+		open:       `Login`,
+	} {
+		for name := range strings.FieldsSeq(names) {
+			if got[name] != want {
+				t.Errorf("%s has class %d, want %d", name, got[name], want)
+			}
+		}
+	}
+	for _, method := range []string{"", "/muster.v1.NodeService/CreateNode", "/muster.v1.SecretService/GetPod"} {
+		if classOf(method) != 0 {
+			t.Errorf("the unknown method %q is allowed", method)
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestPodsOfOneTemplateShareWhatTheyAreMadeOf(t *testing.T) {
 			Spec: spec.PodSpec{RestartPolicy: spec.RestartAlways, Containers: []spec.Container{{Name: "main", Image: image, Command: []string{"run"}}}},
 		}
 	}
-	plain, shared := Codec{}, Codec{Specs: &SpecCache{}}
+	plain, shared := Codec{Kinds: kinds}, Codec{Specs: &SpecCache{}}
 	decoded := func(p *spec.Pod) *spec.Pod {
 		t.Helper()
 		data, err := plain.Encode(p)

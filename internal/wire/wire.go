@@ -154,7 +154,10 @@ func nodeNetworkFromProto(pb *musterv1.NodeNetwork) (*spec.NodeNetwork, error) {
 
 func bindingFromProto(pb *musterv1.Binding) (*spec.Binding, error) { return parse(pb, dec.binding) }
 
-// NodeFromProto converts the fields of a node that users set.
+// NodeToProto converts the fields of a node that users set.
+func NodeToProto(n *spec.Node) *musterv1.Node { return enc.node(n) }
+
+// NodeFromProto is the inverse of NodeToProto.
 func NodeFromProto(pb *musterv1.Node) (*spec.Node, error) { return parse(pb, dec.node) }
 
 // NodeStatusFromProto is the inverse of NodeStatusToProto.

@@ -1,0 +1,303 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// resource implements the standard methods for one kind. The optional fields add a kind's own behaviour.
+type resource struct {
+	*API
+	kind *kind.Kind
+
+	// warn returns warnings that depend on the state of the cluster.
+	warn func(spec.Object) []spec.FieldError
+	// beforeWrite may change a valid object before it is stored, and afterWrite completes the response.
+	// Both also run in a dry run. old is nil for a new object.
+	beforeWrite, afterWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
+	// reserve fills in values that the cluster allocates. done is called with the result of the write.
+	reserve func(spec.Object) (done func(error), err error)
+	// deletion returns the writes that delete old, and the object to respond with. By default the object's record is removed.
+	deletion func(old spec.Object) ([]store.Write, spec.Object)
+
+	// withStatus replaces the kind's ToProto if the status comes from other records.
+	withStatus func(*store.View, spec.Object) kind.Message
+	// statusFamilies are the families that withStatus reads.
+	statusFamilies []store.Family
+	// affected returns the objects that a change may have modified. By default it is the object with the changed key's name.
+	affected func(*store.View, store.Change) []spec.ObjectName
+}
+
+func (r *resource) handlers() kind.Handlers {
+	return kind.Handlers{Get: r.get, List: r.list, Watch: r.watch, Create: r.create, Update: r.update, Delete: r.delete}
+}
+
+func (r *resource) family() store.Family { return store.Family(r.kind.Family) }
+
+func (r *resource) key(n spec.ObjectName) store.Key {
+	if !r.kind.Namespaced {
+		n.Namespace = ""
+	}
+	return store.Key{Family: r.family(), Namespace: n.Namespace, Name: n.Name}
+}
+
+// toProto returns an object as clients see it. revision is that of the object's record.
+func (r *resource) toProto(v *store.View, object spec.Object, revision int64) (pb kind.Message) {
+	if r.withStatus != nil {
+		pb = r.withStatus(v, object)
+		revision = max(revision, pb.GetMeta().GetRevision())
+	} else {
+		pb = r.kind.ToProto(object)
+	}
+	pb.GetMeta().Revision = revision
+	return pb
+}
+
+func (r *resource) get(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	name, err := objectName(req.Namespace, req.Name)
+	if err != nil {
+		return resp, err
+	}
+	v := r.deps.Cache.View()
+	object, revision, ok := store.Get[spec.Object](v, r.key(name))
+	if !ok {
+		return resp, notFound(r.kind.Singular(), name)
+	}
+	return kind.Response{Object: r.toProto(v, object, revision)}, nil
+}
+
+// matchesName reports whether n has the namespace and the name in a request's filter. An empty field matches everything.
+func matchesName(req kind.Request, n spec.ObjectName) bool {
+	return (req.Namespace == "" || req.Namespace == n.Namespace) && (req.Name == "" || req.Name == n.Name)
+}
+
+// metaMatcher returns a predicate for the namespace, name and label selector in a request's filter.
+func metaMatcher(req kind.Request) (func(*spec.Meta) bool, error) {
+	sel, err := selector(req.LabelSelector)
+	return func(m *spec.Meta) bool { return matchesName(req, m.Key()) && sel.Matches(m.Labels) }, err
+}
+
+// names returns the names of the matching objects, sorted by namespace and name.
+func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []spec.ObjectName) {
+	for rec := range v.All(r.family()) {
+		if match(rec.Value.(spec.Object).ObjectMeta()) {
+			names = append(names, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+		}
+	}
+	slices.SortFunc(names, func(a, b spec.ObjectName) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
+	})
+	return names
+}
+
+func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	match, err := metaMatcher(req)
+	if err != nil {
+		return resp, err
+	}
+	v, key := r.deps.Cache.View(), func(n *spec.ObjectName) string { return sortKey(n.Namespace, n.Name) }
+	names, next, err := page(r.names(v, match), key, req.PageSize, req.PageToken)
+	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
+	for _, name := range names {
+		object, revision, _ := store.Get[spec.Object](v, r.key(name))
+		resp.Objects = append(resp.Objects, r.toProto(v, object, revision))
+	}
+	return resp, err
+}
+
+func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
+	match, err := metaMatcher(req)
+	if err != nil {
+		return err
+	}
+	w := watched{
+		kind: r.kind, families: append([]store.Family{r.family()}, r.statusFamilies...),
+		all: func(v *store.View) []spec.ObjectName { return r.names(v, match) },
+		look: func(v *store.View, name spec.ObjectName) kind.Message {
+			if object, revision, ok := store.Get[spec.Object](v, r.key(name)); ok && match(object.ObjectMeta()) {
+				return r.toProto(v, object, revision)
+			}
+			return nil
+		},
+	}
+	if r.affected != nil {
+		w.concerned = func(v *store.View, c store.Change, _ sentObjects) []spec.ObjectName { return r.affected(v, c) }
+	}
+	return w.run(ctx, r.deps.Cache, req, send)
+}
+
+// admit converts an object from a client, clears its server-set fields, applies defaults and validates it.
+func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string, err error) {
+	if pb == nil {
+		return nil, nil, invalid(r.kind.Singular(), "required")
+	}
+	if object, err = r.kind.FromProto(pb); err != nil {
+		return nil, nil, invalid(r.kind.Singular(), err.Error())
+	}
+	m := object.ObjectMeta()
+	*m = spec.Meta{Namespace: r.key(m.Key()).Namespace, Name: m.Name, UID: m.UID, Labels: m.Labels, Annotations: m.Annotations}
+	errs := r.kind.Admit(object, r.cfg.Validation)
+	if r.warn != nil {
+		errs = append(errs, r.warn(object)...)
+	}
+	if warnings, errs = spec.SplitWarnings(errs); len(errs) > 0 {
+		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Findings: errs}
+	}
+	return object, warnings, nil
+}
+
+func (r *resource) create(ctx context.Context, req kind.Request) (kind.Response, error) {
+	object, warnings, err := r.admit(req.Object)
+	if err != nil {
+		return kind.Response{}, err
+	}
+	return r.insert(ctx, req, object, warnings)
+}
+
+// insert gives an admitted object its identity and stores it. It returns ErrExists if the name is taken.
+func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Object, warnings []string) (kind.Response, error) {
+	m, resp := object.ObjectMeta(), kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: warnings}
+	if m.UID != "" {
+		return resp, invalid("metadata.uid", "must be empty for a new "+r.kind.Singular())
+	}
+	m.UID, m.CreateTime, m.Generation = fleet.NewUID(), r.deps.Now(), 1
+	if r.beforeWrite != nil {
+		r.beforeWrite(req, nil, object, &resp)
+	}
+	revision, err := r.write(ctx, object, 0, req.ValidateOnly)
+	if errors.Is(err, store.ErrConflict) {
+		err = fmt.Errorf("%s %s: %w", r.kind.Singular(), m.Key(), ErrExists)
+	}
+	if err == nil {
+		r.respond(req, nil, object, revision, &resp)
+	}
+	return resp, err
+}
+
+func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response, error) {
+	object, warnings, err := r.admit(req.Object)
+	resp := kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED, Warnings: warnings}
+	if err != nil {
+		return resp, err
+	}
+	m := object.ObjectMeta()
+	old, revision, err := r.read(ctx, m.Key(), m.UID)
+	switch {
+	case errors.Is(err, store.ErrNotFound) && req.AllowMissing:
+		return r.insert(ctx, req, object, warnings)
+	case err != nil:
+		return resp, err
+	case old.ObjectMeta().Deleting():
+		return resp, fmt.Errorf("%s %s: %w", r.kind.Singular(), m.Key(), ErrDeleting)
+	}
+	if err := checkRevision(r.key(m.Key()), req.Object.GetMeta().GetRevision(), revision); err != nil {
+		return resp, err
+	}
+	if r.beforeWrite != nil {
+		r.beforeWrite(req, old, object, &resp)
+	}
+	if _, errs := spec.SplitWarnings(r.kind.AdmitUpdate(old, object)); len(errs) > 0 {
+		return resp, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Findings: errs}
+	}
+	keepIdentity(m, old.ObjectMeta())
+	if !proto.Equal(r.kind.ToProto(old), r.kind.ToProto(object)) {
+		resp.Result = musterv1.WriteResult_WRITE_RESULT_CONFIGURED
+		m.Generation++
+		if revision, err = r.write(ctx, object, revision, req.ValidateOnly); err != nil {
+			return resp, err
+		}
+	}
+	r.respond(req, old, object, revision, &resp)
+	return resp, nil
+}
+
+func (r *resource) respond(req kind.Request, old, object spec.Object, revision int64, resp *kind.Response) {
+	resp.Object = r.toProto(r.deps.Cache.View(), object, revision)
+	if r.afterWrite != nil {
+		r.afterWrite(req, old, object, resp)
+	}
+}
+
+// keepIdentity carries over what a user's update never changes.
+func keepIdentity(m, old *spec.Meta) {
+	m.UID, m.CreateTime, m.Owner, m.Generation = old.UID, old.CreateTime, old.Owner, old.Generation
+	if m.UID == "" { // the old record can't be read
+		m.UID, m.CreateTime = fleet.NewUID(), time.Now()
+	}
+	m.DeleteTime, m.DeleteGrace, m.Revision = old.DeleteTime, old.DeleteGrace, 0
+	if old.Owner == nil {
+		return
+	}
+	labels := maps.Clone(m.Labels)
+	if hash, ok := old.Labels[spec.LabelTemplateHash]; ok {
+		if labels == nil {
+			labels = map[string]string{}
+		}
+		labels[spec.LabelTemplateHash] = hash
+	}
+	m.Labels = labels
+}
+
+// read returns an object and its revision from the store, bypassing the cache. A non-empty uid must match the object's.
+func (r *resource) read(ctx context.Context, name spec.ObjectName, uid string) (spec.Object, int64, error) {
+	object, revision, err := read[spec.Object](ctx, r.deps.Store, r.key(name))
+	switch {
+	case err != nil:
+		return nil, 0, err
+	case object == nil:
+		return nil, 0, notFound(r.kind.Singular(), name)
+	case uid != "" && uid != object.ObjectMeta().UID:
+		return nil, 0, fmt.Errorf("%s %s: uid is %s, not %s: %w", r.kind.Singular(), name, object.ObjectMeta().UID, uid, store.ErrConflict)
+	}
+	return object, revision, nil
+}
+
+// write stores an object if its record is still at revision, and returns the new revision.
+func (r *resource) write(ctx context.Context, object spec.Object, revision int64, validateOnly bool) (_ int64, err error) {
+	if r.reserve != nil {
+		done, refused := r.reserve(object)
+		if refused != nil {
+			return 0, refused
+		}
+		defer func() { done(err) }()
+	}
+	if validateOnly {
+		return revision, nil
+	}
+	return r.commit(ctx, revision, store.Write{Key: r.key(object.ObjectMeta().Key()), Value: object})
+}
+
+func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response, error) {
+	name, err := objectName(req.Namespace, req.Name)
+	if err != nil {
+		return kind.Response{}, err
+	}
+	return insist(func() (resp kind.Response, err error) {
+		object, revision, err := r.read(ctx, name, req.UID)
+		if err != nil {
+			return resp, err
+		}
+		writes := []store.Write{{Key: r.key(name)}}
+		if r.deletion != nil {
+			writes, object = r.deletion(object)
+		}
+		resp.Object = r.toProto(r.deps.Cache.View(), object, revision)
+		if len(writes) > 0 {
+			_, err = r.commit(ctx, revision, writes...)
+		}
+		return resp, err
+	})
+}

@@ -1,0 +1,48 @@
+package kind
+
+import (
+	"maps"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// ConfigMap has values that pods read as environment variables or files.
+var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
+	Info: Info{
+		Name: "ConfigMap", PluralName: "ConfigMaps", ShortNames: []string{"cm"}, Namespaced: true,
+		Family: "configmaps", Form: manifest.ConfigMapForm, Roles: defaultRoles,
+	},
+	toProto:   wire.ConfigMapToProto,
+	fromProto: wire.ConfigMapFromProto,
+	admit: func(m *spec.ConfigMap, _ spec.Options) []spec.FieldError {
+		m.Annotations = withoutUnreadable(m.Annotations)
+		spec.DefaultConfigMap(m)
+		return spec.ValidateConfigMap(m)
+	},
+	admitUpdate: func(old, m *spec.ConfigMap) []spec.FieldError {
+		if why := old.Unreadable(); why != "" {
+			return checkOverwrite(why, len(m.Data)+len(m.Binary))
+		}
+		return spec.ValidateConfigMapUpdate(old, m)
+	},
+})
+
+// withoutUnreadable returns annotations without the one that describes the stored record.
+func withoutUnreadable(annotations map[string]string) map[string]string {
+	annotations = maps.Clone(annotations)
+	delete(annotations, spec.AnnotationUnreadable)
+	return annotations
+}
+
+// checkOverwrite checks the update of an object whose stored data is unreadable. Clients see such an object without
+// values, and writing that back would destroy the data.
+func checkOverwrite(unreadable string, values int) []spec.FieldError {
+	if values > 0 {
+		return nil
+	}
+	return []spec.FieldError{{Path: "data", Kind: spec.Required, Message: "the stored data can't be read (" + unreadable +
+		") and is not overwritten with nothing: apply the object with its data, or delete it first"}}
+}

@@ -1,0 +1,136 @@
+// Package kind declares the kinds of objects that users read and write, such as Pod and ConfigMap.
+//
+// Each kind has one file with its names, store family, access roles, validation, protobuf conversion, Kubernetes form and
+// table columns. The store's codec, access control, the API server and the command line all iterate over [All], so a kind
+// without behaviour needs no code outside this directory. docs/extending.md shows how to add a kind.
+//
+// grpc.go implements the six standard methods of every kind's gRPC service, for servers and for clients.
+package kind
+
+import (
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// Message is an object in its protobuf form, such as *musterv1.Pod.
+type Message interface {
+	proto.Message
+	GetMeta() *musterv1.ObjectMeta
+}
+
+// Info is the part of a declaration that does not depend on Go types.
+type Info struct {
+	// Name and PluralName are spelled as in the gRPC methods: "ConfigMap" and "ConfigMaps".
+	Name, PluralName string
+	// ShortNames are abbreviations for the command line.
+	ShortNames []string
+	// Namespaced is false for cluster-wide objects.
+	Namespaced bool
+	// Family is the prefix of the kind's keys in the store. It must never change.
+	Family string
+	// Roles says who may call the standard methods.
+	Roles Roles
+	// Form decodes the kind's manifests. It is nil if users can't apply the kind.
+	Form *manifest.Form
+}
+
+// Roles has the lowest role that may perform each operation. An empty role denies the operation to everyone.
+type Roles struct{ Read, Write, Delete identity.Role }
+
+var defaultRoles = Roles{Read: identity.RoleViewer, Write: identity.RoleEditor, Delete: identity.RoleEditor}
+
+// For returns the lowest role that may call the standard method v.
+func (r Roles) For(v Verb) identity.Role {
+	switch v {
+	case Get, List, Watch:
+		return r.Read
+	case Create, Update:
+		return r.Write
+	case Delete:
+		return r.Delete
+	}
+	return ""
+}
+
+// Kind is a declared kind. Its functions panic if they are passed an object of another kind.
+type Kind struct {
+	Info
+	// ToProto and FromProto convert between the plain value and the message.
+	ToProto   func(spec.Object) Message
+	FromProto func(Message) (spec.Object, error)
+	// Admit applies defaults to an object that a user wrote, and returns its errors and warnings.
+	Admit func(spec.Object, spec.Options) []spec.FieldError
+	// AdmitUpdate returns the changes from old to updated that are not allowed. It may copy allocated fields to updated.
+	AdmitUpdate func(old, updated spec.Object) []spec.FieldError
+
+	message Message // a nil pointer of the kind's message type
+	record  wire.Record
+}
+
+// Singular returns the lower-case name, as in "configmap/web".
+func (i *Info) Singular() string { return strings.ToLower(i.Name) }
+
+// Plural returns the lower-case plural, as in "muster get configmaps".
+func (i *Info) Plural() string { return strings.ToLower(i.PluralName) }
+
+// declaration is the typed form of a Kind with the plain value T and the message M. Kind documents the fields.
+type declaration[T spec.Object, M Message] struct {
+	Info
+	toProto     func(T) M
+	fromProto   func(M) (T, error)
+	admit       func(T, spec.Options) []spec.FieldError // nil if users can't write the kind
+	admitUpdate func(old, updated T) []spec.FieldError  // nil allows every change
+}
+
+var all []*Kind
+
+// declare adds a kind to All. It must be called during initialization.
+func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
+	var message M
+	k := &Kind{
+		Info:      d.Info,
+		ToProto:   func(o spec.Object) Message { return d.toProto(o.(T)) },
+		FromProto: func(m Message) (spec.Object, error) { return d.fromProto(m.(M)) },
+		Admit:     func(o spec.Object, opts spec.Options) []spec.FieldError { return d.admit(o.(T), opts) },
+		AdmitUpdate: func(old, updated spec.Object) []spec.FieldError {
+			if d.admitUpdate == nil {
+				return nil
+			}
+			return d.admitUpdate(old.(T), updated.(T))
+		},
+		message: message,
+		record:  wire.NewRecord(d.Family, d.toProto, d.fromProto),
+	}
+	all = append(all, k)
+	return k
+}
+
+// All returns the declared kinds, sorted by name.
+func All() []*Kind {
+	return slices.SortedFunc(slices.Values(all), func(a, b *Kind) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// Records returns the stored form of every kind, for wire.Codec.
+func Records() []wire.Record {
+	var records []wire.Record
+	for _, k := range all {
+		records = append(records, k.record)
+	}
+	return records
+}
+
+// NewMessage returns a message of the kind that has only a namespace and a name.
+func (k *Kind) NewMessage(name spec.ObjectName) Message {
+	m, meta := k.message.ProtoReflect().New(), &musterv1.ObjectMeta{Namespace: name.Namespace, Name: name.Name}
+	m.Set(m.Descriptor().Fields().ByName("meta"), protoreflect.ValueOfMessage(meta.ProtoReflect()))
+	return m.Interface().(Message)
+}

@@ -1,0 +1,88 @@
+package kind
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+func TestNamesAndFamiliesAreUnique(t *testing.T) {
+	owners := map[string]*Kind{}
+	for _, k := range All() {
+		for _, name := range append([]string{k.Singular(), k.Plural(), "family " + k.Family}, k.ShortNames...) {
+			if other := owners[name]; other != nil && other != k {
+				t.Errorf("%s and %s share %q", other.Name, k.Name, name)
+			}
+			owners[name] = k
+		}
+		if k.Form != nil && k.Form.Kind != k.Name {
+			t.Errorf("%s has the form of %s", k.Name, k.Form.Kind)
+		}
+	}
+}
+
+// This test also fails if a kind takes the family of an internal record.
+func TestEveryKindSurvivesTheStore(t *testing.T) {
+	codec := wire.Codec{Kinds: Records()}
+	for _, k := range All() {
+		want, err := k.FromProto(k.NewMessage(spec.ObjectName{Name: "a"}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		data, err := codec.Encode(want)
+		if k == Secret {
+			if err == nil {
+				t.Error("a Secret was encoded without a key")
+			}
+			continue
+		}
+		got, decodeErr := codec.Decode(k.Family, data)
+		if err != nil || decodeErr != nil || !proto.Equal(k.ToProto(got.(spec.Object)), k.ToProto(want)) {
+			t.Errorf("%s: got %+v, %v, %v; want %+v", k.Name, got, err, decodeErr, want)
+		}
+	}
+}
+
+// pack and unpack skip unknown fields, so a new field in a standard message must not go unnoticed.
+func TestStandardMethodsCarryEveryField(t *testing.T) {
+	typedOnly := []string{"DeletePodRequest.grace", "DeletePodRequest.allow_second_copy", "DeleteNodeRequest.force"}
+	var checkFilled func(m protoreflect.Message)
+	checkFilled = func(m protoreflect.Message) {
+		for i := range m.Descriptor().Fields().Len() {
+			switch f := m.Descriptor().Fields().Get(i); {
+			case f.Name() == "filter":
+				checkFilled(m.Get(f).Message())
+			case !m.Has(f) && !slices.Contains(typedOnly, strings.TrimPrefix(string(f.FullName()), "muster.v1.")):
+				t.Errorf("%s is missing from Request or Response", f.FullName())
+			}
+		}
+	}
+	check := func(d protoreflect.MessageDescriptor, full, empty any) {
+		want := pack(d, full)
+		checkFilled(want.ProtoReflect())
+		unpack(want, empty)
+		if got := pack(d, empty); !proto.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", d.Name(), got, want)
+		}
+	}
+	for _, k := range All() {
+		object := k.NewMessage(spec.ObjectName{Name: "a"})
+		for _, v := range Verbs {
+			m := k.method(v)
+			if m == nil {
+				if v == Get || v == List || v == Watch || k.Form != nil && v != Create {
+					t.Errorf("%s has no %s method", k.Name, v)
+				}
+				continue
+			}
+			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, object, true, true}, &Request{})
+			check(m.Output(), &Response{object, 1, []string{"w", "x"}, []Message{object, object}, "token", 2, 3}, &Response{})
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package kind
+
+import (
+	"reflect"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// Request has the fields of all standard requests. The tags name the protobuf fields, which the .proto files document.
+// A method ignores the fields that its message lacks.
+type Request struct {
+	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
+	Namespace string `proto:"namespace"`
+	Name      string `proto:"name"`
+	UID       string `proto:"uid"`
+
+	LabelSelector string `proto:"label_selector"`
+	Node          string `proto:"node"` // pods and events only
+	InvolvedKind  string `proto:"kind"` // events only
+	PageSize      int32  `proto:"page_size"`
+	PageToken     string `proto:"page_token"`
+	Revision      int64  `proto:"revision"`
+
+	Object       Message
+	AllowMissing bool `proto:"allow_missing"`
+	ValidateOnly bool `proto:"validate_only"`
+}
+
+// Response has the fields of all standard responses.
+type Response struct {
+	Object   Message
+	Result   musterv1.WriteResult `proto:"result"`
+	Warnings []string             `proto:"warnings"`
+
+	Objects       []Message
+	NextPageToken string              `proto:"next_page_token"`
+	Revision      int64               `proto:"revision"`
+	Type          musterv1.ChangeType `proto:"type"`
+}
+
+// structField returns the field of a *Request or *Response that corresponds to f, or the zero Value.
+// Object fields are named after their kind, so they are recognized by having a meta field.
+func structField(r any, f protoreflect.FieldDescriptor) reflect.Value {
+	v := reflect.ValueOf(r).Elem()
+	if f.Message() != nil && f.Message().Fields().ByName("meta") != nil {
+		if f.IsList() {
+			return v.FieldByName("Objects")
+		}
+		return v.FieldByName("Object")
+	}
+	for field, value := range v.Fields() {
+		if field.Tag.Get("proto") == string(f.Name()) {
+			return value
+		}
+	}
+	return reflect.Value{}
+}
+
+func newMessage(d protoreflect.MessageDescriptor) proto.Message {
+	t, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName())
+	if err != nil {
+		panic(err) // generated code registers all its messages
+	}
+	return t.New().Interface()
+}
+
+// pack converts a *Request or *Response to the generated message that d describes.
+func pack(d protoreflect.MessageDescriptor, r any) proto.Message {
+	m := newMessage(d).ProtoReflect()
+	for i := range d.Fields().Len() {
+		f := d.Fields().Get(i)
+		switch v := structField(r, f); {
+		case f.Name() == "filter":
+			m.Set(f, protoValue(pack(f.Message(), r)))
+		case !v.IsValid() || v.IsZero():
+		case f.IsList():
+			for _, element := range v.Seq2() {
+				m.Mutable(f).List().Append(protoValue(element.Interface()))
+			}
+		default:
+			m.Set(f, protoValue(v.Interface()))
+		}
+	}
+	return m.Interface()
+}
+
+func protoValue(v any) protoreflect.Value {
+	switch v := v.(type) {
+	case proto.Message:
+		return protoreflect.ValueOfMessage(v.ProtoReflect())
+	case protoreflect.Enum:
+		return protoreflect.ValueOfEnum(v.Number())
+	}
+	return protoreflect.ValueOf(v)
+}
+
+// unpack is the inverse of pack.
+func unpack(m proto.Message, r any) {
+	for f, value := range m.ProtoReflect().Range {
+		switch v := structField(r, f); {
+		case f.Name() == "filter":
+			unpack(value.Message().Interface(), r)
+		case !v.IsValid():
+		case f.IsList():
+			for i := range value.List().Len() {
+				v.Set(reflect.Append(v, goValue(value.List().Get(i))))
+			}
+		default:
+			v.Set(goValue(value).Convert(v.Type()))
+		}
+	}
+}
+
+func goValue(v protoreflect.Value) reflect.Value {
+	if m, ok := v.Interface().(protoreflect.Message); ok {
+		return reflect.ValueOf(m.Interface())
+	}
+	return reflect.ValueOf(v.Interface())
+}

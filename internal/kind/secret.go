@@ -1,0 +1,31 @@
+package kind
+
+import (
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// Secret has confidential values for pods. Viewers can't read it, and wire.Codec encrypts it for the store.
+var Secret = declare(declaration[*spec.Secret, *musterv1.Secret]{
+	Info: Info{
+		Name: "Secret", PluralName: "Secrets", Namespaced: true,
+		Family: "secrets", Form: manifest.SecretForm,
+		Roles: Roles{Read: identity.RoleEditor, Write: identity.RoleEditor, Delete: identity.RoleEditor},
+	},
+	toProto:   wire.SecretToProto,
+	fromProto: wire.SecretFromProto,
+	admit: func(s *spec.Secret, _ spec.Options) []spec.FieldError {
+		s.Annotations = withoutUnreadable(s.Annotations)
+		spec.DefaultSecret(s)
+		return spec.ValidateSecret(s)
+	},
+	admitUpdate: func(old, s *spec.Secret) []spec.FieldError {
+		if old.Unreadable != "" {
+			return checkOverwrite(old.Unreadable, len(s.Data))
+		}
+		return spec.ValidateSecretUpdate(old, s)
+	},
+})
