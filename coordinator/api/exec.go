@@ -2,10 +2,7 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -16,13 +13,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-const (
-	// maxCommand bounds the words of a command, and maxInput a piece of what is written to it, in bytes.
-	maxCommand = 4096
-	maxInput   = 32 << 10
-	// startTimeout is how long a call may take to say what it wants.
-	startTimeout = 10 * time.Second
-)
+// maxCommand limits the number of arguments of a command.
+const maxCommand = 4096
 
 // ExecPod implements PodService: a command in a container, on the caller's streams.
 func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) error {
@@ -47,19 +39,13 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 	if err := stream.Send(&musterv1.ExecPodResponse{Output: &musterv1.ExecPodResponse_Container{Container: container}}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(stream.Context())
+	ctx, cancel, input := relayInput(stream.Context(), stream.Recv, execInput)
 	defer cancel(nil)
-	said := make(chan *agentv1.InteractResponse)
-	go func() { // ends with the stream, which ends with this handler
-		if err := hear(ctx, stream, said); err != nil {
-			cancel(err)
-		}
-	}()
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Exec{Exec: &agentv1.ExecAsk{
 		Uid: p.UID, Container: container, Command: start.GetCommand(), Stdin: start.GetStdin(), Tty: start.GetTty(), Size: start.GetSize(),
 	}}}
 	ended := false
-	err = s.deps.Sessions.Exec(ctx, p.Node(), ask, said, func(m *agentv1.InteractRequest) error {
+	err = s.deps.Sessions.Exec(ctx, p.Node(), ask, input, func(m *agentv1.InteractRequest) error {
 		out := &musterv1.ExecPodResponse{}
 		switch o := m.GetOutput().(type) {
 		case *agentv1.InteractRequest_Stdout:
@@ -85,25 +71,6 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 		return status.Errorf(codes.Unavailable, "node %s has ended the command without a word", p.Node())
 	}
 	return err
-}
-
-// firstMessage receives the first message of a stream within startTimeout.
-func firstMessage[M any](recv func() (*M, error)) (*M, error) {
-	type result struct {
-		m   *M
-		err error
-	}
-	c := make(chan result, 1)
-	go func() { // ends with the stream
-		m, err := recv()
-		c <- result{m, err}
-	}()
-	select {
-	case <-time.After(startTimeout):
-		return nil, status.Errorf(codes.DeadlineExceeded, "nothing was said within %v", startTimeout)
-	case r := <-c:
-		return r.m, r.err
-	}
 }
 
 // execStart is what a call wants, its first message.
@@ -138,34 +105,14 @@ func execContainer(p *fleet.Pod, name string) (string, error) {
 	return name, nil
 }
 
-// hear passes on what the caller says, until there is no more of it.
-func hear(ctx context.Context, stream musterv1.PodService_ExecPodServer, said chan<- *agentv1.InteractResponse) error {
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil // what is written to the command is over when that is said
-		}
-		if err != nil {
-			return err
-		}
-		out := &agentv1.InteractResponse{}
-		switch in := m.GetInput().(type) {
-		case *musterv1.ExecPodRequest_Stdin:
-			if len(in.Stdin) > maxInput {
-				return invalid("stdin", fmt.Sprintf("%d bytes, at most %d", len(in.Stdin), maxInput))
-			}
-			out.Input = &agentv1.InteractResponse_Stdin{Stdin: in.Stdin}
-		case *musterv1.ExecPodRequest_StdinClosed:
-			out.Input = &agentv1.InteractResponse_StdinClosed{StdinClosed: true}
-		case *musterv1.ExecPodRequest_Size:
-			out.Input = &agentv1.InteractResponse_Size{Size: in.Size}
-		default:
-			return invalid("start", "said twice, or nothing is said")
-		}
-		select {
-		case said <- out:
-		case <-ctx.Done():
-			return nil
-		}
+func execInput(m *musterv1.ExecPodRequest) (*agentv1.InteractResponse, error) {
+	switch in := m.GetInput().(type) {
+	case *musterv1.ExecPodRequest_Stdin:
+		return inputData("stdin", in.Stdin)
+	case *musterv1.ExecPodRequest_StdinClosed:
+		return inputClosed(), nil
+	case *musterv1.ExecPodRequest_Size:
+		return &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Size{Size: in.Size}}, nil
 	}
+	return nil, errNotInput
 }

@@ -2,9 +2,7 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"sync/atomic"
 	"time"
 
@@ -35,14 +33,8 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(stream.Context())
+	ctx, cancel, input := relayInput(stream.Context(), stream.Recv, forwardInput)
 	defer cancel(nil)
-	said := make(chan *agentv1.InteractResponse)
-	go func() { // ends with the stream, which ends with this handler
-		if err := hearForward(ctx, stream, said); err != nil {
-			cancel(err)
-		}
-	}()
 	var connected atomic.Bool
 	late := time.AfterFunc(connectTimeout, func() {
 		if !connected.Load() {
@@ -52,7 +44,7 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 	defer late.Stop()
 	closed := false
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Forward{Forward: &agentv1.ForwardAsk{Uid: p.UID, Port: start.GetPort()}}}
-	err = s.deps.Sessions.Exec(ctx, p.Node(), ask, said, func(m *agentv1.InteractRequest) error {
+	err = s.deps.Sessions.Exec(ctx, p.Node(), ask, input, func(m *agentv1.InteractRequest) error {
 		out := &musterv1.PortForwardPodResponse{}
 		switch o := m.GetOutput().(type) {
 		case *agentv1.InteractRequest_Connected:
@@ -94,32 +86,12 @@ func forwardStart(stream musterv1.PodService_PortForwardPodServer) (*musterv1.Po
 	return start, nil
 }
 
-// hearForward passes on what the caller sends, until there is no more of it.
-func hearForward(ctx context.Context, stream musterv1.PodService_PortForwardPodServer, said chan<- *agentv1.InteractResponse) error {
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil // that nothing more is sent is said before
-		}
-		if err != nil {
-			return err
-		}
-		out := &agentv1.InteractResponse{}
-		switch in := m.GetInput().(type) {
-		case *musterv1.PortForwardPodRequest_Data:
-			if len(in.Data) > maxInput {
-				return invalid("data", fmt.Sprintf("%d bytes, at most %d", len(in.Data), maxInput))
-			}
-			out.Input = &agentv1.InteractResponse_Stdin{Stdin: in.Data}
-		case *musterv1.PortForwardPodRequest_DataClosed:
-			out.Input = &agentv1.InteractResponse_StdinClosed{StdinClosed: true}
-		default:
-			return invalid("start", "said twice, or nothing is said")
-		}
-		select {
-		case said <- out:
-		case <-ctx.Done():
-			return nil
-		}
+func forwardInput(m *musterv1.PortForwardPodRequest) (*agentv1.InteractResponse, error) {
+	switch in := m.GetInput().(type) {
+	case *musterv1.PortForwardPodRequest_Data:
+		return inputData("data", in.Data)
+	case *musterv1.PortForwardPodRequest_DataClosed:
+		return inputClosed(), nil
 	}
+	return nil, errNotInput
 }

@@ -98,15 +98,16 @@ func relayArchive(
 		}
 	}
 	for ; err == nil; m, err = from.Recv() {
-		if n := len(m.GetData()); n > maxInput {
-			return invalid("data", fmt.Sprintf("%d bytes, at most %d", n, maxInput))
+		part, err := inputData("data", m.GetData())
+		if err != nil {
+			return err
 		}
-		send(&agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: m.GetData()}})
+		send(part)
 	}
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
-	send(&agentv1.InteractResponse{Input: &agentv1.InteractResponse_StdinClosed{StdinClosed: true}})
+	send(inputClosed())
 	return nil
 }
 

@@ -1,0 +1,85 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+)
+
+const (
+	// maxInput limits the data in one message from a client to an agent, in bytes.
+	maxInput = 32 << 10
+	// startTimeout limits the wait for the first message of a client's stream.
+	startTimeout = 10 * time.Second
+)
+
+var errNotInput = invalid("start", "every message after the first must have input instead")
+
+// firstMessage receives the first message of a stream within startTimeout.
+func firstMessage[M any](recv func() (*M, error)) (*M, error) {
+	type result struct {
+		m   *M
+		err error
+	}
+	c := make(chan result, 1)
+	go func() { // ends with the stream
+		m, err := recv()
+		c <- result{m, err}
+	}()
+	select {
+	case <-time.After(startTimeout):
+		return nil, status.Errorf(codes.DeadlineExceeded, "nothing was said within %v", startTimeout)
+	case r := <-c:
+		return r.m, r.err
+	}
+}
+
+// relayInput receives a client's messages in the background and converts them to input for an agent.
+// If receiving or converting fails, it cancels the returned context with that error. The caller must call the cancel function.
+func relayInput[M any](
+	ctx context.Context, recv func() (M, error), convert func(M) (*agentv1.InteractResponse, error),
+) (context.Context, context.CancelCauseFunc, <-chan *agentv1.InteractResponse) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	input := make(chan *agentv1.InteractResponse)
+	go func() { // recv fails when the handler returns
+		for {
+			var part *agentv1.InteractResponse
+			m, err := recv()
+			if errors.Is(err, io.EOF) {
+				return // clients close the input with an explicit message
+			}
+			if err == nil {
+				part, err = convert(m)
+			}
+			if err != nil {
+				cancel(err)
+				return
+			}
+			select {
+			case input <- part:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return ctx, cancel, input
+}
+
+// inputData wraps data from the named request field for an agent.
+func inputData(field string, data []byte) (*agentv1.InteractResponse, error) {
+	if len(data) > maxInput {
+		return nil, invalid(field, fmt.Sprintf("%d bytes, at most %d", len(data), maxInput))
+	}
+	return &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: data}}, nil
+}
+
+func inputClosed() *agentv1.InteractResponse {
+	return &agentv1.InteractResponse{Input: &agentv1.InteractResponse_StdinClosed{StdinClosed: true}}
+}
