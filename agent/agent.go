@@ -262,12 +262,11 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	if a.podNet != nil {
 		a.health.Check("network", func(context.Context) error { return a.podNet.Err() })
 	}
-	auth := telemetry.AuthRequired
-	if a.cfg.OpenMetrics {
-		auth = telemetry.AuthNone
-	}
 	a.https, err = telemetry.NewHTTPS(
-		telemetry.HTTPSConfig{Listener: a.listener, TLS: identity.ServerTLS(a.cert.creds.CA, &a.cert.holder), MetricsAuth: auth},
+		telemetry.HTTPSConfig{
+			Listener: a.listener, TLS: identity.ServerTLS(a.cert.creds.CA, &a.cert.holder),
+			Open: a.cfg.OpenMetrics, Bearer: newTokenCache(a.dialer.reviewToken).check,
+		},
 		telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Probes: a.probing.Metrics, Log: a.log})
 	return err
 }

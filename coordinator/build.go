@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"time"
@@ -74,12 +75,10 @@ func (r *run) buildTelemetry() (err error) {
 func (r *run) buildHTTPS() (err error) {
 	r.health.Check("store", r.db.Writable)
 	cfg := telemetry.HTTPSConfig{
-		Listener: r.httpListener, TLS: r.serverTLS(), MetricsAuth: telemetry.AuthRequired, Bearer: r.authority.Bearer,
+		Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics,
+		Bearer: func(ctx context.Context, token string) error { _, err := r.authority.Bearer(ctx, token); return err },
 	}
 	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
-	if r.cfg.OpenMetrics {
-		cfg.MetricsAuth = telemetry.AuthNone
-	}
 	r.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Agents: monitor.Agents(r.cache), Log: r.log})
 	return err
 }

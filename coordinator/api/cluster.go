@@ -42,7 +42,9 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		for _, n := range f.Nodes {
 			resp.Nodes[cmp.Or(string(n.Verdict()), "Unknown")]++
 		}
+		resp.PodStates = map[string]int32{}
 		for _, p := range f.Pods {
+			resp.PodStates[string(p.State(f.View))]++
 			resp.Pods[string(p.Phase())]++
 		}
 	})

@@ -64,6 +64,8 @@ type Authority interface {
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
 	// Rotate signs a request for the node that makes the call.
 	Rotate(ctx context.Context, csr []byte) (cert []byte, err error)
+	// Review returns an error unless token is a valid viewer token and the caller is a node.
+	Review(ctx context.Context, token string) error
 	// Caller is the node whose certificate the call was made with. It fails once the certificate is revoked.
 	Caller(ctx context.Context) (node string, err error)
 }
@@ -401,6 +403,11 @@ func (d *Dispatch) Join(ctx context.Context, req *agentv1.JoinRequest) (resp *ag
 	}
 	d.deps.Log.Info("node joined", "node", req.GetNode())
 	return &agentv1.JoinResponse{Certificate: cert, Ca: ca}, nil
+}
+
+// ReviewToken implements AgentService.
+func (d *Dispatch) ReviewToken(ctx context.Context, req *agentv1.ReviewTokenRequest) (*agentv1.ReviewTokenResponse, error) {
+	return &agentv1.ReviewTokenResponse{}, d.deps.Authority.Review(ctx, req.GetToken())
 }
 
 // RotateCertificate implements AgentService.

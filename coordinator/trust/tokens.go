@@ -200,6 +200,22 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err er
 	return a.signNode(principal(ctx), req)
 }
 
+// Review validates a bearer token for the calling node. Only viewer tokens pass: a node sees the tokens that it receives, so
+// monitoring must not work with a more powerful one.
+func (a *Authority) Review(ctx context.Context, token string) error {
+	if _, err := a.Caller(ctx); err != nil {
+		return err
+	}
+	p, err := a.Bearer(ctx, token)
+	switch {
+	case errors.Is(err, identity.ErrToken), errors.Is(err, identity.ErrWrongCA):
+		return ErrTokenUnknown
+	case err == nil && p.Role != identity.RoleViewer:
+		return fmt.Errorf("%w: agents accept only viewer tokens", ErrTokenRole)
+	}
+	return err
+}
+
 // Bearer says who a token stands for when it is shown as it is, with an HTTPS request: no use is counted. Tokens of
 // nodes stand for nobody.
 func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principal, error) {

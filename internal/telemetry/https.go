@@ -30,22 +30,16 @@ const (
 	maxConns = 200
 )
 
-// The values of --metrics-auth.
-const (
-	AuthRequired = "required"
-	AuthNone     = "none"
-)
-
 // HTTPSConfig configures the listener and its authentication.
 type HTTPSConfig struct {
 	// Listener is a bound TCP listener. Run closes it.
 	Listener net.Listener
 	// TLS is the server's configuration, usually from identity.ServerTLS.
 	TLS *tls.Config
-	// MetricsAuth is AuthRequired, or AuthNone to serve all endpoints without authentication.
-	MetricsAuth string
-	// Bearer validates a bearer token and returns its principal.
-	Bearer func(ctx context.Context, token string) (identity.Principal, error)
+	// Open serves all endpoints without authentication (--metrics-auth=none).
+	Open bool
+	// Bearer returns an error unless the bearer token is valid.
+	Bearer func(ctx context.Context, token string) error
 }
 
 // HTTPSDeps provides the content of the endpoints.
@@ -70,11 +64,8 @@ type HTTPS struct {
 	scraperExpiry atomic.Int64
 }
 
-// NewHTTPS validates cfg and returns a server. Call Run to start it.
+// NewHTTPS returns a server. Call Run to start it.
 func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
-	if cfg.MetricsAuth != AuthRequired && cfg.MetricsAuth != AuthNone {
-		return nil, fmt.Errorf("--metrics-auth %q: want %s or %s", cfg.MetricsAuth, AuthRequired, AuthNone)
-	}
 	h := &HTTPS{cfg: cfg, deps: deps}
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", h.trackScraper(deps.Metrics.Handler()))
@@ -87,7 +78,7 @@ func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
 		mux.Handle("GET /discovery/agents", deps.Agents)
 	}
 	handler := h.requireAuth(mux)
-	if cfg.MetricsAuth == AuthNone {
+	if cfg.Open {
 		handler = mux
 	}
 	// HTTP/2 is off: it allows hundreds of requests per connection, so maxConns would not limit memory.
@@ -165,10 +156,7 @@ func (h *HTTPS) authenticate(r *http.Request) error {
 	if !ok {
 		return errors.New("authorization: want a bearer token")
 	}
-	if h.cfg.Bearer == nil {
-		return errors.New("bearer tokens on an agent: not built yet; show a client certificate")
-	}
-	if _, err := h.cfg.Bearer(r.Context(), token); err != nil {
+	if err := h.cfg.Bearer(r.Context(), token); err != nil {
 		h.refused.Write(func(leftOut int) {
 			h.deps.Log.Info("bearer token refused", "remote", r.RemoteAddr, "left_out", leftOut, "err", err)
 		})

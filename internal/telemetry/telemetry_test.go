@@ -170,36 +170,34 @@ func (a *authority) issue(p identity.Principal) *identity.Holder {
 func TestHTTPSAuthentication(t *testing.T) {
 	a, otherCA := newAuthority(t), newAuthority(t)
 	ada := identity.Principal{Kind: identity.KindUser, Name: "ada", Role: identity.RoleViewer}
-	bearer := func(_ context.Context, token string) (identity.Principal, error) {
+	bearer := func(_ context.Context, token string) error {
 		if token != "good" {
-			return identity.Principal{}, errors.New("unknown")
+			return errors.New("unknown")
 		}
-		return identity.Principal{Kind: identity.KindUser, Name: "scraper", Role: identity.RoleViewer}, nil
+		return nil
 	}
 	for _, row := range []struct {
 		name, auth, path string
-		bearers          bool
 		client           *identity.Holder
 		header           string
 		status           int
 		body             string
 	}{
-		{"metrics without credentials", AuthRequired, "/metrics", true, nil, "", 401, "a client certificate"},
-		{"health without credentials", AuthRequired, "/healthz", true, nil, "", 401, ""},
-		{"readiness without credentials", AuthRequired, "/readyz", true, nil, "", 401, ""},
-		{"metrics with a certificate", AuthRequired, "/metrics", true, a.issue(ada), "", 200, "go_goroutines"},
-		{"metrics with a token", AuthRequired, "/metrics", true, nil, "Bearer good", 200, "go_goroutines"},
-		{"a bad token", AuthRequired, "/metrics", true, nil, "Bearer bad", 401, "not accepted"},
-		{"a bad token with a certificate", AuthRequired, "/metrics", true, a.issue(ada), "Bearer bad", 401, ""},
-		{"a password", AuthRequired, "/metrics", true, nil, "Basic YTpi", 401, "want a bearer token"},
-		{"a token where there are none", AuthRequired, "/metrics", false, nil, "Bearer good", 401, "not built yet"},
-		{"open metrics", AuthNone, "/metrics", true, nil, "", 200, "go_goroutines"},
-		{"open health", AuthNone, "/healthz", true, nil, "", 200, "ok"},
-		{"open readiness, not ready", AuthNone, "/readyz", true, nil, "", 503, "[-]store: down"},
-		{"unknown path", AuthNone, "/debug", true, nil, "", 404, ""},
-		{"discovery without credentials", AuthRequired, "/discovery/agents", true, nil, "", 401, ""},
-		{"discovery with a certificate", AuthRequired, "/discovery/agents", true, a.issue(ada), "", 200, "[]"},
-		{"only GET is allowed", AuthNone, "POST /metrics", true, nil, "", 405, ""},
+		{"metrics without credentials", "required", "/metrics", nil, "", 401, "a client certificate"},
+		{"health without credentials", "required", "/healthz", nil, "", 401, ""},
+		{"readiness without credentials", "required", "/readyz", nil, "", 401, ""},
+		{"metrics with a certificate", "required", "/metrics", a.issue(ada), "", 200, "go_goroutines"},
+		{"metrics with a token", "required", "/metrics", nil, "Bearer good", 200, "go_goroutines"},
+		{"a bad token", "required", "/metrics", nil, "Bearer bad", 401, "not accepted"},
+		{"a bad token with a certificate", "required", "/metrics", a.issue(ada), "Bearer bad", 401, ""},
+		{"a password", "required", "/metrics", nil, "Basic YTpi", 401, "want a bearer token"},
+		{"open metrics", "none", "/metrics", nil, "", 200, "go_goroutines"},
+		{"open health", "none", "/healthz", nil, "", 200, "ok"},
+		{"open readiness, not ready", "none", "/readyz", nil, "", 503, "[-]store: down"},
+		{"unknown path", "none", "/debug", nil, "", 404, ""},
+		{"discovery without credentials", "required", "/discovery/agents", nil, "", 401, ""},
+		{"discovery with a certificate", "required", "/discovery/agents", a.issue(ada), "", 200, "[]"},
+		{"only GET is allowed", "none", "POST /metrics", nil, "", 405, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			metrics, err := NewMetrics("agent", "n1", "1", quiet)
@@ -209,7 +207,7 @@ func TestHTTPSAuthentication(t *testing.T) {
 			health := &Health{}
 			health.Check("store", func(context.Context) error { return errors.New("down") })
 			client := identity.ClientTLS(a.cert, row.client)
-			status, body := ask(t, a, HTTPSConfig{MetricsAuth: row.auth}, bearer, row.bearers, metrics, health, client, row.path, row.header)
+			status, body := ask(t, a, HTTPSConfig{Open: row.auth == "none", Bearer: bearer}, metrics, health, client, row.path, row.header)
 			if status != row.status || !strings.Contains(body, row.body) {
 				t.Errorf("%d %q, want %d with %q", status, body, row.status, row.body)
 			}
@@ -220,7 +218,7 @@ func TestHTTPSAuthentication(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		stop := serve(t, l, a, HTTPSConfig{MetricsAuth: AuthNone})
+		stop := serve(t, l, a, HTTPSConfig{Open: true})
 		defer stop()
 		client := identity.ClientTLS(a.cert, otherCA.issue(ada))
 		if _, _, err := get(t, l.Addr().String(), client, "/metrics", ""); err == nil {
@@ -257,7 +255,7 @@ func run(t *testing.T, cfg HTTPSConfig, deps HTTPSDeps) (stop func()) {
 	}
 }
 
-func ask(t *testing.T, a *authority, cfg HTTPSConfig, bearer func(context.Context, string) (identity.Principal, error), bearers bool,
+func ask(t *testing.T, a *authority, cfg HTTPSConfig,
 	metrics *Metrics, health *Health, client *tls.Config, path, header string,
 ) (int, string) {
 	t.Helper()
@@ -267,9 +265,6 @@ func ask(t *testing.T, a *authority, cfg HTTPSConfig, bearer func(context.Contex
 	}
 	cfg.Listener = l
 	cfg.TLS = identity.ServerTLS(a.cert, a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: "c"}))
-	if bearers {
-		cfg.Bearer = bearer
-	}
 	defer run(t, cfg, HTTPSDeps{
 		Metrics: metrics, Health: health, Log: quiet,
 		Agents: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -313,7 +308,7 @@ func TestIdleConnectionsAreLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := newAuthority(t)
-	defer serve(t, l, a, HTTPSConfig{MetricsAuth: AuthNone})()
+	defer serve(t, l, a, HTTPSConfig{Open: true})()
 	before := runtime.NumGoroutine()
 	for range 3 * maxConns {
 		conn, err := net.Dial("tcp", l.Addr().String())
@@ -338,7 +333,7 @@ func TestHeadersAreLimitedAndHTTP2IsOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := newAuthority(t)
-	defer serve(t, l, a, HTTPSConfig{MetricsAuth: AuthNone})()
+	defer serve(t, l, a, HTTPSConfig{Open: true})()
 	client := identity.ClientTLS(a.cert, nil)
 	status, _, err := get(t, l.Addr().String(), client, "/healthz", strings.Repeat("x", 16<<10))
 	if status != http.StatusRequestHeaderFieldsTooLarge {
@@ -352,11 +347,5 @@ func TestHeadersAreLimitedAndHTTP2IsOff(t *testing.T) {
 	defer conn.Close()
 	if got := conn.ConnectionState().NegotiatedProtocol; got != "http/1.1" {
 		t.Errorf("protocol %q, want http/1.1", got)
-	}
-}
-
-func TestAnUnknownMetricsAuthIsRefused(t *testing.T) {
-	if _, err := NewHTTPS(HTTPSConfig{MetricsAuth: "some"}, HTTPSDeps{}); err == nil || !strings.Contains(err.Error(), "--metrics-auth") {
-		t.Errorf("error %v", err)
 	}
 }

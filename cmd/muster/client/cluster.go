@@ -56,11 +56,15 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	if s.GetFrozen() {
 		failover = fmt.Sprintf(`FROZEN: %s ("muster resume" lets it go on)`, s.GetFrozenReason())
 	}
+	pods := s.GetPodStates()
+	if len(pods) == 0 {
+		pods = s.GetPods() // older coordinators report only phases
+	}
 	rows := [][2]string{
 		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},
 		{"leader", leader},
 		{"nodes", counts(s.GetNodes())},
-		{"pods", counts(s.GetPods())},
+		{"pods", counts(pods)},
 		{"probes", counts(s.GetProbes())},
 		{"failover", failover},
 		{"lease", s.GetLeaseTtl().AsDuration().String()},

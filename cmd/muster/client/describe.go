@@ -15,6 +15,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 func describeCommand(o *options) *cobra.Command {
@@ -415,6 +416,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 		d.line(0, "Images", orNone(f.GetImages()))
 	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
+	d.line(0, "Requested", requestedText(pods))
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
 	d.line(0, "Boot ID", orNone(f.GetBootId()))
 	if len(pods) == 0 {
@@ -607,4 +609,21 @@ type kindProbe struct {
 func probesOf(c *musterv1.Container) []kindProbe {
 	return slices.DeleteFunc([]kindProbe{{"Liveness", c.GetLiveness()}, {"Readiness", c.GetReadiness()}, {"Startup", c.GetStartup()}},
 		func(k kindProbe) bool { return k.probe == nil })
+}
+
+// requestedText sums the resource requests of the unfinished pods, as the scheduler does.
+func requestedText(pods []*musterv1.Pod) string {
+	sum, n := &musterv1.ResourceList{}, 0
+	for _, pb := range pods {
+		if pb.GetStatus().GetPhase() > musterv1.PodPhase_POD_PHASE_RUNNING {
+			continue
+		}
+		p, err := wire.PodFromProto(pb)
+		if err != nil {
+			return "<unknown>"
+		}
+		r := p.Spec.Requests()
+		sum.MilliCpu, sum.MemoryBytes, n = sum.GetMilliCpu()+r.MilliCPU, sum.GetMemoryBytes()+r.MemoryBytes, n+1
+	}
+	return fmt.Sprintf("%s, %d pods", resources(sum), n)
 }

@@ -207,6 +207,11 @@ func podStatus(p *musterv1.Pod) string {
 	if p.GetNode() == "" && p.GetStatus().GetPhase() <= musterv1.PodPhase_POD_PHASE_PENDING {
 		word = "Pending" // nothing is being created before there is a node
 	}
+	for _, c := range p.GetStatus().GetConditions() {
+		if c.GetReason() == "NodeUnreachable" {
+			word = "Unreachable" // the containers' last reported state may be out of date
+		}
+	}
 	if p.GetMeta().GetDeleteTime() != nil {
 		word = "Terminating"
 	}

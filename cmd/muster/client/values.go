@@ -180,6 +180,7 @@ type statusJSON struct {
 	Revision     int64             `json:"revision"`
 	Nodes        map[string]int32  `json:"nodes"`
 	Pods         map[string]int32  `json:"pods"`
+	PodStates    map[string]int32  `json:"pod_states,omitempty"`
 	Probes       map[string]int32  `json:"probes"`
 	Frozen       bool              `json:"frozen"`
 	FrozenReason string            `json:"frozen_reason"`
@@ -191,7 +192,8 @@ type statusJSON struct {
 
 func statusValue(s *musterv1.GetStatusResponse) statusJSON {
 	return statusJSON{
-		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetProbes(), s.GetFrozen(),
+		s.GetVersion(), s.GetClusterId(), s.GetLeader(), s.GetRevision(), s.GetNodes(), s.GetPods(), s.GetPodStates(),
+		s.GetProbes(), s.GetFrozen(),
 		s.GetFrozenReason(), s.GetWritable(), millis(s.GetLeaseTtl()), s.GetAddresses(), s.GetWarnings(),
 	}
 }

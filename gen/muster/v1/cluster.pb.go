@@ -151,7 +151,9 @@ type GetStatusResponse struct {
 	// Probes by verdict: success, failure and unknown.
 	Probes map[string]int32 `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Results of probes that this coordinator has taken in since it began.
-	ProbeResults  int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
+	ProbeResults int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
+	// Pod counts by state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating, Succeeded and Failed.
+	PodStates     map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +284,13 @@ func (x *GetStatusResponse) GetProbeResults() int64 {
 		return x.ProbeResults
 	}
 	return 0
+}
+
+func (x *GetStatusResponse) GetPodStates() map[string]int32 {
+	if x != nil {
+		return x.PodStates
+	}
+	return nil
 }
 
 // Member is one process in the gossip.
@@ -1217,7 +1226,7 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xc6\x06\n" +
+	"\x10GetStatusRequest\"\xd0\a\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
 	"\n" +
@@ -1234,7 +1243,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\taddresses\x18\v \x03(\v2+.muster.v1.GetStatusResponse.AddressesEntryR\taddresses\x12\x1a\n" +
 	"\bwarnings\x18\f \x03(\tR\bwarnings\x12@\n" +
 	"\x06probes\x18\r \x03(\v2(.muster.v1.GetStatusResponse.ProbesEntryR\x06probes\x12#\n" +
-	"\rprobe_results\x18\x0e \x01(\x03R\fprobeResults\x1a8\n" +
+	"\rprobe_results\x18\x0e \x01(\x03R\fprobeResults\x12J\n" +
+	"\n" +
+	"pod_states\x18\x0f \x03(\v2+.muster.v1.GetStatusResponse.PodStatesEntryR\tpodStates\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1246,6 +1257,9 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a9\n" +
 	"\vProbesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\x1a<\n" +
+	"\x0ePodStatesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xab\x01\n" +
 	"\x06Member\x12\x12\n" +
@@ -1329,7 +1343,7 @@ func file_muster_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_muster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_muster_v1_cluster_proto_goTypes = []any{
 	(Role)(0),                     // 0: muster.v1.Role
 	(*GetStatusRequest)(nil),      // 1: muster.v1.GetStatusRequest
@@ -1356,48 +1370,50 @@ var file_muster_v1_cluster_proto_goTypes = []any{
 	nil,                           // 22: muster.v1.GetStatusResponse.PodsEntry
 	nil,                           // 23: muster.v1.GetStatusResponse.AddressesEntry
 	nil,                           // 24: muster.v1.GetStatusResponse.ProbesEntry
-	(*durationpb.Duration)(nil),   // 25: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 26: google.protobuf.Timestamp
-	(*Failover)(nil),              // 27: muster.v1.Failover
+	nil,                           // 25: muster.v1.GetStatusResponse.PodStatesEntry
+	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 27: google.protobuf.Timestamp
+	(*Failover)(nil),              // 28: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
 	21, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
 	22, // 1: muster.v1.GetStatusResponse.pods:type_name -> muster.v1.GetStatusResponse.PodsEntry
-	25, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
+	26, // 2: muster.v1.GetStatusResponse.lease_ttl:type_name -> google.protobuf.Duration
 	23, // 3: muster.v1.GetStatusResponse.addresses:type_name -> muster.v1.GetStatusResponse.AddressesEntry
 	24, // 4: muster.v1.GetStatusResponse.probes:type_name -> muster.v1.GetStatusResponse.ProbesEntry
-	26, // 5: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	3,  // 6: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	27, // 7: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	0,  // 8: muster.v1.Token.role:type_name -> muster.v1.Role
-	26, // 9: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	26, // 10: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	0,  // 11: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	25, // 12: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	10, // 13: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	1,  // 14: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	4,  // 15: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	6,  // 16: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	8,  // 17: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	11, // 18: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	13, // 19: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	15, // 20: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	17, // 21: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	19, // 22: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	2,  // 23: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	5,  // 24: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	7,  // 25: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	9,  // 26: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	12, // 27: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	14, // 28: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	16, // 29: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	18, // 30: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	20, // 31: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	23, // [23:32] is the sub-list for method output_type
-	14, // [14:23] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	25, // 5: muster.v1.GetStatusResponse.pod_states:type_name -> muster.v1.GetStatusResponse.PodStatesEntry
+	27, // 6: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	3,  // 7: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	28, // 8: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	0,  // 9: muster.v1.Token.role:type_name -> muster.v1.Role
+	27, // 10: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	27, // 11: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	0,  // 12: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	26, // 13: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	10, // 14: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	1,  // 15: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	4,  // 16: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	6,  // 17: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	8,  // 18: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	11, // 19: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	13, // 20: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	15, // 21: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	17, // 22: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	19, // 23: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	2,  // 24: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	5,  // 25: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	7,  // 26: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	9,  // 27: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	12, // 28: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	14, // 29: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	16, // 30: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	18, // 31: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	20, // 32: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	24, // [24:33] is the sub-list for method output_type
+	15, // [15:24] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1412,7 +1428,7 @@ func file_muster_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_cluster_proto_rawDesc), len(file_muster_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -4568,6 +4568,89 @@ func (x *RenewResponse) GetTtl() *durationpb.Duration {
 	return nil
 }
 
+// ReviewTokenRequest contains the token to validate.
+type ReviewTokenRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The complete token, as printed by "muster token create".
+	Token         string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReviewTokenRequest) Reset() {
+	*x = ReviewTokenRequest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReviewTokenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReviewTokenRequest) ProtoMessage() {}
+
+func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
+func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *ReviewTokenRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+// ReviewTokenResponse means that the token is valid.
+type ReviewTokenResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReviewTokenResponse) Reset() {
+	*x = ReviewTokenResponse{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReviewTokenResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReviewTokenResponse) ProtoMessage() {}
+
+func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
+func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+}
+
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_session_proto_rawDesc = "" +
@@ -4900,10 +4983,14 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"T\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
-	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl2\xff\x03\n" +
+	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"*\n" +
+	"\x12ReviewTokenRequest\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
+	"\x13ReviewTokenResponse2\xd9\x04\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
-	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12P\n" +
+	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
+	"\vReviewToken\x12#.muster.agent.v1.ReviewTokenRequest\x1a$.muster.agent.v1.ReviewTokenResponse\x12P\n" +
 	"\aConnect\x12\x1f.muster.agent.v1.ConnectRequest\x1a .muster.agent.v1.ConnectResponse(\x010\x01\x12J\n" +
 	"\x05Renew\x12\x1d.muster.agent.v1.RenewRequest\x1a\x1e.muster.agent.v1.RenewResponse(\x010\x01\x12K\n" +
 	"\x06Answer\x12\x1e.muster.agent.v1.AnswerRequest\x1a\x1f.muster.agent.v1.AnswerResponse(\x01\x12S\n" +
@@ -4921,7 +5008,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
 	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
@@ -4976,26 +5063,28 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*AnswerResponse)(nil),            // 50: muster.agent.v1.AnswerResponse
 	(*RenewRequest)(nil),              // 51: muster.agent.v1.RenewRequest
 	(*RenewResponse)(nil),             // 52: muster.agent.v1.RenewResponse
-	nil,                               // 53: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 54: muster.agent.v1.ConfigObject.DataEntry
-	(*v1.NodeFacts)(nil),              // 55: muster.v1.NodeFacts
-	(*v1.HeldStatus)(nil),             // 56: muster.v1.HeldStatus
-	(*timestamppb.Timestamp)(nil),     // 57: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 58: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 59: muster.v1.ProbeAttempt
-	(*v1.Event)(nil),                  // 60: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 61: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 62: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 63: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 64: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 65: muster.v1.FailoverClass
-	(*v1.Endpoint)(nil),               // 66: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 67: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 68: muster.v1.ServiceSpec
-	(*v1.ContainerTerminated)(nil),    // 69: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 70: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 71: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 72: muster.v1.Image
+	(*ReviewTokenRequest)(nil),        // 53: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 54: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 55: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 56: muster.agent.v1.ConfigObject.DataEntry
+	(*v1.NodeFacts)(nil),              // 57: muster.v1.NodeFacts
+	(*v1.HeldStatus)(nil),             // 58: muster.v1.HeldStatus
+	(*timestamppb.Timestamp)(nil),     // 59: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 60: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 61: muster.v1.ProbeAttempt
+	(*v1.Event)(nil),                  // 62: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 63: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 64: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 65: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 66: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 67: muster.v1.FailoverClass
+	(*v1.Endpoint)(nil),               // 68: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 69: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 70: muster.v1.ServiceSpec
+	(*v1.ContainerTerminated)(nil),    // 71: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 72: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 73: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 74: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	7,  // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -5006,23 +5095,23 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	12, // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	22, // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	5,  // 7: muster.agent.v1.ConnectRequest.holdings:type_name -> muster.agent.v1.Holdings
-	55, // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
+	57, // 8: muster.agent.v1.ConnectRequest.facts:type_name -> muster.v1.NodeFacts
 	6,  // 9: muster.agent.v1.Holdings.all:type_name -> muster.agent.v1.Holding
-	55, // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
-	56, // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
-	57, // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	57, // 10: muster.agent.v1.Hello.facts:type_name -> muster.v1.NodeFacts
+	58, // 11: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.HeldStatus
+	59, // 12: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	10, // 13: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	58, // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	57, // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	59, // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	60, // 17: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	61, // 18: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	61, // 19: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	62, // 20: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	62, // 21: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	62, // 22: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	63, // 23: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	61, // 24: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	60, // 14: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	59, // 15: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	61, // 16: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	62, // 17: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	63, // 18: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	63, // 19: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	64, // 20: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	64, // 21: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	64, // 22: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	65, // 23: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	63, // 24: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	17, // 25: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	18, // 26: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	25, // 27: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -5033,30 +5122,30 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	20, // 32: muster.agent.v1.ConnectResponse.restart_guards:type_name -> muster.agent.v1.RestartGuards
 	15, // 33: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	16, // 34: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	61, // 35: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	61, // 36: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	63, // 35: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	63, // 36: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
 	19, // 37: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	24, // 38: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.HeldKey
-	64, // 39: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	65, // 40: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	53, // 41: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	66, // 39: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	67, // 40: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	55, // 41: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
 	21, // 42: muster.agent.v1.RestartGuards.pods:type_name -> muster.agent.v1.RestartGuard
-	61, // 43: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
+	63, // 43: muster.agent.v1.RestartGuard.release_after:type_name -> google.protobuf.Duration
 	23, // 44: muster.agent.v1.RestartBatch.words:type_name -> muster.agent.v1.RestartWord
-	61, // 45: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
+	63, // 45: muster.agent.v1.RestartWord.restarted_ago:type_name -> google.protobuf.Duration
 	24, // 46: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.HeldKey
 	24, // 47: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.HeldKey
 	27, // 48: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	29, // 49: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	33, // 50: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	33, // 51: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	66, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	67, // 53: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	68, // 54: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	68, // 52: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	69, // 53: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	70, // 54: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
 	31, // 55: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	32, // 56: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	32, // 57: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	54, // 58: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	56, // 58: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
 	41, // 59: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
 	42, // 60: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
 	40, // 61: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
@@ -5065,45 +5154,47 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	36, // 64: muster.agent.v1.Ask.evidence:type_name -> muster.agent.v1.EvidenceAsk
 	35, // 65: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
 	38, // 66: muster.agent.v1.ContainerEvidence.ends:type_name -> muster.agent.v1.InstanceEnd
-	57, // 67: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
-	61, // 68: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
-	59, // 69: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
-	69, // 70: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
-	70, // 71: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
-	57, // 72: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
-	61, // 73: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
-	59, // 74: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
-	57, // 75: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
-	71, // 76: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	61, // 77: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	70, // 78: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	70, // 79: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	59, // 67: muster.agent.v1.ContainerEvidence.restart_time:type_name -> google.protobuf.Timestamp
+	63, // 68: muster.agent.v1.ContainerEvidence.backoff:type_name -> google.protobuf.Duration
+	61, // 69: muster.agent.v1.ContainerEvidence.results:type_name -> muster.v1.ProbeAttempt
+	71, // 70: muster.agent.v1.InstanceEnd.terminated:type_name -> muster.v1.ContainerTerminated
+	72, // 71: muster.agent.v1.InstanceEnd.probe:type_name -> muster.v1.ProbeKind
+	59, // 72: muster.agent.v1.InstanceEnd.stop_time:type_name -> google.protobuf.Timestamp
+	63, // 73: muster.agent.v1.InstanceEnd.grace:type_name -> google.protobuf.Duration
+	61, // 74: muster.agent.v1.InstanceEnd.results:type_name -> muster.v1.ProbeAttempt
+	59, // 75: muster.agent.v1.InstanceEnd.memory_time:type_name -> google.protobuf.Timestamp
+	73, // 76: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	63, // 77: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	72, // 78: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	72, // 79: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
 	46, // 80: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	47, // 81: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	45, // 82: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
 	37, // 83: muster.agent.v1.AnswerRequest.evidence:type_name -> muster.agent.v1.ContainerEvidence
-	59, // 84: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	59, // 85: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	61, // 84: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	61, // 85: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	47, // 86: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	72, // 87: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	71, // 88: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	61, // 89: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	74, // 87: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	73, // 88: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	63, // 89: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
 	9,  // 90: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	61, // 91: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	63, // 91: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
 	0,  // 92: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
 	2,  // 93: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	4,  // 94: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	51, // 95: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	44, // 96: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	48, // 97: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,  // 98: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,  // 99: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	14, // 100: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	52, // 101: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	50, // 102: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	49, // 103: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	98, // [98:104] is the sub-list for method output_type
-	92, // [92:98] is the sub-list for method input_type
+	53, // 94: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	4,  // 95: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	51, // 96: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	44, // 97: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	48, // 98: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	1,  // 99: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	3,  // 100: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	54, // 101: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	14, // 102: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	52, // 103: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	50, // 104: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	49, // 105: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	99, // [99:106] is the sub-list for method output_type
+	92, // [92:99] is the sub-list for method input_type
 	92, // [92:92] is the sub-list for extension type_name
 	92, // [92:92] is the sub-list for extension extendee
 	0,  // [0:92] is the sub-list for field type_name
@@ -5180,7 +5271,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   55,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

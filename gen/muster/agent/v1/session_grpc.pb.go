@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	AgentService_Join_FullMethodName              = "/muster.agent.v1.AgentService/Join"
 	AgentService_RotateCertificate_FullMethodName = "/muster.agent.v1.AgentService/RotateCertificate"
+	AgentService_ReviewToken_FullMethodName       = "/muster.agent.v1.AgentService/ReviewToken"
 	AgentService_Connect_FullMethodName           = "/muster.agent.v1.AgentService/Connect"
 	AgentService_Renew_FullMethodName             = "/muster.agent.v1.AgentService/Renew"
 	AgentService_Answer_FullMethodName            = "/muster.agent.v1.AgentService/Answer"
@@ -37,6 +38,8 @@ type AgentServiceClient interface {
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
 	// Gives a node a new certificate in place of the one it shows.
 	RotateCertificate(ctx context.Context, in *RotateCertificateRequest, opts ...grpc.CallOption) (*RotateCertificateResponse, error)
+	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
+	ReviewToken(ctx context.Context, in *ReviewTokenRequest, opts ...grpc.CallOption) (*ReviewTokenResponse, error)
 	// The session: Hello and Welcome, then assignments down, status and results up.
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ConnectRequest, ConnectResponse], error)
 	// The renewals of a session that Connect has opened: one a second.
@@ -69,6 +72,16 @@ func (c *agentServiceClient) RotateCertificate(ctx context.Context, in *RotateCe
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RotateCertificateResponse)
 	err := c.cc.Invoke(ctx, AgentService_RotateCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) ReviewToken(ctx context.Context, in *ReviewTokenRequest, opts ...grpc.CallOption) (*ReviewTokenResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReviewTokenResponse)
+	err := c.cc.Invoke(ctx, AgentService_ReviewToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -137,6 +150,8 @@ type AgentServiceServer interface {
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
 	// Gives a node a new certificate in place of the one it shows.
 	RotateCertificate(context.Context, *RotateCertificateRequest) (*RotateCertificateResponse, error)
+	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
+	ReviewToken(context.Context, *ReviewTokenRequest) (*ReviewTokenResponse, error)
 	// The session: Hello and Welcome, then assignments down, status and results up.
 	Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error
 	// The renewals of a session that Connect has opened: one a second.
@@ -160,6 +175,9 @@ func (UnimplementedAgentServiceServer) Join(context.Context, *JoinRequest) (*Joi
 }
 func (UnimplementedAgentServiceServer) RotateCertificate(context.Context, *RotateCertificateRequest) (*RotateCertificateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateCertificate not implemented")
+}
+func (UnimplementedAgentServiceServer) ReviewToken(context.Context, *ReviewTokenRequest) (*ReviewTokenResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReviewToken not implemented")
 }
 func (UnimplementedAgentServiceServer) Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error {
 	return status.Error(codes.Unimplemented, "method Connect not implemented")
@@ -230,6 +248,24 @@ func _AgentService_RotateCertificate_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AgentService_ReviewToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReviewTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ReviewToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ReviewToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ReviewToken(ctx, req.(*ReviewTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AgentService_Connect_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(AgentServiceServer).Connect(&grpc.GenericServerStream[ConnectRequest, ConnectResponse]{ServerStream: stream})
 }
@@ -272,6 +308,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateCertificate",
 			Handler:    _AgentService_RotateCertificate_Handler,
+		},
+		{
+			MethodName: "ReviewToken",
+			Handler:    _AgentService_ReviewToken_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

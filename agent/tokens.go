@@ -1,0 +1,66 @@
+package agent
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+)
+
+const (
+	// tokenCacheTTL is how long an accepted token is trusted without another review. It limits the delay of a revocation.
+	tokenCacheTTL = time.Minute
+	// maxCachedTokens limits the cache, which needs one entry per monitoring system.
+	maxCachedTokens = 64
+	// reviewTimeout limits a review to half of Prometheus' default scrape timeout.
+	reviewTimeout = 5 * time.Second
+)
+
+// tokenCache authenticates bearer tokens on the agent's HTTPS port. Only the coordinator can validate a token, so its approval is cached.
+type tokenCache struct {
+	review   func(ctx context.Context, token string) error
+	accepted *lru.Cache[[sha256.Size]byte, time.Time]
+	// unknown limits reviews of tokens that are not in the cache, so that unauthenticated peers can't overload the coordinator.
+	unknown *rate.Limiter
+}
+
+func newTokenCache(review func(context.Context, string) error) *tokenCache {
+	accepted, _ := lru.New[[sha256.Size]byte, time.Time](maxCachedTokens) // fails only for a size below 1
+	return &tokenCache{review: review, accepted: accepted, unknown: rate.NewLimiter(1, 5)}
+}
+
+// check returns nil if token is a valid viewer token.
+func (c *tokenCache) check(ctx context.Context, token string) error {
+	key := sha256.Sum256([]byte(token))
+	reviewed, known := c.accepted.Get(key)
+	if known && time.Since(reviewed) < tokenCacheTTL {
+		return nil
+	}
+	if !known && !c.unknown.Allow() {
+		return errors.New("too many unknown tokens")
+	}
+	c.accepted.Remove(key)
+	err := c.review(ctx, token)
+	if err == nil {
+		c.accepted.Add(key, time.Now())
+	}
+	return err
+}
+
+// reviewToken asks the coordinator whether token is a valid viewer token.
+func (d *dialer) reviewToken(ctx context.Context, token string) error {
+	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
+	defer cancel()
+	conn, err := d.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	_, err = agentv1.NewAgentServiceClient(conn).ReviewToken(ctx, &agentv1.ReviewTokenRequest{Token: token})
+	return err
+}
