@@ -313,7 +313,7 @@ func (m *Manager) Sweep(wanted func(name string) bool, timeout time.Duration) (r
 // Close removes the root and its parent if they are empty. The Manager must not be used afterwards.
 func (m *Manager) Close() {
 	for _, dir := range append(m.root.uniqueDirs(), m.parent.uniqueDirs()...) {
-		unix.Rmdir(dir) //nolint:errcheck // What is not empty stays.
+		unix.Rmdir(dir) //nolint:errcheck // fails if the group is not empty
 	}
 }
 

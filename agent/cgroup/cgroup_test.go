@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestSharesWeightAndQuotaAreKubernetes(t *testing.T) {
+func TestSharesWeightAndQuotaMatchKubernetes(t *testing.T) {
 	for _, c := range []struct{ milli, shares, weight, quota int64 }{
 		{0, 2, 1, 1000},
 		{1, 2, 1, 1000},
@@ -51,8 +51,7 @@ func TestSharesWeightAndQuotaStayInTheKernelsBounds(t *testing.T) {
 	})
 }
 
-// tree is a machine of plain files with version 2 alone. Its groups have to be planted before they are made, for no
-// kernel puts files into them.
+// tree simulates a cgroup v2 mount with regular files. Call plant for a group before creating it, because no kernel adds its files.
 type tree struct {
 	t     *testing.T
 	mount string
@@ -78,7 +77,7 @@ func (tr tree) file(dir, name, text string) {
 	}
 }
 
-// plant gives a group the files that the kernel would.
+// plant creates a group's directory with the files that the kernel would provide.
 func (tr tree) plant(path, offered string) string {
 	tr.t.Helper()
 	dir := filepath.Join(tr.mount, path)
@@ -106,7 +105,7 @@ func (tr tree) text(dir, name string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// root is the agent's, named after dataDir: an agent that has been brought up to date must find its groups again.
+// root is the cgroup for dataDir. The name must never change, or an upgraded agent would not find its groups.
 const root = DefaultParent + "/8984b5214e72de0e"
 
 func (tr tree) pod() (m *Manager, pod, container Group) {
@@ -173,7 +172,7 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 	}
 }
 
-func TestVersion2IsReadAsTheKubeletReadsIt(t *testing.T) {
+func TestVersion2UsageMatchesKubelet(t *testing.T) {
 	_, _, container := newTree(t, "cpuset cpu io memory hugetlb pids").pod()
 	got, err := container.Usage()
 	want := Usage{CPU: 1234567000, Throttled: 250000000, MemoryBytes: 10485760 - 4194304, PIDs: 12}
@@ -185,7 +184,7 @@ func TestVersion2IsReadAsTheKubeletReadsIt(t *testing.T) {
 	}
 }
 
-func TestUsageOfABrokenFileIsAnErrorAndNoNumber(t *testing.T) {
+func TestMalformedUsageFileIsAnError(t *testing.T) {
 	tr := newTree(t, "cpuset cpu io memory hugetlb pids")
 	_, _, container := tr.pod()
 	for name, text := range map[string]string{"cpu.stat": "user_usec 1\n", "memory.current": "many", "pids.current": ""} {
@@ -198,7 +197,7 @@ func TestUsageOfABrokenFileIsAnErrorAndNoNumber(t *testing.T) {
 	}
 }
 
-func TestALimitWithoutItsControllerIsRefusedByName(t *testing.T) {
+func TestErrorNamesMissingController(t *testing.T) {
 	tr := newTree(t, "hugetlb pids")
 	for _, path := range []string{"/muster", root, root + "/u1-7"} {
 		tr.plant(path, "")
@@ -234,7 +233,7 @@ func TestALimitWithoutItsControllerIsRefusedByName(t *testing.T) {
 	}
 }
 
-func TestAMachineWithoutCgroupsRefusesPodsAndSaysWhy(t *testing.T) {
+func TestMakePodFailsWithoutCgroups(t *testing.T) {
 	m, err := New(Config{DataDir: dataDir, Mountinfo: os.DevNull})
 	if err != nil {
 		t.Fatal(err)
@@ -247,7 +246,7 @@ func TestAMachineWithoutCgroupsRefusesPodsAndSaysWhy(t *testing.T) {
 	}
 }
 
-func TestWhatIsMountedIsFound(t *testing.T) {
+func TestHierarchiesParsesMountinfo(t *testing.T) {
 	const info = `32 31 0:29 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct
 33 31 0:29 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory
 34 31 0:29 / /var/jail/memory rw - cgroup cgroup rw,memory
@@ -267,7 +266,7 @@ func TestWhatIsMountedIsFound(t *testing.T) {
 	}
 }
 
-func TestAgentsOfOneMachineNeverMeet(t *testing.T) {
+func TestDataDirectoriesHaveDistinctRoots(t *testing.T) {
 	seen := map[string]string{}
 	for _, dir := range []string{"/var/lib/muster/a", "/var/lib/muster/b", "/var/lib/muster/a/b"} {
 		tr := newTree(t, "")
@@ -288,10 +287,10 @@ func TestAgentsOfOneMachineNeverMeet(t *testing.T) {
 	}
 }
 
-func TestNamesThatAreNoneAreRefused(t *testing.T) {
+func TestInvalidNamesAreRejected(t *testing.T) {
 	_, pod, _ := newTree(t, "cpuset cpu io memory hugetlb pids").pod()
 	for _, name := range []string{"", ".", "..", "a/b", "a\nb", strings.Repeat("x", 256)} {
-		if _, err := pod.MakeChild(name, Limits{}); err == nil || !strings.Contains(err.Error(), "not a name") {
+		if _, err := pod.MakeChild(name, Limits{}); err == nil || !strings.Contains(err.Error(), "invalid name") {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
@@ -302,7 +301,7 @@ func TestNamesThatAreNoneAreRefused(t *testing.T) {
 	}
 }
 
-func TestRefusalsSayWhoKeepsTheGroupsFromUs(t *testing.T) {
+func TestAvailableReportsMissingMount(t *testing.T) {
 	tr := newTree(t, "cpu")
 	if err := os.RemoveAll(tr.mount); err != nil {
 		t.Fatal(err)

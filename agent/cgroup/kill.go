@@ -102,8 +102,8 @@ func visits(dir string, pid int) bool {
 	return found && state[0] != 'Z' && state[0] != 'X'
 }
 
-// Kill kills every process in the group and below it, and returns when none is left, or with ErrBusy after the time
-// given. It takes what has left its session and process group too, and what forks meanwhile.
+// Kill kills all processes in the group and its descendants, including those that fork during the call. It fails with ErrBusy
+// if any remain after the timeout.
 func (g Group) Kill(timeout time.Duration) error {
 	end := time.Now().Add(timeout)
 	for round := 0; ; round++ {

@@ -17,13 +17,13 @@ import (
 // The main thread never ends, so it must not be one that joins a group.
 func init() { runtime.LockOSThread() }
 
-// real is a manager of this machine's groups, with a root that goes with the test.
+// real returns a manager for this machine's cgroups. Its root is removed when the test ends.
 func real(t *testing.T) *Manager {
 	t.Helper()
 	return manager(t, "")
 }
 
-// real1 is real without what the machine has of version 2; it skips where there is nothing else.
+// real1 is like real, but ignores cgroup v2. It skips the test if the machine has no v1 hierarchy.
 func real1(t *testing.T) *Manager {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
@@ -75,7 +75,7 @@ func manager(t *testing.T, mountinfo string) *Manager {
 	return m
 }
 
-// makeBoth makes a pod and a container of it.
+// makeBoth creates the groups of a pod and of one container.
 func makeBoth(t *testing.T, m *Manager, limits Limits) (pod, container Group) {
 	t.Helper()
 	pod, err := m.MakePod(PodName("uid", 7), Limits{})
@@ -160,7 +160,7 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 
 func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
 	_, container := makeBoth(t, real(t), Limits{MemoryBytes: 32 << 20})
-	// One process, which looks for the end of the first line: a second one may be killed too while the first one ends.
+	// tail buffers the endless line until it is killed. Use only one process, because a second could be OOM-killed too.
 	cmd, _ := start(t, container, "exec tail /dev/zero")
 	timer := time.AfterFunc(10*time.Second, func() { container.Kill(time.Second) })
 	defer timer.Stop()
@@ -199,13 +199,13 @@ func TestAQuotaThrottles(t *testing.T) {
 	u, err := container.Usage()
 	took := time.Since(begin)
 	t.Logf("CPU %v in %v, throttled for %v", u.CPU, took, u.Throttled)
-	// One period more than were begun, and a slice of slack for each.
+	// Allow extra time for an incomplete period and for scheduler granularity.
 	if most := took/10 + 100*time.Millisecond; err != nil || u.CPU > most {
 		t.Errorf("used %v in %v, %v; want at most %v", u.CPU, took, err, most)
 	}
 }
 
-func TestALimitOfProcessesRefusesTheNextFork(t *testing.T) {
+func TestPIDLimitFailsFork(t *testing.T) {
 	_, container := makeBoth(t, real(t), Limits{PIDs: 4})
 	_, output := start(t, container, "exec 2>&1; for i in 1 2 3 4 5 6; do sleep 60 > /dev/null 2>&1 & done")
 	text, err := io.ReadAll(output)
@@ -217,7 +217,7 @@ func TestALimitOfProcessesRefusesTheNextFork(t *testing.T) {
 	}
 }
 
-func TestKillTakesWhatHasLeftItsSession(t *testing.T) {
+func TestKillReachesDaemons(t *testing.T) {
 	for _, how := range []string{"all", "without version 2", "without a freezer", "the frozen"} {
 		t.Run(how, func(t *testing.T) {
 			of := real
@@ -273,7 +273,7 @@ func TestKillSparesAProcessThatOnlyLentAThread(t *testing.T) {
 	cmd.Wait()
 }
 
-func TestKillOutrunsWhatForksAllTheTime(t *testing.T) {
+func TestKillStopsForkingProcesses(t *testing.T) {
 	for _, unified := range []bool{true, false} {
 		t.Run(fmt.Sprintf("version 2 %v", unified), func(t *testing.T) {
 			of := real
@@ -302,7 +302,7 @@ func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
 	cmd, _ := start(t, container, "exec sleep 600")
 	begin := time.Now()
 	if err := pod.Remove(100 * time.Millisecond); !errors.Is(err, ErrBusy) || time.Since(begin) > 5*time.Second {
-		t.Errorf("with a process in it: %v after %v, want ErrLeft after 100 ms", err, time.Since(begin))
+		t.Errorf("with a process in it: %v after %v, want ErrBusy after 100 ms", err, time.Since(begin))
 	}
 	if err := pod.Kill(10 * time.Second); err != nil {
 		t.Fatal(err)
@@ -323,7 +323,7 @@ func TestRemoveIsBoundedAndLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestSweepTakesWhatNobodyWantsAndNothingElse(t *testing.T) {
+func TestSweepRemovesOnlyUnwantedGroups(t *testing.T) {
 	m := real(t)
 	other := real(t)
 	kept, _ := makeBoth(t, m, Limits{})
@@ -339,7 +339,7 @@ func TestSweepTakesWhatNobodyWantsAndNothingElse(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd, _ := start(t, children, "setsid sleep 600")
-	// What a crash in the middle of making or removing leaves: one hierarchy alone.
+	// Simulate a crash that left the group in only one hierarchy.
 	half := m.Pod("half-4").uniqueDirs()[0]
 	if err := os.Mkdir(half, 0o755); err != nil {
 		t.Fatal(err)
@@ -361,7 +361,7 @@ func TestSweepTakesWhatNobodyWantsAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestAPodsLimitHoldsItsContainersAndCanBeMadeAgain(t *testing.T) {
+func TestMakePodIsIdempotentAndLimitsCanChange(t *testing.T) {
 	m := real(t)
 	for range 2 {
 		pod, err := m.MakePod("uid-7", Limits{MilliCPU: 5, MemoryBytes: 64 << 20})
@@ -389,7 +389,7 @@ func TestAPodsLimitHoldsItsContainersAndCanBeMadeAgain(t *testing.T) {
 	}
 }
 
-// BenchmarkPod is the price of the groups of a pod with one container, made, read, and removed.
+// BenchmarkPod measures creating, reading and removing the cgroups of a pod with one container.
 func BenchmarkPod(b *testing.B) {
 	m, err := New(Config{DataDir: b.TempDir(), Parent: fmt.Sprintf("/muster-cgroup-test-%d", os.Getpid())})
 	if err != nil {

@@ -45,10 +45,10 @@ func shop() spec.ServiceUpdate {
 	}}
 }
 
-func unmoved(int, func(i, j int)) {}
+func noShuffle(int, func(i, j int)) {}
 
-// said is what an answer says, one line for each record.
-func said(m *dns.Msg) string {
+// summary formats a response as its response code and records.
+func summary(m *dns.Msg) string {
 	lines := []string{dns.RcodeToString[m.Rcode]}
 	for _, section := range [][]dns.RR{m.Answer, m.Extra} {
 		for _, rr := range section {
@@ -60,7 +60,7 @@ func said(m *dns.Msg) string {
 	return strings.Join(lines, "; ")
 }
 
-func TestANameOfTheClusterLeadsToReadyPods(t *testing.T) {
+func TestServiceNamesResolveToReadyPods(t *testing.T) {
 	names := NewNames()
 	names.Update(shop())
 	for question, want := range map[string]string{
@@ -90,8 +90,8 @@ func TestANameOfTheClusterLeadsToReadyPods(t *testing.T) {
 	} {
 		name, kind, _ := strings.Cut(question, " ")
 		reply := new(dns.Msg)
-		names.answer(dns.Question{Name: name, Qtype: dns.StringToType[kind], Qclass: dns.ClassINET}, reply, unmoved)
-		if got := said(reply); got != want {
+		names.answer(dns.Question{Name: name, Qtype: dns.StringToType[kind], Qclass: dns.ClassINET}, reply, noShuffle)
+		if got := summary(reply); got != want {
 			t.Errorf("%s\n got %s\nwant %s", question, got, want)
 		}
 		if soa := len(reply.Ns) == 1; soa != (len(reply.Answer) == 0) {
@@ -100,16 +100,16 @@ func TestANameOfTheClusterLeadsToReadyPods(t *testing.T) {
 	}
 }
 
-func TestWhatHasNotBeenSaidIsNotDenied(t *testing.T) {
+func TestServfailBeforeFirstUpdate(t *testing.T) {
 	names := NewNames()
 	reply := new(dns.Msg)
-	names.answer(dns.Question{Name: "web.shop.svc.cluster.local.", Qtype: dns.TypeA}, reply, unmoved)
+	names.answer(dns.Question{Name: "web.shop.svc.cluster.local.", Qtype: dns.TypeA}, reply, noShuffle)
 	if reply.Rcode != dns.RcodeServerFailure {
 		t.Errorf("answered %s before anything was said", dns.RcodeToString[reply.Rcode])
 	}
 }
 
-func TestAnAddressHasTheNameOfItsPodWhileItIsBehindAService(t *testing.T) {
+func TestReverseLookupFollowsEndpoints(t *testing.T) {
 	names := NewNames()
 	names.Update(shop())
 	ip := netip.MustParseAddr("10.77.2.3")
@@ -132,8 +132,7 @@ func TestAnAddressHasTheNameOfItsPodWhileItIsBehindAService(t *testing.T) {
 	}
 }
 
-// TestNamesAreWhatWasSaidLast holds that changes, in whatever order, leave what a full set would.
-func TestNamesAreWhatWasSaidLast(t *testing.T) {
+func TestIncrementalUpdatesEqualFullUpdate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names, want := NewNames(), map[spec.ObjectName]*spec.ServiceRoute{}
 		names.Update(spec.ServiceUpdate{Full: true})
@@ -160,17 +159,17 @@ func TestNamesAreWhatWasSaidLast(t *testing.T) {
 			for _, service := range []string{"x", "y", "z"} {
 				q := dns.Question{Name: service + "." + namespace + ".svc.cluster.local.", Qtype: dns.TypeA, Qclass: dns.ClassINET}
 				is, should := new(dns.Msg), new(dns.Msg)
-				names.answer(q, is, unmoved)
-				full.answer(q, should, unmoved)
-				if said(is) != said(should) {
-					t.Fatalf("%s: %s, want %s", q.Name, said(is), said(should))
+				names.answer(q, is, noShuffle)
+				full.answer(q, should, noShuffle)
+				if summary(is) != summary(should) {
+					t.Fatalf("%s: %s, want %s", q.Name, summary(is), summary(should))
 				}
 			}
 		}
 	})
 }
 
-// serve runs a server on a loopback address of its own.
+// serve runs a server on a loopback address until the test ends.
 func serve(t *testing.T, cfg Config, change func(*Server)) (*Server, string) {
 	t.Helper()
 	names := NewNames()
@@ -217,14 +216,14 @@ func TestQuestionsAreAnsweredOverUDPAndTCP(t *testing.T) {
 	_, at := serve(t, Config{}, nil)
 	for _, network := range []string{"udp", "tcp"} {
 		m := ask(t, network, at, "web-a.web.shop.svc.cluster.local.", dns.TypeA, nil)
-		if said(m) != "NOERROR; web-a.web.shop.svc.cluster.local. 1 IN A 10.77.1.3" || !m.Authoritative || !m.RecursionAvailable {
+		if summary(m) != "NOERROR; web-a.web.shop.svc.cluster.local. 1 IN A 10.77.1.3" || !m.Authoritative || !m.RecursionAvailable {
 			t.Errorf("%s: %v", network, m)
 		}
-		if m := ask(t, network, at, "3.2.77.10.in-addr.arpa.", dns.TypePTR, nil); said(m) != "NOERROR; 3.2.77.10.in-addr.arpa. 1 IN PTR web-b.web.shop.svc.cluster.local." {
+		if m := ask(t, network, at, "3.2.77.10.in-addr.arpa.", dns.TypePTR, nil); summary(m) != "NOERROR; 3.2.77.10.in-addr.arpa. 1 IN PTR web-b.web.shop.svc.cluster.local." {
 			t.Errorf("%s: %v", network, m)
 		}
 		if m := ask(t, network, at, "example.org.", dns.TypeA, nil); m.Rcode != dns.RcodeServerFailure {
-			t.Errorf("%s: with nobody to ask: %v", network, m)
+			t.Errorf("%s: without upstream resolvers: %v", network, m)
 		}
 		if m := ask(t, network, at, "x.", dns.TypeA, func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }); m.Rcode != dns.RcodeRefused {
 			t.Errorf("%s: another class: %v", network, m)
@@ -235,7 +234,7 @@ func TestQuestionsAreAnsweredOverUDPAndTCP(t *testing.T) {
 	}
 }
 
-func TestAnAnswerIsCutToWhatIsTakenAndWholeOverTCP(t *testing.T) {
+func TestResponsesAreTruncatedOnlyOverUDP(t *testing.T) {
 	var many []spec.Endpoint
 	for i := range 250 {
 		many = append(many, endpoint(fmt.Sprintf("10.77.9.%d", i), fmt.Sprintf("pod-%d", i)))
@@ -255,15 +254,15 @@ func TestAnAnswerIsCutToWhatIsTakenAndWholeOverTCP(t *testing.T) {
 	}
 }
 
-// size is that of the message as it was sent.
+// size returns the compressed wire size of a message.
 func size(m *dns.Msg) int {
 	m.Compress = true
 	return m.Len()
 }
 
-func TestItEndsAlsoWhenItIsStoppedWhileItBegins(t *testing.T) {
+func TestRunStopsIfCancelledDuringStartup(t *testing.T) {
 	var starts errgroup.Group
-	for range 8 { // beside each other, that each is held up now and then where it begins
+	for range 8 { // run concurrently, so that startups are preempted at different points
 		starts.Go(func() error {
 			for range 500 {
 				s := New(Config{Resolv: "/none"}, NewNames(), slog.New(slog.DiscardHandler))
@@ -290,8 +289,8 @@ func TestItEndsAlsoWhenItIsStoppedWhileItBegins(t *testing.T) {
 	}
 }
 
-// stopped runs a server that asks by exchange until use returns, and then sees it end.
-func stopped(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(s *Server)) {
+// checkStops runs a server with a fake upstream resolver, calls use, and checks that the server then shuts down.
+func checkStops(t *testing.T, exchange func(context.Context, *dns.Msg, string, string) (*dns.Msg, error), use func(s *Server)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "resolv.conf")
 	if err := os.WriteFile(file, []byte("nameserver 192.0.2.53\n"), 0o600); err != nil {
@@ -317,9 +316,9 @@ func stopped(t *testing.T, exchange func(context.Context, *dns.Msg, string, stri
 	}
 }
 
-func TestItEndsWhileAResolverIsSilent(t *testing.T) {
+func TestRunStopsWhileUpstreamHangs(t *testing.T) {
 	asked := make(chan struct{})
-	stopped(t, func(ctx context.Context, _ *dns.Msg, _, _ string) (*dns.Msg, error) {
+	checkStops(t, func(ctx context.Context, _ *dns.Msg, _, _ string) (*dns.Msg, error) {
 		close(asked)
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -336,7 +335,7 @@ func TestItEndsWhileAResolverIsSilent(t *testing.T) {
 	})
 }
 
-func TestAQuestionToASilentResolverEndsWithItsContext(t *testing.T) {
+func TestUpstreamQueryHonorsCancellation(t *testing.T) {
 	for _, network := range []string{"udp", "tcp"} {
 		silent, err := net.ListenPacket("udp", "127.77.248.53:0")
 		if err != nil {
@@ -353,7 +352,7 @@ func TestAQuestionToASilentResolverEndsWithItsContext(t *testing.T) {
 			at = l.Addr().String()
 		}
 		took := upstreamTimeout
-		for try := 0; try < 5 && took >= upstreamTimeout; try++ { // this machine may stand still now and then
+		for try := 0; try < 5 && took >= upstreamTimeout; try++ { // retry in case the machine stalls
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			time.AfterFunc(10*time.Millisecond, cancel)
 			start := time.Now()
@@ -368,7 +367,7 @@ func TestAQuestionToASilentResolverEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestItEndsWhileAClientReadsNoAnswers(t *testing.T) {
+func TestRunStopsWhileClientIsNotReading(t *testing.T) {
 	long := func(_ context.Context, m *dns.Msg, _, _ string) (*dns.Msg, error) {
 		r := new(dns.Msg).SetReply(m)
 		for range 200 {
@@ -376,7 +375,7 @@ func TestItEndsWhileAClientReadsNoAnswers(t *testing.T) {
 		}
 		return r, nil
 	}
-	stopped(t, long, func(s *Server) {
+	checkStops(t, long, func(s *Server) {
 		c, err := net.Dial("tcp", s.Bound().String())
 		if err != nil {
 			t.Fatal(err)
@@ -407,7 +406,7 @@ type pipe struct {
 
 func (p pipe) Accept() (net.Conn, error) { return p.conn, nil }
 
-func TestAClientThatReadsNoAnswersIsLetGo(t *testing.T) {
+func TestWriteTimeoutClosesConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		server, client := net.Pipe()
 		defer client.Close()
@@ -416,7 +415,7 @@ func TestAClientThatReadsNoAnswersIsLetGo(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		for _, want := range []time.Duration{tcpIdle, 0} { // an answer that is cut off is the last
+		for _, want := range []time.Duration{tcpIdle, 0} { // the second write fails immediately, because the timeout closed the connection
 			start := time.Now()
 			if _, err := c.Write([]byte("answer")); err == nil || time.Since(start) != want {
 				t.Errorf("write: %v after %v, want an error after %v", err, time.Since(start), want)
@@ -443,15 +442,15 @@ func TestIdleConnectionsAreLimited(t *testing.T) {
 	}
 }
 
-func TestOnlyWhoMayAskIsAnswered(t *testing.T) {
+func TestDisallowedClientsGetNoResponse(t *testing.T) {
 	_, at := serve(t, Config{Allow: func(netip.Addr) bool { return false }}, nil)
 	client := dns.Client{Timeout: 200 * time.Millisecond}
 	if m, _, err := client.Exchange(new(dns.Msg).SetQuestion("web.shop.svc.cluster.local.", dns.TypeA), at); err == nil {
-		t.Errorf("a stranger is answered: %v", m)
+		t.Errorf("a disallowed client got a response: %v", m)
 	}
 }
 
-func TestItAnswersWhereItIsToldTo(t *testing.T) {
+func TestListenChangesAddress(t *testing.T) {
 	s, first := serve(t, Config{}, nil)
 	s.Listen(Address{IP: netip.MustParseAddr("127.77.251.53"), AnyPort: true})
 	for end := time.Now().Add(10 * time.Second); s.Bound().Addr().String() != "127.77.251.53"; {
@@ -461,7 +460,7 @@ func TestItAnswersWhereItIsToldTo(t *testing.T) {
 		<-time.After(time.Millisecond)
 	}
 	ask(t, "udp", s.Bound().String(), "web.shop.svc.cluster.local.", dns.TypeA, nil)
-	// One that is not the machine's yet is taken all the same; a port that another holds is not waited for.
+	// A second server on the same IP address falls back to another port.
 	other, at := serve(t, Config{}, nil)
 	other.Listen(Address{IP: s.Bound().Addr(), AnyPort: true})
 	_ = at
@@ -476,7 +475,7 @@ func TestItAnswersWhereItIsToldTo(t *testing.T) {
 	}
 }
 
-// world is a forwarder whose resolvers are functions.
+// resolvers returns a forwarder with fake upstream resolvers, its query log, and its clock.
 func resolvers(t *testing.T, file string, answers map[string]func(*dns.Msg, string) (*dns.Msg, error)) (*forwarder, *[]string, *time.Time) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "resolv.conf")
@@ -502,7 +501,7 @@ func address(ttl uint32) func(*dns.Msg, string) (*dns.Msg, error) {
 	}
 }
 
-func TestTheRestIsAskedOfTheNodesResolversInTheirOrder(t *testing.T) {
+func TestUpstreamsAreTriedInOrder(t *testing.T) {
 	f, asked, _ := resolvers(t, "nameserver 127.77.1.53\nnameserver 192.0.2.10\nnameserver 192.0.2.11\nnameserver 192.0.2.12\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){
 		"192.0.2.10:53": func(*dns.Msg, string) (*dns.Msg, error) { return nil, errors.New("no answer") },
 		"192.0.2.11:53": func(m *dns.Msg, _ string) (*dns.Msg, error) {
@@ -514,7 +513,7 @@ func TestTheRestIsAskedOfTheNodesResolversInTheirOrder(t *testing.T) {
 			return r, err
 		},
 	})
-	f.exclude(netip.MustParseAddrPort("127.77.1.53:53")) // itself
+	f.exclude(netip.MustParseAddrPort("127.77.1.53:53")) // the server's own address
 	m, err := f.query(t.Context(), new(dns.Msg).SetQuestion("example.org.", dns.TypeA))
 	if err != nil || len(m.Answer) != 1 || m.Truncated {
 		t.Fatalf("%v, %v", m, err)
@@ -524,7 +523,7 @@ func TestTheRestIsAskedOfTheNodesResolversInTheirOrder(t *testing.T) {
 	}
 }
 
-func TestTheResolversAreKnownAgainAfterAFailedLookAtTheirFile(t *testing.T) {
+func TestResolvConfIsReloadedAfterReadError(t *testing.T) {
 	f, _, now := resolvers(t, "nameserver 192.0.2.10\n", nil)
 	away := f.path + ".away"
 	look := func(when string, want int, errs ...error) {
@@ -544,7 +543,7 @@ func TestTheResolversAreKnownAgainAfterAFailedLookAtTheirFile(t *testing.T) {
 	look("with one of the same time that can", 1, os.Remove(f.path), os.Rename(away, f.path), os.Chtimes(f.path, later, later))
 }
 
-func TestAnAnswerIsKeptForAsLongAsItSays(t *testing.T) {
+func TestCacheHonorsTTL(t *testing.T) {
 	f, asked, now := resolvers(t, "nameserver 192.0.2.10\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){"192.0.2.10:53": address(60)})
 	q := func() uint32 {
 		t.Helper()
@@ -567,7 +566,7 @@ func TestAnAnswerIsKeptForAsLongAsItSays(t *testing.T) {
 	}
 }
 
-func TestThatThereIsNoneIsKeptAShortWhileAndAFailureNotAtAll(t *testing.T) {
+func TestCachesNXDOMAINButNotFailures(t *testing.T) {
 	soa := &dns.SOA{Hdr: dns.RR_Header{Name: "org.", Rrtype: dns.TypeSOA, Ttl: 900}, Minttl: 3600}
 	fails := true
 	f, asked, now := resolvers(t, "nameserver 192.0.2.10\n", map[string]func(*dns.Msg, string) (*dns.Msg, error){
@@ -675,7 +674,7 @@ func TestVirtualAddressesAndAliasesResolve(t *testing.T) {
 		{false, "_http._tcp.web", dns.TypeSRV, "NOERROR; _http._tcp.web SRV 0 100 8080 10-77-1-3.web; 10-77-1-3.web A 10.77.1.3"},
 	} {
 		s.names.SetVirtual(tc.virtual)
-		if got := strings.NewReplacer(suffix, "", " 1 IN", "").Replace(said(ask(t, "udp", at, tc.name+suffix, tc.kind, nil))); got != tc.want {
+		if got := strings.NewReplacer(suffix, "", " 1 IN", "").Replace(summary(ask(t, "udp", at, tc.name+suffix, tc.kind, nil))); got != tc.want {
 			t.Errorf("%+v: %s", tc, got)
 		}
 	}

@@ -34,7 +34,7 @@ func TestServiceLinksFollowTheNamespaceAndAreBounded(t *testing.T) {
 	}
 }
 
-func TestLinksOfAVirtualAddressAreTheKubelets(t *testing.T) {
+func TestServiceLinksMatchKubelet(t *testing.T) {
 	const want = "W_SERVICE_HOST=10.96.0.7 W_PORT=tcp://10.96.0.7:80 W_PORT_80_TCP=tcp://10.96.0.7:80 W_PORT_80_TCP_PROTO=tcp " +
 		"W_PORT_80_TCP_PORT=80 W_PORT_80_TCP_ADDR=10.96.0.7 W_SERVICE_PORT=80 W_SERVICE_PORT_HTTP=80"
 	if got := strings.Join(serviceLinks("shop", "w", virtualWeb(), true), " "); got != want {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestAPodIsToldOfResolversThatItCanReach(t *testing.T) {
+func TestNodeResolvPrefersReachableResolvers(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -23,13 +23,13 @@ func TestAPodIsToldOfResolversThatItCanReach(t *testing.T) {
 		own   bool
 		want  string
 	}{
-		"the node's network":                     {[]string{stub, real}, false, stubText},
-		"its own network, resolver on loopback":  {[]string{stub, real}, true, realText},
-		"its own network, nobody behind that":    {[]string{stub, none}, true, stubText},
-		"its own network, resolver elsewhere":    {[]string{real, stub}, true, realText},
-		"no such file":                           {[]string{none, none}, true, ""},
-		"a file too large":                       {[]string{huge, none}, false, ""},
-		"its own network, only the second there": {[]string{none, real}, true, realText},
+		"the node's network":                        {[]string{stub, real}, false, stubText},
+		"its own network, resolver on loopback":     {[]string{stub, real}, true, realText},
+		"its own network, only a loopback resolver": {[]string{stub, none}, true, stubText},
+		"its own network, resolver elsewhere":       {[]string{real, stub}, true, realText},
+		"no such file":                              {[]string{none, none}, true, ""},
+		"a file too large":                          {[]string{huge, none}, false, ""},
+		"its own network, only the second there":    {[]string{none, real}, true, realText},
 	} {
 		if got := nodeResolv(c.files, c.own); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

@@ -2,16 +2,16 @@ package image
 
 import "slices"
 
-// access lists who may use a name or a layer without proof from a registry. A key is everyone, the ID of a pull secret, or (for
-// layers) a repository. Values are never changed in place.
+// access lists the keys that may use a stored name or layer without contacting a registry. A key is "*" (everyone), the ID of a
+// pull secret, or, for layers, a repository. An access list is never modified in place.
 //
-// Digests are no secret, and any registry can serve a manifest that lists those of a private image. So a pull reuses a layer only
-// if it has one of the layer's keys. Otherwise it must deliver the content.
+// Digests are not secret, so any registry can serve a manifest that lists the layers of a private image. A pull therefore reuses
+// a layer only if it has one of the layer's keys. Otherwise it must download the layer.
 type access []string
 
 const (
 	everyone = "*"
-	// maxAccessKeys limits the growth caused by rotating passwords. A forgotten key costs one more pull.
+	// maxAccessKeys limits the growth caused by rotating passwords. Evicting a key only causes one more pull.
 	maxAccessKeys = 64
 )
 

@@ -93,7 +93,7 @@ func (a *archive) open(name string) (unpack.Blob, error) {
 	if a.dir == nil {
 		return unpack.Blob{}, fmt.Errorf("%.200q in the archive: %w", name[1:], fs.ErrNotExist)
 	}
-	f, err := a.dir.OpenFile(name[1:], os.O_RDONLY|syscall.O_NONBLOCK, 0) // a pipe must not block
+	f, err := a.dir.OpenFile(name[1:], os.O_RDONLY|syscall.O_NONBLOCK, 0) // do not block on a named pipe
 	if err != nil {
 		return unpack.Blob{}, err
 	}

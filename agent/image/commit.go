@@ -18,9 +18,9 @@ import (
 // naming is the name that a pull or an import gives to an image.
 type naming struct {
 	ref registry.Reference
-	// digest is that of the top manifest, if there is one.
+	// digest is the digest of the top-level manifest, if there is one.
 	digest string
-	// key is everyone, or the ID of the pull secret.
+	// key is the access key: the ID of the pull secret, or everyone.
 	key      string
 	imported bool
 }
@@ -43,7 +43,7 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		set(byDigest, false) // an old version becomes garbage when an import moves its tag
+		set(byDigest, false) // not marked as imported, so the image can be collected once its tag has moved
 	}
 	set(n.ref.String(), n.imported)
 	return changed
@@ -85,7 +85,7 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 	}
 	img, err := s.useLocked(s.index.Names[name.ref.String()])
 	if rec == nil {
-		img.InUse = s.index.Images[meta.id].users > 1 // one user is this function
+		img.InUse = s.index.Images[meta.id].users > 1 // do not count this function's own Acquire
 	}
 	return img, err
 }

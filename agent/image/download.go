@@ -17,7 +17,7 @@ import (
 const (
 	// parallelDownloads limits the downloads that one pull runs at a time, like containerd's default.
 	parallelDownloads = 3
-	// downloadAttempts and retryDelay keep one broken connection from discarding all other layers of a pull.
+	// Downloads are retried, so that one broken connection does not discard all other layers of a pull.
 	downloadAttempts = 3
 	retryDelay       = 200 * time.Millisecond
 )

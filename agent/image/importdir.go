@@ -20,9 +20,10 @@ import (
 const (
 	// scanInterval is the time between two scans of import/. Polling also sees changes behind links and deep in a layout.
 	scanInterval = time.Second
-	// quietScans is how long a bad archive must stay unchanged before it is reported. Its copy may only have paused.
+	// quietScans is the number of scans for which an invalid archive must stay unchanged before it is reported. The file may
+	// still be being copied.
 	quietScans = 3
-	// retryScans is the time between attempts on a full disk.
+	// retryScans is the number of scans between attempts while the disk is full.
 	retryScans = 60
 )
 
@@ -48,12 +49,12 @@ func (s *Store) watchImports(ctx context.Context) {
 	}
 }
 
-// scanImports loads the new entries of import/ that did not change since the previous scan. The first scan, with previous nil,
-// loads them at once. It returns the argument for the next scan.
+// scanImports loads the new entries of import/ that have not changed since the previous scan. The first scan, with a nil
+// previous, loads all new entries immediately. The result must be passed to the next scan.
 func (s *Store) scanImports(ctx context.Context, previous map[string]importFile) map[string]importFile {
 	entries, err := os.ReadDir(s.importDir())
 	if err != nil {
-		s.cfg.Log.Debug("import directory not read", "err", err)
+		s.cfg.Log.Debug("cannot read the import directory", "err", err)
 		return previous
 	}
 	s.mu.Lock()
@@ -79,7 +80,7 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 			}
 		}
 		if f.err != nil && f.scans == quietScans {
-			s.cfg.Log.Error("image archive not imported", "file", name, "err", f.err)
+			s.cfg.Log.Error("cannot import image archive", "file", name, "err", f.err)
 			s.cfg.Event(true, "ImageImportFailed", fmt.Sprintf("Import of %s failed: %v", name, f.err))
 		}
 		f.scans++

@@ -19,14 +19,14 @@ import (
 
 const (
 	indexVersion = 1
-	// serialBase gives two billion names of at most 6 characters, as container.Layers requires.
+	// serialBase is the number base of layer names. It allows two billion names within the 6 characters that container.Layers permits.
 	serialBase = 36
 )
 
 // index is the content of index.json.
 type index struct {
 	Version int
-	// Serial is the last number that named an entry of layers/.
+	// Serial is the last number used as a name in layers/.
 	Serial int64
 	// Images are keyed by ID, and Names by full reference.
 	Images map[string]*record
@@ -58,7 +58,7 @@ type nameEntry struct {
 
 func (s *Store) indexFile() string { return filepath.Join(s.cfg.Dir, "index.json") }
 
-// load reads the index and drops the images that miss a file.
+// load reads the index and drops images whose files are missing.
 func (s *Store) load() error {
 	s.index = index{Version: indexVersion, Images: map[string]*record{}, Names: map[string]nameEntry{}, Imports: map[string]string{}}
 	data, err := os.ReadFile(s.indexFile())
@@ -85,7 +85,7 @@ func (s *Store) load() error {
 	for id, rec := range s.index.Images {
 		if !exists[rec.ConfigFile] || slices.ContainsFunc(rec.Layers, func(l *layer) bool { return !exists[l.Name] }) {
 			s.dropLocked(id)
-			clear(s.index.Imports) // an archive may restore the image
+			clear(s.index.Imports) // import all archives again, since one may contain the image
 			continue
 		}
 		delete(leftovers, rec.ConfigFile)
@@ -98,7 +98,7 @@ func (s *Store) load() error {
 	return nil
 }
 
-// dropLocked takes an image and its names out of the index.
+// dropLocked removes an image and its names from the index.
 func (s *Store) dropLocked(id string) {
 	delete(s.index.Images, id)
 	maps.DeleteFunc(s.index.Names, func(_ string, entry nameEntry) bool { return entry.ID == id })
@@ -127,7 +127,7 @@ func (s *Store) update(change func(*index)) error {
 	return nil
 }
 
-// flush writes the changes that a crash may lose without harm, such as the times of use.
+// flush saves pending changes that are safe to lose in a crash, such as last-used times.
 func (s *Store) flush() {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -138,7 +138,7 @@ func (s *Store) flush() {
 		return
 	}
 	if err := s.update(func(*index) {}); err != nil {
-		s.cfg.Log.Warn("image index not saved", "err", err)
+		s.cfg.Log.Warn("cannot save the image index", "err", err)
 	}
 }
 

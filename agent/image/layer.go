@@ -53,7 +53,7 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// Unlike in the OCI specification, the lowest ID is hashed too. So a diff ID can't pose as the ID of a longer chain.
+		// Unlike the OCI specification, hash the lowest layer's ID too. Otherwise a crafted diff ID could equal the ID of a longer chain.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -130,7 +130,7 @@ func (s *Store) tempFile() (*os.File, error) {
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
 		if err := supervisor.RemoveAll(s.path(name)); err != nil {
-			s.cfg.Log.Warn("image files not deleted", "err", err)
+			s.cfg.Log.Warn("cannot delete image files", "err", err)
 		}
 	}
 }

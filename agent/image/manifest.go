@@ -33,7 +33,7 @@ var (
 	errPlatform      = errors.New("no image for this node's platform linux/" + runtime.GOARCH)
 )
 
-// source is a registry or an archive. Its content is not verified yet.
+// source is a registry or an archive. The caller must verify the content that it returns.
 type source interface {
 	Manifest(ctx context.Context, version string) (io.ReadCloser, error)
 	Blob(ctx context.Context, digest string) (io.ReadCloser, error)

@@ -43,14 +43,14 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys get access to the layers that this pull downloads.
+	// keys are added to the access lists of the layers that this pull downloads.
 	keys access
 
 	meta *metadata
 	// downloads has an entry per layer: nil if the layer needs no download, or is done.
 	downloads []*download
 	queue     downloadQueue
-	// finished has the totals, and the counts of the unpacked layers.
+	// finished is the progress without the downloads that are still running.
 	finished container.PullProgress
 }
 
@@ -137,7 +137,7 @@ func (p *pull) fetchTop(ctx context.Context, chain []*layer) error {
 			if d.session.Equal(p.session) {
 				return d.err
 			}
-			// The download used another server, repository or credential. This pull's own may work.
+			// The shared download used another server, repository or credential, so retry with this pull's session.
 			s.mu.Lock()
 			p.downloads[i] = p.joinDownloadLocked(blob)
 			s.mu.Unlock()

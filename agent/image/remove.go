@@ -22,7 +22,7 @@ const (
 	collectInterval         = 30 * time.Second
 	// minUnused protects an image between a Find or Pull and the start of its container.
 	minUnused = 2 * time.Minute
-	// shortIDLength is the least number of hexadecimal digits that name an image.
+	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
 )
 
@@ -39,7 +39,7 @@ func (s *Store) Remove(_ context.Context, name string) error {
 	return err
 }
 
-// removeName removes a tag, or takes the image out of the index and returns it.
+// removeName removes one of several tags and returns nil. Otherwise it removes the image from the index and returns it.
 func (s *Store) removeName(name string) (*record, error) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
@@ -85,7 +85,8 @@ func (s *Store) lookupLocked(name string) (id, fullName string, err error) {
 	return matches[0], "", nil
 }
 
-// deleteImage deletes the files of a dropped image. The configuration goes first, so that no later start trusts half-deleted layers.
+// deleteImage deletes the files of a dropped image. It deletes the configuration first, so that half-deleted layers are never
+// used after a crash.
 func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 	if err := os.Remove(s.path(rec.ConfigFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
@@ -123,7 +124,7 @@ func (s *Store) collect(targetPercent float64) bool {
 		s.notify()
 		freed, err := s.deleteImage(rec)
 		if err != nil {
-			s.cfg.Log.Warn("unused image not deleted", "err", err)
+			s.cfg.Log.Warn("cannot delete unused image", "err", err)
 			break
 		}
 		images, freedBytes = images+1, freedBytes+freed
@@ -135,7 +136,7 @@ func (s *Store) collect(targetPercent float64) bool {
 	return images > 0
 }
 
-// dropLeastRecentlyUsed takes the next image to collect out of the index. It returns nil if all images must stay.
+// dropLeastRecentlyUsed removes the least recently used image from the index and returns it. It returns nil if no image may be collected.
 func (s *Store) dropLeastRecentlyUsed() *record {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()

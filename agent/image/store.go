@@ -8,7 +8,7 @@
 //	layers/N.json   an image's configuration
 //	import/         archives to load
 //
-// The index is written after all that it lists is on disk. Other entries of layers/ are never used, and the next start deletes them.
+// The index is written only after the files that it lists are on disk. Other entries of layers/ are never used, and the next start deletes them.
 package image
 
 import (

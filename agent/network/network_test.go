@@ -28,7 +28,7 @@ func open(t testing.TB, path string) *network.Allocator {
 	return a
 }
 
-func give(t testing.TB, a *network.Allocator, uid string) string {
+func allocate(t testing.TB, a *network.Allocator, uid string) string {
 	t.Helper()
 	ip, err := a.Allocate(uid)
 	if err != nil {
@@ -40,19 +40,19 @@ func give(t testing.TB, a *network.Allocator, uid string) string {
 func TestLowestFreeAddressIsGiven(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := open(t, filepath.Join(t.TempDir(), "addresses"))
-		if one, two, again := give(t, a, "a"), give(t, a, "b"), give(t, a, "a"); one != "127.77.3.1" || two != "127.77.3.2" || again != one {
+		if one, two, again := allocate(t, a, "a"), allocate(t, a, "b"), allocate(t, a, "a"); one != "127.77.3.1" || two != "127.77.3.2" || again != one {
 			t.Errorf("addresses %s, %s, %s", one, two, again)
 		}
 		a.Release("a")
-		if ip := give(t, a, "c"); ip != "127.77.3.3" {
+		if ip := allocate(t, a, "c"); ip != "127.77.3.3" {
 			t.Errorf("address %s, want 127.77.3.3: .1 rests", ip)
 		}
-		if ip := give(t, a, "a"); ip != "127.77.3.1" {
+		if ip := allocate(t, a, "a"); ip != "127.77.3.1" {
 			t.Errorf("address %s, want the pod's own again", ip)
 		}
 		a.Release("a")
 		time.Sleep(network.ReuseDelay)
-		if ip := give(t, a, "d"); ip != "127.77.3.1" {
+		if ip := allocate(t, a, "d"); ip != "127.77.3.1" {
 			t.Errorf("address %s, want 127.77.3.1 after its rest", ip)
 		}
 	})
@@ -61,18 +61,18 @@ func TestLowestFreeAddressIsGiven(t *testing.T) {
 func TestAddressesOutliveTheAgent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state", "addresses")
 	a := open(t, path)
-	give(t, a, "a")
-	two := give(t, a, "b")
+	allocate(t, a, "a")
+	two := allocate(t, a, "b")
 	a.Release("a")
 	a = open(t, path)
-	if ip := give(t, a, "b"); ip != two {
+	if ip := allocate(t, a, "b"); ip != two {
 		t.Errorf("address %s, want %s", ip, two)
 	}
 	other, err := network.Open(network.Config{Path: path, Node: 4}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if ip := give(t, other, "b"); ip != "127.77.4.1" {
+	if ip := allocate(t, other, "b"); ip != "127.77.4.1" {
 		t.Errorf("address %s under another node number", ip)
 	}
 }
@@ -81,11 +81,11 @@ func TestAllAddressesTaken(t *testing.T) {
 	a := open(t, filepath.Join(t.TempDir(), "addresses"))
 	pods := map[string]string{}
 	for i := range network.MaxLoopbackPods {
-		pods[give(t, a, fmt.Sprint(i))] = fmt.Sprint(i)
+		pods[allocate(t, a, fmt.Sprint(i))] = fmt.Sprint(i)
 	}
 	for _, want := range []string{"127.77.3.1", "127.77.3.250", "127.76.3.1", "127.74.3.250"} {
 		if pods[want] == "" {
-			t.Errorf("nobody has %s", want)
+			t.Errorf("%s was not allocated", want)
 		}
 	}
 	if len(pods) != 1000 || a.Claim("another", "127.74.3.250") || !a.Claim(pods["127.74.3.250"], "127.74.3.250") {
@@ -105,21 +105,21 @@ func TestDamagedFileIsLoggedAndAddressesAreClaimedBack(t *testing.T) {
 			}
 			var logged bytes.Buffer
 			a, err := network.Open(network.Config{Path: path, Node: 3}, slog.New(slog.NewTextHandler(&logged, nil)))
-			if err != nil || strings.Count(logged.String(), "\n") != 1 || !strings.Contains(logged.String(), "damaged") {
+			if err != nil || strings.Count(logged.String(), "\n") != 1 || !strings.Contains(logged.String(), "corrupt") {
 				t.Fatalf("err %v, log %q; want one line", err, logged.String())
 			}
 			first, again := a.Claim("x", "127.77.3.1"), a.Claim("x", "127.77.3.1")
 			if !first || !again || a.Claim("y", "127.77.3.1") || !a.Claim("z", "10.0.0.1") {
 				t.Error("claims: want x's taken, y's refused, z's no matter")
 			}
-			if ip := give(t, a, "new"); ip != "127.77.3.2" {
+			if ip := allocate(t, a, "new"); ip != "127.77.3.2" {
 				t.Errorf("address %s, want 127.77.3.2", ip)
 			}
 		})
 	}
 }
 
-func TestAddressThatCannotBeStoredIsNotGiven(t *testing.T) {
+func TestAllocationIsUndoneIfSaveFails(t *testing.T) {
 	dir := t.TempDir()
 	a := open(t, filepath.Join(dir, "file", "addresses"))
 	if err := os.WriteFile(filepath.Join(dir, "file"), nil, 0o600); err != nil {
@@ -131,22 +131,22 @@ func TestAddressThatCannotBeStoredIsNotGiven(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "file")); err != nil {
 		t.Fatal(err)
 	}
-	if ip := give(t, a, "b"); ip != "127.77.3.1" {
+	if ip := allocate(t, a, "b"); ip != "127.77.3.1" {
 		t.Errorf("address %s, want 127.77.3.1", ip)
 	}
 }
 
-func TestNodeAddressServesAllWithoutANodeNumber(t *testing.T) {
+func TestPodsUseNodeAddressWithoutNodeNumber(t *testing.T) {
 	now := "192.0.2.7"
 	a, err := network.Open(network.Config{NodeAddress: func() string { return now }}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if one, two := give(t, a, "a"), give(t, a, "b"); one != "192.0.2.7" || two != one {
+	if one, two := allocate(t, a, "a"), allocate(t, a, "b"); one != "192.0.2.7" || two != one {
 		t.Errorf("addresses %s and %s", one, two)
 	}
 	now = "192.0.2.8"
-	if ip := give(t, a, "a"); ip != now {
+	if ip := allocate(t, a, "a"); ip != now {
 		t.Errorf("address %s after the node's has changed to %s", ip, now)
 	}
 	for _, cfg := range []network.Config{{Node: 255}, {Node: -1}, {}} {
@@ -171,7 +171,7 @@ func TestNoAddressIsGivenTwice(t *testing.T) {
 			case 1:
 				a = open(t, path)
 			default:
-				ip := give(t, a, uid)
+				ip := allocate(t, a, uid)
 				if old, ok := has[uid]; ok && old != ip {
 					rt.Fatalf("pod %s had %s and got %s", uid, old, ip)
 				}
@@ -195,7 +195,7 @@ func openFlat(t testing.TB, path string, log *slog.Logger) *network.Allocator {
 	return a
 }
 
-func TestAFlatNetworksAddressesFollowItsCIDRAndOutliveTheAgent(t *testing.T) {
+func TestAllocatesFromPodCIDRAndPersists(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "addresses")
 	var logged bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&logged, nil))
@@ -215,7 +215,7 @@ func TestAFlatNetworksAddressesFollowItsCIDRAndOutliveTheAgent(t *testing.T) {
 	if err := a.Use(own); err != nil {
 		t.Fatal(err)
 	}
-	if one, two := give(t, a, "a"), give(t, a, "b"); one != "10.77.3.2" || two != "10.77.3.3" {
+	if one, two := allocate(t, a, "a"), allocate(t, a, "b"); one != "10.77.3.2" || two != "10.77.3.3" {
 		t.Errorf("addresses %s and %s, want the third and fourth", one, two)
 	}
 	if a.Claim("c", "10.77.3.3") || !a.Claim("c", "10.77.3.4") || !a.Claim("d", "10.77.3.1") || !a.Claim("d", "10.77.4.9") {
@@ -226,21 +226,21 @@ func TestAFlatNetworksAddressesFollowItsCIDRAndOutliveTheAgent(t *testing.T) {
 	if got := a.Pods(); !maps.Equal(got, want) {
 		t.Errorf("pods %v, want %v", got, want)
 	}
-	if err := a.Use(own); err != nil || give(t, a, "c") != "10.77.3.4" || logged.Len() != 0 {
+	if err := a.Use(own); err != nil || allocate(t, a, "c") != "10.77.3.4" || logged.Len() != 0 {
 		t.Errorf("err %v, log %q; want nothing changed by the same CIDR", err, logged.String())
 	}
-	if err := a.Use(netip.MustParsePrefix("10.77.4.0/24")); err != nil || give(t, a, "b") != "10.77.4.2" || !strings.Contains(logged.String(), "forgotten") {
+	if err := a.Use(netip.MustParsePrefix("10.77.4.0/24")); err != nil || allocate(t, a, "b") != "10.77.4.2" || !strings.Contains(logged.String(), "dropping pod addresses") {
 		t.Errorf("err %v, log %q; want the addresses of another CIDR forgotten", err, logged.String())
 	}
 	for i := range network.MaxPods - 1 {
-		give(t, a, fmt.Sprint(i))
+		allocate(t, a, fmt.Sprint(i))
 	}
 	if _, err := a.Allocate("one more"); !errors.Is(err, network.ErrExhausted) || !strings.Contains(err.Error(), "10.77.4.2 to 10.77.4.251") {
 		t.Errorf("err %v, want ErrExhausted and the range", err)
 	}
 }
 
-func TestWhichNetworkANodeHas(t *testing.T) {
+func TestModeSelectsNetwork(t *testing.T) {
 	for _, tc := range []struct {
 		setting   string
 		permitted bool

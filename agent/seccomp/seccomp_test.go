@@ -53,7 +53,7 @@ func compile(t *testing.T, add ...string) *filter {
 
 func (f *filter) call(machine, number uint32, args ...uint64) uint32 {
 	f.Helper()
-	// The virtual machine loads in network order, so every word is laid out in that.
+	// bpf.VM loads words in network byte order, unlike seccomp, so store each word as big-endian.
 	var data [64]byte
 	binary.BigEndian.PutUint32(data[0:], number)
 	binary.BigEndian.PutUint32(data[4:], machine)
@@ -82,7 +82,7 @@ func (f *filter) expect(want uint32, name string, args ...uint64) {
 	}
 }
 
-func TestOrdinaryCallsPassAndThoseOverTheWholeMachineDoNot(t *testing.T) {
+func TestAllowsOrdinaryCallsAndDeniesPrivilegedOnes(t *testing.T) {
 	f := compile(t)
 	for _, name := range []string{"read", "openat", "execve", "futex", "setuid", "prctl", "wait4"} {
 		f.expect(allow, name)
@@ -92,39 +92,39 @@ func TestOrdinaryCallsPassAndThoseOverTheWholeMachineDoNot(t *testing.T) {
 	}
 }
 
-func TestArgumentsDecideWhereTheProfileSaysSo(t *testing.T) {
+func TestConditionalRulesCheckArguments(t *testing.T) {
 	f := compile(t)
 	f.expect(allow, "clone", unix.CLONE_VM|unix.CLONE_VFORK|uint64(unix.SIGCHLD))
 	f.expect(eperm, "clone", unix.CLONE_NEWUSER|uint64(unix.SIGCHLD))
-	f.expect(enos, "clone3") // its flags are in memory, which a filter does not see
+	f.expect(enos, "clone3") // a filter cannot inspect the flags of clone3
 	f.expect(allow, "socket", unix.AF_INET)
 	f.expect(allow, "socket", unix.AF_NETLINK)
 	f.expect(eperm, "socket", unix.AF_VSOCK)
 	f.expect(eperm, "socket", unix.AF_ALG)
 	f.expect(allow, "personality", 0xffffffff)
 	f.expect(eperm, "personality", 0x0040000) // ADDR_NO_RANDOMIZE
-	f.expect(eperm, "personality", 1<<32)     // the upper half counts too
+	f.expect(eperm, "personality", 1<<32)     // the high 32 bits are compared too
 }
 
-func TestACapabilityBringsItsCalls(t *testing.T) {
+func TestCapabilitiesAllowMoreCalls(t *testing.T) {
 	with, without := compile(t, "SYS_ADMIN", "SYS_TIME"), compile(t)
 	for _, name := range []string{"mount", "unshare", "clock_settime", "clone3"} {
 		with.expect(allow, name)
 	}
 	without.expect(eperm, "clock_settime")
 	with.expect(eperm, "init_module")
-	without.expect(allow, "chroot") // SYS_CHROOT is among the usual ones
+	without.expect(allow, "chroot") // SYS_CHROOT is a default capability
 }
 
-func TestCallsThatTheProfileIsTooOldForDoNotExist(t *testing.T) {
+func TestCallsNewerThanProfileReturnENOSYS(t *testing.T) {
 	f := compile(t)
 	if got := f.call(uint32(f.machine.ID), 100_000); got != enos {
 		t.Errorf("%#x", got)
 	}
-	f.expect(allow, "futex_requeue") // Linux 6.7: one of the newest that it knows
+	f.expect(allow, "futex_requeue") // added in Linux 6.7, and one of the newest calls in the profile
 }
 
-func TestProgramsOfAnotherArchitectureGetNoCall(t *testing.T) {
+func TestOtherArchitecturesAreDenied(t *testing.T) {
 	f := compile(t)
 	for _, number := range []uint32{0, 1, 3, 60, 200, 1 << 30} {
 		if got := f.call(0x40000003 /* i386 */, number); got != eperm && got != enos {

@@ -1,5 +1,5 @@
-// Package crosscheck holds muster's control groups against another implementation, containerd/cgroups. It is a module of its
-// own: what it imports is nobody else's.
+// Package crosscheck compares agent/cgroup with containerd/cgroups. It is a separate module, so that muster does not depend on
+// that library.
 package crosscheck
 
 import (
@@ -20,7 +20,7 @@ import (
 
 var limits = cgroup.Limits{MilliCPU: 1500, CPURequest: 250, MemoryBytes: 64 << 20, PIDs: 77}
 
-// version1 is what is mounted here without version 2, which ours prefers where both count the same.
+// version1 returns the path of a mountinfo file without cgroup v2, which agent/cgroup would prefer for CPU accounting.
 func version1(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/mountinfo")
@@ -40,7 +40,7 @@ func version1(t *testing.T) string {
 	return path
 }
 
-// manager makes groups of this machine that go with the test.
+// manager returns a manager whose cgroups are removed when the test ends.
 func manager(t *testing.T) (m *cgroup.Manager, parent string) {
 	t.Helper()
 	parent = fmt.Sprintf("/muster-crosscheck-%d", os.Getpid())
@@ -57,7 +57,7 @@ func manager(t *testing.T) (m *cgroup.Manager, parent string) {
 	return m, parent
 }
 
-// below is a group's path in its hierarchy, by one of its directories.
+// below returns the path of a cgroup directory relative to its hierarchy's mount point.
 func below(t *testing.T, dir, parent string) string {
 	t.Helper()
 	at := strings.Index(dir, parent+"/")
@@ -67,7 +67,7 @@ func below(t *testing.T, dir, parent string) string {
 	return dir[at:]
 }
 
-func TestGroupsOfVersion1AreReadAlikeByBoth(t *testing.T) {
+func TestVersion1UsageMatchesContainerd(t *testing.T) {
 	m, parent := manager(t)
 	for _, c := range []string{cgroup.CPU, cgroup.CPUAcct, cgroup.Memory, cgroup.PIDs} {
 		if err := m.Available(c); err != nil {
@@ -108,7 +108,7 @@ func TestGroupsOfVersion1AreReadAlikeByBoth(t *testing.T) {
 	if _, err := fmt.Fprintln(in, "go"); err != nil {
 		t.Fatal(err)
 	}
-	// Both read while nothing runs: the loop is over when the processor time stands still.
+	// Retry until the usage is stable, so that both libraries read the same values.
 	var ours cgroup.Usage
 	var they *stats1.Metrics
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(50 * time.Millisecond) {
@@ -144,8 +144,8 @@ func same(t *testing.T, what string, ours, theirs uint64) {
 	}
 }
 
-// A machine with version 2 alone is imitated by files: what one writes the other reads, in both directions.
-func TestFilesOfVersion2AreWrittenAlikeByBoth(t *testing.T) {
+// This test simulates cgroup v2 with regular files, and compares what both libraries read and write.
+func TestVersion2FilesMatchContainerd(t *testing.T) {
 	dir := t.TempDir()
 	mount := filepath.Join(dir, "cgroup")
 	mountinfo := filepath.Join(dir, "mountinfo")
@@ -176,7 +176,7 @@ func TestFilesOfVersion2AreWrittenAlikeByBoth(t *testing.T) {
 	}
 	plant("")
 	plant("/muster")
-	plant("/muster/8984b5214e72de0e") // named after the data directory, for good
+	plant("/muster/8984b5214e72de0e") // the hash of the data directory
 	m, err := cgroup.New(cgroup.Config{DataDir: "/var/lib/of a test", Mountinfo: mountinfo})
 	if err != nil {
 		t.Fatal(err)
@@ -213,7 +213,7 @@ func TestFilesOfVersion2AreWrittenAlikeByBoth(t *testing.T) {
 	}
 	same(t, "OOM kills", uint64(kills), they.MemoryEvents.OomKill)
 
-	// What they write for the same limits is what we wrote.
+	// containerd must write the same values for the same limits.
 	wrote := map[string]string{}
 	files := []string{"cpu.weight", "cpu.max", "memory.max", "memory.swap.max", "pids.max"}
 	for _, name := range files {

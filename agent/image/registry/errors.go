@@ -18,7 +18,7 @@ var (
 	errDowngrade = errors.New("redirect from HTTPS to HTTP")
 )
 
-// statusError is a server's refusal.
+// statusError is an HTTP error response from a registry.
 type statusError struct {
 	code int
 	// detail is the server's own message, if any.

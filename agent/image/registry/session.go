@@ -161,7 +161,8 @@ func sameOrigin(a, b *url.URL) bool {
 	return a.Scheme == b.Scheme && strings.EqualFold(strings.TrimSuffix(a.Host, ":443"), strings.TrimSuffix(b.Host, ":443"))
 }
 
-// authenticate answers the challenge of a 401 response and repeats its request. Behind a redirect to another server it is anonymous.
+// authenticate answers the challenge of a 401 response and repeats the request. It sends no credentials if the request was
+// redirected to another server.
 func (s *Session) authenticate(ctx context.Context, resp *http.Response) (*http.Response, error) {
 	u, server := resp.Request.URL, s.endpoint.url
 	server.Scheme = u.Scheme
@@ -195,7 +196,7 @@ func (s *Session) authenticate(ctx context.Context, resp *http.Response) (*http.
 
 var challengeParameter = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))`) })
 
-// bearerChallenge returns the parameters of a demand for a token (RFC 6750), or nil.
+// bearerChallenge returns the parameters of a Bearer challenge (RFC 6750), or nil if there is none.
 func bearerChallenge(header http.Header) map[string]string {
 	for _, value := range header.Values("WWW-Authenticate") {
 		if scheme, rest, _ := strings.Cut(value, " "); strings.EqualFold(scheme, "bearer") {

@@ -26,7 +26,7 @@ func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return
 	}
-	// Initialization is locked to the main thread, which makes each goroutine switch a thread switch.
+	// Use a new goroutine. This one is locked to the main thread, which would make every goroutine switch a thread switch.
 	go func() {
 		resp, err := serve()
 		if err != nil {

@@ -224,7 +224,7 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 	}
 	for key, value := range h.PAXRecords {
 		if attr, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && e.keepsXattr(attr) {
-			// Some file systems have no extended attributes, and links and pipes can't have those of users.
+			// Ignore file systems without extended attributes, and user.* attributes on symlinks and pipes.
 			if err := unix.Lsetxattr(name, attr, []byte(value), 0); err != nil && err != unix.ENOTSUP && err != unix.EPERM {
 				return fmt.Errorf("set attribute %.100q: %s", attr, err.Error()) // not wrapped: ENOSPC also means "too large" here
 			}

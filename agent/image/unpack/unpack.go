@@ -1,8 +1,8 @@
-// Package unpack turns layer archives into directories for overlayfs.
+// Package unpack extracts layer archives into directories for overlayfs.
 //
-// A child process mounts the lower layers with the new directory on top, changes its root to that mount, and extracts the archive.
-// So the kernel creates the whiteouts, links resolve as they do in the image, and no name can lead out of the image. The child is
-// the running program itself: this package's init function takes it over.
+// A child process mounts the lower layers with the new directory on top, chroots into that mount, and extracts the archive. The
+// kernel therefore creates the whiteouts, symlinks resolve as they do in the image, and no path can escape. The child is a
+// re-execution of the current program, which this package's init function intercepts.
 package unpack
 
 import (
@@ -35,7 +35,7 @@ type Layer struct {
 	DiffID string
 }
 
-// request is the child's input. Without a layer the child reads the accounts.
+// request is the child's input. If Layer is nil, the child reads /etc/passwd and /etc/group.
 type request struct {
 	Lower    []string
 	Layer    *Layer
@@ -79,7 +79,7 @@ func runChild(ctx context.Context, dir string, req request, files ...*os.File) (
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
-	// The kernel sends Pdeathsig when the parent thread ends, so no other goroutine may take this thread and end it.
+	// The kernel sends Pdeathsig when the parent thread exits. Lock the thread so that no other goroutine can terminate it.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	output, err := cmd.Output()

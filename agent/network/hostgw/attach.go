@@ -135,9 +135,9 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 			uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
 		// This optimization fails harmlessly if the kernel has no IPv6.
-		newRequest("keep link "+name+" from IPv6", unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
+		newRequest("disable IPv6 addresses on link "+name, unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			nested(unix.IFLA_AF_SPEC, nested(unix.AF_INET6, nl.NewRtAttr(unix.IFLA_INET6_ADDR_GEN_MODE, []byte{ip6None})))).bestEffort(),
-		newRequest("let frames leave through link "+name+" that came by it", unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
+		newRequest("enable hairpin mode on link "+name, unix.RTM_NEWLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_SLAVE_KIND, "bridge"),
 				nested(nl.IFLA_INFO_SLAVE_DATA, nl.NewRtAttr(nl.IFLA_BRPORT_MODE, []byte{1})))),
 	)

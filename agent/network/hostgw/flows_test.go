@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestOnlyFlowsThatGoWhereThePortsDoNotLeadAreForgotten(t *testing.T) {
+func TestStaleFlowsMatchesOnlyOutdatedUDPFlows(t *testing.T) {
 	m := &staleFlows{
 		own: cidr("10.77.1.0/24"), local: map[netip.Addr]bool{ip("192.0.2.1"): true, ip("10.77.1.1"): true},
 		podIPs: []netip.Addr{ip("10.77.1.2")},

@@ -20,14 +20,14 @@ import (
 	"github.com/musterhq/muster/agent/network"
 )
 
-// books are addresses that a test gives.
-type books map[string]netip.Addr
+// fakeAddresses implements Addresses with a map from pod UID to address.
+type fakeAddresses map[string]netip.Addr
 
-func (b books) Use(netip.Prefix) error      { return nil }
-func (b books) Pods() map[string]netip.Addr { return maps.Clone(b) }
+func (b fakeAddresses) Use(netip.Prefix) error      { return nil }
+func (b fakeAddresses) Pods() map[string]netip.Addr { return maps.Clone(b) }
 
-// open opens a network that never runs, and knows no kernel.
-func open(t *testing.T, dir string, b books, log *slog.Logger) *Network {
+// open returns a Network that has no access to the kernel and is not running.
+func open(t *testing.T, dir string, b fakeAddresses, log *slog.Logger) *Network {
 	t.Helper()
 	n, err := build(Config{ID: "test", Path: filepath.Join(dir, "network"), Address: ip("192.0.2.1")}, b, log)
 	if err != nil {
@@ -36,9 +36,9 @@ func open(t *testing.T, dir string, b books, log *slog.Logger) *Network {
 	return n
 }
 
-func TestWhatTheCoordinatorSaysIsKeptAndNonsenseIsRefused(t *testing.T) {
+func TestSetPersistsAndValidatesCluster(t *testing.T) {
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
-	n := open(t, dir, books{"a": ip("10.77.1.2")}, log)
+	n := open(t, dir, fakeAddresses{"a": ip("10.77.1.2")}, log)
 	if err := n.Err(); !errors.Is(err, network.ErrNoNetwork) {
 		t.Errorf("err %v, want ErrNoNetwork", err)
 	}
@@ -67,25 +67,25 @@ func TestWhatTheCoordinatorSaysIsKeptAndNonsenseIsRefused(t *testing.T) {
 			t.Errorf("%s was taken", name)
 		}
 	}
-	again := open(t, dir, books{"a": ip("10.77.1.2")}, log).desired()
+	again := open(t, dir, fakeAddresses{"a": ip("10.77.1.2")}, log).desired()
 	if got := fmt.Sprint(again.cluster, again.ports); got != fmt.Sprint(want, []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}}) {
 		t.Errorf("kept %s", got)
 	}
-	if err := n.Attach(t.Context(), container.PodRef{UID: "a"}, "/proc/self/ns/net", "10.77.2.2"); err == nil || !strings.Contains(err.Error(), "not of the node's pod cidr 10.77.1.0/24") {
+	if err := n.Attach(t.Context(), container.PodRef{UID: "a"}, "/proc/self/ns/net", "10.77.2.2"); err == nil || !strings.Contains(err.Error(), "outside the node's pod cidr 10.77.1.0/24") {
 		t.Errorf("attached with an address of another node: %v", err)
 	}
-	if err := n.Attach(t.Context(), container.PodRef{UID: "b"}, "/proc/self/ns/net", "10.77.1.2"); err == nil || !strings.Contains(err.Error(), "is pod a's by now") {
+	if err := n.Attach(t.Context(), container.PodRef{UID: "b"}, "/proc/self/ns/net", "10.77.1.2"); err == nil || !strings.Contains(err.Error(), "now belongs to pod a") {
 		t.Errorf("attached with another pod's address: %v", err)
 	}
 }
 
-func TestPodsAreKnownByTheirAddressAfterTheClusterWasGivenAnotherNetwork(t *testing.T) {
+func TestHasCoversPodCIDRsOutsideClusterCIDR(t *testing.T) {
 	n := open(t, t.TempDir(), nil, slog.New(slog.DiscardHandler))
 	if n.Has(ip("10.77.1.2")) {
 		t.Error("a pod is known before there is a network")
 	}
 	c := node1().cluster
-	c.All = cidr("10.99.0.0/16") // nodes keep what they have
+	c.All = cidr("10.99.0.0/16") // existing nodes keep their pod CIDRs
 	if err := n.Set(c); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func TestPodsAreKnownByTheirAddressAfterTheClusterWasGivenAnotherNetwork(t *test
 	}
 }
 
-func TestADamagedFileIsLoggedAndCountsAsNone(t *testing.T) {
+func TestCorruptFileIsLoggedAndIgnored(t *testing.T) {
 	for name, text := range map[string]string{"cut": `{"cluster`, "nonsense": `{"cluster":{"own":"10.77.1.0/30"}}`, "too large": strings.Repeat(" ", maxFile) + "{}"} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -105,15 +105,15 @@ func TestADamagedFileIsLoggedAndCountsAsNone(t *testing.T) {
 			}
 			var logged bytes.Buffer
 			n := open(t, dir, nil, slog.New(slog.NewTextHandler(&logged, nil)))
-			if w := n.desired(); w.cluster.Own.IsValid() || !strings.Contains(logged.String(), "damaged") {
+			if w := n.desired(); w.cluster.Own.IsValid() || !strings.Contains(logged.String(), "corrupt") {
 				t.Errorf("cluster %v, log %q", w.cluster, logged.String())
 			}
 		})
 	}
 }
 
-func TestPortsAreBoundedAndGoWithTheirPod(t *testing.T) {
-	b := books{"a": ip("10.77.1.2"), "b": ip("10.77.1.3")}
+func TestHostPortsAreValidatedAndRemovedWithPod(t *testing.T) {
+	b := fakeAddresses{"a": ip("10.77.1.2"), "b": ip("10.77.1.3")}
 	n := open(t, t.TempDir(), b, slog.New(slog.DiscardHandler))
 	for name, ports := range map[string][]Port{
 		"no host port": {{"tcp", 0, 1}}, "no pod port": {{"tcp", 1, 0}}, "another protocol": {{"sctp", 1, 1}}, "too many": make([]Port, maxPorts+1),
@@ -141,14 +141,14 @@ func TestPortsAreBoundedAndGoWithTheirPod(t *testing.T) {
 	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want b's 2", ports)
 	}
-	must(n.Publish("b", []Port{{"tcp", 80, 1}})) // a is gone
+	must(n.Publish("b", []Port{{"tcp", 80, 1}})) // port 80 is free because pod a is gone
 	must(n.Publish("b", nil))
 	if ports := n.desired().ports; len(ports) != 0 {
 		t.Errorf("ports %v, want none", ports)
 	}
 }
 
-func TestFlowsAreToBeForgottenUntilTheyAreOrCanNotBe(t *testing.T) {
+func TestFlowDeletionIsRetriedUnlessUnsupported(t *testing.T) {
 	var logged bytes.Buffer
 	n := open(t, t.TempDir(), nil, slog.New(slog.NewTextHandler(&logged, nil)))
 	if err := n.flowsDeleted(unix.ENOBUFS); err == nil || !n.stale {
@@ -160,8 +160,8 @@ func TestFlowsAreToBeForgottenUntilTheyAreOrCanNotBe(t *testing.T) {
 			t.Errorf("on a kernel that can't: %v, to be forgotten %v", err, n.stale)
 		}
 	}
-	if lastErr := strings.Count(logged.String(), "ctnetlink"); lastErr != 1 {
-		t.Errorf("said %d times, want once", lastErr)
+	if warnings := strings.Count(logged.String(), "ctnetlink"); warnings != 1 {
+		t.Errorf("said %d times, want once", warnings)
 	}
 	n.stale = true
 	if err := n.flowsDeleted(nil); err != nil || n.stale {
@@ -169,15 +169,15 @@ func TestFlowsAreToBeForgottenUntilTheyAreOrCanNotBe(t *testing.T) {
 	}
 }
 
-// crowded are books in which another pod comes in right after somebody has looked, if the network lets it.
-type crowded struct {
-	books
+// racingAddresses simulates a concurrent pod start. It calls other after the first Pods call that is made without the network's lock.
+type racingAddresses struct {
+	fakeAddresses
 	net   *Network
 	other func()
 }
 
-func (c *crowded) Pods() map[string]netip.Addr {
-	podIPs := c.books.Pods()
+func (c *racingAddresses) Pods() map[string]netip.Addr {
+	podIPs := c.fakeAddresses.Pods()
 	if other := c.other; other != nil && c.net.mu.TryLock() {
 		c.net.mu.Unlock()
 		c.other = nil
@@ -187,11 +187,11 @@ func (c *crowded) Pods() map[string]netip.Addr {
 }
 
 func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
-	c := &crowded{books: books{"a": ip("10.77.1.2")}}
-	n := open(t, t.TempDir(), c.books, slog.New(slog.DiscardHandler))
+	c := &racingAddresses{fakeAddresses: fakeAddresses{"a": ip("10.77.1.2")}}
+	n := open(t, t.TempDir(), c.fakeAddresses, slog.New(slog.DiscardHandler))
 	n.addresses, c.net = c, n
 	c.other = func() {
-		c.books["b"] = ip("10.77.1.3")
+		c.fakeAddresses["b"] = ip("10.77.1.3")
 		if err := n.Publish("b", []Port{{"tcp", 81, 1}}); err != nil {
 			t.Error(err)
 		}
@@ -199,7 +199,7 @@ func TestPodsThatStartTogetherKeepTheirPorts(t *testing.T) {
 	if err := n.Publish("a", []Port{{"tcp", 80, 1}}); err != nil {
 		t.Error(err)
 	}
-	n.desired() // b has started by now, whoever was first
+	n.desired() // starts pod b, unless Publish already did
 	if ports := n.desired().ports; len(ports) != 2 {
 		t.Errorf("ports %v, want those of both", ports)
 	}
@@ -213,14 +213,14 @@ func cpu() time.Duration {
 
 func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 	hosts, _ := segment(t, 1)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	eventually(t, 5*time.Second, h.settled)
 	before := h.listing()
 	pods := make([]*pod, 110)
 	for i := range pods {
 		uid := fmt.Sprint("pod-", i)
-		address, err := h.given.Allocate(uid)
+		address, err := h.allocator.Allocate(uid)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -241,15 +241,15 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 	t.Logf("attached %d pods, each in %v, %v CPU", len(pods), (time.Since(start) / time.Duration(len(pods))).Round(10*time.Microsecond), ((cpu() - spent) / time.Duration(len(pods))).Round(10*time.Microsecond))
 	pods[100].answer(pods[100].ip + ":8080")
 	eventually(t, 5*time.Second, reaches(pods[3].space, pods[100].ip+":8080", pods[3].ip))
-	const looks = 10
+	const reconciles = 10
 	spent = cpu()
-	for range looks {
+	for range reconciles {
 		if err := h.net.reconcile(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	t.Logf("a look at %d pods costs %v CPU", len(pods), ((cpu() - spent) / looks).Round(10*time.Microsecond))
-	// Where nothing has changed nothing is looked at.
+	t.Logf("a look at %d pods costs %v CPU", len(pods), ((cpu() - spent) / reconciles).Round(10*time.Microsecond))
+	// Without changes, no reconcile is due.
 	eventually(t, 5*time.Second, h.settled)
 	eventually(t, 5*time.Second, func() error {
 		if h.net.due(time.Now()) {
@@ -258,24 +258,24 @@ func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
 		return nil
 	})
 	spent = cpu()
-	for range looks {
+	for range reconciles {
 		if h.net.due(time.Now()) {
 			t.Error("another look is due without a change")
 		}
 	}
-	t.Logf("finding that none is due costs %v CPU", ((cpu() - spent) / looks).Round(time.Microsecond))
+	t.Logf("finding that none is due costs %v CPU", ((cpu() - spent) / reconciles).Round(time.Microsecond))
 	if !h.net.due(time.Now().Add(-resyncInterval)) {
 		t.Errorf("no look is due %v after the last", resyncInterval)
 	}
 	for i, p := range pods {
-		if i%2 == 0 { // the rest goes with its network namespace
+		if i%2 == 0 { // the other links are deleted with their network namespaces
 			if err := h.net.Detach(p.ref); err != nil {
 				t.Error(err)
 			}
 		}
 		p.handle.Close()
 		p.ns.Close()
-		h.given.Release(p.ref.UID)
+		h.allocator.Release(p.ref.UID)
 	}
 	took := eventually(t, 20*time.Second, func() error {
 		if after := h.listing(); after != before {

@@ -26,7 +26,7 @@ import (
 	"github.com/musterhq/muster/agent/network"
 )
 
-// space is a network namespace that a test made. It goes with its last descriptor.
+// space is a network namespace created by a test. The kernel removes it when its last descriptor is closed.
 type space struct {
 	t      *testing.T
 	ns     netns.NsHandle
@@ -108,7 +108,7 @@ func (s *space) route(cidr, via string) {
 // do runs f in the namespace.
 func (s *space) do(f func() error) error { return inNetNS(s.ns, f) }
 
-// answer serves "who" on an address until the test ends: every connection is told who it comes from.
+// answer runs a TCP server that replies with the client's IP address, until the test ends.
 func (s *space) answer(at string) {
 	s.t.Helper()
 	var l net.Listener
@@ -129,7 +129,7 @@ func (s *space) answer(at string) {
 	}()
 }
 
-// echo is answer for UDP: every packet is told who it comes from.
+// echo runs a UDP server that replies with the client's IP address.
 func (s *space) echo(at string) {
 	s.t.Helper()
 	var c net.PacketConn
@@ -149,7 +149,7 @@ func (s *space) echo(at string) {
 	}()
 }
 
-// askUDP is ask for UDP.
+// askUDP sends a packet to an echo server and returns the source address that the server saw.
 func (s *space) askUDP(to string) (from string, err error) {
 	err = s.do(func() error {
 		c, err := net.Dial("udp4", to)
@@ -169,7 +169,7 @@ func (s *space) askUDP(to string) (from string, err error) {
 	return from, err
 }
 
-// ask dials an address and returns whom the other end took the caller for.
+// ask connects to a TCP server and returns the source address that the server saw.
 func (s *space) ask(to string) (from string, err error) {
 	err = s.do(func() error {
 		c, err := net.DialTimeout("tcp4", to, 300*time.Millisecond)
@@ -185,29 +185,29 @@ func (s *space) ask(to string) (from string, err error) {
 	return from, err
 }
 
-// host is a machine with an agent's part of the network.
+// host is a simulated machine that runs a Network.
 type host struct {
 	*space
-	name    string
-	address string // the machine's own
-	net     *Network
-	given   *network.Allocator
-	log     *bytes.Buffer
-	dir, id string // those of the agent; id is the name unless a test says otherwise
-	stop    func()
+	name      string
+	address   string // the node's address
+	net       *Network
+	allocator *network.Allocator
+	log       *bytes.Buffer
+	dir, id   string // the agent's data directory and ID; id defaults to name
+	stop      func()
 
 	mu       sync.Mutex
 	problems []string
 }
 
-// Write makes a host the sink of its log.
+// Write collects the host's log output.
 func (h *host) Write(p []byte) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.log.Write(p)
 }
 
-// segment is a switch with hosts at it: 192.0.2.1, .2, … and a machine that is no node at 192.0.2.99.
+// segment creates a LAN with n hosts at 192.0.2.1 and up, and a machine outside the cluster at 192.0.2.99.
 func segment(t *testing.T, n int) (hosts []*host, outsider *space) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -241,13 +241,13 @@ func segment(t *testing.T, n int) (hosts []*host, outsider *space) {
 	return hosts, outsider
 }
 
-// start runs the host's agent's part.
+// start runs the host's Network, as an agent would.
 func (h *host) start() {
 	h.t.Helper()
 	h.id = cmp.Or(h.id, h.name)
 	log := slog.New(slog.NewTextHandler(h, nil))
 	var err error
-	if h.given, err = network.Open(network.Config{Path: filepath.Join(h.dir, "addresses"), Flat: true}, log); err != nil {
+	if h.allocator, err = network.Open(network.Config{Path: filepath.Join(h.dir, "addresses"), Flat: true}, log); err != nil {
 		h.t.Fatal(err)
 	}
 	h.net, err = New(Config{
@@ -257,7 +257,7 @@ func (h *host) start() {
 			defer h.mu.Unlock()
 			h.problems = append(h.problems, text)
 		},
-	}, h.given, log)
+	}, h.allocator, log)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -268,7 +268,7 @@ func (h *host) start() {
 	h.t.Cleanup(h.stop)
 }
 
-// cluster is what the coordinator would tell each of the hosts.
+// cluster returns the layout that the coordinator would send to host i.
 func cluster(hosts []*host, i int) Cluster {
 	c := Cluster{All: netip.MustParsePrefix("10.77.0.0/16")}
 	for j, h := range hosts {
@@ -282,7 +282,7 @@ func cluster(hosts []*host, i int) Cluster {
 	return c
 }
 
-func tell(t *testing.T, hosts []*host) {
+func setCluster(t *testing.T, hosts []*host) {
 	t.Helper()
 	for i, h := range hosts {
 		if err := h.net.Set(cluster(hosts, i)); err != nil {
@@ -291,7 +291,7 @@ func tell(t *testing.T, hosts []*host) {
 	}
 }
 
-// pod is a network namespace with an address of the host's network.
+// pod is a network namespace with an address from its host's pod CIDR.
 type pod struct {
 	*space
 	ref container.PodRef
@@ -302,7 +302,7 @@ func (h *host) pod(uid string) *pod {
 	h.t.Helper()
 	p := &pod{space: newSpace(h.t), ref: container.PodRef{UID: uid, Epoch: 1}}
 	var err error
-	if p.ip, err = h.given.Allocate(uid); err != nil {
+	if p.ip, err = h.allocator.Allocate(uid); err != nil {
 		h.t.Fatal(err)
 	}
 	h.attach(p)
@@ -335,7 +335,7 @@ func eventually(t *testing.T, within time.Duration, f func() error) time.Duratio
 	}
 }
 
-// reaches returns what is wrong with asking an address and being taken for from.
+// reaches returns a check that s can connect to the address to, and that the server sees the source address from.
 func reaches(s *space, to, from string) func() error {
 	return func() error {
 		got, err := s.ask(to)
@@ -346,16 +346,16 @@ func reaches(s *space, to, from string) func() error {
 	}
 }
 
-// must is for what is so already: one attempt may fail on a machine that stands still for a moment.
+// must asserts that f succeeds. It retries only because a single attempt can time out on a stalled machine.
 func must(t *testing.T, f func() error) {
 	t.Helper()
 	eventually(t, 5*time.Second, f)
 }
 
-func TestPodsReachPodsOnOtherHostsAndAreSeenWithTheirOwnAddress(t *testing.T) {
+func TestPodsReachOtherHostsWithoutNAT(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 3)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	var pods []*pod
 	for i, h := range hosts {
 		for j := range 2 {
@@ -398,7 +398,7 @@ func TestPodsReachPodsOnOtherHostsAndAreSeenWithTheirOwnAddress(t *testing.T) {
 func TestOnlyTrafficThatLeavesTheClusterIsMasqueraded(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 2)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	a, b := hosts[0].pod("a"), hosts[1].pod("b")
 	b.answer(b.ip + ":8080")
 	outsider.answer("192.0.2.99:80")
@@ -407,10 +407,10 @@ func TestOnlyTrafficThatLeavesTheClusterIsMasqueraded(t *testing.T) {
 	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
 }
 
-func TestALinkThatGoesDownAndUpLeavesTheRoutesRight(t *testing.T) {
+func TestRoutesAreRestoredAfterLinkFlap(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 3)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	a, b, c := hosts[0].pod("a"), hosts[1].pod("b"), hosts[2].pod("c")
 	b.answer(b.ip + ":8080")
 	c.answer(c.ip + ":8080")
@@ -450,10 +450,10 @@ func ours(s *observed) (out []route) {
 	return out
 }
 
-func TestWhatIsTakenAwayComesBack(t *testing.T) {
+func TestReconcileRepairsDamage(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 2)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	a, b := h.pod("a"), hosts[1].pod("b")
 	if err := h.net.Publish("a", []Port{{"tcp", 80, 8080}}); err != nil {
@@ -490,7 +490,7 @@ func TestWhatIsTakenAwayComesBack(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { heal(t, harm) })
 	}
-	// With these there is no hurry, or nobody is told: they wait for the next look.
+	// These changes cause no urgent event, so they are repaired at the next periodic check.
 	table := &tableClient{ns: h.ns}
 	defer table.close()
 	forwards := func() error { return h.do(func() error { return os.WriteFile(forwardingFile, []byte("0"), 0) }) }
@@ -502,7 +502,7 @@ func TestWhatIsTakenAwayComesBack(t *testing.T) {
 	})
 }
 
-func TestPortsOfTheNodeLeadToPods(t *testing.T) {
+func TestHostPortsForwardToPods(t *testing.T) {
 	t.Parallel()
 	for name, filtered := range map[string]string{"bridged frames filtered": "1", "bridged frames not filtered": "0"} {
 		t.Run(name, func(t *testing.T) {
@@ -518,7 +518,7 @@ func TestPortsOfTheNodeLeadToPods(t *testing.T) {
 }
 
 func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	a, b, far := h.pod("a"), h.pod("b"), hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
@@ -536,15 +536,15 @@ func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
 	at := h.address + ":80"
 	eventually(t, 5*time.Second, reaches(outsider, at, "192.0.2.99"))
 	eventually(t, 5*time.Second, reaches(far.space, at, far.ip))
-	must(t, reaches(h.space, at, h.address))                  // the node itself
-	must(t, reaches(a.space, at, "10.77.1.1"))                // the pod itself, through the node
-	must(t, reaches(b.space, at, "10.77.1.1"))                // a neighbour, through the node
-	must(t, reaches(b.space, a.ip+":8080", b.ip))             // and straight
-	must(t, reaches(outsider, h.address+":82", "192.0.2.99")) // b's
+	must(t, reaches(h.space, at, h.address))                  // from the node
+	must(t, reaches(a.space, at, "10.77.1.1"))                // from the pod to its own host port
+	must(t, reaches(b.space, at, "10.77.1.1"))                // from another pod on the node
+	must(t, reaches(b.space, a.ip+":8080", b.ip))             // direct connections are not translated
+	must(t, reaches(outsider, h.address+":82", "192.0.2.99")) // pod b's host port
 	h.answer("127.0.0.1:80")
-	must(t, reaches(h.space, "127.0.0.1:80", "127.0.0.1")) // loopback stays the node's own
+	must(t, reaches(h.space, "127.0.0.1:80", "127.0.0.1")) // host ports do not apply to loopback
 	outsider.answer("192.0.2.99:80")
-	must(t, reaches(a.space, "192.0.2.99:80", h.address)) // and others' ports theirs
+	must(t, reaches(a.space, "192.0.2.99:80", h.address)) // host ports do not apply to other machines
 	b.echo(b.ip + ":53")
 	if err := h.net.Publish("b", []Port{{"tcp", 82, 8080}, {"udp", 80, 53}}); err != nil {
 		t.Fatal(err)
@@ -556,11 +556,11 @@ func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
 		}
 		return err
 	})
-	if _, err := outsider.ask(h.address + ":8080"); err == nil { // the pod's port is not the node's
+	if _, err := outsider.ask(h.address + ":8080"); err == nil { // only the host port is forwarded
 		t.Error("the node answers on the pod's port")
 	}
-	h.given.Release("a")
-	eventually(t, 20*time.Second, func() error { // the next look is in 3 s
+	h.allocator.Release("a")
+	eventually(t, 20*time.Second, func() error { // the periodic check takes up to 3 s
 		if _, err := outsider.ask(at); err == nil {
 			return errors.New("port 80 still leads to a pod that is gone")
 		}
@@ -569,7 +569,7 @@ func portsLeadToPods(t *testing.T, hosts []*host, outsider *space) {
 	must(t, reaches(outsider, h.address+":82", "192.0.2.99"))
 }
 
-// sender is a client of a UDP port that asks again and again from the same port of its own.
+// sender is a UDP client that always sends from the same source port.
 type sender struct{ net.Conn }
 
 func newSender(t *testing.T, s *space, to string) sender {
@@ -582,7 +582,7 @@ func newSender(t *testing.T, s *space, to string) sender {
 	return sender{c}
 }
 
-// answered says why it got no answer.
+// answered sends a packet and returns an error unless a reply arrives.
 func (s sender) answered() error {
 	_, err := s.Write([]byte("?"))
 	if err == nil {
@@ -592,9 +592,9 @@ func (s sender) answered() error {
 	return err
 }
 
-// forgotten tells whether the ports lead where they should, and flows that went elsewhere are forgotten. Nothing may be sent before:
-// an answer of the pod that is under way then begins a flow of its own, which what is sent later belongs to.
-func (h *host) forgotten() error {
+// flowsDeleted returns nil once the rules are current and stale flows are deleted. Do not send before then. A reply that is in
+// flight during the deletion would create a new flow, which later packets would follow.
+func (h *host) flowsDeleted() error {
 	if err := h.settled(); err != nil {
 		return err
 	}
@@ -606,10 +606,11 @@ func (h *host) forgotten() error {
 	return nil
 }
 
-// misses says why what it sends may still reach a pod, which answers everybody in turn.
+// misses returns a check that the sender's packets no longer reach p. The pod replies in order, so after a direct request has
+// returned, any reply to the sender has been sent.
 func (s sender) misses(h *host, p *pod) func() error {
 	return func() error {
-		_, _ = s.Write([]byte("?")) // that nobody listens may be told by now
+		_, _ = s.Write([]byte("?")) // may fail with ECONNREFUSED from an earlier packet
 		if _, err := h.askUDP(p.ip + ":53"); err != nil {
 			return err
 		}
@@ -621,10 +622,10 @@ func (s sender) misses(h *host, p *pod) func() error {
 	}
 }
 
-func TestAClientOfAUDPPortThatGoesOnSendingReachesThePodThatTookOver(t *testing.T) {
+func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	first, second := h.pod("first"), h.pod("second")
 	first.echo(first.ip + ":53")
@@ -634,8 +635,8 @@ func TestAClientOfAUDPPortThatGoesOnSendingReachesThePodThatTookOver(t *testing.
 		t.Fatal(err)
 	}
 	eventually(t, 20*time.Second, client.answered)
-	h.given.Release("first") // it is still there, and would answer
-	eventually(t, 20*time.Second, h.forgotten)
+	h.allocator.Release("first") // the pod keeps running, so it would still reply to a stale flow
+	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, first))
 	if err := h.net.Publish("second", []Port{{"udp", 53, 53}}); err != nil {
 		t.Fatal(err)
@@ -643,10 +644,10 @@ func TestAClientOfAUDPPortThatGoesOnSendingReachesThePodThatTookOver(t *testing.
 	eventually(t, 20*time.Second, client.answered)
 }
 
-func TestAnAgentThatDiedBeforeItForgotTheFlowsForgetsThemWhenItIsBack(t *testing.T) {
+func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	p := h.pod("a")
 	p.echo(p.ip + ":53")
@@ -656,22 +657,22 @@ func TestAnAgentThatDiedBeforeItForgotTheFlowsForgetsThemWhenItIsBack(t *testing
 	client := newSender(t, outsider, h.address+":53")
 	eventually(t, 20*time.Second, client.answered)
 	h.stop()
-	h.given.Release("a") // it is still there, and would answer
+	h.allocator.Release("a") // the pod keeps running, so it would still reply to a stale flow
 	table := &tableClient{ns: h.ns}
 	defer table.close()
 	if err := table.set(h.net.names.table, h.net.desired().rules()); err != nil {
 		t.Fatal(err)
 	}
-	must(t, client.answered) // its flow goes on
+	must(t, client.answered) // the stale flow still works
 	h.start()
-	eventually(t, 20*time.Second, h.forgotten)
+	eventually(t, 20*time.Second, h.flowsDeleted)
 	must(t, client.misses(h, p))
 }
 
-func TestAttachingAgainChangesNothingAndTheAgentsRestartIsNotSeen(t *testing.T) {
+func TestAttachIsIdempotentAcrossAgentRestart(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 2)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	a, b := h.pod("a"), hosts[1].pod("b")
 	if err := h.net.Publish("a", []Port{{"tcp", 80, 8080}}); err != nil {
@@ -684,14 +685,14 @@ func TestAttachingAgainChangesNothingAndTheAgentsRestartIsNotSeen(t *testing.T) 
 	before := h.link(h.net.names.link("a 1")).Attrs().Index
 	h.attach(a)
 	h.stop()
-	must(t, reaches(a.space, b.ip+":8080", a.ip)) // nobody minds the network now
-	h.start()                                     // and nobody tells the agent of it
-	if ip, err := h.given.Allocate("a"); err != nil || ip != a.ip {
+	must(t, reaches(a.space, b.ip+":8080", a.ip)) // the network works without an agent
+	h.start()                                     // no Set call, so the state comes from the file
+	if ip, err := h.allocator.Allocate("a"); err != nil || ip != a.ip {
 		t.Errorf("address %s, %v after the restart; want %s", ip, err, a.ip)
 	}
 	h.attach(a)
 	if after := h.link(h.net.names.link("a 1")).Attrs().Index; after != before {
-		t.Error("the pod's link was made anew")
+		t.Error("the pod's link was recreated")
 	}
 	h.down("eth0")
 	h.up("eth0")
@@ -699,13 +700,13 @@ func TestAttachingAgainChangesNothingAndTheAgentsRestartIsNotSeen(t *testing.T) 
 	must(t, reaches(outsider, h.address+":80", "192.0.2.99"))
 }
 
-func TestAHalfMadeLinkIsMadeAnewAndAnAddressGoesToWhoHasItNow(t *testing.T) {
+func TestAttachReplacesIncompleteAndOutdatedLinks(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 1)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	a := h.pod("a")
-	// As if the agent had been killed before it was done.
+	// Simulate an agent that was killed during Attach.
 	name := h.net.names.link("a 1")
 	if err := h.handle.LinkSetAlias(h.link(name), "x"); err != nil {
 		t.Fatal(err)
@@ -721,7 +722,7 @@ func TestAHalfMadeLinkIsMadeAnewAndAnAddressGoesToWhoHasItNow(t *testing.T) {
 	b := h.pod("b")
 	b.answer(b.ip + ":8080")
 	eventually(t, 5*time.Second, reaches(a.space, b.ip+":8080", a.ip))
-	// The same pod again, while the network namespace of the old one is still there.
+	// Attach a new epoch of the pod while the old network namespace still exists.
 	again := &pod{space: newSpace(t), ref: container.PodRef{UID: "a", Epoch: 2}, ip: a.ip}
 	h.attach(again)
 	eventually(t, 5*time.Second, reaches(again.space, b.ip+":8080", a.ip))
@@ -730,16 +731,16 @@ func TestAHalfMadeLinkIsMadeAnewAndAnAddressGoesToWhoHasItNow(t *testing.T) {
 	}
 }
 
-func TestTwoAgentsOfOneMachineKeepOutOfEachOthersWay(t *testing.T) {
+func TestTwoAgentsShareAMachine(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	one, other := hosts[0], &host{name: "n1b", address: "192.0.2.3", log: &bytes.Buffer{}, dir: t.TempDir()}
-	other.space = one.space // a second agent in the same network namespace, with an address of its own
+	other.space = one.space // a second agent in the same network namespace, with another address
 	one.address = "192.0.2.1"
 	one.space.address("eth0", "192.0.2.3/24")
 	other.start()
 	all := []*host{one, hosts[1], other}
-	tell(t, all)
+	setCluster(t, all)
 	a, b, far := one.pod("a"), other.pod("b"), hosts[1].pod("far")
 	for _, p := range []*pod{a, b, far} {
 		p.answer(p.ip + ":8080")
@@ -757,12 +758,11 @@ func TestTwoAgentsOfOneMachineKeepOutOfEachOthersWay(t *testing.T) {
 	must(t, reaches(far.space, a.ip+":8080", far.ip))
 }
 
-// clean is Clean for the host's agent.
 func (h *host) clean() error {
 	return Clean(Config{ID: h.name, Path: filepath.Join(h.dir, "network"), NetNS: h.path()})
 }
 
-// settled tells what is left to do.
+// settled returns an error if plan still has steps or problems for the host.
 func (h *host) settled() error {
 	k, err := openKernel(h.path())
 	if err != nil {
@@ -779,7 +779,7 @@ func (h *host) settled() error {
 	return nil
 }
 
-// listing is all that can be seen of the host's network, ours and others'.
+// listing returns the host's links, addresses, routes and table as text.
 func (h *host) listing() string {
 	h.t.Helper()
 	k, err := openKernel(h.path())
@@ -794,11 +794,12 @@ func (h *host) listing() string {
 	return fmt.Sprint(s.links, s.addresses, s.routes, s.table)
 }
 
-func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
+func TestCleanRemovesOnlyOwnObjects(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	h := hosts[0]
-	// Others' things: a bridge, a route of our kind but another metric, one to pods that we do not know, a table.
+	// Create objects of other programs: a bridge, a route into the cluster CIDR, a route with our protocol but another metric,
+	// and a table.
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "br0"
 	if err := h.handle.LinkAdd(&netlink.Bridge{LinkAttrs: attrs}); err != nil {
@@ -814,7 +815,7 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := h.listing()
-	tell(t, hosts)
+	setCluster(t, hosts)
 	p := h.pod("a")
 	q := hosts[1].pod("b")
 	q.answer(q.ip + ":8080")
@@ -822,7 +823,7 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 	if h.listing() == before {
 		t.Fatal("nothing has changed: the test tells nothing")
 	}
-	// A node that is gone takes its route along.
+	// Removing a node removes its route.
 	if err := h.net.Set(cluster(hosts[:1], 0)); err != nil {
 		t.Fatal(err)
 	}
@@ -859,11 +860,11 @@ func TestNothingIsLeftAndWhatIsOthersIsNotTouched(t *testing.T) {
 	}
 }
 
-func TestWhatAnAgentLeftWhoseDirectoryIsGoneIsTakenAwayWithItsLastPod(t *testing.T) {
+func TestOldAgentsNetworkIsRemovedAfterItsLastPod(t *testing.T) {
 	t.Parallel()
 	hosts, outsider := segment(t, 2)
 	h := hosts[0]
-	tell(t, hosts)
+	setCluster(t, hosts)
 	old := h.pod("old")
 	if err := h.net.Publish("old", []Port{{"tcp", 80, 8080}}); err != nil {
 		t.Fatal(err)
@@ -873,7 +874,7 @@ func TestWhatAnAgentLeftWhoseDirectoryIsGoneIsTakenAwayWithItsLastPod(t *testing
 	h.stop()
 	h.id, h.dir = "again", t.TempDir()
 	h.start()
-	tell(t, hosts)
+	setCluster(t, hosts)
 	eventually(t, 5*time.Second, func() error {
 		if err := h.net.Err(); err == nil || !strings.Contains(err.Error(), "ip link delete "+namesOf(h.name).bridge) {
 			return fmt.Errorf("err %w, want what has to be done", err)
@@ -883,7 +884,7 @@ func TestWhatAnAgentLeftWhoseDirectoryIsGoneIsTakenAwayWithItsLastPod(t *testing
 	must(t, reaches(outsider, h.address+":80", "192.0.2.99"))
 	link, err := h.handle.LinkByName(namesOf(h.name).link(podName("old", 1)))
 	if err == nil {
-		err = h.handle.LinkDel(link) // as the kernel does with the pod
+		err = h.handle.LinkDel(link) // as the kernel would when the pod exits
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -902,7 +903,7 @@ func TestWhatAnAgentLeftWhoseDirectoryIsGoneIsTakenAwayWithItsLastPod(t *testing
 	eventually(t, 5*time.Second, reaches(p.space, q.ip+":8080", p.ip))
 }
 
-func TestANodeBehindARouterIsNamedOnce(t *testing.T) {
+func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	h := hosts[0]
@@ -932,7 +933,7 @@ func TestANodeBehindARouterIsNamedOnce(t *testing.T) {
 	if len(h.problems) != 2 || h.problems[1] != "" {
 		t.Errorf("told %q, want the problem once and then its end", h.problems)
 	}
-	if n := strings.Count(h.log.String(), "pods out of reach"); n != 2 {
+	if n := strings.Count(h.log.String(), "reachable"); n != 2 {
 		t.Errorf("%d lines in the log, want 2:\n%s", n, h.log)
 	}
 }

@@ -254,8 +254,10 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	}
 	if at, ok := s.overlap(own, w.bridge); ok {
 		if id, ok := strings.CutPrefix(at.link, "muster-"); ok {
-			return nil, []string{fmt.Sprintf("pod cidr %s is in use on this machine by another agent, whose bridge is %s: if that agent is gone for good, end its pods and take away "+
-				"what is left (ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77), else give the coordinator another --pod-cidr", own, at.link, at.link, id)}
+			return nil, []string{fmt.Sprintf("pod cidr %s is in use on this machine by another agent, whose bridge is %s: "+
+				"if that agent will not return, stop its pods and remove its network "+
+				"(ip link delete %s; nft delete table ip muster_%s; ip route flush proto 77), "+
+				"else give the coordinator another --pod-cidr", own, at.link, at.link, id)}
 		}
 		return nil, []string{fmt.Sprintf("pod cidr %s overlaps %s of %s: give the coordinator another --pod-cidr", own, at.net, at.link)}
 	}

@@ -13,7 +13,7 @@ import (
 func cidr(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 func ip(s string) netip.Addr     { return netip.MustParseAddr(s) }
 
-// node1 is what node 1 of three wants.
+// node1 returns the desired state of the first of three nodes.
 func node1() *desired {
 	return &desired{names: namesOf("n1"), mark: markOf("n1", "node 1"), self: ip("192.0.2.1"), cluster: Cluster{
 		Own: cidr("10.77.1.0/24"), All: cidr("10.77.0.0/16"), Nodes: []Node{
@@ -22,7 +22,7 @@ func node1() *desired {
 	}}
 }
 
-// bare is a machine of which nobody has asked anything, settled one on which nothing is left to do.
+// bare returns the state of a machine without a pod network.
 func bare(*desired) *observed {
 	return &observed{
 		links:     []link{{name: "lo", kind: "device", up: true}, {name: "eth0", kind: "device", up: true, mtu: 9000}},
@@ -43,8 +43,8 @@ func settled(w *desired) *observed {
 	return s
 }
 
-// before adds the bridge of an agent that was there before, with the same address.
-func before(s *observed, of mark) {
+// addOldBridge adds the bridge of an earlier agent that had the same pod CIDR.
+func addOldBridge(s *observed, of mark) {
 	s.links = append(s.links, link{name: "muster-0", kind: "bridge", alias: of.String(), up: true})
 	s.addresses = append(s.addresses, address{"muster-0", cidr("10.77.1.1/24")})
 }
@@ -53,20 +53,20 @@ func podLinkOf(w *desired, uid string) link {
 	return link{name: w.link(uid + " 1"), kind: "veth", alias: alias{uid, 1, ip("10.77.1.2")}.String(), master: w.bridge, up: true}
 }
 
-func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
+func TestPlanRepairsDifferences(t *testing.T) {
 	w := node1()
 	pod := podLinkOf(w, "a").name
 	for name, tc := range map[string]struct {
 		want func(*desired)
 		see  func(*observed)
 		from func(*desired) *observed
-		// steps have BRIDGE and POD for the names; problems have what each contains.
+		// steps uses BRIDGE and POD as link names. problems lists a substring of each expected message.
 		steps, problems []string
 	}{
 		"nothing is left to do": {},
 		"all is to do": {from: bare, steps: []string{
 			"add bridge BRIDGE", "set alias BRIDGE", "add address 10.77.1.1/24 BRIDGE", "set mtu 9000 BRIDGE", "set up BRIDGE", "forward",
-			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "forget flows",
+			"set route 10.77.2.0/24 192.0.2.2 eth0", "set route 10.77.3.0/24 192.0.2.3 eth0", "set rules", "delete stale flows",
 		}},
 		"no network yet": {from: bare, want: func(w *desired) { w.cluster.Own = netip.Prefix{} }},
 		"an interface that went down and up": {see: func(s *observed) { s.routes = slices.DeleteFunc(s.routes, func(r route) bool { return r.ours }) }, steps: []string{
@@ -101,26 +101,26 @@ func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
 			},
 			steps: []string{"set rules"}, problems: []string{"f2 (198.51.100.2) is behind 192.0.2.254, and 2 more nodes, not on"},
 		},
-		"our own pods' network is somebody else's too": {from: bare, see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")}) },
+		"own pod CIDR overlaps a local network": {from: bare, see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.0.1/16")}) },
 			problems: []string{"pod cidr 10.77.1.0/24 overlaps 10.77.0.0/16 of docker0"}},
-		"another node's pods' network is somebody else's here": {see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
+		"another pod CIDR overlaps a local network": {see: func(s *observed) { s.addresses = append(s.addresses, address{"docker0", cidr("10.77.3.1/24")}) },
 			steps: []string{"delete route 10.77.3.0/24 192.0.2.3 eth0"}, problems: []string{"pods of node n3 are out of reach: their network 10.77.3.0/24 overlaps 10.77.3.0/24 of docker0"}},
-		"a bridge of this node's agent before": {see: func(s *observed) { before(s, markOf("n0", "node 1")) }, steps: []string{"take away what is left with muster-0"}},
+		"a bridge of this node's agent before": {see: func(s *observed) { addOldBridge(s, markOf("n0", "node 1")) }, steps: []string{"remove earlier agent's network muster-0"}},
 		"a bridge of this node's agent before, with a pod": {see: func(s *observed) {
-			before(s, markOf("n0", "node 1"))
+			addOldBridge(s, markOf("n0", "node 1"))
 			s.links[3].master = "muster-0"
-		}, problems: []string{"whose bridge is muster-0: if that agent is gone for good, end its pods and take away what is left (ip link delete muster-0; nft delete table ip muster_0; ip route flush proto 77), else"}},
-		"a bridge of another cluster's node":         {see: func(s *observed) { before(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
+		}, problems: []string{"whose bridge is muster-0: if that agent will not return, stop its pods and remove its network (ip link delete muster-0; nft delete table ip muster_0; ip route flush proto 77), else"}},
+		"a bridge of another cluster's node":         {see: func(s *observed) { addOldBridge(s, markOf("n0", "another node 1")) }, problems: []string{"10.77.1.0/24 is in use on this machine by another agent"}},
 		"a bridge without a mark":                    {see: func(s *observed) { s.links[2].alias = "" }, steps: []string{"set alias BRIDGE"}},
-		"a link with the bridge's name":              {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is no bridge but a veth"}},
+		"a link with the bridge's name":              {see: func(s *observed) { s.links[2].kind = "veth" }, problems: []string{"is a veth, but"}},
 		"a bridge that is down":                      {see: func(s *observed) { s.links[2].up = false }, steps: []string{"set up BRIDGE"}},
 		"a bridge with another address":              {see: func(s *observed) { s.addresses[2].net = cidr("10.77.9.1/24") }, steps: []string{"remove address 10.77.9.1/24 BRIDGE", "add address 10.77.1.1/24 BRIDGE"}},
 		"an interface that takes larger packets now": {see: func(s *observed) { s.links[1].mtu = 9001 }, steps: []string{"set mtu 9001 BRIDGE"}},
 		"no forwarding":                              {see: func(s *observed) { s.forwarding = false }, steps: []string{"forward"}},
 		"a pod's link off the bridge":                {see: func(s *observed) { s.links[3].master = "" }, steps: []string{"add to the bridge POD"}},
 		"a pod's link that is down":                  {see: func(s *observed) { s.links[3].up = false }, steps: []string{"set up POD"}},
-		"a pod's link for some time no pod's":        {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
-		"a pod's link for long no pod's":             {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
+		"a recently unclaimed link":                  {see: func(s *observed) { s.links[3].unclaimed = staleAfter - 1 }},
+		"a long unclaimed link":                      {see: func(s *observed) { s.links[3].unclaimed = staleAfter }, steps: []string{"delete link POD"}},
 		"a link like a pod's without our alias": {see: func(s *observed) {
 			s.links[3].alias, s.links[3].up, s.links[3].unclaimed = "mine", false, staleAfter
 		}},
@@ -130,16 +130,16 @@ func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
 		"another agent's link": {see: func(s *observed) {
 			s.links[3].name, s.links[3].up, s.links[3].unclaimed = namesOf("n2").link("a 1"), false, staleAfter
 		}},
-		"no table":               {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "forget flows"}},
+		"no table":               {see: func(s *observed) { s.table = nil }, steps: []string{"set rules", "delete stale flows"}},
 		"a rule too many":        {see: func(s *observed) { s.table.tags = append(s.table.tags, "") }, steps: []string{"set rules"}},
 		"a rule of another make": {see: func(s *observed) { s.table.tags = slices.Clone(s.table.tags); s.table.tags[0] = "muster 0" }, steps: []string{"set rules"}},
 		"a range taken out":      {see: func(s *observed) { s.table.inside = s.table.inside[1:] }, steps: []string{"set rules"}},
 		"a port": {want: func(w *desired) { w.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}} },
 			steps: []string{"set rules"}},
 		"a port of UDP": {want: func(w *desired) { w.ports = []portMapping{{"udp", 53, netip.MustParseAddrPort("10.77.1.2:53")}} },
-			steps: []string{"set rules", "forget flows"}},
-		"flows that were not forgotten": {see: func(s *observed) { s.stale = true }, steps: []string{"forget flows"}},
-		"a port that nobody wants": {see: func(s *observed) {
+			steps: []string{"set rules", "delete stale flows"}},
+		"stale flows": {see: func(s *observed) { s.stale = true }, steps: []string{"delete stale flows"}},
+		"an obsolete port": {see: func(s *observed) {
 			s.table.ports = []portMapping{{"tcp", 80, netip.MustParseAddrPort("10.77.1.2:8080")}}
 		},
 			steps: []string{"set rules"}},
@@ -177,7 +177,7 @@ func TestWhatIsNotAsItShouldBeIsMended(t *testing.T) {
 	}
 }
 
-func TestSpansHoldExactlyWhatTheirNetworksHold(t *testing.T) {
+func TestMergedSpansCoverExactlyTheirNetworks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var nets []netip.Prefix
 		var spans []span
@@ -206,9 +206,9 @@ func TestSpansHoldExactlyWhatTheirNetworksHold(t *testing.T) {
 	})
 }
 
-func TestPodsReachPodsAndNodesOfTheNetworkUntranslated(t *testing.T) {
+func TestClusterAddressesAreNotMasqueraded(t *testing.T) {
 	w := node1()
-	w.cluster.Nodes = append(w.cluster.Nodes, Node{"old", ip("198.51.100.4"), cidr("10.9.0.0/24")}) // of an earlier pool
+	w.cluster.Nodes = append(w.cluster.Nodes, Node{"old", ip("198.51.100.4"), cidr("10.9.0.0/24")}) // from an earlier cluster CIDR
 	inside := w.rules().inside
 	for address, want := range map[string]bool{
 		"10.77.1.9": true, "10.77.200.9": true, "10.9.0.200": true, "192.0.2.1": true, "192.0.2.2": true, "198.51.100.4": true,
@@ -238,7 +238,7 @@ func TestNamesOfTwoAgentsDifferAndFit(t *testing.T) {
 	}
 }
 
-func TestAnAliasComesBackAsItWasAndOthersAreNone(t *testing.T) {
+func TestAliasRoundTripsAndRejectsOtherText(t *testing.T) {
 	want := alias{"0b0c-1", 12, ip("10.77.1.9")}
 	if got, ok := parseAlias(want.String()); !ok || got != want {
 		t.Errorf("%+v, %v", got, ok)

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestWhatFailsIsNamedAndTheRestIsDone(t *testing.T) {
+func TestBatchReportsFirstErrorAndContinues(t *testing.T) {
 	s := newSpace(t)
 	loopback := netip.MustParsePrefix("10.9.8.7/24")
 	if err := inNetNS(s.ns, func() error {
@@ -25,14 +25,14 @@ func TestWhatFailsIsNamedAndTheRestIsDone(t *testing.T) {
 		if _, err := to.index("none"); !errors.Is(err, unix.ENODEV) {
 			t.Errorf("index of no link: %v", err)
 		}
-		failing := newRequest("give nobody an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(999, loopback)...)
+		failing := newRequest("add address to missing link", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(999, loopback)...)
 		rest := newRequest("set lo up", unix.RTM_SETLINK, 0, up(loopbackIndex))
 		err = to.do(failing, newRequest("the same", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(998, loopback)...), rest)
-		if !errors.Is(err, unix.ENODEV) || !strings.Contains(err.Error(), "give nobody an address") {
+		if !errors.Is(err, unix.ENODEV) || !strings.Contains(err.Error(), "add address to missing link") {
 			t.Errorf("the first of two failures: %v", err)
 		}
 		if err := to.do(failing.bestEffort(), rest); err != nil {
-			t.Errorf("a failure that nobody minds: %v", err)
+			t.Errorf("a best-effort failure: %v", err)
 		}
 		return to.do(newRequest("give lo an address", unix.RTM_NEWADDR, unix.NLM_F_CREATE, address4(loopbackIndex, loopback)...))
 	}); err != nil {
@@ -52,17 +52,17 @@ func TestWhatFailsIsNamedAndTheRestIsDone(t *testing.T) {
 	}
 }
 
-func TestAPodsLinkIsAPortOfTheBridgeWithoutWhatItDoesNotNeed(t *testing.T) {
+func TestPodLinkHasHairpinOneQueueAndNoIPv6(t *testing.T) {
 	t.Parallel()
 	hosts, _ := segment(t, 1)
-	tell(t, hosts)
+	setCluster(t, hosts)
 	h := hosts[0]
 	eventually(t, 5*time.Second, h.settled)
 	a := h.pod("a")
 	outer := h.link(h.net.names.link("a 1"))
 	port, err := h.handle.LinkGetProtinfo(outer)
 	if err != nil || !port.Hairpin {
-		t.Errorf("port %+v, %v; want frames to leave by it that came by it", port, err)
+		t.Errorf("port %+v, %v; want hairpin mode", port, err)
 	}
 	if v6, err := h.handle.AddrList(outer, netlink.FAMILY_V6); err != nil || len(v6) > 0 {
 		t.Errorf("the node's end has %v, %v; want no IPv6 address", v6, err)

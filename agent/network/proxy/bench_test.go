@@ -40,7 +40,7 @@ func withServices(b *testing.B, n int) *agent {
 
 // withKubeProxy returns a node on which loadtest/peers/kubelet/kubeproxy has written the same Services.
 func withKubeProxy(b *testing.B, n int) *agent {
-	a := withServices(b, 1) // for the route
+	a := withServices(b, 1) // only needed for the route to the service CIDR
 	a.model.kernel.conn.FlushRuleset()
 	check(b, a.model.kernel.conn.Flush())
 	cmd := exec.Command(os.Getenv("MUSTER_KUBE_PROXY"))

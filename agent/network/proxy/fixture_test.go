@@ -214,7 +214,7 @@ type agent struct {
 	cfg     Config
 	cidr    netip.Prefix
 	proxy   *Proxy
-	model   *Proxy // gets the same updates, to know the checksum
+	model   *Proxy // receives the same updates, and computes the expected checksum
 	stop    func()
 	problem atomic.Value
 }
@@ -256,7 +256,7 @@ func (a *agent) send(services ...*spec.ServiceRoute) {
 	a.model.merge(u)
 }
 
-// set is send, and waits for the kernel to have the result.
+// set calls send and waits until the rules are in the kernel.
 func (a *agent) set(services ...*spec.ServiceRoute) {
 	a.t.Helper()
 	a.send(services...)

@@ -60,7 +60,7 @@ func TestEveryClientReachesEveryKindOfEndpoint(t *testing.T) {
 	})
 }
 
-func TestRefusesWhatHasNoEndpoint(t *testing.T) {
+func TestRejectsConnectionsWithoutEndpoint(t *testing.T) {
 	withAndWithoutBridgeFilter(t, func(_ *testing.T, c *cluster) {
 		c.set(service(clusterIP))
 		for _, to := range []string{web, clusterIP + ":8080", "10.96.9.9:80", nodePort1} {
@@ -213,7 +213,7 @@ func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
 			check(t, c.a.ask("tcp", web).err)
 		}
 	}
-	// Other rules replace the whole table, as an upgrade can.
+	// A different service CIDR changes the rules and so replaces the whole table, as an upgrade can.
 	c.n1.stop()
 	c.n1.cidr = netip.MustParsePrefix("10.96.0.0/15")
 	c.n1.start()
