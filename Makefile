@@ -124,6 +124,7 @@ fmt: ## format the code
 
 .PHONY: gen
 gen: ## generate gen/ from proto/, then the deep copies in internal/spec and the converters in internal/wire
+	go run ./internal/kind/protogen proto/muster/v1 internal/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
 	$(goverter) gen ./internal/spec ./internal/wire
 
