@@ -156,7 +156,7 @@ linters:
             - pkg: github.com/musterhq/muster/gen
               desc: plain values inside, proto on the wire and in etcd
         k8s:
-          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go"]
+          files: ["!${base-path}/internal/manifest/*.go", "!${base-path}/internal/kind/*.go", "!${base-path}/agent/container/cri/*.go", "!${base-path}/cmd/muster/client/print.go", "!${base-path}/cmd/muster/client/columns.go"]
           deny:
             - pkg: k8s.io
               desc: only internal/manifest knows Kubernetes' types

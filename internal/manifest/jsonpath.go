@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"k8s.io/client-go/util/jsonpath"
+	kjson "sigs.k8s.io/json"
 )
 
 // JSONPath is a template in kubectl's syntax, such as {.items[*].metadata.name}.
@@ -32,8 +33,16 @@ func ParseJSONPath(template string) (*JSONPath, error) {
 	return &JSONPath{p}, nil
 }
 
-// Print writes what the template makes of v, which is JSON as encoding/json decodes it into an any.
-func (p *JSONPath) Print(w io.Writer, v any) error { return p.path.Execute(w, v) }
+// Print applies the template to a JSON text. If asJSON is set, it prints the results as JSON lists.
+// Unlike kubectl's printer, it does not copy the object, which may be a Secret, into an error.
+func (p *JSONPath) Print(w io.Writer, text []byte, asJSON bool) error {
+	var v any
+	if err := kjson.UnmarshalCaseSensitivePreserveInts(text, &v); err != nil {
+		return err
+	}
+	p.path.EnableJSONOutput(asJSON)
+	return p.path.Execute(w, v)
+}
 
 // Find returns the values that the template's paths lead to in v; none where a key is missing.
 func (p *JSONPath) Find(v any) ([]any, error) {

@@ -9,8 +9,9 @@ import (
 )
 
 func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
+	text := []byte(`{"items":[{"name":"a","n":1,"c":[{"t":"Ready","s":"True"}]},{"name":"b","n":2}]}`)
 	var v any
-	if err := json.Unmarshal([]byte(`{"items":[{"name":"a","n":1,"c":[{"t":"Ready","s":"True"}]},{"name":"b","n":2}]}`), &v); err != nil {
+	if err := json.Unmarshal(text, &v); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -29,7 +30,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 			continue
 		}
 		var b strings.Builder
-		if err := p.Print(&b, v); err != nil || b.String() != c.print {
+		if err := p.Print(&b, text, false); err != nil || b.String() != c.print {
 			t.Errorf("%s prints %q, %v, want %q", c.template, b.String(), err, c.print)
 		}
 		got, err := p.Find(v)
@@ -42,7 +43,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		t.Fatal(err)
 	}
 	var b strings.Builder
-	if err := p.Print(&b, v); err != nil || b.String() != "a=1\nb=2\n" {
+	if err := p.Print(&b, text, false); err != nil || b.String() != "a=1\nb=2\n" {
 		t.Errorf("range prints %q, %v", b.String(), err)
 	}
 	for _, bad := range []string{"", "{.a", "{.a[}"} {

@@ -60,11 +60,11 @@ func WithoutClaims(object any) any {
 	return plain
 }
 
-// Claimed is what a live object has at a claim's path; nil where it has nothing there.
-func (c *Claim) Claimed(live any) any {
-	for name := range strings.SplitSeq(c.Path, ".") {
-		object, _ := live.(map[string]any)
-		live = object[name]
+// Lookup returns the value at a dotted path in unmarshaled JSON, or nil if there is none.
+func Lookup(v any, path string) any {
+	for name := range strings.SplitSeq(path, ".") {
+		object, _ := v.(JSON)
+		v = object[name]
 	}
-	return live
+	return v
 }

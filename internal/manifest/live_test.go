@@ -40,7 +40,7 @@ func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
 	}
 	same := map[string]bool{}
 	for _, c := range objects[0].Claims {
-		same[c.Path] = cmp.Equal(c.Claimed(live), c.Value)
+		same[c.Path] = cmp.Equal(Lookup(live, c.Path), c.Value)
 	}
 	want := map[string]bool{
 		"metadata.uid": true, "metadata.resourceVersion": false, "metadata.creationTimestamp": false, "metadata.generation": true,

@@ -358,8 +358,7 @@ func (x object) create(ctx context.Context, c *client) (outcome, item) {
 	if err != nil {
 		return outcome{err: err}, would
 	}
-	node := manifest.Claim{Path: "spec.nodeName"}
-	out.node, _ = node.Claimed(object).(string)
+	out.node, _ = manifest.Lookup(object, "spec.nodeName").(string)
 	if n := len(warnings); out.node == "" && n > 0 { // the last one says why it fits nowhere
 		out.err, out.warnings = &unplacedError{warnings[n-1]}, warnings[:n-1]
 	}
@@ -444,7 +443,7 @@ func (x object) heed(ctx context.Context, c *client) (warnings []string, err err
 	}
 	var wishes []string
 	for _, claim := range x.claims {
-		is := claim.Claimed(live)
+		is := manifest.Lookup(live, claim.Path)
 		wish := claim.Path == "spec.nodeName" || claim.Path == "metadata.ownerReferences"
 		switch {
 		case reflect.DeepEqual(is, claim.Value):

@@ -5,17 +5,18 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"k8s.io/cli-runtime/pkg/printers"
+
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// This file has what "get" shows and chooses by an object's own fields: labels, columns of one's own, the order.
+// This file implements the options of "get" that read the JSON of an object: custom columns, --sort-by and --field-selector.
 
-// maxColumns bounds -L and custom-columns.
+// maxColumns limits the number of columns in -L and custom-columns.
 const maxColumns = 64
 
 // customColumn is one column of -o custom-columns.
@@ -24,10 +25,21 @@ type customColumn struct {
 	path *manifest.JSONPath
 }
 
-// parseColumns understands NAME:.path,NAME:.path.
-func parseColumns(text string) ([]customColumn, error) {
+// parseColumns parses "NAME:.path,NAME:.path". A file has the names on its first line and the paths on its second.
+func parseColumns(text string, fromFile bool) ([]customColumn, error) {
+	parts := strings.Split(text, ",")
+	if fromFile {
+		header, rest, _ := strings.Cut(text, "\n")
+		paths := strings.Fields(rest)
+		if parts = strings.Fields(header); len(parts) == 0 || len(parts) != len(paths) {
+			return nil, usagef("-o custom-columns-file: want a line of column names and a line with one JSONPath for each name")
+		}
+		for n := range parts {
+			parts[n] += ":" + paths[n]
+		}
+	}
 	var columns []customColumn
-	for part := range strings.SplitSeq(text, ",") {
+	for _, part := range parts {
 		name, expr, ok := strings.Cut(part, ":")
 		if !ok || name == "" || expr == "" {
 			return nil, usagef("-o custom-columns: %q: want NAME:JSONPATH, such as NAME:.metadata.name,NODE:.spec.nodeName", part)
@@ -44,28 +56,30 @@ func parseColumns(text string) ([]customColumn, error) {
 	return columns, nil
 }
 
-// customCells are an object's cells in columns of one's own.
-func customCells(columns []customColumn, i *item) ([]string, error) {
-	object, err := plain(i.value())
-	if err != nil {
-		return nil, err
+// customRows prints items in the columns of -o custom-columns.
+func (p *printer) customRows(items []item, options printers.PrintOptions) error {
+	if !options.NoHeaders {
+		fmt.Fprintln(p.table, strings.Join(each(p.custom, func(c customColumn) string { return c.name }), "\t"))
 	}
-	cells := make([]string, len(columns))
-	for n, c := range columns {
-		found, err := c.path.Find(object)
+	for _, i := range items {
+		object, err := plain(i.value())
 		if err != nil {
-			return nil, fmt.Errorf("column %s of %s: %w", c.name, i.ref(), err)
+			return err
 		}
-		var texts []string
-		for _, v := range found {
-			texts = append(texts, scalarText(v))
+		var cells []string
+		for _, c := range p.custom {
+			found, err := c.path.Find(object)
+			if err != nil {
+				return fmt.Errorf("column %s of %s: %w", c.name, i.ref(), err)
+			}
+			cells = append(cells, oneLine(orNone(strings.Join(each(found, scalarText), ","))))
 		}
-		cells[n] = orNone(strings.Join(texts, ","))
+		fmt.Fprintln(p.table, strings.Join(cells, "\t"))
 	}
-	return cells, nil
+	return nil
 }
 
-// scalarText is a value as people write it; lists and objects as JSON.
+// scalarText formats a JSON value for a table cell. Strings have no quotes, and lists and objects are printed as JSON.
 func scalarText(v any) string {
 	switch v := v.(type) {
 	case nil:
@@ -82,58 +96,8 @@ func scalarText(v any) string {
 	return strings.TrimSpace(b.String())
 }
 
-// labelsOf are an object's labels; none where it has none, or is of a kind without.
-func labelsOf(i *item) (map[string]string, error) {
-	object, err := plain(i.value())
-	if err != nil {
-		return nil, err
-	}
-	top, _ := object.(map[string]any)
-	meta, _ := top["metadata"].(map[string]any)
-	all, _ := meta["labels"].(map[string]any)
-	labels := map[string]string{}
-	for k, v := range all {
-		labels[k], _ = v.(string)
-	}
-	return labels, nil
-}
-
-// labelColumns are the headers of -L and --show-labels: the name of a label without its prefix, in capitals.
-func (p *printer) labelColumns() []string {
-	var names []string
-	for _, key := range p.labels {
-		names = append(names, strings.ToUpper(key[strings.LastIndexByte(key, '/')+1:]))
-	}
-	if p.showLabels {
-		names = append(names, "LABELS")
-	}
-	return names
-}
-
-func (p *printer) labelCells(i *item) ([]string, error) {
-	if len(p.labels) == 0 && !p.showLabels {
-		return nil, nil
-	}
-	labels, err := labelsOf(i)
-	if err != nil {
-		return nil, err
-	}
-	var cells []string
-	for _, key := range p.labels {
-		cells = append(cells, labels[key])
-	}
-	if p.showLabels {
-		var all []string
-		for _, key := range slices.Sorted(maps.Keys(labels)) {
-			all = append(all, key+"="+labels[key])
-		}
-		cells = append(cells, orNone(strings.Join(all, ",")))
-	}
-	return cells, nil
-}
-
-// sortItems puts items in the order of what a path leads to, those of each kind for themselves: numbers by their value,
-// times by their moment, all else as text. What has nothing there comes first.
+// sortItems sorts items by the value at path. Numbers and times are compared by value, and other types as text.
+// Items without a value come first.
 func sortItems(items []item, path *manifest.JSONPath) error {
 	keys := make([]any, len(items))
 	for n := range items {
@@ -161,7 +125,7 @@ func sortItems(items []item, path *manifest.JSONPath) error {
 	return nil
 }
 
-// rankOf orders values of different types: none, numbers, times, the rest.
+// rankOf returns the sort key of a value. The rank orders the types: missing values, numbers, times, and then text.
 func rankOf(v any) (rank int, number float64, at time.Time, text string) {
 	switch v := v.(type) {
 	case nil:
@@ -190,10 +154,10 @@ type fieldTerm struct {
 	not   bool
 }
 
-// fieldsToSelect are the fields that can be selected by, for every kind of objects with metadata, and those of pods.
+// --field-selector supports fieldsToSelect for all kinds with metadata, and podFieldsToSelect for pods.
 var fieldsToSelect, podFieldsToSelect = []string{"metadata.name", "metadata.namespace"}, []string{"spec.nodeName", "status.phase"}
 
-// parseFields understands FIELD=VALUE, FIELD==VALUE and FIELD!=VALUE, with a comma between.
+// parseFields parses a comma-separated list of FIELD=VALUE, FIELD==VALUE and FIELD!=VALUE.
 func parseFields(text string) ([]fieldTerm, error) {
 	var terms []fieldTerm
 	for part := range strings.SplitSeq(text, ",") {
@@ -212,7 +176,7 @@ func parseFields(text string) ([]fieldTerm, error) {
 	return terms, nil
 }
 
-// checkFields refuses fields that objects of a kind are not selected by.
+// checkFields returns an error if a term uses a field that the kind does not support.
 func checkFields(k *kind, terms []fieldTerm) error {
 	there := fieldsToSelect
 	if k == podKind {
@@ -229,7 +193,7 @@ func checkFields(k *kind, terms []fieldTerm) error {
 	return nil
 }
 
-// matchFields tells whether an object is selected.
+// matchFields reports whether the item satisfies all terms.
 func matchFields(i *item, terms []fieldTerm) (bool, error) {
 	if len(terms) == 0 {
 		return true, nil
@@ -239,12 +203,7 @@ func matchFields(i *item, terms []fieldTerm) (bool, error) {
 		return false, err
 	}
 	for _, t := range terms {
-		value := object
-		for name := range strings.SplitSeq(t.path, ".") {
-			fields, _ := value.(map[string]any)
-			value = fields[name]
-		}
-		text, _ := value.(string)
+		text, _ := manifest.Lookup(object, t.path).(string)
 		if (text == t.value) == t.not {
 			return false, nil
 		}

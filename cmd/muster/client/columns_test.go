@@ -78,11 +78,6 @@ func TestGetChoosesOrdersAndShowsByAnObjectsOwnFields(t *testing.T) {
 			t.Errorf("%s: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)
 		}
 	}
-	for _, format := range unbuiltFormats {
-		if a := s.run("get", "pods", "-o", format+"=x"); a.status != 1 || a.stderr != "-o "+format+": not built yet\n" {
-			t.Errorf("%s: %+v", format, a)
-		}
-	}
 }
 
 func TestValuesAreOrderedByWhatTheyMean(t *testing.T) {
@@ -138,13 +133,15 @@ func TestWatchOnlyLeavesOutWhatThereIs(t *testing.T) {
 }
 
 func TestAColumnIsMadeOfAllThatItsPathFinds(t *testing.T) {
-	columns, err := parseColumns("A:.a[*],B:.b,C:.c")
+	var out strings.Builder
+	p, err := newPrinter(&out, "custom-columns=A:.a[*],B:.b,C:.c")
 	if err != nil {
 		t.Fatal(err)
 	}
 	i := item{kind: podKind, value: func() any { return map[string]any{"a": []any{"x", 1, true}, "b": map[string]any{"k": "<v>"}} }}
-	cells, err := customCells(columns, &i)
-	if want := []string{"x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {
+	err = p.one(i)
+	cells := strings.Fields(out.String())
+	if want := []string{"A", "B", "C", "x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {
 		t.Errorf("%q, %v, want %q", cells, err, want)
 	}
 	if _, err := manifest.ParseJSONPath(".a["); err == nil {

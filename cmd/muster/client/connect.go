@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 
@@ -65,9 +64,6 @@ func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 				}
 				return nil
 			}
-		}
-		if slices.Contains(unbuiltFormats, name) {
-			return notBuilt("-o " + name)
 		}
 		return usagef("-o %s: unknown format; there is %s", o.output, strings.Join(formats, ", "))
 	}

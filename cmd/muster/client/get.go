@@ -128,7 +128,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 		if err := checkFields(obj.kind, g.terms); err != nil {
 			return err
 		}
-		p.kinds = p.kinds || obj.kind != objects[0].kind
+		p.withKind = p.withKind || obj.kind != objects[0].kind
 		if obj.name != "" && o.selector != "" {
 			return usagef("a name and -l together make no sense: leave one out")
 		}
@@ -136,7 +136,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 			return usagef("a name and -A together make no sense: pass -n NAMESPACE")
 		}
 	}
-	p.namespaced = o.allNamespaces
+	p.options.WithNamespace = o.allNamespaces
 	return o.with(ctx, func(ctx context.Context, c *client) error {
 		if g.watch || g.watchOnly {
 			return watchObjects(ctx, o, g, c, p, objects)
@@ -147,7 +147,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 
 // parse understands what the flags say, and tells the printer.
 func (g *getFlags) parse(p *printer) (err error) {
-	p.noHeaders, p.showLabels, p.labels = g.noHeaders, g.showLabels, g.labels
+	p.options.NoHeaders, p.options.ShowLabels, p.options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
 	if len(g.labels) > maxColumns {
 		return usagef("-L: %d labels, at most %d", len(g.labels), maxColumns)
 	}

@@ -1,6 +1,8 @@
 package client
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,125 +11,105 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"sigs.k8s.io/yaml"
+	"github.com/liggitt/tabwriter"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/cli-runtime/pkg/printers"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// formats are what "get" can print.
-var formats = []string{"table", "wide", "json", "yaml", "name", "jsonpath=…", "jsonpath-file=…", "custom-columns=…"}
+// formats lists the output formats of "get". Those with "=…" take a template or, if their name ends in "file", its file name.
+var formats = []string{
+	"table", "wide", "json", "yaml", "kyaml", "name", "jsonpath=…", "jsonpath-file=…", "jsonpath-as-json=…",
+	"go-template=…", "go-template-file=…", "template=…", "templatefile=…", "custom-columns=…", "custom-columns-file=…",
+}
 
-// unbuiltFormats are kubectl's others, which are refused by name.
-var unbuiltFormats = []string{"go-template", "go-template-file", "template", "templatefile", "custom-columns-file", "jsonpath-as-json", "kyaml"}
-
-// printer shows items in one format.
+// printer writes objects in one output format, mostly with kubectl's printers.
 type printer struct {
-	out    io.Writer
+	out io.Writer
+	// format is the name of the format, without a "-file" suffix.
 	format string
-	// path is set for jsonpath.
-	path *manifest.JSONPath
-	// custom are the columns of custom-columns.
-	custom []customColumn
-	// noHeaders leaves out the header of tables; labels and showLabels add to their columns.
-	noHeaders, showLabels bool
-	labels                []string
-	// namespaced puts the namespace in front of tables.
-	namespaced bool
-	// kinds puts the type in front of names: more than one was asked for.
-	kinds bool
-	// widths are those of the table under way; nil before its first row.
-	widths []int
+
+	yaml     printers.YAMLPrinter // separates the documents of a watch
+	path     *manifest.JSONPath
+	template *printers.GoTemplatePrinter
+	custom   []customColumn
+
+	options printers.PrintOptions
+	// withKind prefixes the names in tables with their kind.
+	withKind bool
+	// table remembers the column widths of the current table. It is nil before the first row.
+	table *tabwriter.Writer
 }
 
-func newPrinter(out io.Writer, format string) (*printer, error) {
-	name, rest, more := strings.Cut(format, "=")
-	p := &printer{out: out, format: name}
+// newPrinter parses the value of -o.
+func newPrinter(out io.Writer, output string) (*printer, error) {
+	name, text, hasValue := strings.Cut(output, "=")
+	format, fromFile := strings.CutSuffix(name, "file")
+	p := &printer{out: out, format: cmp.Or(strings.TrimSuffix(format, "-"), "table")}
+	switch takesValue := slices.Contains(formats, name+"=…"); {
+	case hasValue && !takesValue:
+		return nil, cli.Usagef("-o %s: want -o %s, which takes no value", output, name)
+	case fromFile && text == "":
+		return nil, cli.Usagef("-o %s: want -o %[1]s=FILE, a file with a template", name)
+	case name == "custom-columns" && text == "":
+		return nil, cli.Usagef("-o custom-columns: want NAME:JSONPATH, such as custom-columns=NAME:.metadata.name,NODE:.spec.nodeName")
+	case strings.HasPrefix(name, "jsonpath") && text == "":
+		return nil, cli.Usagef("-o %s: want -o %[1]s=TEMPLATE, such as %[1]s='{.items[*].metadata.name}'", name)
+	case takesValue && text == "":
+		return nil, cli.Usagef("-o %s: want -o %[1]s=TEMPLATE, such as %[1]s='{{.metadata.name}}'", name)
+	case fromFile:
+		content, err := readFile(text)
+		if err != nil {
+			return nil, err
+		}
+		if text = string(content); p.format == "jsonpath" {
+			text = strings.TrimRight(text, "\n")
+		}
+	}
 	var err error
-	switch {
-	case more && !slices.Contains([]string{"jsonpath", "jsonpath-file", "custom-columns"}, name):
-		return nil, usagef("-o %s: want -o %s, which takes no value", format, name)
-	case name == "":
-		p.format = "table"
-	case name == "jsonpath" && rest == "":
-		return nil, usagef("-o jsonpath: want -o jsonpath=TEMPLATE, such as jsonpath='{.items[*].metadata.name}'")
-	case name == "jsonpath":
-		p.path, err = parseTemplate(format, rest)
-	case name == "jsonpath-file" && rest == "":
-		return nil, usagef("-o jsonpath-file: want -o jsonpath-file=FILE, a file with a template")
-	case name == "jsonpath-file":
-		p.format = "jsonpath"
-		var text []byte
-		if text, err = readFile(rest); err == nil {
-			p.path, err = parseTemplate(format, strings.TrimRight(string(text), "\n"))
-		}
-	case name == "custom-columns" && rest == "":
-		return nil, usagef("-o custom-columns: want NAME:JSONPATH, such as custom-columns=NAME:.metadata.name,NODE:.spec.nodeName")
-	case name == "custom-columns":
-		p.custom, err = parseColumns(rest)
-	}
-	return p, err
-}
-
-func parseTemplate(format, template string) (*manifest.JSONPath, error) {
-	path, err := manifest.ParseJSONPath(template)
-	if err != nil {
-		return nil, usagef("-o %s: %w", format, err)
-	}
-	return path, nil
-}
-
-// isTable tells whether objects are shown as rows.
-func (p *printer) isTable() bool {
-	return p.format == "table" || p.format == "wide" || p.format == "custom-columns"
-}
-
-// columns are the columns of a kind that are shown, and their headers.
-func (p *printer) columns(k *kind) (shown []int, header []string) {
-	for n, c := range k.columns {
-		if !c.wide || p.format == "wide" {
-			shown, header = append(shown, n), append(header, c.name)
-		}
-	}
-	return shown, header
-}
-
-// list shows what a list call has returned. bare is for one object that was asked for by its name: its own value is
-// shown, not a list.
-func (p *printer) list(items []item, revision int64, bare bool) error {
 	switch p.format {
-	case "table", "wide", "custom-columns":
-		for len(items) > 0 { // a table for each kind
-			n := 1
-			for n < len(items) && items[n].kind == items[0].kind {
-				n++
-			}
-			if p.widths != nil {
-				fmt.Fprintln(p.out)
-				p.widths = nil
-			}
-			if err := p.rows(items[:n]); err != nil {
-				return err
-			}
-			items = items[n:]
-		}
-		return nil
-	case "name":
+	case "jsonpath", "jsonpath-as-json":
+		p.path, err = manifest.ParseJSONPath(text)
+	case "go-template", "template":
+		p.template, err = printers.NewGoTemplatePrinter([]byte(text))
+	case "custom-columns":
+		p.custom, err = parseColumns(text, fromFile)
+		return p, err
+	}
+	if err != nil {
+		return nil, cli.Usagef("-o %s: %w", output, err)
+	}
+	return p, nil
+}
+
+// isTable reports whether the format prints objects as rows.
+func (p *printer) isTable() bool { return p.format == "table" || p.format == "wide" || p.custom != nil }
+
+// list prints the result of a list call. If bare is set, a single item is printed by itself instead of in a List.
+func (p *printer) list(items []item, revision int64, bare bool) error {
+	switch {
+	case p.isTable():
+		return p.tables(items)
+	case p.format == "name":
 		for i := range items {
 			fmt.Fprintln(p.out, items[i].ref())
 		}
 		return nil
+	case bare && len(items) == 1:
+		return p.value(items[0].value())
 	}
 	values := make([]any, len(items))
 	for i := range items {
 		values[i] = items[i].value()
 	}
-	if bare && len(values) == 1 {
-		return p.value(values[0])
-	}
 	return p.value(listValue(values, revision))
 }
 
-// listValue is how every list looks.
+// listValue wraps values in a Kubernetes List.
 func listValue(values []any, revision int64) any {
 	meta := map[string]any{"resourceVersion": ""}
 	if revision != 0 {
@@ -136,101 +118,94 @@ func listValue(values []any, revision int64) any {
 	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": values}
 }
 
-// one shows one item of a watch.
-func (p *printer) one(i item) error {
-	switch p.format {
-	case "table", "wide", "custom-columns":
-		return p.rows([]item{i})
-	case "name":
-		fmt.Fprintln(p.out, i.ref())
-		return nil
-	}
-	return p.value(i.value())
-}
+// one prints one item of a watch.
+func (p *printer) one(i item) error { return p.list([]item{i}, 0, true) }
 
-// value shows one value as JSON, YAML or through the jsonpath.
+// value prints v as JSON, as YAML or through a template.
 func (p *printer) value(v any) error {
-	b, err := json.MarshalIndent(v, "", "  ")
+	text, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err
 	}
-	switch p.format {
+	switch object := (&runtime.Unknown{Raw: text}); p.format {
 	case "json":
-		_, err = fmt.Fprintf(p.out, "%s\n", b)
+		_, err = fmt.Fprintf(p.out, "%s\n", text)
 		return err
 	case "yaml":
-		if b, err = yaml.JSONToYAML(b); err == nil {
-			_, err = p.out.Write(b)
+		return p.yaml.PrintObj(object, p.out)
+	case "kyaml":
+		return new(printers.KYAMLPrinter).PrintObj(object, p.out)
+	case "jsonpath", "jsonpath-as-json":
+		return p.path.Print(p.out, text, p.format == "jsonpath-as-json")
+	case "go-template", "template":
+		var b bytes.Buffer // after an error it contains the whole object, which may be a Secret
+		if err = p.template.PrintObj(object, &b); err == nil {
+			_, err = b.WriteTo(p.out)
 		}
 		return err
-	case "jsonpath":
-		var plain any
-		if err := json.Unmarshal(b, &plain); err != nil {
-			return err
-		}
-		return p.path.Print(p.out, plain)
 	}
-	return usagef("-o %s: not for this command", p.format)
+	return cli.Usagef("-o %s: not for this command", p.format)
 }
 
-// rows shows items of one kind; the first rows of a table bring its header and set its widths.
+// tables prints a table for each run of items of the same kind.
+func (p *printer) tables(items []item) error {
+	n := slices.IndexFunc(items, func(i item) bool { return i.kind != items[0].kind })
+	if n < 0 {
+		return p.rows(items)
+	}
+	if err := p.rows(items[:n]); err != nil {
+		return err
+	}
+	fmt.Fprintln(p.out)
+	p.table = nil
+	return p.tables(items[n:])
+}
+
+// rows adds items of one kind to the current table. items must not be empty. The first call also prints the header.
 func (p *printer) rows(items []item) error {
-	k := items[0].kind
-	lines := make([][]string, 0, len(items)+1)
-	if p.widths == nil {
-		lines = append(lines, p.header(k))
+	options := p.options
+	options.NoHeaders = options.NoHeaders || p.table != nil
+	options.WithNamespace = options.WithNamespace && items[0].kind.namespaced
+	options.Wide = p.format == "wide"
+	if p.table == nil {
+		p.table = printers.GetNewTabWriter(p.out)
 	}
-	for n := range items {
-		row, err := p.row(k, &items[n])
-		if err != nil {
-			return err
-		}
-		for c := range row {
-			row[c] = oneLine(row[c])
-		}
-		lines = append(lines, row)
+	printRows := p.standardRows
+	if p.custom != nil {
+		printRows = p.customRows
 	}
-	if p.widths == nil {
-		if p.noHeaders {
-			lines = lines[1:]
-		}
-		p.widths = widthsOf(lines)
+	if err := printRows(items, options); err != nil {
+		return err
 	}
-	_, err := io.WriteString(p.out, align(lines, p.widths))
-	return err
+	return p.table.Flush()
 }
 
-func (p *printer) header(k *kind) (header []string) {
-	if p.custom != nil {
-		for _, c := range p.custom {
-			header = append(header, c.name)
+func (p *printer) standardRows(items []item, options printers.PrintOptions) error {
+	var t metav1.Table
+	for _, c := range items[0].kind.columns {
+		column := metav1.TableColumnDefinition{Name: c.name}
+		if c.wide {
+			column.Priority = 1
 		}
-		return header
+		t.ColumnDefinitions = append(t.ColumnDefinitions, column)
 	}
-	if p.namespaced && k.namespaced {
-		header = append(header, "NAMESPACE")
-	}
-	_, names := p.columns(k)
-	return slices.Concat(header, names, p.labelColumns())
-}
-
-func (p *printer) row(k *kind, i *item) (row []string, err error) {
-	if p.custom != nil {
-		return customCells(p.custom, i)
-	}
-	if p.namespaced && k.namespaced {
-		row = append(row, i.namespace)
-	}
-	shown, _ := p.columns(k)
-	for _, n := range shown {
-		cell := i.cells[n]
-		if n == 0 && p.kinds && cell == i.name {
-			cell = i.ref()
+	for _, i := range items {
+		var meta unstructured.Unstructured
+		if options.ShowLabels || len(options.ColumnLabels) > 0 {
+			object, err := plain(i.value())
+			if err != nil {
+				return err
+			}
+			meta.Object, _ = object.(map[string]any)
 		}
-		row = append(row, cell)
+		meta.SetNamespace(i.namespace)
+		cells := each(i.cells, func(cell string) any { return oneLine(cell) })
+		if p.withKind && cells[0] == i.name {
+			cells[0] = i.ref()
+		}
+		t.Rows = append(t.Rows, metav1.TableRow{Cells: cells, Object: runtime.RawExtension{Object: &meta}})
 	}
-	labels, err := p.labelCells(i)
-	return append(row, labels...), err
+	return printers.NewTablePrinter(options).PrintObj(&t, p.table)
 }
 
 // table shows rows under a header, for commands whose rows are no objects.

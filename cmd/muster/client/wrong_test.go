@@ -138,7 +138,7 @@ var wrong = []string{
 	"get frobs",
 	"get pods --nope",
 	"get pods -o xml",
-	"get pods -o go-template={{.}}",
+	"get pods -o go-template={{.",
 	"get pods -o jsonpath={.items[}",
 	"get statefulsets.apps",
 	"get pods --field-selector spec.hostNetwork=true",
