@@ -20,7 +20,7 @@ import (
 
 func describeCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "describe TYPE [NAME…] | TYPE/NAME…", Short: "Tell all about objects", Args: needsType,
+		Use: "describe TYPE [NAME…] | TYPE/NAME…", Short: "Tell all about objects",
 		Example: "  muster describe pod web\n  muster describe node/node-1 deployment/site",
 		RunE:    func(cmd *cobra.Command, args []string) error { return runDescribe(cmd.Context(), o, args) },
 	}

@@ -31,7 +31,6 @@ func getCommand(o *options) *cobra.Command {
 			"  muster get pods -l app=web -o jsonpath='{.items[*].status.podIP}'\n" +
 			"  muster get pods --field-selector spec.nodeName=node-1 --sort-by .metadata.creationTimestamp\n" +
 			"  muster get pods -o custom-columns=NAME:.metadata.name,NODE:.spec.nodeName --no-headers",
-		Args: needsType,
 		RunE: func(cmd *cobra.Command, args []string) error { return runGet(cmd.Context(), o, g, args) },
 	}
 	f := cmd.Flags()
@@ -65,11 +64,6 @@ type getFlags struct {
 	// terms and order are fields and sortBy, understood.
 	terms []fieldTerm
 	order *manifest.JSONPath
-}
-
-func needsType(_ *cobra.Command, args []string) error {
-	_, err := parseObjects(args)
-	return err
 }
 
 // query is what the flags ask for of one kind.

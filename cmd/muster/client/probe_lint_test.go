@@ -83,7 +83,7 @@ func TestApplyWarnsOfUnwiseProbesOnceAndStoresThePod(t *testing.T) {
 	manifest := badPractices + "/exec-of-a-client.yaml"
 	got := s.run("apply", "-f", manifest)
 	if got.status != 0 || !strings.Contains(got.stdout, "pod/exec-of-a-client created") ||
-		!strings.Contains(got.stderr, "warning: spec.containers[0].livenessProbe.exec.command: curl starts a process for each attempt") {
+		!strings.Contains(got.stderr, "warning: spec.containers[0].livenessProbe.exec.command: curl must be installed") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	if got := s.run("apply", "-f", badPractices+"/no-liveness.yaml"); got.status != 0 || got.stderr != "" {
@@ -109,7 +109,7 @@ func TestLintOfALivePodKnowsWhatWasMeasured(t *testing.T) {
 		LimitShare: new(0.5),
 	}}
 	got := s.run("probe", "lint", "needs-credentials")
-	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "answered 401") || !strings.Contains(got.stdout, "takes 50 % of the container's CPU limit") {
+	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "HTTP status 401") || !strings.Contains(got.stdout, "uses 50% of the container's CPU limit") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	if got := s.run("probe", "lint", "nobody"); got.status != 1 || !strings.Contains(got.stderr, "nobody") {

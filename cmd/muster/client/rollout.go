@@ -18,7 +18,7 @@ import (
 func rolloutCommand(o *options) *cobra.Command {
 	verb := func(use, short string, run func(cmd *cobra.Command, name string) error) *cobra.Command {
 		cmd := &cobra.Command{
-			Use: use + " deployment/NAME", Short: short, Args: needsType,
+			Use: use + " deployment/NAME", Short: short,
 			Example: "  muster rollout " + use + " deployment/site",
 			RunE: func(cmd *cobra.Command, args []string) error {
 				names, err := deploymentNames("rollout "+use, args)

@@ -22,7 +22,6 @@ func taintCommand(o *options) *cobra.Command {
 			"NoSchedule places no new pods on the node that do not tolerate the taint, PreferNoSchedule only where no other node takes\n" +
 			"them. NoExecute also stops those that are there, and moves them: after their tolerationSeconds, where they have some.",
 		Example: "  muster taint nodes n1 gpu=yes:NoSchedule\n  muster taint node/n1 gpu-",
-		Args:    func(_ *cobra.Command, args []string) error { _, _, err := parseTaints(args); return err },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			nodes, changes, err := parseTaints(args)
 			if err != nil {

@@ -30,7 +30,6 @@ func waitCommand(o *options) *cobra.Command {
 		Example: "  muster wait --for=condition=Ready pod/web --timeout=30s\n  muster wait --for=delete pods -l app=web\n" +
 			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n  muster wait --for=condition=Ready=Unknown node/n1 --timeout=-1s\n" +
 			"  muster wait --for=create pod/web",
-		Args: needsType,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			w := waiting{forWhat: forWhat}
 			switch {
