@@ -142,6 +142,7 @@ linters:
             - "!${base-path}/gen/**"
             - "!${base-path}/internal/wire/*.go"
             - "!${base-path}/internal/kind/*.go"
+            - "!${base-path}/internal/display/*.go"
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
             - "!${base-path}/docs/examples/**"

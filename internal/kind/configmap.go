@@ -1,6 +1,7 @@
 package kind
 
 import (
+	"fmt"
 	"maps"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -27,6 +28,11 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 			return checkOverwrite(why, len(m.Data)+len(m.Binary))
 		}
 		return spec.ValidateConfigMapUpdate(old, m)
+	},
+	columns: []column[*musterv1.ConfigMap]{
+		nameColumn[*musterv1.ConfigMap](),
+		{"DATA", always, func(m *musterv1.ConfigMap) string { return fmt.Sprint(len(m.GetData()) + len(m.GetBinaryData())) }},
+		ageColumn[*musterv1.ConfigMap](),
 	},
 })
 

@@ -1,7 +1,11 @@
 package kind
 
 import (
+	"fmt"
+	"strings"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -20,4 +24,24 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
 	},
 	admitUpdate: spec.ValidateDeploymentUpdate,
+	columns: []column[*musterv1.Deployment]{
+		nameColumn[*musterv1.Deployment](),
+		{"READY", always, func(d *musterv1.Deployment) string {
+			return fmt.Sprintf("%d/%d", d.GetStatus().GetReadyReplicas(), display.Replicas(d))
+		}},
+		{"UP-TO-DATE", always, func(d *musterv1.Deployment) string { return fmt.Sprint(d.GetStatus().GetUpdatedReplicas()) }},
+		{"AVAILABLE", always, func(d *musterv1.Deployment) string { return fmt.Sprint(d.GetStatus().GetAvailableReplicas()) }},
+		ageColumn[*musterv1.Deployment](),
+		{"CONTAINERS", wide, containerNames},
+		{"SELECTOR", wide, func(d *musterv1.Deployment) string { return display.Selector(d.GetSpec().GetSelector()) }},
+		{"GUARD", wide, display.RestartLimiter},
+	},
 })
+
+func containerNames(d *musterv1.Deployment) string {
+	var names []string
+	for _, c := range d.GetSpec().GetTemplate().GetSpec().GetContainers() {
+		names = append(names, c.GetName())
+	}
+	return strings.Join(names, ",")
+}

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -27,4 +29,25 @@ var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 		slices.SortStableFunc(e.Endpoints, func(a, b spec.Endpoint) int { return cmp.Compare(a.IP, b.IP) })
 		return errs
 	},
+	columns: []column[*musterv1.Endpoints]{
+		nameColumn[*musterv1.Endpoints](),
+		{"ENDPOINTS", always, func(e *musterv1.Endpoints) string { return firstAddresses(e, true) }},
+		ageColumn[*musterv1.Endpoints](),
+		{"NOT READY", wide, func(e *musterv1.Endpoints) string { return firstAddresses(e, false) }},
+	},
 })
+
+// firstAddresses lists up to three addresses of the endpoints with the given readiness, and counts the rest.
+func firstAddresses(e *musterv1.Endpoints, ready bool) string {
+	const shown = 3
+	var addresses []string
+	for _, x := range e.GetEndpoints() {
+		if x.GetReady() == ready {
+			addresses = append(addresses, display.EndpointAddresses(x)...)
+		}
+	}
+	if len(addresses) > shown {
+		return fmt.Sprintf("%s + %d more", strings.Join(addresses[:shown], ","), len(addresses)-shown)
+	}
+	return display.OrNone(strings.Join(addresses, ","))
+}

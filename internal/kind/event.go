@@ -1,8 +1,13 @@
 package kind
 
 import (
+	"fmt"
+	"strings"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -16,4 +21,24 @@ var Event = declare(declaration[*spec.Event, *musterv1.Event]{
 	},
 	toProto:   wire.EventToProto,
 	fromProto: wire.EventFromProto,
+	encode:    encodeEvent,
+	columns: []column[*musterv1.Event]{
+		{"LAST SEEN", always, func(e *musterv1.Event) string { return display.Age(e.GetLastTime()) }},
+		{"TYPE", always, func(e *musterv1.Event) string { return e.GetType() }},
+		{"REASON", always, func(e *musterv1.Event) string { return e.GetReason() }},
+		{"OBJECT", always, func(e *musterv1.Event) string {
+			return strings.ToLower(e.GetInvolved().GetKind()) + "/" + e.GetInvolved().GetName()
+		}},
+		{"COUNT", wide, func(e *musterv1.Event) string { return fmt.Sprint(e.GetCount()) }},
+		{"SOURCE", wide, func(e *musterv1.Event) string { return strings.TrimSuffix(e.GetSource()+", "+e.GetNode(), ", ") }},
+		{"MESSAGE", always, func(e *musterv1.Event) string { return e.GetMessage() }},
+	},
 })
+
+func encodeEvent(pb *musterv1.Event) (manifest.JSON, error) {
+	event, err := wire.EventFromProto(pb)
+	if err != nil {
+		return nil, err
+	}
+	return manifest.EncodeEvent(event), nil
+}

@@ -37,9 +37,9 @@ type Info struct {
 	Namespaced bool
 	// Family is the prefix of the kind's keys in the store. It must never change.
 	Family string
-	// Roles says who may call the standard methods.
+	// Roles controls access to the standard methods.
 	Roles Roles
-	// Form decodes the kind's manifests. It is nil if users can't apply the kind.
+	// Form decodes and encodes the kind's manifests. It is nil if users can't apply the kind.
 	Form *manifest.Form
 }
 
@@ -71,6 +71,11 @@ type Kind struct {
 	Admit func(spec.Object, spec.Options) []spec.FieldError
 	// AdmitUpdate returns the changes from old to updated that are not allowed. It may copy allocated fields to updated.
 	AdmitUpdate func(old, updated spec.Object) []spec.FieldError
+	// Encode returns an object in its Kubernetes form, including its status.
+	Encode func(Message) (manifest.JSON, error)
+	// Columns is the header of the kind's table, and Row returns one cell for each column.
+	Columns []Column
+	Row     func(Message) []string
 
 	message Message // a nil pointer of the kind's message type
 	record  wire.Record
@@ -89,6 +94,8 @@ type declaration[T spec.Object, M Message] struct {
 	fromProto   func(M) (T, error)
 	admit       func(T, spec.Options) []spec.FieldError // nil if users can't write the kind
 	admitUpdate func(old, updated T) []spec.FieldError  // nil allows every change
+	encode      func(M) (manifest.JSON, error)          // nil encodes the plain value with Form
+	columns     []column[M]
 }
 
 var all []*Kind
@@ -107,8 +114,27 @@ func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 			}
 			return d.admitUpdate(old.(T), updated.(T))
 		},
+		Encode: func(m Message) (manifest.JSON, error) {
+			if d.encode != nil {
+				return d.encode(m.(M))
+			}
+			object, err := d.fromProto(m.(M))
+			if err != nil {
+				return nil, err
+			}
+			return d.Form.Encode(object), nil
+		},
+		Row: func(m Message) (cells []string) {
+			for _, c := range d.columns {
+				cells = append(cells, c.cell(m.(M)))
+			}
+			return cells
+		},
 		message: message,
 		record:  wire.NewRecord(d.Family, d.toProto, d.fromProto),
+	}
+	for _, c := range d.columns {
+		k.Columns = append(k.Columns, Column{c.name, c.wide})
 	}
 	all = append(all, k)
 	return k

@@ -1,8 +1,14 @@
 package kind
 
 import (
+	"errors"
+	"fmt"
+	"strings"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -20,4 +26,51 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	admit: func(n *spec.Node, _ spec.Options) []spec.FieldError {
 		return spec.ValidateNode(n)
 	},
+	encode: encodeNode,
+	columns: []column[*musterv1.Node]{
+		nameColumn[*musterv1.Node](),
+		{"STATUS", always, nodeStatus},
+		{"LEASE", always, func(n *musterv1.Node) string { return display.LeaseState(n.GetLease().GetState()) }},
+		{"PODS", always, func(n *musterv1.Node) string { return fmt.Sprint(n.GetPods()) }},
+		{"ISOLATION", always, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetIsolation()) }},
+		ageColumn[*musterv1.Node](),
+		{"ADDRESS", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetAddress()) }},
+		{"MEMBER", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetStatus().GetMember()) }},
+		{"SINCE", wide, func(n *musterv1.Node) string { return display.Age(n.GetStatus().GetSince()) }},
+		{"CAUSE", wide, nodeCause},
+		{"VERSION", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetFacts().GetVersion()) }},
+	},
 })
+
+func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
+	node, nodeErr := wire.NodeFromProto(pb)
+	info, infoErr := wire.NodeInfoFromProto(pb.GetFacts())
+	status, statusErr := wire.NodeStatusFromProto(pb.GetStatus())
+	lease, leaseErr := wire.NodeLeaseFromProto(pb.GetLease())
+	if err := errors.Join(nodeErr, infoErr, statusErr, leaseErr); err != nil {
+		return nil, err
+	}
+	return manifest.EncodeNode(node, &manifest.NodeState{
+		Info: *info, Status: *status, Lease: *lease, SessionUp: pb.GetSessionUp(), PodCIDR: pb.GetPodCidr(), Pods: pb.GetPods(),
+	}), nil
+}
+
+func nodeStatus(n *musterv1.Node) string {
+	text := display.NodeVerdict(n.GetStatus().GetVerdict())
+	if n.GetUnschedulable() {
+		text += ",SchedulingDisabled"
+	}
+	if n.GetFacts().GetCannotStart() != "" {
+		text += ",DiskPressure"
+	}
+	return text
+}
+
+// nodeCause explains a node's verdict. It includes disk problems, because an agent that can't write opens no session.
+func nodeCause(n *musterv1.Node) string {
+	cause := n.GetStatus().GetCause()
+	if why := n.GetFacts().GetCannotStart(); why != "" {
+		cause = strings.TrimPrefix(cause+"; can't start pods: "+why, "; ")
+	}
+	return display.OrNone(cause)
+}

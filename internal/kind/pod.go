@@ -1,7 +1,10 @@
 package kind
 
 import (
+	"errors"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -19,4 +22,25 @@ var Pod = declare(declaration[*spec.Pod, *musterv1.Pod]{
 		return append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...)
 	},
 	admitUpdate: spec.ValidatePodUpdate,
+	encode:      encodePod,
+	columns: []column[*musterv1.Pod]{
+		nameColumn[*musterv1.Pod](),
+		{"READY", always, display.PodReady},
+		{"STATUS", always, display.PodStatus},
+		{"RESTARTS", always, display.PodRestarts},
+		ageColumn[*musterv1.Pod](),
+		{"IP", wide, func(p *musterv1.Pod) string { return display.OrNone(p.GetStatus().GetPodIp()) }},
+		{"NODE", wide, func(p *musterv1.Pod) string { return display.OrNone(p.GetNode()) }},
+		{"FAILOVER", wide, func(p *musterv1.Pod) string { return display.FailoverClass(p.GetFailoverClass()) }},
+	},
 })
+
+func encodePod(pb *musterv1.Pod) (manifest.JSON, error) {
+	pod, podErr := wire.PodFromProto(pb)
+	status, statusErr := wire.PodStatusFromProto(pb.GetStatus())
+	if err := errors.Join(podErr, statusErr); err != nil {
+		return nil, err
+	}
+	class := spec.FailoverClass(display.EnumWord(pb.GetFailoverClass().String(), "FAILOVER_CLASS_"))
+	return manifest.EncodePod(pod, &manifest.PodState{Status: status, Node: pb.GetNode(), Epoch: pb.GetEpoch(), Class: class}), nil
+}

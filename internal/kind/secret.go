@@ -1,7 +1,10 @@
 package kind
 
 import (
+	"fmt"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -27,5 +30,11 @@ var Secret = declare(declaration[*spec.Secret, *musterv1.Secret]{
 			return checkOverwrite(old.Unreadable, len(s.Data))
 		}
 		return spec.ValidateSecretUpdate(old, s)
+	},
+	columns: []column[*musterv1.Secret]{
+		nameColumn[*musterv1.Secret](),
+		{"TYPE", always, func(s *musterv1.Secret) string { return display.OrNone(s.GetType()) }},
+		{"DATA", always, func(s *musterv1.Secret) string { return fmt.Sprint(len(s.GetData())) }},
+		ageColumn[*musterv1.Secret](),
 	},
 })

@@ -1,7 +1,12 @@
 package kind
 
 import (
+	"cmp"
+	"fmt"
+	"strings"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -20,4 +25,32 @@ var Service = declare(declaration[*spec.Service, *musterv1.Service]{
 		return spec.ValidateService(s)
 	},
 	admitUpdate: spec.InheritAllocations,
+	columns: []column[*musterv1.Service]{
+		nameColumn[*musterv1.Service](),
+		{"TYPE", always, func(s *musterv1.Service) string { return cmp.Or(s.GetSpec().GetType(), spec.ServiceClusterIP) }},
+		{"CLUSTER-IP", always, func(s *musterv1.Service) string { return display.OrNone(s.GetSpec().GetClusterIp()) }},
+		{"EXTERNAL-IP", always, externalAddress},
+		{"PORT(S)", always, servicePorts},
+		ageColumn[*musterv1.Service](),
+		{"SELECTOR", wide, func(s *musterv1.Service) string {
+			return display.OrNone(strings.Join(display.Labels(s.GetSpec().GetSelector()), ","))
+		}},
+	},
 })
+
+func externalAddress(s *musterv1.Service) string {
+	byType := map[string]string{spec.ServiceExternalName: s.GetSpec().GetExternalName(), spec.ServiceLoadBalancer: "<pending>"}
+	return display.OrNone(byType[s.GetSpec().GetType()])
+}
+
+func servicePorts(s *musterv1.Service) string {
+	var ports []string
+	for _, p := range s.GetSpec().GetPorts() {
+		text := fmt.Sprintf("%d/%s", p.GetPort(), p.GetProtocol())
+		if p.GetNodePort() != 0 {
+			text = fmt.Sprintf("%d:%d/%s", p.GetPort(), p.GetNodePort(), p.GetProtocol())
+		}
+		ports = append(ports, text)
+	}
+	return display.OrNone(strings.Join(ports, ","))
+}

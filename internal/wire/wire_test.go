@@ -365,7 +365,8 @@ func FuzzDecode(f *testing.F) {
 			if err != nil {
 				t.Fatalf("%s: %v", family, err)
 			}
-			if again, err := codec.Decode(family, kept); err != nil || !Equal(v, again) {
+			again, err := codec.Decode(family, kept)
+			if encoded, _ := codec.Encode(again); err != nil || !bytes.Equal(kept, encoded) {
 				t.Fatalf("%s: decoded again it differs: %v", family, err)
 			}
 		}

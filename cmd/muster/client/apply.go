@@ -17,9 +17,10 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
@@ -249,10 +250,10 @@ func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
 
 // object is one object of a manifest, on its way to the coordinator.
 type object struct {
-	kind            *kind
+	kind            *objectType
 	source          string
 	namespace, name string
-	value           proto.Message
+	value           kind.Message
 	// claims are what the manifest says of the live object, and lenient whether a wish among them only warns.
 	claims  []manifest.Claim
 	lenient bool
@@ -346,19 +347,16 @@ func (x object) tryOut(ctx context.Context, c *client, replace bool) (outcome, i
 
 // create has the coordinator say what a creation would do; nothing is stored.
 func (x object) create(ctx context.Context, c *client) (outcome, item) {
-	if x.kind.writes.tries == nil {
+	if !x.kind.supports(kind.Create) {
 		return x.update(ctx, c, true)
 	}
-	would, warnings, err := x.kind.writes.tries(ctx, c, x.value)
+	r, err := x.kind.call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
+	would, warnings := x.kind.item(r.Object), r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.kind != podKind {
 		return out, would
 	}
-	object, err := plain(would.value())
-	if err != nil {
-		return outcome{err: err}, would
-	}
-	out.node, _ = manifest.Lookup(object, "spec.nodeName").(string)
+	out.node = r.Object.(*musterv1.Pod).GetNode()
 	if n := len(warnings); out.node == "" && n > 0 { // the last one says why it fits nowhere
 		out.err, out.warnings = &unplacedError{warnings[n-1]}, warnings[:n-1]
 	}
@@ -379,7 +377,7 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		if n := v.GetSpec().Replicas; n != nil && *n == 0 {
 			return "", nil
 		}
-		pods, _, err := listPods(ctx, c, &musterv1.PodFilter{Namespace: x.namespace, LabelSelector: selectorOf(v)})
+		pods, _, err := listPods(ctx, c, kind.Request{Namespace: x.namespace, LabelSelector: selectorOf(v)})
 		if err != nil {
 			return "", err
 		}
@@ -408,8 +406,8 @@ func (e *unplacedError) Error() string {
 
 // update writes the object, or with validateOnly says what would be stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
-	would, did, warnings, err := x.kind.writes.updates(ctx, c, x.value, validateOnly)
-	return outcome{done: enumWord(did.String(), "WRITE_RESULT_"), warnings: warnings, err: err}, would
+	r, err := x.kind.call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
+	return outcome{done: display.EnumWord(r.Result.String(), "WRITE_RESULT_"), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
 }
 
 // guess says what a write would do, of an object that is valid here; a new one is not shown to the coordinator.

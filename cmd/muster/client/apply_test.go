@@ -102,7 +102,7 @@ func TestWhatIsDoneAtATimeIsTakenInOrderAndStopsWhenAsked(t *testing.T) {
 }
 
 func TestObjectsAreWrittenTogetherUnlessOneMayNeedAnother(t *testing.T) {
-	x := func(k *kind, name string) object { return object{kind: k, namespace: "default", name: name} }
+	x := func(k *objectType, name string) object { return object{kind: k, namespace: "default", name: name} }
 	for _, c := range []struct {
 		objects []object
 		want    int

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/display"
 )
 
 // Main runs a client command and returns its exit status.
@@ -307,7 +308,7 @@ func TestWhatTheCoordinatorRefusesComesWithTheNextStep(t *testing.T) {
 }
 
 func TestTypesHaveKubectlsNames(t *testing.T) {
-	for word, want := range map[string]*kind{
+	for word, want := range map[string]*objectType{
 		"po": podKind, "pod": podKind, "pods": podKind, "Pods": podKind, "no": nodeKind, "nodes": nodeKind, "deploy": deploymentKind,
 		"deployment": deploymentKind, "deployments.apps": deploymentKind, "ev": eventKind, "events": eventKind, "member": memberKind,
 		"probes": probeKind, "failover": failoverKind,
@@ -331,8 +332,8 @@ func TestAgesHaveTwoUnitsAtMost(t *testing.T) {
 		-time.Second: "0s", 0: "0s", 119 * time.Second: "119s", 2 * time.Minute: "2m", 190 * time.Second: "3m10s", 15*time.Minute + time.Second: "15m",
 		179 * time.Minute: "179m", 3*time.Hour + 5*time.Minute: "3h5m", 20*time.Hour + 5*time.Minute: "20h", 49 * time.Hour: "2d1h", 400 * time.Hour: "16d",
 	} {
-		if got := ageText(d); got != want {
-			t.Errorf("ageText(%v) = %s, want %s", d, got, want)
+		if got := display.Duration(d); got != want {
+			t.Errorf("display.Duration(%v) = %s, want %s", d, got, want)
 		}
 	}
 }
@@ -368,7 +369,7 @@ func TestAPodsStatusIsTheWordThatSaysMost(t *testing.T) {
 	} {
 		p := webPod("web", "n1", true)
 		change(p)
-		if got := podStatus(p); got != want {
+		if got := display.PodStatus(p); got != want {
 			t.Errorf("podStatus = %s, want %s", got, want)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -318,10 +319,10 @@ func listTokens(ctx context.Context, c *client, p *printer) error {
 	rows := [][]string{}
 	for _, t := range r.GetTokens() {
 		left := "expired"
-		if d := t.GetExpireTime().AsTime().Sub(now()); d > 0 {
-			left = ageText(d)
+		if d := t.GetExpireTime().AsTime().Sub(time.Now()); d > 0 {
+			left = display.Duration(d)
 		}
-		rows = append(rows, []string{t.GetId(), enumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, age(t.GetCreateTime())})
+		rows = append(rows, []string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
 	}
 	return table(p.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }

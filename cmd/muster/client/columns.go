@@ -11,6 +11,7 @@ import (
 
 	"k8s.io/cli-runtime/pkg/printers"
 
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -72,7 +73,7 @@ func (p *printer) customRows(items []item, options printers.PrintOptions) error 
 			if err != nil {
 				return fmt.Errorf("column %s of %s: %w", c.name, i.ref(), err)
 			}
-			cells = append(cells, oneLine(orNone(strings.Join(each(found, scalarText), ","))))
+			cells = append(cells, oneLine(display.OrNone(strings.Join(each(found, scalarText), ","))))
 		}
 		fmt.Fprintln(p.table, strings.Join(cells, "\t"))
 	}
@@ -177,7 +178,7 @@ func parseFields(text string) ([]fieldTerm, error) {
 }
 
 // checkFields returns an error if a term uses a field that the kind does not support.
-func checkFields(k *kind, terms []fieldTerm) error {
+func checkFields(k *objectType, terms []fieldTerm) error {
 	there := fieldsToSelect
 	if k == podKind {
 		there = slices.Concat(fieldsToSelect, podFieldsToSelect)

@@ -79,11 +79,7 @@ type client struct {
 	deployments musterv1.DeploymentServiceClient
 	services    musterv1.ServiceServiceClient
 	endpoints   musterv1.EndpointsServiceClient
-	configMaps  musterv1.ConfigMapServiceClient
-	secrets     musterv1.SecretServiceClient
 	placement   musterv1.PlacementServiceClient
-	budgets     musterv1.PodDisruptionBudgetServiceClient
-	events      musterv1.EventServiceClient
 	probes      musterv1.ProbeServiceClient
 	usages      musterv1.UsageServiceClient
 	cluster     musterv1.ClusterServiceClient
@@ -115,11 +111,7 @@ func (o *options) connect() (*client, error) {
 		deployments: musterv1.NewDeploymentServiceClient(conn),
 		services:    musterv1.NewServiceServiceClient(conn),
 		endpoints:   musterv1.NewEndpointsServiceClient(conn),
-		configMaps:  musterv1.NewConfigMapServiceClient(conn),
-		secrets:     musterv1.NewSecretServiceClient(conn),
 		placement:   musterv1.NewPlacementServiceClient(conn),
-		budgets:     musterv1.NewPodDisruptionBudgetServiceClient(conn),
-		events:      musterv1.NewEventServiceClient(conn),
 		probes:      musterv1.NewProbeServiceClient(conn),
 		usages:      musterv1.NewUsageServiceClient(conn),
 		cluster:     musterv1.NewClusterServiceClient(conn),

@@ -5,9 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
 )
 
 // decodeFiles reads what files ask for, in their order. A file that cannot be read at all is told on stderr, and bad is
@@ -56,34 +55,15 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			continue
 		}
 		x := object{source: f.Source, namespace: namespace, name: f.Name, claims: f.Claims, lenient: opts.IgnoreUnsupported}
-		switch v := f.Value.(type) {
-		case *spec.Pod:
-			v.Namespace = namespace
-			x.kind, x.value = podKind, wire.PodToProto(v)
-		case *spec.Deployment:
-			v.Namespace = namespace
-			d := wire.DeploymentToProto(v)
-			if f.AnyReplicas {
-				d.Spec.Replicas = nil
-			}
-			x.kind, x.value = deploymentKind, d
-		case *spec.Service:
-			v.Namespace = namespace
-			x.kind, x.value = serviceKind, wire.ServiceToProto(v)
-		case *spec.Endpoints:
-			v.Namespace = namespace
-			x.kind, x.value = endpointsKind, wire.EndpointsToProto(v)
-		case *spec.ConfigMap:
-			v.Namespace = namespace
-			x.kind, x.value = configMapKind, wire.ConfigMapToProto(v)
-		case *spec.Secret:
-			v.Namespace = namespace
-			x.kind, x.value = secretKind, wire.SecretToProto(v)
-		case *spec.PodDisruptionBudget:
-			v.Namespace = namespace
-			x.kind, x.value = budgetKind, wire.PodDisruptionBudgetToProto(v, nil)
-		default:
-			continue // a warning has said that there is nothing to store
+		if f.Value == nil {
+			continue // the kind is ignored, with a warning
+		}
+		if x.kind, err = kindOf(f.Kind); err != nil {
+			return nil, false, err
+		}
+		f.Value.ObjectMeta().Namespace = namespace
+		if x.value = x.kind.declared.ToProto(f.Value); f.AnyReplicas {
+			x.value.(*musterv1.Deployment).Spec.Replicas = nil
 		}
 		objects = append(objects, x)
 	}
@@ -109,7 +89,7 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.world.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
-		case f.Name == "" || kerr != nil || k.writes == nil:
+		case f.Name == "" || kerr != nil:
 			fmt.Fprintf(o.world.Stderr, "%s: no object of a known kind with a name: nothing to delete\n", f.Source)
 			bad = true
 		case nerr != nil:

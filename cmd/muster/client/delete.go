@@ -13,6 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 )
 
 type deleteFlags struct {
@@ -56,7 +58,7 @@ func deleteCommand(o *options) *cobra.Command {
 
 // objectRef is one object to delete.
 type objectRef struct {
-	kind            *kind
+	kind            *objectType
 	namespace, name string
 }
 
@@ -82,7 +84,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		}
 		for _, n := range named {
 			switch {
-			case n.kind != nodeKind && n.kind.writes == nil:
+			case !n.kind.supports(kind.Delete):
 				return usagef("%s cannot be deleted", n.kind.plural)
 			case n.name == "" && !d.all && o.selector == "":
 				return usagef("delete %s: want a name, -l SELECTOR or --all", n.kind.plural)
@@ -180,22 +182,20 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		}
 		r, err := c.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
-	case deploymentKind:
-	default:
-		return t.kind.writes.removes(ctx, c, t.namespace, t.name)
 	case nodeKind:
 		_, err := c.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
 		return "", err
 	}
-	r, err := c.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Namespace: t.namespace, Name: t.name})
+	r, err := t.kind.call(ctx, c, kind.Delete, kind.Request{Namespace: t.namespace, Name: t.name})
 	if err != nil {
 		return "", err
 	}
-	uid = r.GetDeployment().GetMeta().GetUid()
-	if grace == nil {
+	uid = r.Object.GetMeta().GetUid()
+	deployment, ok := r.Object.(*musterv1.Deployment)
+	if !ok || grace == nil {
 		return uid, nil
 	}
-	pods, _, err := listPods(ctx, c, &musterv1.PodFilter{Namespace: t.namespace, LabelSelector: selectorOf(r.GetDeployment())})
+	pods, _, err := listPods(ctx, c, kind.Request{Namespace: t.namespace, LabelSelector: selectorOf(deployment)})
 	if err != nil {
 		return uid, err
 	}
@@ -213,7 +213,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 
 // selectorOf is a Deployment's selector in the syntax of a filter; empty where it selects everything.
 func selectorOf(d *musterv1.Deployment) string {
-	if s := selectorText(d.GetSpec().GetSelector()); s != "<none>" {
+	if s := display.Selector(d.GetSpec().GetSelector()); s != "<none>" {
 		return s
 	}
 	return ""

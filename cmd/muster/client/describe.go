@@ -14,6 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
@@ -38,7 +40,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.writes == nil && obj.kind != nodeKind {
+		if obj.kind.declared == nil || obj.kind == eventKind {
 			return usagef(`describe does not know %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
 		}
 	}
@@ -80,31 +82,26 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 
 func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	var d description
-	events := &musterv1.EventFilter{Namespace: t.namespace, Kind: t.kind.title, Name: t.name}
-	switch t.kind {
-	case podKind:
-		r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
+	i, err := t.kind.get(ctx, c, t.namespace, t.name)
+	if err != nil {
+		return "", t.named(err)
+	}
+	switch object := i.object.(type) {
+	case *musterv1.Pod:
 		probes, err := probeStates(ctx, c, t)
 		if err != nil {
 			return "", err
 		}
-		d.pod(r.GetPod(), probes)
-		if r.GetPod().GetNode() == "" && r.GetPod().GetMeta().GetDeleteTime() == nil {
+		d.pod(object, probes)
+		if object.GetNode() == "" && object.GetMeta().GetDeleteTime() == nil {
 			fits, err := c.placement.ExplainPod(ctx, &musterv1.ExplainPodRequest{Namespace: t.namespace, Name: t.name})
 			if err != nil && !isCode(err, codes.NotFound) && !isCode(err, codes.Unimplemented) {
 				return "", err
 			}
 			d.fits(fits.GetNodes())
 		}
-	case nodeKind:
-		r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		pods, _, err := listPods(ctx, c, &musterv1.PodFilter{Node: t.name})
+	case *musterv1.Node:
+		pods, _, err := listPods(ctx, c, kind.Request{Node: t.name})
 		if err != nil {
 			return "", err
 		}
@@ -116,49 +113,29 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 		if len(used.GetNodes()) == 1 {
 			late = used.GetNodes()[0].GetProbes()
 		}
-		events.Namespace = ""
-		d.node(r.GetNode(), pods, late)
-	case serviceKind, endpointsKind:
+		d.node(object, pods, late)
+	case *musterv1.Service:
 		e, err := c.endpoints.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil && (t.kind == endpointsKind || !isCode(err, codes.NotFound)) {
-			return "", t.named(err)
+		if err != nil && !isCode(err, codes.NotFound) {
+			return "", err
 		}
-		if t.kind == endpointsKind {
-			d.meta(e.GetEndpoints().GetMeta())
-			d.endpoints(e.GetEndpoints())
-			break
-		}
-		s, err := c.services.GetService(ctx, &musterv1.GetServiceRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		d.service(s.GetService(), e.GetEndpoints())
-	case configMapKind:
-		r, err := c.configMaps.GetConfigMap(ctx, &musterv1.GetConfigMapRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		d.config(r.GetConfigMap().GetMeta(), r.GetConfigMap().GetData(), sizesOf(r.GetConfigMap().GetBinaryData()))
-	case secretKind:
-		r, err := c.secrets.GetSecret(ctx, &musterv1.GetSecretRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		d.config(r.GetSecret().GetMeta(), nil, sizesOf(r.GetSecret().GetData()))
-	case budgetKind:
-		r, err := c.budgets.GetPodDisruptionBudget(ctx, &musterv1.GetPodDisruptionBudgetRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		d.budget(r.GetPodDisruptionBudget())
+		d.service(object, e.GetEndpoints())
+	case *musterv1.Endpoints:
+		d.meta(object.GetMeta())
+		d.endpoints(object)
+	case *musterv1.ConfigMap:
+		d.config(object.GetMeta(), object.GetData(), sizesOf(object.GetBinaryData()))
+	case *musterv1.Secret:
+		d.config(object.GetMeta(), nil, sizesOf(object.GetData()))
+	case *musterv1.PodDisruptionBudget:
+		d.budget(object)
+	case *musterv1.Deployment:
+		d.deployment(object)
 	default:
-		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: t.namespace, Name: t.name})
-		if err != nil {
-			return "", t.named(err)
-		}
-		d.deployment(r.GetDeployment())
+		d.columns(i)
 	}
-	list, _, err := listEvents(ctx, c, events)
+	events := kind.Request{Namespace: i.namespace, InvolvedKind: t.kind.title, Name: t.name}
+	list, _, err := listAll[*musterv1.Event](ctx, c, kind.Event, events)
 	if err != nil {
 		return "", err
 	}
@@ -205,18 +182,28 @@ func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
 }
 
+// columns describes an object of any declared kind by its metadata and its table row.
+func (d *description) columns(i item) {
+	d.meta(i.object.GetMeta())
+	for n, c := range i.kind.columns {
+		if c.Name != "NAME" && c.Name != "AGE" {
+			d.line(0, c.Name[:1]+strings.ToLower(c.Name[1:]), i.cells[n])
+		}
+	}
+}
+
 func (d *description) meta(m *musterv1.ObjectMeta) {
 	d.line(0, "Name", m.GetName())
 	if m.GetNamespace() != "" {
 		d.line(0, "Namespace", m.GetNamespace())
 	}
-	d.line(0, "UID", orNone(m.GetUid()))
+	d.line(0, "UID", display.OrNone(m.GetUid()))
 	d.line(0, "Created", when(m.GetCreateTime()))
 	if m.GetDeleteTime() != nil {
 		d.line(0, "Deleting", fmt.Sprintf("since %s, grace %v", when(m.GetDeleteTime()), m.GetDeleteGrace().AsDuration()))
 	}
-	d.line(0, "Labels", labelTerms(m.GetLabels())...)
-	d.line(0, "Annotations", labelTerms(m.GetAnnotations())...)
+	d.line(0, "Labels", display.Labels(m.GetLabels())...)
+	d.line(0, "Annotations", display.Labels(m.GetAnnotations())...)
 	if o := m.GetOwner(); o != nil {
 		d.line(0, "Controlled By", o.GetKind()+"/"+o.GetName())
 	}
@@ -225,18 +212,18 @@ func (d *description) meta(m *musterv1.ObjectMeta) {
 func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeState) {
 	s := p.GetStatus()
 	d.meta(p.GetMeta())
-	d.line(0, "Node", orNone(p.GetNode()))
-	d.line(0, "Status", podStatus(p))
+	d.line(0, "Node", display.OrNone(p.GetNode()))
+	d.line(0, "Status", display.PodStatus(p))
 	if s.GetMessage() != "" {
 		d.line(0, "Message", s.GetMessage())
 	}
-	d.line(0, "Pod IP", orNone(s.GetPodIp()))
+	d.line(0, "Pod IP", display.OrNone(s.GetPodIp()))
 	d.line(0, "Started", when(s.GetStartTime()))
-	failover := failoverClass(p.GetFailoverClass())
+	failover := display.FailoverClass(p.GetFailoverClass())
 	if s.GetFence() != "" {
 		failover += ", fenced by " + s.GetFence()
 	}
-	if next := p.GetMeta().GetAnnotations()[spec.AnnotationFailover]; next != "" && next != failoverClass(p.GetFailoverClass()) {
+	if next := p.GetMeta().GetAnnotations()[spec.AnnotationFailover]; next != "" && next != display.FailoverClass(p.GetFailoverClass()) {
 		failover += ", started before it was made " + next
 	}
 	d.line(0, "Failover", failover)
@@ -268,7 +255,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		}
 	}
 	if sel := p.GetSpec().GetNodeSelector(); len(sel) > 0 {
-		d.line(0, "Node Selector", labelTerms(sel)...)
+		d.line(0, "Node Selector", display.Labels(sel)...)
 	}
 	d.placement(p.GetSpec())
 	d.conditions(s.GetConditions())
@@ -357,7 +344,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 	for _, k := range probesOf(c) {
 		lines := []string{probeText(k.probe)}
 		if st := probes[c.GetName()+"/"+strings.ToLower(k.name)]; st != nil {
-			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", probeResult(st.GetVerdict()), age(st.GetSince()), probeLast(st)))
+			lines = append(lines, fmt.Sprintf("%s for %s, last: %s", probeResult(st.GetVerdict()), display.Age(st.GetSince()), probeLast(st)))
 		}
 		d.line(2, k.name, lines...)
 	}
@@ -379,7 +366,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
 	f, s, l := n.GetFacts(), n.GetStatus(), n.GetLease()
 	d.meta(n.GetMeta())
-	d.line(0, "Verdict", fmt.Sprintf("%s since %s", nodeVerdict(s.GetVerdict()), when(s.GetSince())))
+	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), when(s.GetSince())))
 	if s.GetCause() != "" {
 		d.line(0, "Cause", s.GetCause())
 	}
@@ -393,32 +380,32 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 		session = "up"
 	}
 	d.line(0, "Session", session)
-	d.line(0, "Member", orNone(s.GetMember()))
-	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", leaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
+	d.line(0, "Member", display.OrNone(s.GetMember()))
+	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
 	probes := "late " + lateProbes(late)
 	if late.GetBegun() > 0 {
 		probes += fmt.Sprintf(", the latest by %v", late.GetMost().AsDuration().Round(time.Millisecond))
 	}
 	d.line(0, "Probes", probes)
-	d.line(0, "Address", orNone(f.GetAddress()))
-	d.line(0, "Guard", orNone(f.GetGuardAddress()))
-	d.line(0, "Gossip", orNone(f.GetGossipAddress()))
-	d.line(0, "HTTP", orNone(f.GetHttpAddress()))
-	d.line(0, "Pod Network", orNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
-	d.line(0, "Runtimes", orNone(strings.Join(f.GetRuntimes(), ",")))
-	d.line(0, "Isolation", orNone(f.GetIsolation()))
+	d.line(0, "Address", display.OrNone(f.GetAddress()))
+	d.line(0, "Guard", display.OrNone(f.GetGuardAddress()))
+	d.line(0, "Gossip", display.OrNone(f.GetGossipAddress()))
+	d.line(0, "HTTP", display.OrNone(f.GetHttpAddress()))
+	d.line(0, "Pod Network", display.OrNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
+	d.line(0, "Runtimes", display.OrNone(strings.Join(f.GetRuntimes(), ",")))
+	d.line(0, "Isolation", display.OrNone(f.GetIsolation()))
 	switch {
 	case f.GetNoImages() != "":
 		d.line(0, "Images", f.GetImages()+": "+f.GetNoImages())
 	case len(f.GetNoSpaceFor()) > 0:
 		d.line(0, "Images", f.GetImages()+"; no space left for "+strings.Join(f.GetNoSpaceFor(), ", "))
 	default:
-		d.line(0, "Images", orNone(f.GetImages()))
+		d.line(0, "Images", display.OrNone(f.GetImages()))
 	}
 	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
 	d.line(0, "Requested", requestedText(pods))
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
-	d.line(0, "Boot ID", orNone(f.GetBootId()))
+	d.line(0, "Boot ID", display.OrNone(f.GetBootId()))
 	if len(pods) == 0 {
 		d.line(0, "Pods")
 		return
@@ -426,7 +413,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.head(0, "Pods")
 	rows := [][]string{{"  NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "FAILOVER"}}
 	for _, p := range pods {
-		rows = append(rows, []string{"  " + p.GetMeta().GetNamespace(), p.GetMeta().GetName(), podReady(p), podStatus(p), podRestarts(p), failoverClass(p.GetFailoverClass())})
+		rows = append(rows, []string{"  " + p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p), display.FailoverClass(p.GetFailoverClass())})
 	}
 	d.b.WriteString(align(rows, widthsOf(rows)))
 }
@@ -434,9 +421,9 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 func (d *description) deployment(x *musterv1.Deployment) {
 	s := x.GetStatus()
 	d.meta(x.GetMeta())
-	d.line(0, "Selector", selectorText(x.GetSpec().GetSelector()))
+	d.line(0, "Selector", display.Selector(x.GetSpec().GetSelector()))
 	d.line(0, "Replicas", fmt.Sprintf("%d wanted, %d there, %d up to date, %d ready, %d available",
-		replicas(x), s.GetReplicas(), s.GetUpdatedReplicas(), s.GetReadyReplicas(), s.GetAvailableReplicas()))
+		display.Replicas(x), s.GetReplicas(), s.GetUpdatedReplicas(), s.GetReadyReplicas(), s.GetAvailableReplicas()))
 	d.rollout(x)
 	d.template(x.GetSpec().GetTemplate())
 	d.conditions(s.GetConditions())
@@ -447,7 +434,7 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	s := x.GetSpec()
 	strategy := strategyType(s.GetStrategy().GetType())
 	if s.GetStrategy().GetType() != musterv1.DeploymentStrategy_TYPE_RECREATE {
-		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", bound(s.GetStrategy().GetMaxUnavailable()), bound(s.GetStrategy().GetMaxSurge()))
+		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", display.IntOrPercent(s.GetStrategy().GetMaxUnavailable()), display.IntOrPercent(s.GetStrategy().GetMaxSurge()))
 	}
 	d.line(0, "Strategy", strategy)
 	if t := s.GetMinReady().AsDuration(); t > 0 {
@@ -459,8 +446,8 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	if n := x.GetStatus().GetRevision(); n > 0 {
 		d.line(0, "Revision", fmt.Sprint(n))
 	}
-	guard := guardText(x)
-	if g, on := guardOf(x); on {
+	guard := display.RestartLimiter(x)
+	if g, on := display.RestartLimit(x); on {
 		guard += fmt.Sprintf(": no more than %d%% of the pods are restarted by liveness within %v; held for at most %v", g.Share, g.Window, g.ReleaseAfter)
 	}
 	d.line(0, "Restart Guard", guard)
@@ -469,9 +456,9 @@ func (d *description) rollout(x *musterv1.Deployment) {
 // template is what pods are made from.
 func (d *description) template(t *musterv1.PodTemplate) {
 	d.head(0, "Pod Template")
-	d.line(1, "Labels", labelTerms(t.GetLabels())...)
+	d.line(1, "Labels", display.Labels(t.GetLabels())...)
 	if len(t.GetAnnotations()) > 0 {
-		d.line(1, "Annotations", labelTerms(t.GetAnnotations())...)
+		d.line(1, "Annotations", display.Labels(t.GetAnnotations())...)
 	}
 	for _, c := range t.GetSpec().GetInitContainers() {
 		d.line(1, "Init Container", c.GetName()+": "+quoteArgs(append(slices.Clone(c.GetCommand()), c.GetArgs()...)))
@@ -491,7 +478,7 @@ func (d *description) conditions(conditions []*musterv1.Condition) {
 	d.head(0, "Conditions")
 	rows := [][]string{{"  TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}}
 	for _, c := range conditions {
-		rows = append(rows, []string{"  " + c.GetType(), c.GetStatus(), age(c.GetTransitionTime()), c.GetReason(), oneLine(c.GetMessage())})
+		rows = append(rows, []string{"  " + c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), oneLine(c.GetMessage())})
 	}
 	d.b.WriteString(trimLines(align(rows, widthsOf(rows))))
 }
@@ -504,9 +491,9 @@ func (d *description) events(events []*musterv1.Event) {
 	d.head(0, "Events")
 	rows := [][]string{{"  TYPE", "REASON", "AGE", "FROM", "MESSAGE"}}
 	for _, e := range events {
-		seen := age(e.GetLastTime())
+		seen := display.Age(e.GetLastTime())
 		if e.GetCount() > 1 {
-			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), age(e.GetFirstTime()))
+			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), display.Age(e.GetFirstTime()))
 		}
 		rows = append(rows, []string{"  " + e.GetType(), e.GetReason(), seen, e.GetSource(), oneLine(e.GetMessage())})
 	}
@@ -527,7 +514,7 @@ func when(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "<none>"
 	}
-	return fmt.Sprintf("%s (%s ago)", t.AsTime().Local().Format(time.DateTime), age(t))
+	return fmt.Sprintf("%s (%s ago)", t.AsTime().Local().Format(time.DateTime), display.Age(t))
 }
 
 func quoteArgs(args []string) string {

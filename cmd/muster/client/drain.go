@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -186,7 +187,7 @@ func (d *drain) report(l left, why string) error {
 
 // pods are those that are to leave the node: bare ones that have finished stay, also when they were asked to leave before.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
-	pods, _, err := listPods(ctx, d.c, &musterv1.PodFilter{Node: d.node, LabelSelector: d.flags.selector})
+	pods, _, err := listPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
 		phase := p.GetStatus().GetPhase()
 		stays := p.GetMeta().GetOwner() == nil && (phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED)

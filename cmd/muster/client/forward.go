@@ -14,6 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -160,7 +162,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 		if ports, err = targetPorts(r.GetService(), ports); err != nil {
 			return nil, nil, err
 		}
-		pod, err := o.anyOf(ctx, c, t, strings.Join(labelTerms(selector), ","), func(*musterv1.Pod) bool { return true })
+		pod, err := o.anyOf(ctx, c, t, strings.Join(display.Labels(selector), ","), func(*musterv1.Pod) bool { return true })
 		return pod, ports, err
 	}
 	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: t.name})
@@ -172,7 +174,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 
 // anyOf is one of the pods of a Deployment or Service that run, a ready one if there is one.
 func (o *options) anyOf(ctx context.Context, c *client, t objectName, selector string, meant func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
-	pods, _, err := listPods(ctx, c, &musterv1.PodFilter{Namespace: o.namespace, LabelSelector: selector})
+	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
 	if err != nil {
 		return nil, err
 	}
@@ -209,7 +211,7 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 			break
 		}
 		if !found {
-			return nil, fmt.Errorf("service/%s has no port %s: it has %s", s.GetMeta().GetName(), p.remote, orNone(strings.Join(have, ", ")))
+			return nil, fmt.Errorf("service/%s has no port %s: it has %s", s.GetMeta().GetName(), p.remote, display.OrNone(strings.Join(have, ", ")))
 		}
 		out = append(out, p)
 	}
@@ -224,7 +226,7 @@ func isReady(p *musterv1.Pod) bool {
 func running(p *musterv1.Pod) error {
 	if phase := p.GetStatus().GetPhase(); phase != musterv1.PodPhase_POD_PHASE_RUNNING {
 		name := p.GetMeta().GetName()
-		return fmt.Errorf(`pod/%s is %s, not Running: "muster describe pod %s" says why`, name, podPhase(phase), name)
+		return fmt.Errorf(`pod/%s is %s, not Running: "muster describe pod %s" says why`, name, display.PodPhase(phase), name)
 	}
 	return nil
 }
@@ -247,7 +249,7 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 			}
 		}
 	}
-	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; a number does too", p.GetMeta().GetName(), remote, orNone(strings.Join(names, ", ")))
+	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; a number does too", p.GetMeta().GetName(), remote, display.OrNone(strings.Join(names, ", ")))
 }
 
 // forward listens until the context ends, which is no failure, or the pod is no more.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
@@ -67,7 +68,7 @@ type getFlags struct {
 }
 
 // query is what the flags ask for of one kind.
-func (o *options) query(k *kind, g getFlags) (query, error) {
+func (o *options) query(k *objectType, g getFlags) (query, error) {
 	q := query{namespace: o.namespace, selector: o.selector, failing: g.failing, container: g.container}
 	if o.allNamespaces || !k.namespaced {
 		q.namespace = ""
@@ -200,7 +201,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 			return err
 		}
 		q.name = obj.name
-		if obj.name != "" && obj.kind.gets != nil {
+		if obj.name != "" && obj.kind.supports(kind.Get) {
 			i, err := obj.kind.find(ctx, c, q.namespace, obj.name)
 			if _, gone := errors.AsType[*missingError](err); gone {
 				if !g.ignoreMissing {
@@ -224,7 +225,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	if err := flush(); err != nil {
 		return err
 	}
-	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.gets != nil
+	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.supports(kind.Get)
 	if missing && len(items) == 0 {
 		return errReported
 	}
@@ -271,7 +272,7 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 	if len(objects) > 1 {
 		return usagef("-w watches one type, or one object")
 	}
-	if k.watches == nil {
+	if !k.supports(kind.Watch) {
 		return usagef("-w: %s cannot be watched; run the command again", k.plural)
 	}
 	q, err := o.query(k, g)
@@ -360,7 +361,7 @@ const (
 // follow watches until see says that it is done, the context ends, or the coordinator stays away for a minute. When the
 // watch is cut it goes on where it was, or begins anew where nobody remembers that; see may then be told again what it knows
 // already.
-func follow(ctx context.Context, c *client, k *kind, q query, see func(change) (done bool, err error)) error {
+func follow(ctx context.Context, c *client, k *objectType, q query, see func(change) (done bool, err error)) error {
 	revision, synced := int64(0), false
 	heard := time.Now() // when there was a coordinator last
 	known := map[string]item{}
@@ -427,7 +428,7 @@ func follow(ctx context.Context, c *client, k *kind, q query, see func(change) (
 }
 
 // followOnce is one watch, and how long it was open; nil when see is done.
-func followOnce(ctx context.Context, c *client, k *kind, q query, revision int64, see func(change) (bool, error)) (open time.Duration, err error) {
+func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64, see func(change) (bool, error)) (open time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	next, err := k.watch(ctx, c, q, revision)
@@ -465,7 +466,7 @@ func completeObjects(o *options) cobra.CompletionFunc {
 }
 
 // completeNames asks the cluster for names; none when it does not answer quickly.
-func (o *options) completeNames(ctx context.Context, k *kind) []string {
+func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	var names []string

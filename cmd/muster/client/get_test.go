@@ -16,9 +16,9 @@ import (
 
 // streamed is a kind whose watches tell these changes, one stream after the other; each breaks when it has told them, and
 // after the last there is no coordinator. A change reads "ADDED web uid-1"; "QUIET 1h" is a time without any.
-func streamed(streams ...[]string) *kind {
+func streamed(streams ...[]string) *objectType {
 	away := status.Error(codes.Unavailable, "the coordinator is away")
-	return &kind{watches: func(context.Context, *client, query, int64) (func() (change, error), error) {
+	return &objectType{watchFunc: func(context.Context, *client, query, int64) (func() (change, error), error) {
 		if len(streams) == 0 {
 			return nil, away
 		}
@@ -44,7 +44,7 @@ func streamed(streams ...[]string) *kind {
 }
 
 // followed is what is told of a kind until it was told last.
-func followed(t *testing.T, k *kind, last string) (told []string) {
+func followed(t *testing.T, k *objectType, last string) (told []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		err := follow(t.Context(), nil, k, query{}, func(ch change) (bool, error) {

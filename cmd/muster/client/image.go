@@ -17,6 +17,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -125,10 +127,7 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 
 // findNodes selects the Ready nodes that run images.
 func (r *imageRun) findNodes(ctx context.Context, c *client) error {
-	nodes, err := pages(func(token string) ([]*musterv1.Node, string, error) {
-		resp, err := c.nodes.ListNodes(ctx, &musterv1.ListNodesRequest{PageSize: pageSize, PageToken: token})
-		return resp.GetNodes(), resp.GetNextPageToken(), err
-	})
+	nodes, _, err := listAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 	if err != nil {
 		return err
 	}
@@ -220,7 +219,7 @@ func (r *imageRun) list(ctx context.Context, _ []string) error {
 		}
 		size := fmt.Sprintf("%.1fMi", float64(i.GetSizeBytes())/(1<<20))
 		for _, name := range i.names() {
-			rows = append(rows, []string{i.node, name, id, size, strconv.FormatBool(i.GetInUse()), age(i.GetLastUseTime())})
+			rows = append(rows, []string{i.node, name, id, size, strconv.FormatBool(i.GetInUse()), display.Age(i.GetLastUseTime())})
 		}
 	}
 	slices.SortFunc(rows, slices.Compare)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -106,9 +107,9 @@ func TestPrintedDeploymentsAndBudgetsAreThoseThatWereApplied(t *testing.T) {
 	for i, o := range decode([]byte(rolling)) {
 		var printed any
 		if o.Kind == "PodDisruptionBudget" {
-			printed = budgetValue(wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
+			printed = kubernetesValue(kind.PodDisruptionBudget, wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
 		} else {
-			printed = deploymentValue(wire.DeploymentToProto(o.Value.(*spec.Deployment)))
+			printed = kubernetesValue(kind.Deployment, wire.DeploymentToProto(o.Value.(*spec.Deployment)))
 		}
 		text, err := json.Marshal(printed)
 		if err != nil {
@@ -134,7 +135,7 @@ func TestPrintedManifestIsTheOneThatWasApplied(t *testing.T) {
 		return p
 	}
 	applied := decode([]byte(everything))
-	text, err := json.Marshal(podValue(wire.PodToProto(applied)))
+	text, err := json.Marshal(kubernetesValue(kind.Pod, wire.PodToProto(applied)))
 	if err != nil {
 		t.Fatal(err)
 	}

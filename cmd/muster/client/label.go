@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -144,7 +145,7 @@ func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []stri
 		}
 	}
 	for _, obj := range objects {
-		if obj.kind.edits == nil {
+		if !obj.kind.supports(kind.Update) || obj.kind == endpointsKind {
 			return usagef("%s cannot be %s", obj.kind.plural, m.done)
 		}
 	}
@@ -316,7 +317,7 @@ const maxEdits = 10
 // over again. An error of change ends it. stored is shown what has become of it.
 func edit(ctx context.Context, c *client, t objectRef, change, stored func(*musterv1.ObjectMeta) error) error {
 	for try := 1; ; try++ {
-		m, err := t.kind.edits(ctx, c, t.namespace, t.name, change)
+		m, err := editOnce(ctx, c, t, change)
 		switch {
 		case err == nil:
 			return stored(m)
@@ -331,19 +332,18 @@ func edit(ctx context.Context, c *client, t objectRef, change, stored func(*must
 	}
 }
 
-// editing makes the edits of a kind out of how one is read and how it is stored under the revision that it has.
-func editing[O interface {
-	GetMeta() *musterv1.ObjectMeta
-}](read func(ctx context.Context, c *client, namespace, name string) (O, error), store func(context.Context, *client, O) (O, error)) func(context.Context, *client, string, string, func(*musterv1.ObjectMeta) error) (*musterv1.ObjectMeta, error) {
-	return func(ctx context.Context, c *client, namespace, name string, change func(*musterv1.ObjectMeta) error) (*musterv1.ObjectMeta, error) {
-		object, err := read(ctx, c, namespace, name)
-		if err != nil {
-			return nil, err
-		}
-		if err := change(object.GetMeta()); err != nil {
-			return nil, err
-		}
-		object, err = store(ctx, c, object)
-		return object.GetMeta(), err
+// editOnce is one attempt of edit. It fails with REVISION_CONFLICT if the object changes between the read and the write.
+func editOnce(ctx context.Context, c *client, t objectRef, change func(*musterv1.ObjectMeta) error) (*musterv1.ObjectMeta, error) {
+	i, err := t.kind.get(ctx, c, t.namespace, t.name)
+	if err != nil {
+		return nil, err
 	}
+	if err := change(i.object.GetMeta()); err != nil {
+		return nil, err
+	}
+	r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
+	if err != nil {
+		return nil, err
+	}
+	return r.Object.GetMeta(), nil
 }

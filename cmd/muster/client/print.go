@@ -183,8 +183,8 @@ func (p *printer) rows(items []item) error {
 func (p *printer) standardRows(items []item, options printers.PrintOptions) error {
 	var t metav1.Table
 	for _, c := range items[0].kind.columns {
-		column := metav1.TableColumnDefinition{Name: c.name}
-		if c.wide {
+		column := metav1.TableColumnDefinition{Name: c.Name}
+		if c.Wide {
 			column.Priority = 1
 		}
 		t.ColumnDefinitions = append(t.ColumnDefinitions, column)

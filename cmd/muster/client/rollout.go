@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -78,7 +79,7 @@ func rolloutCommand(o *options) *cobra.Command {
 			if t.GetAnnotations() == nil {
 				t.Annotations = map[string]string{}
 			}
-			t.Annotations[spec.AnnotationRestartedAt] = now().Format(time.RFC3339)
+			t.Annotations[spec.AnnotationRestartedAt] = time.Now().Format(time.RFC3339)
 			return nil
 		}),
 		simple("pause", "Let a new template wait", "paused", setPaused(true)),
@@ -102,7 +103,7 @@ func setPaused(paused bool) func(*musterv1.Deployment) error {
 
 // rolloutStanding is how a rollout stands, in kubectl's words, and whether it is over.
 func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error) {
-	name, s, want := d.GetMeta().GetName(), d.GetStatus(), replicas(d)
+	name, s, want := d.GetMeta().GetName(), d.GetStatus(), display.Replicas(d)
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
 		return "Waiting for deployment spec update to be observed...", false, nil
 	}
@@ -126,17 +127,9 @@ func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error)
 // rolloutStatus says how a rollout stands, and with watch each change until it is over.
 func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
-	k := *deploymentKind
-	k.watches = func(ctx context.Context, c *client, q query, revision int64) (func() (change, error), error) {
-		s, err := c.deployments.WatchDeployments(ctx, &musterv1.WatchDeploymentsRequest{Filter: deploymentFilter(q), Revision: revision})
-		return changes(s, err, func(m *musterv1.WatchDeploymentsResponse) item {
-			latest = m.GetDeployment()
-			return deploymentItem(latest)
-		})
-	}
 	said := ""
 	return o.with(ctx, func(ctx context.Context, c *client) error {
-		err := follow(ctx, c, &k, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
+		err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_DELETED:
 				return false, fmt.Errorf("deployment/%s was deleted meanwhile", name)
@@ -146,6 +139,7 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 				}
 				return false, nil
 			}
+			latest = ch.item.object.(*musterv1.Deployment)
 			if is := latest.GetStatus().GetRevision(); pinned > 0 && is != pinned {
 				return false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, is)
 			}
@@ -205,7 +199,7 @@ func rolloutHistory(ctx context.Context, o *options, c *client, name string, num
 	fmt.Fprintf(o.world.Stdout, "deployment/%s\n", name)
 	var rows [][]string
 	for _, r := range all {
-		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), orNone(oneLine(r.GetChangeCause()))})
+		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(oneLine(r.GetChangeCause()))})
 	}
 	return table(o.world.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
 }

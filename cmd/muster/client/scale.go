@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -32,7 +33,7 @@ func scaleCommand(o *options) *cobra.Command {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, name := range names {
 					_, err := changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
-						if is := replicas(d); current >= 0 && is != current {
+						if is := display.Replicas(d); current >= 0 && is != current {
 							return fmt.Errorf("deployment/%s: expected replicas to be %d, was %d: look again, or leave out --current-replicas", name, current, is)
 						}
 						d.Spec.Replicas = &wanted

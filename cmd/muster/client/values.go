@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 )
 
 // This file has muster's own JSON: what has no Kubernetes shape.
@@ -135,7 +136,7 @@ type failoverJSON struct {
 
 func failoverValue(f *musterv1.Failover) failoverJSON {
 	v := failoverJSON{
-		ID: f.GetId(), Node: f.GetFrom(), Cause: f.GetCause(), Class: enumWord(f.GetClass().String(), "FAILOVER_CLASS_"),
+		ID: f.GetId(), Node: f.GetFrom(), Cause: f.GetCause(), Class: display.EnumWord(f.GetClass().String(), "FAILOVER_CLASS_"),
 		Namespace: f.GetNamespace(), Pod: f.GetPod(), UID: f.GetUid(), From: f.GetFrom(), To: f.GetTo(), Time: timeText(f.GetTime()),
 		PhasesMS: map[string]*float64{},
 	}
@@ -170,7 +171,7 @@ type tokenJSON struct {
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
-	return tokenJSON{t.GetId(), enumWord(t.GetRole().String(), "ROLE_"), timeText(t.GetExpireTime()), timeText(t.GetCreateTime()), t.GetUsesLeft()}
+	return tokenJSON{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), timeText(t.GetExpireTime()), timeText(t.GetCreateTime()), t.GetUsesLeft()}
 }
 
 type statusJSON struct {

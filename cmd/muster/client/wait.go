@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -156,7 +157,7 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 		return err
 	}
 	for _, obj := range objects {
-		if obj.kind.watches == nil || obj.kind == probeKind {
+		if !obj.kind.supports(kind.Watch) || obj.kind == probeKind {
 			return usagef("cannot wait for %s", obj.kind.plural)
 		}
 	}
@@ -194,7 +195,7 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 
 // waitGroup is what is waited for through one watch: objects of one kind, in one namespace unless each says its own.
 type waitGroup struct {
-	kind  *kind
+	kind  *objectType
 	query query
 	// any is set where the first object that comes is enough.
 	any bool
@@ -207,7 +208,7 @@ type waitGroup struct {
 
 // waitGroups names every object that is meant, and the watches that show them.
 func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
-	byKind := map[*kind]*waitGroup{}
+	byKind := map[*objectType]*waitGroup{}
 	for _, obj := range objects {
 		q, err := o.query(obj.kind, getFlags{})
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -56,7 +57,7 @@ func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
 	}
 	when := ""
 	if s.GetSince() != nil {
-		when = fmt.Sprintf(" (%s, %s ago)", storyTime(s.GetSince(), s), ageText(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
+		when = fmt.Sprintf(" (%s, %s ago)", storyTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
 	}
 	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, oneLine(s.GetSummary()), when)
 	if len(s.GetSteps()) > 0 {
@@ -91,9 +92,9 @@ func storyTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
 
 func agoText(d time.Duration) string {
 	if d < 0 {
-		return "in " + ageText(-d+time.Second-1)
+		return "in " + display.Duration(-d+time.Second-1)
 	}
-	return ageText(d) + " ago"
+	return display.Duration(d) + " ago"
 }
 
 // storyValue is a story as JSON shows it; an absent figure or time is null.
@@ -101,7 +102,7 @@ func storyValue(s *musterv1.PodStory) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(
-			manifest.JSON{"time": timeText(step.GetTime()), "kind": enumWord(step.GetKind().String(), "STORY_STEP_KIND_"), "text": step.GetText()},
+			manifest.JSON{"time": timeText(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"), "text": step.GetText()},
 			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": attemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
 			f["terminated"] = terminatedValue(t)
@@ -113,7 +114,7 @@ func storyValue(s *musterv1.PodStory) any {
 	}
 	return manifest.JSON{
 		"pod":  podRefJSON{s.GetPod().GetNamespace(), s.GetPod().GetName(), s.GetPod().GetUid()},
-		"node": s.GetNode(), "kind": enumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": timeText(s.GetSince()),
+		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": timeText(s.GetSince()),
 		"time": timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}
 }

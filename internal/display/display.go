@@ -1,0 +1,161 @@
+// Package display formats fields of API messages for users. The table columns in internal/kind and the output of
+// commands such as "muster describe" share it, so that they use the same words.
+package display
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Age returns the time since t in the format of Duration, or "<unknown>" for nil.
+func Age(t *timestamppb.Timestamp) string {
+	if t == nil {
+		return "<unknown>"
+	}
+	return Duration(time.Since(t.AsTime()))
+}
+
+// Duration formats d with at most two units, like kubectl: 45s, 3m10s, 12m, 5h30m, 3d4h, 40d.
+func Duration(d time.Duration) string {
+	two := func(n int, unit string, rest int, sub string, both bool) string {
+		if both && rest > 0 {
+			return fmt.Sprintf("%d%s%d%s", n, unit, rest, sub)
+		}
+		return fmt.Sprintf("%d%s", n, unit)
+	}
+	s := int(max(d, 0) / time.Second)
+	switch {
+	case s < 120:
+		return fmt.Sprintf("%ds", s)
+	case s < 3*60*60:
+		return two(s/60, "m", s%60, "s", s < 10*60)
+	case s < 48*60*60:
+		return two(s/3600, "h", s%3600/60, "m", s < 8*60*60)
+	}
+	return two(s/86400, "d", s%86400/3600, "h", s < 8*86400)
+}
+
+// OrNone returns s, or "<none>" if s is empty.
+func OrNone(s string) string {
+	if s == "" {
+		return "<none>"
+	}
+	return s
+}
+
+// EnumWord returns the name of an enum value in lower case and without prefix, or "" for the UNSPECIFIED value.
+func EnumWord(name, prefix string) string {
+	word := strings.ToLower(strings.TrimPrefix(name, prefix))
+	if word == "unspecified" {
+		return ""
+	}
+	return word
+}
+
+// FailoverClass returns "fast", "fenced", "stay" or "<none>".
+func FailoverClass(c musterv1.FailoverClass) string {
+	return OrNone(EnumWord(c.String(), "FAILOVER_CLASS_"))
+}
+
+// LeaseState returns "open", "sealing", "sealed" or "<none>".
+func LeaseState(s musterv1.LeaseState) string { return OrNone(EnumWord(s.String(), "LEASE_STATE_")) }
+
+// NodeVerdict returns the name of a verdict, or "Unknown" if the node has none yet.
+func NodeVerdict(v musterv1.NodeVerdict) string {
+	switch v {
+	case musterv1.NodeVerdict_NODE_VERDICT_READY:
+		return "Ready"
+	case musterv1.NodeVerdict_NODE_VERDICT_UNREACHABLE:
+		return "Unreachable"
+	case musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN:
+		return "AgentDown"
+	case musterv1.NodeVerdict_NODE_VERDICT_LOST:
+		return "Lost"
+	}
+	return "Unknown"
+}
+
+// Selector formats a selector in the syntax of the -l flag. An empty selector is "<none>".
+func Selector(s *musterv1.LabelSelector) string {
+	terms := Labels(s.GetMatchLabels())
+	for _, e := range s.GetMatchExpressions() {
+		values := strings.Join(e.GetValues(), ",")
+		switch e.GetOperator() {
+		case musterv1.LabelExpression_OPERATOR_IN:
+			terms = append(terms, fmt.Sprintf("%s in (%s)", e.GetKey(), values))
+		case musterv1.LabelExpression_OPERATOR_NOT_IN:
+			terms = append(terms, fmt.Sprintf("%s notin (%s)", e.GetKey(), values))
+		case musterv1.LabelExpression_OPERATOR_EXISTS:
+			terms = append(terms, e.GetKey())
+		case musterv1.LabelExpression_OPERATOR_DOES_NOT_EXIST:
+			terms = append(terms, "!"+e.GetKey())
+		}
+	}
+	return OrNone(strings.Join(terms, ","))
+}
+
+// Labels returns the labels as sorted KEY=VALUE strings.
+func Labels(labels map[string]string) []string {
+	var terms []string
+	for k, v := range labels {
+		terms = append(terms, k+"="+v)
+	}
+	slices.Sort(terms)
+	return terms
+}
+
+// RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "holding" while it defers restarts.
+func RestartLimiter(d *musterv1.Deployment) string {
+	for _, c := range d.GetStatus().GetConditions() {
+		if c.GetType() == "RestartsHeld" && c.GetStatus() == string(spec.ConditionTrue) {
+			return "holding"
+		}
+	}
+	if _, on := RestartLimit(d); !on {
+		return "off"
+	}
+	return "on"
+}
+
+// RestartLimit returns the settings of a Deployment's restart limiter and whether it is enabled.
+func RestartLimit(d *musterv1.Deployment) (spec.RestartLimit, bool) {
+	wanted := spec.Deployment{Meta: spec.Meta{Annotations: d.GetMeta().GetAnnotations()}, Spec: spec.DeploymentSpec{Replicas: Replicas(d)}}
+	return wanted.RestartLimit()
+}
+
+// Replicas returns the desired number of pods of a Deployment.
+func Replicas(d *musterv1.Deployment) int32 {
+	if d.GetSpec() == nil || d.GetSpec().Replicas == nil {
+		return 1
+	}
+	return d.GetSpec().GetReplicas()
+}
+
+// EndpointAddresses returns IP:PORT for each port of an endpoint, or only the IP if it has no ports.
+func EndpointAddresses(x *musterv1.Endpoint) (all []string) {
+	if len(x.GetPorts()) == 0 {
+		return []string{x.GetIp()}
+	}
+	for _, p := range x.GetPorts() {
+		all = append(all, fmt.Sprintf("%s:%d", x.GetIp(), p.GetPort()))
+	}
+	return all
+}
+
+// IntOrPercent returns a text such as "3" or "25%", or "N/A" for nil.
+func IntOrPercent(v *musterv1.IntOrPercent) string {
+	switch k := v.GetKind().(type) {
+	case *musterv1.IntOrPercent_Percent:
+		return fmt.Sprintf("%d%%", k.Percent)
+	case *musterv1.IntOrPercent_Value:
+		return fmt.Sprint(k.Value)
+	}
+	return "N/A"
+}

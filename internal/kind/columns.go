@@ -1,0 +1,30 @@
+package kind
+
+import (
+	"github.com/musterhq/muster/internal/display"
+)
+
+// Column is the header of one column of a table.
+type Column struct {
+	Name string
+	// Wide columns appear only with "-o wide".
+	Wide bool
+}
+
+// column declares a column of the table for the message M.
+type column[M Message] struct {
+	name string
+	wide bool
+	cell func(M) string
+}
+
+// The values of column.wide.
+const always, wide = false, true
+
+func nameColumn[M Message]() column[M] {
+	return column[M]{"NAME", always, func(m M) string { return m.GetMeta().GetName() }}
+}
+
+func ageColumn[M Message]() column[M] {
+	return column[M]{"AGE", always, func(m M) string { return display.Age(m.GetMeta().GetCreateTime()) }}
+}
