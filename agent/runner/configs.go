@@ -19,27 +19,27 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Configs are ConfigMaps and Secrets that pods here use, or how they have changed.
+// Configs is an update of the ConfigMaps and Secrets that the node's pods use.
 type Configs struct {
-	// Full means that these are all: others that are used do not exist.
+	// Full means that Values is complete, so any other referenced object does not exist.
 	Full bool
-	// Values are those of new or changed ones. Nobody writes to them any more.
+	// Values has the data of new and changed objects. The sender must not modify it afterwards.
 	Values map[spec.ConfigKey]map[string][]byte
-	// Removed are gone, or used no more.
+	// Removed lists objects that were deleted or are no longer used.
 	Removed []spec.ConfigKey
 }
 
-// configs are what is known of ConfigMaps and Secrets. They are in memory alone.
+// configs caches ConfigMaps and Secrets. The cache is never written to disk.
 type configs struct {
 	mu sync.Mutex
-	// known is set once they were told in full: before, nothing can be said of what is missing.
+	// known is set after the first full sync. Before that, an object that is not cached may still exist.
 	known  bool
 	values map[spec.ConfigKey]map[string][]byte
 }
 
-var errConfigsUnknown = errors.New("the coordinator has not said yet what is in it")
+var errConfigsUnknown = errors.New("not yet received from the coordinator")
 
-// get returns the values of a ConfigMap or Secret; nil where there is none.
+// get returns the data of a ConfigMap or Secret, or nil if it does not exist.
 func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,8 +52,8 @@ func (c *configs) get(k spec.ConfigKey) (map[string][]byte, error) {
 	return nil, nil
 }
 
-// Configure takes in what ConfigMaps and Secrets have. Files that follow from them are written soon, variables at the next start of
-// their container. It does not block.
+// Configure updates ConfigMaps and Secrets without blocking. Volumes are refreshed in the background. Environment variables
+// change at the next start of a container.
 func (r *Runner) Configure(c Configs) {
 	r.configs.mu.Lock()
 	if c.Full {
@@ -67,7 +67,7 @@ func (r *Runner) Configure(c Configs) {
 	poke(r.filesChanged)
 }
 
-// values finds the ConfigMap or Secret behind a reference. It is nil where there is none and that is no error.
+// values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and missing.
 func (r *Runner) values(k spec.ConfigKey, optional bool) (map[string][]byte, error) {
 	values, err := r.configs.get(k)
 	what := strings.ToLower(k.Kind)
@@ -80,7 +80,7 @@ func (r *Runner) values(k spec.ConfigKey, optional bool) (map[string][]byte, err
 	return values, nil
 }
 
-// key is a variable's value; false where it is optional and not there.
+// key returns the value of a configMapKeyRef or secretKeyRef, or false if it is optional and missing.
 func (r *Runner) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 	values, err := r.values(spec.ConfigKey{Kind: ref.Kind, Namespace: p.Namespace, Name: ref.Name}, ref.Optional)
 	if err != nil {
@@ -93,7 +93,7 @@ func (r *Runner) key(p *spec.Pod, ref *spec.KeyRef) (string, bool, error) {
 	return string(value), ok, nil
 }
 
-// envFrom sets the variables of whole ConfigMaps and Secrets. skipped are keys that are no names of variables.
+// envFrom adds the container's envFrom variables to env. It returns the keys that are reserved or not valid as variables.
 func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (skipped []string, err error) {
 	for _, from := range sc.EnvFrom {
 		values, err := r.values(spec.ConfigKey{Kind: from.Kind, Namespace: p.Namespace, Name: from.Name}, from.Optional)
@@ -112,7 +112,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 	return skipped, nil
 }
 
-// resource is the value of a resourceFieldRef. own is the container that it means by default.
+// resource returns the value of a resourceFieldRef. own is the container to use if the reference names none.
 func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
 	name := ref.Container
 	if name == "" {
@@ -130,7 +130,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	}
 	amount := of(c.Resources.Requests)
 	if strings.HasPrefix(ref.Resource, "limits.") {
-		// A container without a limit may have what the node has.
+		// A missing limit defaults to the node's capacity.
 		if amount = of(c.Resources.Limits); amount == 0 {
 			amount = of(r.cfg.Allocatable)
 		}
@@ -142,7 +142,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
 	}
-	// Bytes by thousandths of bytes, without overflow: a divisor is whole, or its thousandths count little.
+	// The divisor is in thousandths of a byte. Scale it down if possible, since scaling the amount up could overflow.
 	if divisor%1000 == 0 {
 		divisor /= 1000
 		return (amount + divisor - 1) / divisor, nil
@@ -150,7 +150,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 	return int64(float64(amount) * 1000 / float64(divisor)), nil
 }
 
-// files are what a volume of files has to have.
+// files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path.
 func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 	byPath := map[string]container.File{}
 	mode := func(m *int32) fs.FileMode {
@@ -162,7 +162,7 @@ func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 			out = fs.FileMode(f.DefaultMode)
 		}
 		if p.Spec.Security.FSGroup != nil {
-			out |= 0o440 // the group is there to read
+			out |= 0o440 // readable by fsGroup
 		}
 		return out.Perm()
 	}
@@ -204,7 +204,7 @@ func (r *Runner) files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 	return slices.SortedFunc(maps.Values(byPath), func(a, b container.File) int { return strings.Compare(a.Path, b.Path) }), nil
 }
 
-// downward is a file about the pod itself.
+// downward returns the content of a downward API file.
 func (r *Runner) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 	if item.Resource != nil {
 		n, err := r.resource(p, item.Resource, "")
@@ -226,7 +226,7 @@ func (r *Runner) downward(p *spec.Pod, item *spec.FileItem) (string, error) {
 	return r.field(p, "", item.FieldPath)
 }
 
-// project writes the files of a volume, unless they were written before.
+// project writes the files of a volume if they have changed since the last write.
 func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
 	files, err := r.files(p, v.Files)
 	if err != nil {
@@ -251,9 +251,9 @@ func (r *Runner) project(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec
 	return nil
 }
 
-// volumeVersion is what a volume of files was given last.
+// volumeVersion identifies the content that was last written to a volume.
 type volumeVersion struct {
-	// sandbox is when that was made in which the volume is: the next one begins with empty volumes.
+	// sandbox is the creation time of the sandbox. A new sandbox starts with empty volumes, which must be written again.
 	sandbox int64
 	sum     [sha256.Size]byte
 }
@@ -275,7 +275,7 @@ func sumOf(files []container.File) (sum [sha256.Size]byte) {
 	return sum
 }
 
-// refreshFiles keeps the files of the pods that are here as their sources are, until ctx ends.
+// refreshFiles rewrites the volumes of running pods whenever their sources change, until ctx ends.
 func (r *Runner) refreshFiles(ctx context.Context) {
 	for {
 		select {
@@ -311,7 +311,7 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 	}
 }
 
-// mountWarningDelay covers "delete -f", where a ConfigMap's deletion reaches the node just before that of its pods.
+// mountWarningDelay avoids a false warning during "delete -f", when a ConfigMap is deleted just before the pods that use it.
 const mountWarningDelay = 2 * time.Second
 
 // warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.

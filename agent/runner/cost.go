@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// checkProbeCostLocked looks what the probes of a pod's containers take of their CPU limits.
+// checkProbeCostLocked warns about containers whose probes use too much of their CPU limit.
 func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) {
 	pe.nextCostCheck = now.Add(pod.CostWindow)
 	for _, c := range pe.pod.Spec.AllContainers() {

@@ -16,7 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// runAction carries out one action and tells the machine how it ended. What it has to do of a hook lasts no longer than hook.
+// runAction executes one action and passes the result to the pod's state machine. The hook context cancels only the action's
+// lifecycle hook.
 func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a pod.Action) {
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
@@ -49,13 +50,13 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ctx.Err() != nil {
-		return // the next agent looks for itself
+		return // shutting down; the next agent will list the runtime
 	}
-	if a.Kind == pod.RunPostStart { // it has changed nothing that is listed
+	if a.Kind == pod.RunPostStart { // a hook does not change the runtime's state
 		r.postStartDoneLocked(pe, w, a, err)
 		return
 	}
-	pe.minListing = r.listing + 1 // what began to be listed before now may lack this
+	pe.minListing = r.listing + 1 // a listing that has already started may miss this action's effect
 	res := pod.Result{HookFailed: hookErr != nil, FailureHint: hint}
 	switch {
 	case err != nil:
@@ -84,7 +85,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	r.syncLocked(pe)
 }
 
-// errMisconfigured marks what a new try can only mend when something outside the pod changes.
+// errMisconfigured marks failures that persist until something outside the pod changes, such as a missing ConfigMap.
 var errMisconfigured = errors.New("misconfigured")
 
 func classifyFailure(err error) pod.Failure {
@@ -99,7 +100,7 @@ func classifyFailure(err error) pod.Failure {
 	return pod.Other
 }
 
-// withStartSlot runs f as one of a bounded number, of which it is no longer one when it takes long.
+// withStartSlot waits for one of maxStarts slots and runs f. It frees the slot when f returns, or after slowStart.
 func (r *Runner) withStartSlot(ctx context.Context, f func() error) error {
 	select {
 	case r.startSlots <- struct{}{}:
@@ -152,16 +153,16 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	}
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		r.mu.Lock()
-		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "LimitsNotEnforced", Message: what + " is not held: this node's agent may not make control groups"})
+		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "LimitsNotEnforced", Message: what + " is not enforced: the agent on this node cannot create cgroups"})
 		r.mu.Unlock()
 	}
-	// Not counted before: whoever waits for the lease would hold up others.
+	// Take the start slot only now, so that waiting for the lease does not delay other pods.
 	var sandbox container.Pod
 	err = r.withStartSlot(ctx, func() error { sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg); return err })
 	return sandbox, err
 }
 
-// publish makes the pod's host ports lead to it.
+// publish forwards the pod's host ports to the pod.
 func (r *Runner) publish(p *spec.Pod) error {
 	var ports []spec.Port
 	for _, c := range p.Spec.AllContainers() {
@@ -175,12 +176,12 @@ func (r *Runner) publish(p *spec.Pod) error {
 	case r.deps.PublishPorts != nil:
 		return r.deps.PublishPorts(p.UID, ports)
 	case len(ports) > 0:
-		return misconfigured{fmt.Errorf("hostPort %d: this node's pods have no network of their own", ports[0].HostPort)}
+		return misconfigured{fmt.Errorf("hostPort %d: this node has no pod network", ports[0].HostPort)}
 	}
 	return nil
 }
 
-// firstLimit names the first limit of a pod's containers; empty without one.
+// firstLimit describes the first CPU or memory limit in a pod. It returns "" if there is none.
 func firstLimit(s *spec.PodSpec) string {
 	for _, c := range s.AllContainers() {
 		switch l := c.Resources.Limits; {
@@ -193,8 +194,8 @@ func firstLimit(s *spec.PodSpec) string {
 	return ""
 }
 
-// warnOfSharedPorts tells of a port that another pod here declares too: unless both bind their own address, one of them
-// shuts the other out.
+// warnOfSharedPorts warns if another local pod declares the same port. Without a pod network the two conflict, unless each binds
+// its own IP.
 func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -206,7 +207,7 @@ func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 			if slices.Contains(ports(o.pod), port) {
 				r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
 					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses, or give pods their own networks "+
-						"(an agent of root with --network host-gw)", port, o.pod.Key())})
+						"(run the agent as root with --network host-gw)", port, o.pod.Key())})
 				return
 			}
 		}
@@ -222,11 +223,11 @@ func ports(p *spec.Pod) (all []int32) {
 	return all
 }
 
-// failureHint explains the usual reason why a container with an image fails on this kind of node; empty if there is none.
+// failureHint returns the usual reason why a container with an image fails on this kind of node, or "" if there is none.
 func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	switch {
 	case uid == 0 && r.cfg.Isolation == container.IsolationUser:
-		return "The container starts as root, but under an agent of an ordinary user it can't switch users or chown files: " +
+		return "The container starts as root, but under a non-root agent it can't switch users or chown files: " +
 			"if it failed for that reason, set securityContext.runAsUser or run the agent as root"
 	case !slices.ContainsFunc(ports(p), func(port int32) bool { return port < 1024 }):
 	case r.cfg.Isolation == container.IsolationUser, r.userNamespace(p) && !r.cfg.PodNetwork:
@@ -236,7 +237,7 @@ func (r *Runner) failureHint(p *spec.Pod, uid int) string {
 	return ""
 }
 
-// start starts an instance. hint is its pod.Result.FailureHint.
+// start starts a new instance of a container. hint is the value for pod.Result.FailureHint.
 func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.Action) (c container.Container, hint string, err error) {
 	r.mu.Lock()
 	ip, img := pe.seen.IP, pe.images[a.Container]
@@ -249,7 +250,7 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	if len(skipped) > 0 {
 		r.mu.Lock()
 		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "InvalidEnvironmentVariableNames", Container: a.Container, Message: fmt.Sprintf(
-			"Keys [%s] were skipped: they are no names of variables, or their values can't be in one", strings.Join(skipped, ", "))})
+			"Keys [%s] were skipped: their names or values are not allowed in environment variables", strings.Join(skipped, ", "))})
 		r.mu.Unlock()
 	}
 	for i := range w.Pod.Spec.Volumes {
@@ -274,14 +275,14 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	return c, hint, err
 }
 
-// misconfigured is errMisconfigured without its words.
+// misconfigured wraps an error so that it matches errMisconfigured but keeps its message.
 type misconfigured struct{ error }
 
 func (misconfigured) Is(target error) bool { return target == errMisconfigured }
 func (m misconfigured) Unwrap() error      { return m.error }
 
-// Logs writes what the newest instance of a container wrote, or the one before. ErrNotFound, ErrNotStarted,
-// container.ErrNotRunning if a known cause keeps it from starting, or the runtime's errors.
+// Logs writes the log of a container's current or previous instance to w. If there is no log, it returns ErrNotFound,
+// ErrNotStarted, or container.ErrNotRunning with the reason why the container cannot start.
 func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
 	c, err := r.containerStatus(uid, name)
 	if err != nil {

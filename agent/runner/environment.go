@@ -13,18 +13,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// reserved are the variables that are muster's own: the guard knows a pod's processes by them.
+// reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
-// containerConfig returns what an instance is started with. img is nil for a command of the host. Its errors are for people; skipped are
-// keys of ConfigMaps and Secrets that could not be variables.
+// containerConfig builds the runtime configuration of a container. img is nil for a host command. skipped lists the envFrom keys
+// that are not valid as variables. Errors are shown to users.
 func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, img *container.Image) (
 	cfg container.ContainerConfig, skipped []string, err error,
 ) {
 	if sc.Image != "" && r.cfg.RefuseImages != "" {
 		return cfg, nil, fmt.Errorf("this node refuses images: %s", r.cfg.RefuseImages)
 	}
-	// The sandbox may be from an agent with other settings. A pod that was allowed to be root in its image must not be root on the host.
+	// Check again, because the agent's settings may have changed since the sandbox was created. A pod that may be root inside its
+	// image must not become root on the host.
 	if err := r.refusePrivileges(p); err != nil {
 		return cfg, nil, err
 	}
@@ -78,7 +79,7 @@ func (r *Runner) containerConfig(p *spec.Pod, ref container.PodRef, ip string, s
 	return cfg, skipped, nil
 }
 
-// applyHost completes cfg for a command of the host.
+// applyHost completes cfg for a container that runs a host command instead of an image.
 func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container) error {
 	if len(sc.Command) == 0 {
 		return errors.New("no command, and this node does not run images: set command, or start the agent with --images run")
@@ -123,8 +124,8 @@ func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spe
 	return skipped, nil
 }
 
-// serviceLinks returns the pod's service links. After a restart of the agent, those of the pod's last start stand in until a coordinator
-// answers.
+// serviceLinks returns the environment variables that describe Services. Until a coordinator has sent the Services, it returns
+// the values saved at the pod's last start.
 func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -138,7 +139,7 @@ func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
 	return pe.links
 }
 
-// variable is the value of a variable; false where it is optional and there is none.
+// variable returns the value of an environment variable, or false if its source is optional and missing.
 func (r *Runner) variable(p *spec.Pod, ip string, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool)) (string, bool, error) {
 	switch {
 	case v.FieldPath != "":
@@ -153,7 +154,7 @@ func (r *Runner) variable(p *spec.Pod, ip string, sc *spec.Container, v *spec.En
 	return expand(v.Value, get), true, nil
 }
 
-// environment is a list of NAME=value in which the last value of a name counts.
+// environment is an ordered list of NAME=value pairs. Setting a name again replaces its value.
 type environment struct {
 	list  []string
 	index map[string]int
@@ -191,7 +192,7 @@ func (e *environment) get(name string) (string, bool) {
 	return e.list[i][len(name)+1:], true
 }
 
-// expand replaces $(NAME) by the variable's value. Unknown names stay as they are written, and $$ stands for $.
+// expand replaces $(NAME) with the variable's value and $$ with $. References to unknown variables are left unchanged.
 func expand(s string, get func(string) (string, bool)) string {
 	if !strings.Contains(s, "$") {
 		return s
@@ -225,7 +226,7 @@ func expand(s string, get func(string) (string, bool)) string {
 	return b.String()
 }
 
-// field is the value of a fieldRef.
+// field returns the value of a fieldRef.
 func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
 	switch path {
 	case "metadata.name":
@@ -248,7 +249,7 @@ func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
 			}
 		}
 	}
-	return "", fmt.Errorf("fieldPath %q is not one that muster knows", path)
+	return "", fmt.Errorf("fieldPath %q is not supported", path)
 }
 
 // probe is the question with $(NAME) expanded in an exec command, from the variables that have a literal value.

@@ -12,16 +12,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The bounds of what is told of how an instance ended beside what its machine keeps.
+// Limits for the details in a container's history.
 const (
-	// keptAttempts is how many attempts are looked through for those of the instance that a probe had killed.
+	// keptAttempts is how many recent probe attempts are searched for those of the killed instance.
 	keptAttempts = 32
-	// logLines and logBytes bound the end of what it wrote.
+	// logLines and logBytes limit the log excerpt.
 	logLines = 5
 	logBytes = 4 << 10
 )
 
-// addDetailsLocked answers what a machine has asked about instances, and has the answers kept on disk.
+// addDetailsLocked supplies the probe attempts and memory use that the state machine requested for termination records, and saves them.
 func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	for _, a := range requests {
 		switch {
@@ -38,8 +38,8 @@ func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 	}
 }
 
-// ContainerHistory is what is kept of how the containers of a pod have ended, of one or with "" of all, in the order of the spec. The end of
-// the log is that of the instance that ended last, as far as the runtime has it. ErrNotFound.
+// ContainerHistory returns the termination records of the named container, or of all containers in spec order if name is empty.
+// Each history includes the last log lines of the most recently terminated instance. It fails with ErrNotFound.
 func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)
@@ -64,7 +64,7 @@ func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec
 	return all, err
 }
 
-// lastLines is the end of what an instance wrote; nil where the runtime has it no more.
+// lastLines returns the end of an instance's log, or nil if the log is gone.
 func (r *Runner) lastLines(ctx context.Context, id container.ContainerID) []byte {
 	var end tailWriter
 	if err := r.deps.Runtime.Logs(ctx, id, container.LogOptions{Tail: logLines}, &end); err != nil {
@@ -73,7 +73,7 @@ func (r *Runner) lastLines(ctx context.Context, id container.ContainerID) []byte
 	return bytes.ToValidUTF8(end.kept, []byte("\uFFFD"))
 }
 
-// tailWriter keeps the last logBytes of what is written to it.
+// tailWriter keeps only the last logBytes bytes written.
 type tailWriter struct{ kept []byte }
 
 func (w *tailWriter) Write(p []byte) (int, error) {

@@ -9,22 +9,22 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// limiterState is how the restart guard stands for one binding, and what was said of it.
+// limiterState is the agent's side of the restart limiter for one pod: the coordinator's permit and the last report.
 type limiterState struct {
 	spec.RestartPermit
 	on bool
-	// releasedAt is when this agent let a held restart go by itself, without a coordinator; zero when it has not.
+	// releasedAt is when the agent allowed one restart without a coordinator. It is zero otherwise.
 	releasedAt time.Time
-	// sent is the newest word that was returned, of the restart at last; heard whether there is one.
+	// sent is the last report, and sentRestart the time of the restart in it. Both are valid if everSent is set.
 	sent        spec.RestartReport
 	sentRestart time.Time
 	everSent    bool
-	// savedRestart is the restart that was last written to the disk.
+	// savedRestart is the time of the last restart that was saved to disk.
 	savedRestart time.Time
 }
 
-// limiterRecord is what must not be forgotten of a guard: without it an agent that starts without a coordinator would restart
-// whatever fails. That a restart is allowed is forgotten.
+// limiterRecord is the persisted part of limiterState. It keeps the limiter on if the agent restarts without a coordinator. The
+// permission to restart is deliberately not persisted.
 type limiterRecord struct {
 	ReleaseAfter time.Duration
 }
@@ -46,7 +46,7 @@ func (g *limiterState) restore(k *limiterRecord) {
 	}
 }
 
-// enable turns the guard of a pod on or off by what its assignment says; what it is allowed comes with Guard.
+// enable turns the limiter on or off. Permits arrive separately, through SetRestartPermits.
 func (g *limiterState) enable(on bool) {
 	switch {
 	case !on:
@@ -56,8 +56,8 @@ func (g *limiterState) enable(on bool) {
 	}
 }
 
-// SetRestartPermits takes in how the restart guard stands for every pod of the node whose owner has one: others are not guarded.
-// It also says that a coordinator is there.
+// SetRestartPermits replaces the restart permits of all pods, and turns the limiter off for pods without one. It also marks the
+// coordinator as connected.
 func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -84,7 +84,7 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected says that no coordinator is there any more: what is allowed stays so, and held restarts are let go slowly.
+// Disconnected records that the session has ended. Permits stay valid, and the runner slowly releases deferred restarts by itself.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,14 +93,14 @@ func (r *Runner) Disconnected() {
 	}
 }
 
-// releaseDeferredLocked lets one held restart of each owner go when there has been no coordinator for as long as the owner's guard
-// holds at most, and one more after as long again.
+// releaseDeferredLocked allows restarts while no coordinator is connected. For each Deployment, it releases the oldest deferred
+// restart once per ReleaseAfter.
 func (r *Runner) releaseDeferredLocked(now time.Time) {
 	if r.disconnectedAt.IsZero() {
 		clear(r.releasedAt)
 		return
 	}
-	longest := map[string]*podEntry{} // by owner
+	longest := map[string]*podEntry{} // the longest-waiting pod of each Deployment
 	for _, pe := range r.pods {
 		if pe.machine == nil || !pe.limiter.on || pe.pod.Owner == nil || !pe.limiter.releasedAt.IsZero() {
 			continue
@@ -126,12 +126,12 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 			continue
 		}
 		pe.limiter.releasedAt, r.releasedAt[owner] = now, now
-		r.deps.Log.Warn("held restart let go without a coordinator", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
+		r.deps.Log.Warn("deferred restart released without a coordinator", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		r.syncLocked(pe)
 	}
 }
 
-// syncLimiterLocked takes in what a decision has made of a pod's restarts.
+// syncLimiterLocked saves and reports any change in the pod's restart state.
 func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	if !pe.limiter.on {
 		return
@@ -140,7 +140,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		pe.limiter.savedRestart = s.Last
 		r.saveLocked(pe)
 		if !pe.limiter.releasedAt.IsZero() && !s.Last.Before(pe.limiter.releasedAt) {
-			pe.limiter.releasedAt = time.Time{} // it was for one restart
+			pe.limiter.releasedAt = time.Time{} // the release is used up
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
@@ -148,7 +148,8 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport is what there is to say of a guarded pod, and whether that is new. Its Ago is left out.
+// restartReport returns the pod's report without Ago, the time of its last restart, and whether either has changed since it was
+// last sent.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{
@@ -158,8 +159,8 @@ func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, chang
 	return w, s.Last, !pe.limiter.everSent || w != pe.limiter.sent || !s.Last.Equal(pe.limiter.sentRestart)
 }
 
-// NextRestarts waits until there is something new to say of guarded pods and returns it; with all it returns at once what
-// there is to say of every one. It fails only when ctx ends.
+// NextRestarts waits for changed restart reports and returns them. If all is set, it immediately returns the reports of all pods
+// under a limiter. It fails only when ctx ends.
 func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	for {
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {

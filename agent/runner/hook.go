@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// startHookActionLocked sets going an action that may have a hook in it. A stop ends whatever hook of the instance is under way: a
-// postStart one, or the preStop one of a stop that had more time.
+// startHookActionLocked starts an action that may run a lifecycle hook. It first cancels the instance's running hook, which is
+// either postStart or the preStop of a stop with a longer grace period.
 func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if end := pe.hooks[a.ID]; end != nil {
 		end()
@@ -27,7 +27,7 @@ func (r *Runner) startHookActionLocked(pe *podEntry, w pod.Desired, a pod.Action
 	})
 }
 
-// cancelStaleHooks ends the hooks of instances that run no more.
+// cancelStaleHooks cancels the hooks of instances that are no longer running.
 func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 	if !seen.Known || len(pe.hooks) == 0 {
 		return
@@ -44,7 +44,7 @@ func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 	}
 }
 
-// postStartDoneLocked tells the machine how a postStart hook ended.
+// postStartDoneLocked passes the result of a postStart hook to the state machine.
 func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Desired, a pod.Action, err error) {
 	res := pod.Result{}
 	if err != nil {
@@ -55,8 +55,8 @@ func (r *Runner) postStartDoneLocked(pe *podEntry, w pod.Desired, a pod.Action, 
 	r.syncLocked(pe)
 }
 
-// preStop does an instance's preStop hook within the grace, and returns what is left of that. That the time was over, or the
-// instance at its end, is no failure of the hook.
+// preStop runs the preStop hook and returns the remaining grace period. A timeout or an exit of the container does not count as a
+// failure.
 func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, a pod.Action) (left time.Duration, err error) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, a.Grace)
@@ -74,7 +74,7 @@ func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, 
 	return left, err
 }
 
-// runHook does what a hook says, for one instance; it lasts no longer than ctx.
+// runHook runs a lifecycle hook for one instance, until it finishes or ctx ends.
 func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, id string, hook *spec.Hook) error {
 	switch {
 	case hook.Exec != nil:

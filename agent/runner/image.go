@@ -21,8 +21,8 @@ const (
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
-// applyImage completes cfg with an image's defaults, by the rules of the kubelet and containerd. On entry cfg has what the manifest gives:
-// Argv, Env, WorkingDir and StopSignal. The function is pure.
+// applyImage completes cfg with an image's defaults, following the kubelet and containerd. On entry, cfg must have the manifest's
+// Argv, Env, WorkingDir and StopSignal.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	if len(sc.Command) == 0 {
 		entrypoint := img.Entrypoint
@@ -86,7 +86,7 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	if gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup); gid != nil {
 		cfg.GID = int(*gid)
 	}
-	groups := []int{cfg.GID} // as after a login: a set-group-ID program can't drop the primary group
+	groups := []int{cfg.GID} // include the primary group, so that a setgid program cannot drop it
 	for f := range entries(img.Group) {
 		if gid, ok := parseID(f[2]); ok && u.name != "" && slices.Contains(strings.Split(f[3], ","), u.name) {
 			groups = append(groups, gid)
@@ -107,7 +107,7 @@ type account struct {
 	uid, gid   int
 }
 
-// lookupUser finds a user by name or number. A number needs no entry: its group is then 0.
+// lookupUser finds a user by name or number. A numeric user without an entry gets group 0.
 func lookupUser(passwd, user string) (account, bool) {
 	number, numeric := parseID(user)
 	for f := range entries(passwd) {

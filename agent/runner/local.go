@@ -14,8 +14,8 @@ func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	return probe(sc, kind)
 }
 
-// LocalEnvironment is what a container's commands would see where there is no pod: base, and above it the container's own
-// variables. field knows fields of pods; missing has the names of variables that are left out, as it does not know theirs.
+// LocalEnvironment returns base plus the container's variables, for running a probe outside a pod. field resolves fieldRefs.
+// missing lists the variables that were omitted because they are reserved or field cannot resolve them.
 func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
 	e := newEnvironment(base...)
 	for _, v := range sc.Env {

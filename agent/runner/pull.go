@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// urgentPullTimeout limits how long an urgent start waits for the registry if the node has the image. It is part of the failover time.
+	// urgentPullTimeout limits how long a failover waits for the registry if the node already has the image.
 	urgentPullTimeout = 500 * time.Millisecond
 	// A pull's progress is first reported after progressFirst, then in the status every progressEvery. Each report is a write to the store.
 	progressFirst, progressEvery = time.Second, 5 * time.Second
@@ -25,7 +25,7 @@ const (
 	imagePoll = time.Second
 )
 
-// runsImages reports whether containers run in their images. Otherwise all of them run commands of the host.
+// runsImages reports whether containers run in their images. Otherwise they all run host commands.
 func (r *Runner) runsImages() bool { return r.deps.Runtime.Images() != nil }
 
 // puller is one attempt to get a container's image.
@@ -34,7 +34,7 @@ type puller struct {
 	entry *podEntry
 	pod   *spec.Pod
 	sc    *spec.Container
-	// auth are the pull secrets, and stored is whether the node had the image, when the attempt began.
+	// auth has the pull secrets at the start of the attempt. stored is whether the node had the image at that time.
 	auth   []container.DockerConfig
 	stored bool
 }
@@ -42,7 +42,7 @@ type puller struct {
 // pullLocked starts a PullImage action. It has no time limit and takes no start slot.
 func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	if cancel := pe.pulls[a.Container]; cancel != nil {
-		cancel() // the previous attempt still polls
+		cancel() // the previous attempt may still be in awaitChange
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
 	pe.pulls[a.Container] = cancel
@@ -61,7 +61,7 @@ func (r *Runner) pullLocked(pe *podEntry, w pod.Desired, a pod.Action) {
 	})
 }
 
-// update changes the pod's state under the lock and decides again. A canceled pull may outlive its pod.
+// update calls change under the lock and syncs the pod. It does nothing if the pod is gone, since a canceled pull may outlive it.
 func (p *puller) update(change func()) {
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
@@ -150,7 +150,7 @@ func (p *puller) reportProgress(latest *atomic.Pointer[container.PullProgress], 
 	}
 }
 
-// result classifies the end of an attempt, and reports a full disk to Deps.Failed.
+// result converts the outcome of a pull to a pod.Result, and reports a full disk to Deps.Failed.
 func (p *puller) result(ctx context.Context, img *container.Image, err error) pod.Result {
 	switch {
 	case err == nil && len(img.Digests) > 0:
@@ -174,7 +174,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 	return pod.Result{Failure: pod.Other, Text: err.Error()}
 }
 
-// awaitChange blocks after a failed attempt, and reports whether the image has arrived or the pull secrets have changed.
+// awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
 	for {
 		select {
@@ -193,10 +193,10 @@ func (p *puller) awaitChange(ctx context.Context) bool {
 	}
 }
 
-// pullSecrets returns a pod's registry credentials, and the names of its pull secrets that are missing or have none.
+// pullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.
 func (r *Runner) pullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
 	for _, name := range p.Spec.ImagePullSecrets {
-		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name}) // unknown counts as missing
+		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name}) // a Secret that has not arrived yet counts as missing
 		if config := spec.DockerConfig(values); config != nil {
 			auth = append(auth, config)
 		} else if name != "" {

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Runner runs the pods of a node. Its methods may be called from any goroutine, and before Run.
+// Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before Run.
 type Runner struct {
 	cfg  Config
 	deps Deps
@@ -25,37 +25,37 @@ type Runner struct {
 	wg            sync.WaitGroup
 	startSlots    chan struct{}
 	writeSlots    chan struct{}
-	listNow       chan struct{} // list the runtime now
-	wake          chan struct{} // a recheck comes sooner than was thought, or a report waits
-	statusReady   chan struct{} // a status waits for Next
-	reopen        chan struct{} // a fenced pod waits for a new session
-	restartsReady chan struct{} // there is something to say of restarts
-	// filesChanged is signalled when the files of volumes may have changed.
+	listNow       chan struct{} // triggers a listing of the runtime
+	wake          chan struct{} // makes Run recompute its timer
+	statusReady   chan struct{} // wakes Next
+	reopen        chan struct{} // a fenced pod needs a new session
+	restartsReady chan struct{} // wakes NextRestarts
+	// filesChanged is notified when the content of a volume may have changed.
 	filesChanged chan struct{}
 	configs      configs
-	// listedOnce is closed once complete is set.
+	// listedOnce is closed when complete is set.
 	listedOnce chan struct{}
 
 	mu   sync.Mutex
-	ctx  context.Context // Run's; nil before
+	ctx  context.Context // the context of Run; nil before Run
 	pods map[container.PodRef]*podEntry
-	// session is the newest one that has assigned anything.
+	// session is the number of the newest session that has sent assignments.
 	session int64
-	// listing counts the askings of the runtime; complete is set once one has been told in full.
+	// listing is the sequence number of the latest listing. complete is set after the first listing that covered all pods.
 	listing     uint64
 	complete    bool
 	diskFailed  bool
 	statusQueue []*podEntry
-	// disconnectedAt is since when there is no coordinator; zero while there is one. releasedAt is when a held restart of an owner was last
-	// let go without one.
+	// disconnectedAt is when the session ended, or zero while connected. releasedAt has the last time that a deferred restart was
+	// released without a coordinator, by Deployment UID.
 	disconnectedAt time.Time
 	releasedAt     map[string]time.Time
 }
 
-// podEntry is one binding that is here in any way.
+// podEntry is the runner's state for one binding. It is guarded by Runner.mu.
 type podEntry struct {
 	ref container.PodRef
-	// pod and machine are nil for an orphan: something that runs, but of which nothing is known.
+	// pod and machine are nil for an orphan, which is a running pod without a state file or an assignment.
 	pod        *spec.Pod
 	machine    *pod.Machine
 	class      spec.FailoverClass
@@ -63,59 +63,59 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
-	// removed: no assignment set has it any more; it is forgotten when it has stopped.
+	// removed means that the pod is no longer assigned. The entry is deleted after the pod has stopped.
 	removed bool
-	// spared means that it is not assigned either, and runs on until a set that does not spare it.
+	// spared means that the pod is not assigned but may keep running; see Assignments.SpareOthers.
 	spared bool
 
 	seen pod.Observed
-	// minListing is the first listing that is new enough to be believed; stale means that it has not come yet.
+	// minListing is the first listing that reflects the last action. stale means that seen is unusable until that listing arrives.
 	minListing uint64
 	stale      bool
 
 	status spec.PodStatus
-	// stopped is the machine's word, durable that it is on disk and may be said.
+	// stopped is set by the state machine. durable means that this is saved on disk, so it may be reported.
 	stopped, durable bool
-	// fenced waits for an assignment by a session after the one it was noticed in.
+	// fenced means that the pod's lease expired during session fencedIn. Only a later session can restart the pod.
 	fenced   bool
 	fencedIn int64
 	slot     int
-	// decided is when the machine was last asked, recheck when it is to be asked again without news; zero means never.
+	// decided is the time of the last sync. recheck is the time of the next timed sync, or zero.
 	decided, recheck time.Time
 	rows             map[spec.ProbeID]rowState
 	removing         bool
-	// written is what volumes of files were given.
+	// written has the last written version of each volume.
 	written map[string]volumeVersion
 	limiter limiterState
-	// costs measure the probes of containers with a CPU limit, by container; nextCostCheck is when to look again.
+	// costs tracks the probe cost of each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
 	nextCostCheck time.Time
-	// hooks end the hooks that are under way, by instance.
+	// hooks has the cancel functions of running hooks, by instance ID.
 	hooks map[string]context.CancelFunc
 	// links are the service links of the last start.
 	links []string
-	// pulls cancel the newest pulls, and images are their results, by container.
+	// pulls and images have the cancel function and the result of each container's latest pull.
 	pulls  map[string]context.CancelFunc
 	images map[string]*container.Image
 
 	dirty, saving bool
 	saveAfter     time.Time
-	// saved receives the result of the next write that begins; nil if no start waits for it.
+	// saved, if not nil, receives the result of the next state write.
 	saved chan error
 
 	queued bool
-	// unacked counts the statuses that are not acknowledged, sentAt is when the last one went out.
+	// unacked counts the statuses that were sent but not acknowledged. sentAt is when the last one was sent.
 	unacked int
 	sentAt  time.Time
 }
 
-// rowState is what the prober was last told of a row.
+// rowState is the state of a probe that was last passed to the prober.
 type rowState struct {
 	row pod.Probe
 	ip  string
 }
 
-// New takes up what is on disk. It fails when StateDir can't be read or made.
+// New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
 		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{}, startSlots: make(chan struct{}, maxStarts), writeSlots: make(chan struct{}, maxWriters),
@@ -145,8 +145,7 @@ func poke(c chan struct{}) {
 	}
 }
 
-// Run runs pods until ctx ends. It stops none: they go on without an agent. It returns when its goroutines have ended
-// and what is known is on disk.
+// Run manages the pods until ctx ends. It then waits for its goroutines and saves all state. The pods keep running.
 func (r *Runner) Run(ctx context.Context) error {
 	r.mu.Lock()
 	r.ctx = ctx
@@ -178,7 +177,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// syncDue takes reports in, decides for the pods whose time has come, and says when to pass again.
+// syncDue applies queued probe reports, syncs the pods that are due, and returns when it should be called next.
 func (r *Runner) syncDue() (next time.Time) {
 	byUID := r.deps.Reports.take()
 	r.mu.Lock()
@@ -214,7 +213,7 @@ func (r *Runner) syncDue() (next time.Time) {
 	return next
 }
 
-// listLoop asks the runtime what is there, again and again.
+// listLoop lists the runtime's pods periodically and after changes, until ctx ends.
 func (r *Runner) listLoop(ctx context.Context) {
 	tick := time.NewTimer(listInterval)
 	defer tick.Stop()
@@ -231,10 +230,10 @@ func (r *Runner) listLoop(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case err != nil && !failed:
-			r.deps.Log.Error("runtime does not list its pods", "err", err)
+			r.deps.Log.Error("cannot list the runtime's pods", "err", err)
 		case err == nil:
 			if failed {
-				r.deps.Log.Info("runtime lists its pods again")
+				r.deps.Log.Info("listing the runtime's pods works again")
 			}
 			r.applyListing(n, l)
 		}
@@ -256,7 +255,7 @@ func (r *Runner) listLoop(ctx context.Context) {
 	}
 }
 
-// applyListing takes in the n-th listing.
+// applyListing updates the entries from listing number n and syncs those that changed.
 func (r *Runner) applyListing(n uint64, l container.List) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -265,7 +264,7 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		p := &l.Pods[i]
 		listed[p.PodRef] = p
 		if r.pods[p.PodRef] == nil && len(r.pods) < maxEntries {
-			r.deps.Log.Warn("pod found that nothing is known of: it goes on until the assignments say what it is",
+			r.deps.Log.Warn("found an unknown pod: leaving it running until assignments arrive",
 				"pod", p.Namespace+"/"+p.Name, "pod_uid", p.UID, "epoch", p.Epoch)
 			r.addEntry(p.PodRef, nil, "")
 		}
@@ -280,12 +279,12 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		}
 		p := listed[pe.ref]
 		if p == nil && !l.Complete {
-			continue // it may be there
+			continue // an incomplete listing does not prove that the pod is gone
 		}
 		seen := r.observed(pe, p)
 		changed := pe.stale || !sameObserved(&pe.seen, &seen)
 		if p != nil && !pe.seen.Known && !pe.status.Phase.Final() && !r.deps.Addresses.Claim(pe.ref.UID, p.IP) {
-			r.deps.Log.Error("two pods have one address", "pod_uid", pe.ref.UID, "address", p.IP)
+			r.deps.Log.Error("two pods have the same address", "pod_uid", pe.ref.UID, "address", p.IP)
 		}
 		pe.seen, pe.stale = seen, false
 		if p != nil && p.FenceSlot != 0 && pe.slot == 0 {
@@ -293,19 +292,19 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 				r.deps.Lease.Adopt(pe.ref.UID, pe.ref.Epoch, pe.slot)
 			}
 		}
-		// News of one pod is no reason to decide about all others anew, of which there may be hundreds.
+		// Skip unchanged pods, because one pod's change triggers a listing of possibly hundreds.
 		if changed || pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval {
 			r.syncLocked(pe)
 		}
 	}
 }
 
-// SetHostIP says that the node has another address.
+// SetHostIP changes the node's address.
 func (r *Runner) SetHostIP(ip string) {
 	r.host.Store(&ip)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, pe := range r.pods { // all show it
+	for _, pe := range r.pods { // the address is part of every pod's status
 		pe.recheck = time.Now()
 	}
 	poke(r.listNow)
@@ -314,13 +313,13 @@ func (r *Runner) SetHostIP(ip string) {
 
 func (r *Runner) hostIP() string { return *r.host.Load() }
 
-// observed puts the runtime's words into the machine's. nil means that there is no such pod.
+// observed converts the runtime's view of a pod for the state machine. p is nil if the sandbox does not exist.
 func (r *Runner) observed(pe *podEntry, p *container.Pod) pod.Observed {
 	if p == nil {
 		return pod.Observed{Known: true}
 	}
 	s := pod.Observed{Known: true, Exists: true, CreatedAt: p.CreatedAt, Dead: p.Dead, DeadReason: p.DeadReason, Fence: p.Fence, IP: p.IP}
-	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the runtime knows what it was when the pod was made
+	if pe.pod != nil && (pe.pod.Spec.HostNetwork || r.cfg.HostAddress) { // the runtime only knows the node's address at creation time
 		s.IP = r.hostIP()
 	}
 	for i := range p.Containers {
@@ -339,12 +338,12 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether h is an older binding of the same pod, or of its name: it has to stop before next starts.
+// precedes reports whether pe is an older binding with the same pod UID or name. It must stop before next can start.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
 }
 
-// blocked reports whether a binding that precedes h has not stopped yet.
+// blocked reports whether a binding that precedes pe has not stopped yet.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
 		if !o.stopped && o.precedes(pe) {
@@ -359,7 +358,7 @@ func (pe *podEntry) wanted(r *Runner) pod.Desired {
 		RunImages: r.runsImages(), Failover: pe.failover}
 }
 
-// syncLocked decides about one pod and sets the decision going.
+// syncLocked runs the pod's state machine once and starts the actions of the resulting plan.
 func (r *Runner) syncLocked(pe *podEntry) {
 	if pe.machine == nil {
 		r.syncOrphanLocked(pe)
@@ -379,7 +378,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	fenced := plan.Fenced && !pe.fenced
 	if fenced {
 		pe.fenced, pe.fencedIn = true, r.session
-		r.deps.Log.Warn("pod stopped by its lease", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
+		r.deps.Log.Warn("pod stopped because its lease expired", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		poke(r.reopen)
 	}
 	r.addDetailsLocked(pe, plan.DetailRequests)
@@ -420,14 +419,14 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	}
 }
 
-// syncOrphanLocked removes what runs without being known once the assignments are without it.
+// syncOrphanLocked removes an unknown pod after the coordinator has confirmed that it is not assigned.
 func (r *Runner) syncOrphanLocked(pe *podEntry) {
 	switch {
 	case pe.seen.Known && !pe.seen.Exists && !pe.removing:
 		r.forgetLocked(pe)
 	case pe.removed && pe.seen.Exists && !pe.removing && r.ctx != nil && r.ctx.Err() == nil:
 		pe.removing = true
-		r.deps.Log.Info("pod removed that nothing is known of", "pod_uid", pe.ref.UID, "epoch", pe.ref.Epoch)
+		r.deps.Log.Info("removing an unknown pod", "pod_uid", pe.ref.UID, "epoch", pe.ref.Epoch)
 		r.wg.Go(func() {
 			ctx, cancel := context.WithTimeout(r.ctx, callTimeout)
 			defer cancel()
@@ -436,14 +435,14 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 			defer r.mu.Unlock()
 			pe.removing, pe.minListing, pe.stale = false, r.listing+1, true
 			if err != nil && r.ctx.Err() == nil {
-				r.deps.Log.Warn("pod not removed", "pod_uid", pe.ref.UID, "err", err)
+				r.deps.Log.Warn("cannot remove the pod", "pod_uid", pe.ref.UID, "err", err)
 			}
 			poke(r.listNow)
 		})
 	}
 }
 
-// syncProbesLocked tells the prober what has changed of the pod's rows.
+// syncProbesLocked adds, updates, removes and triggers the pod's probes according to the plan.
 func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 	if len(plan.Probes) == 0 && len(pe.rows) == 0 {
 		return
@@ -483,7 +482,7 @@ func (r *Runner) recordEvent(pe *podEntry, e pod.Event) {
 	r.deps.Events.Record(ref, e.Type, e.Reason, e.Message)
 }
 
-// forgetLocked lets go of a pod of which nothing is left.
+// forgetLocked deletes the entry and the state file of a pod that has no processes left.
 func (r *Runner) forgetLocked(pe *podEntry) {
 	for id := range pe.rows {
 		r.deps.Prober.Remove(id)
@@ -493,7 +492,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.releaseLocked(pe)
 	}
 	r.unlinkLocked(pe)
-	for _, o := range r.pods { // it may have been in the way
+	for _, o := range r.pods { // wake the pods that this one may have blocked
 		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() {
 			o.recheck = time.Now()
 			poke(r.wake)
@@ -501,7 +500,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	}
 }
 
-// releaseLocked gives back what a pod of which no process is left had of the node.
+// releaseLocked frees the address and the fence slot of a pod that has no processes left.
 func (r *Runner) releaseLocked(pe *podEntry) {
 	r.releaseAddressLocked(pe)
 	if pe.slot != 0 && r.deps.Lease != nil {
@@ -510,25 +509,24 @@ func (r *Runner) releaseLocked(pe *podEntry) {
 	}
 }
 
-// releaseAddressLocked gives back the pod's address, and with it the ports of the node that lead there. It may be said again.
+// releaseAddressLocked frees the pod's address and host ports. It is idempotent.
 func (r *Runner) releaseAddressLocked(pe *podEntry) {
 	for _, o := range r.pods {
 		if o != pe && o.ref.UID == pe.ref.UID && !o.stopped {
-			return // it is that one's, too
+			return // another binding of the pod still uses the address
 		}
 	}
 	r.deps.Addresses.Release(pe.ref.UID)
 }
 
-// Assign takes assignments in. It decides at once and blocks for no runtime call. Assignments of an older session than
-// the newest are ignored.
+// Assign applies assignments without waiting for the runtime. It ignores assignments from an outdated session.
 func (r *Runner) Assign(set Assignments) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if set.Session < r.session {
 		return
 	}
-	if set.Session > r.session { // what the lease has ended before goes on under this one
+	if set.Session > r.session { // this session can restart fenced pods, so no other is needed
 		select {
 		case <-r.reopen:
 		default:
@@ -543,7 +541,7 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			for _, o := range r.pods { // the holder of an older epoch stops first, and so does a pod of the name that would be spared
+			for _, o := range r.pods { // stop older epochs of this pod, and do not spare an older pod of the same name
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed, touched[o] = true, true
 				}
@@ -572,32 +570,32 @@ func (r *Runner) Assign(set Assignments) {
 		r.saveLocked(pe)
 		r.syncLocked(pe)
 	}
-	poke(r.filesChanged) // labels may have changed
+	poke(r.filesChanged) // downward API volumes may need new labels
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	pe := r.pods[ref]
 	switch {
 	case !validUID.MatchString(ref.UID) || ref.Epoch <= 0 || len(a.Pod.Spec.Containers) == 0:
-		r.deps.Log.Error("assignment refused: it names no pod", "pod", a.Pod.Key().String(), "pod_uid", ref.UID, "epoch", ref.Epoch)
+		r.deps.Log.Error("assignment refused: invalid UID, epoch or container list", "pod", a.Pod.Key().String(), "pod_uid", ref.UID, "epoch", ref.Epoch)
 		return nil
 	case len(a.Pod.Spec.AllContainers()) > container.MaxContainers:
 		r.deps.Log.Error("assignment refused: too many containers", "pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "most", container.MaxContainers)
 		return nil
-	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting(): // what this node knew of it is lost; who waits for Stopped hears it
+	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting(): // do not rerun it; only a stop needs an entry, to report Stopped
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
 		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "most", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)
-		// What is not in a complete listing does not exist; otherwise the next one tells.
+		// After a complete listing, a pod without an entry has no sandbox. Before that, wait for the next listing.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
-			poke(r.listNow) // one may be under way that began before
+			poke(r.listNow) // a listing in progress is too old
 		}
 	}
-	if pe.machine == nil { // new, or an orphan no more
+	if pe.machine == nil { // a new pod or a former orphan
 		pe.class, pe.restarts, pe.failover = a.Class, a.Restarts, a.Failover
 		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
 		if a.MayHaveStarted {
@@ -605,7 +603,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		}
 	}
 	if a.Stop && !pe.stop {
-		r.deps.Log.Info("pod is to stop", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)
+		r.deps.Log.Info("pod stop requested", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)
 	}
 	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
 	pe.limiter.enable(a.LimitRestarts)
@@ -614,15 +612,15 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		pe.fenced = false
 	}
 	if pe.stopped {
-		r.queueStatusLocked(pe) // final: it is said again
+		r.queueStatusLocked(pe) // stopping is final, so report it again
 	}
 	return pe
 }
 
-// Reopen is signalled when a pod was stopped by its lease: only a new session can let it go on.
+// Reopen returns a channel that is notified when a pod's lease has expired. Only a new session can restart that pod.
 func (r *Runner) Reopen() <-chan struct{} { return r.reopen }
 
-// queueStatusLocked puts a pod's status in line for Next.
+// queueStatusLocked queues the pod's status for Next.
 func (r *Runner) queueStatusLocked(pe *podEntry) {
 	if pe.pod == nil || pe.queued || r.pods[pe.ref] != pe {
 		return
@@ -640,8 +638,8 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of everything that is held and takes it out of Next's line. complete means that the runtime has
-// been listed in full since New, so that what is not named does not run here; All waits for that, but at most 2 s.
+// All returns the status of every local pod and empties the queue of Next. complete means that the runtime has been fully listed,
+// so no other pod runs on the node. All waits up to firstListWait for that.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wait := time.NewTimer(firstListWait)
 	defer wait.Stop()
@@ -667,7 +665,7 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods is every binding that is held, as it stands now. Like All it waits for the runtime's list.
+// LocalPods returns the bindings on this node and whether they are live. Like All, it waits for the first complete listing.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wait := time.NewTimer(firstListWait)
 	defer wait.Stop()
@@ -694,8 +692,8 @@ func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	return all
 }
 
-// Next waits for statuses that have changed since they were last returned, and returns at most n. Of each pod the latest
-// is returned; one that is not acknowledged within 10 s is returned again. It fails only when ctx ends.
+// Next waits for status changes and returns the latest status of at most n pods. A status is returned again if it is not
+// acknowledged within resendAfter. Next fails only when ctx ends.
 func (r *Runner) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
 	for {
 		if s := r.takeStatuses(n); len(s) > 0 {
@@ -716,7 +714,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	for len(r.statusQueue) > 0 && len(statuses) < n {
 		pe := r.statusQueue[0]
 		r.statusQueue, pe.queued = r.statusQueue[1:], false
-		if r.pods[pe.ref] != pe && !pe.durable { // that it has stopped is said also of what was forgotten since
+		if r.pods[pe.ref] != pe && !pe.durable { // a forgotten pod must still report that it has stopped
 			continue
 		}
 		pe.unacked++
@@ -729,8 +727,8 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 	return statuses
 }
 
-// Acked says which statuses are stored, and which are of bindings that this node does not have: what runs of those is
-// stopped.
+// Acked handles the coordinator's reply to statuses. committed lists the stored ones. notYours lists bindings that do not belong
+// to this node; their pods are stopped unless they are spared.
 func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -750,7 +748,7 @@ func (r *Runner) Acked(committed, notYours []container.PodRef) {
 	}
 }
 
-// newestLocked is the newest binding of a pod here. ErrNotFound.
+// newestLocked returns the pod's local binding with the highest epoch, or ErrNotFound.
 func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	for _, pe := range r.pods {
 		if pe.ref.UID == uid && pe.pod != nil && (newest == nil || newest.ref.Epoch < pe.ref.Epoch) {
@@ -763,7 +761,7 @@ func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	return newest, nil
 }
 
-// Dial connects to a TCP port of a pod. ErrNotFound, container.ErrNotRunning when the pod has finished, or the runtime's errors.
+// Dial connects to a TCP port of a pod. It returns ErrNotFound for an unknown pod and container.ErrNotRunning for a finished one.
 func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
 	r.mu.Lock()
 	pe, err := r.newestLocked(uid)
@@ -777,7 +775,7 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the container's status in the newest binding of the pod here.
+// containerStatus returns the status of a container in the pod's newest local binding.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

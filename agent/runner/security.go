@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// applySecurity fills in what a container may see and do. Its errors are for people.
+// applySecurity sets the hidden paths, capabilities and other security options in cfg. Errors are shown to users.
 func (r *Runner) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.ContainerConfig) error {
 	ps, cs := &p.Spec.Security, &sc.Security
 	if !r.cfg.AllowPrivileged && r.cfg.MusterDirs != nil {
@@ -28,12 +28,12 @@ func (r *Runner) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.C
 	cfg.NoNewPrivileges = !r.cfg.AllowPrivileged || cs.AllowPrivilegeEscalation != nil && !*cs.AllowPrivilegeEscalation
 	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
 	if r.cfg.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
-		return errors.New("readOnlyRootFilesystem needs mount namespaces, which this node has not")
+		return errors.New("readOnlyRootFilesystem needs mount namespaces, which are not available on this node")
 	}
 	return nil
 }
 
-// applyHostUser sets the user and groups of a command of the host. cfg.Hidden must be set.
+// applyHostUser sets the user and groups of a container without an image. cfg.Hidden must already be set.
 func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecurity, cs *spec.ContainerSecurity) error {
 	cfg.UID, cfg.GID = r.cfg.RunAsUID, r.cfg.RunAsGID
 	uid, gid := cmp.Or(cs.RunAsUser, ps.RunAsUser), cmp.Or(cs.RunAsGroup, ps.RunAsGroup)
@@ -93,7 +93,7 @@ func podGroups(ps *spec.PodSecurity) (groups []int) {
 	return groups
 }
 
-// userNamespace reports whether the pod's images run in a user namespace of container.MappedIDs ids.
+// userNamespace reports whether the pod's containers with an image run in a user namespace.
 func (r *Runner) userNamespace(p *spec.Pod) bool {
 	return r.runsImages() && p.Spec.HasImage() && r.cfg.Isolation == container.IsolationFull && !r.cfg.AllowPrivileged
 }
@@ -110,14 +110,13 @@ func refuseUnmapped(cfg *container.ContainerConfig) error {
 	return fmt.Errorf(what+" is above %d, the highest id on a node without --allow-privileged-pods", id, container.MappedIDs-1)
 }
 
-// identity is a user or group that a container has, and the setting that it has it from.
+// identity is a user or group ID, with the name of the setting that it came from.
 type identity struct {
 	field string
 	id    int64
 }
 
-// refuseOwners refuses a user and groups that own a directory of muster, or the admin's credentials in it. Whether a pod may be user or
-// group 0 is decided elsewhere.
+// refuseOwners fails if the user or a group owns one of muster's directories or the admin credentials in it. ID 0 is checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {
@@ -140,8 +139,8 @@ func refuseOwners(dirs []string, user identity, groups []identity) error {
 	return nil
 }
 
-// groupOf is the user's own group on this machine; for a user that it does not know, or whose group is 0 where that is a privilege, that of
-// --run-as.
+// groupOf returns the user's primary group on this machine. It falls back to the --run-as group if the user is unknown, or if the
+// group is 0 and privileged pods are not allowed.
 func (r *Runner) groupOf(uid int) int {
 	if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
 		if gid, err := strconv.Atoi(u.Gid); err == nil && (gid != 0 || r.cfg.AllowPrivileged) {
@@ -154,7 +153,7 @@ func (r *Runner) groupOf(uid int) int {
 	return os.Getegid()
 }
 
-// refusePrivileges says what the pod asks for that this node gives to no pod.
+// refusePrivileges fails if the pod requests a privilege that this node does not allow.
 func (r *Runner) refusePrivileges(p *spec.Pod) error {
 	if r.cfg.AllowPrivileged {
 		return nil
@@ -165,14 +164,14 @@ func (r *Runner) refusePrivileges(p *spec.Pod) error {
 	return nil
 }
 
-// podLimits are the sums over the containers that run together, as far as each of them has a limit.
+// podLimits returns the resource limits for the pod's cgroup.
 func podLimits(s *spec.PodSpec, pids int64) container.Limits {
 	memory := func(l spec.ResourceList) int64 { return l.MemoryBytes }
 	cpu := func(l spec.ResourceList) int64 { return l.MilliCPU }
 	return container.Limits{MilliCPU: podLimit(s, cpu), CPURequest: s.Requests().MilliCPU, MemoryBytes: podLimit(s, memory), PIDs: pids}
 }
 
-// podLimit is the peak of the containers' limits of one resource; 0, which is none, if one of them has no limit.
+// podLimit returns the pod's limit for one resource. It returns 0 (unlimited) if any container has no limit.
 func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 	limit := func(c *spec.Container) int64 { return of(c.Resources.Limits) }
 	if slices.ContainsFunc(s.AllContainers(), func(c *spec.Container) bool { return limit(c) == 0 }) {
@@ -181,7 +180,8 @@ func podLimit(s *spec.PodSpec, of func(spec.ResourceList) int64) int64 {
 	return peak(s, limit)
 }
 
-// peak is the largest sum over containers that run together: the sidecars with the regular containers, or with an init container.
+// peak returns the largest sum over containers that run at the same time: sidecars plus regular containers, or sidecars plus one
+// init container.
 func peak(s *spec.PodSpec, of func(*spec.Container) int64) int64 {
 	var most, sum int64
 	for i, c := range s.AllContainers() {

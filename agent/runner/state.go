@@ -19,19 +19,18 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxStateBytes bounds one pod's file, in bytes.
+// maxStateBytes limits the size of a pod's state file.
 const maxStateBytes = 2 << 20
 
-// stateVersion is the version of the files' format.
+// stateVersion is the format version of state files.
 const stateVersion = 1
 
-// record is what is kept on disk of one binding.
+// record is the content of a binding's state file. Its JSON names must not change, because agents read the files of older versions.
 type record struct {
-	Version int
-	Ref     container.PodRef
-	Pod     *spec.Pod
-	Class   spec.FailoverClass
-	// Stop asks to stop it, Removed to forget it then.
+	Version       int
+	Ref           container.PodRef
+	Pod           *spec.Pod
+	Class         spec.FailoverClass
 	Stop, Removed bool
 	StopReason    string
 	Restarts      map[string]int32
@@ -41,36 +40,36 @@ type record struct {
 	Checkpoint    pod.Checkpoint `json:"Memory"`
 }
 
-// validUID is what a uid must look like to name a file.
+// validUID matches the pod UIDs that are safe to use in a file name.
 var validUID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,63}$`)
 
 func (r *Runner) statePath(ref container.PodRef) string {
 	return filepath.Join(r.cfg.StateDir, ref.UID+"."+strconv.FormatInt(ref.Epoch, 10)+".json")
 }
 
-// write stores a record whole or not at all. It syncs records whose loss in a power failure could run a pod again.
+// write stores a record atomically. It syncs the file if losing it in a power failure could make the pod run again.
 func (r *Runner) write(rec *record) error {
 	durable := rec.Checkpoint.Stopped || rec.Checkpoint.Status.Phase.Final() || rec.Pod.Spec.RestartPolicy == spec.RestartNever
 	data, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
-	if len(data) > maxStateBytes { // what probes have said must not keep a state from being kept
+	if len(data) > maxStateBytes { // probe output must not prevent saving the state
 		rec.Checkpoint.DropAttempts()
 		if data, err = json.Marshal(rec); err != nil {
 			return err
 		}
 	}
 	if len(data) > maxStateBytes {
-		return fmt.Errorf("%d bytes are too many", len(data))
+		return fmt.Errorf("state is too large: %d bytes", len(data))
 	}
 	return atomicfile.Rewrite(r.statePath(rec.Ref), data, 0o600, durable)
 }
 
-// load takes up what is on disk. A damaged file is logged, put aside, and counts as none.
+// load reads all state files. A damaged file is logged, renamed and otherwise ignored.
 func (r *Runner) load() error {
 	if err := os.MkdirAll(r.cfg.StateDir, 0o700); err != nil {
-		return fmt.Errorf("make pod state directory: %w", err)
+		return fmt.Errorf("create pod state directory: %w", err)
 	}
 	entries, err := os.ReadDir(r.cfg.StateDir)
 	if err != nil {
@@ -90,9 +89,9 @@ func (r *Runner) load() error {
 			err = fmt.Errorf("more than %d pods", maxEntries)
 		}
 		if err != nil {
-			r.deps.Log.Error("state of a pod is damaged: put aside", "path", path, "err", err)
+			r.deps.Log.Error("pod state file is damaged: renaming it", "path", path, "err", err)
 			if err := os.Rename(path, path+".damaged"); err != nil {
-				r.deps.Log.Error("damaged state of a pod stays", "path", path, "err", err)
+				r.deps.Log.Error("cannot rename the damaged pod state file", "path", path, "err", err)
 			}
 			continue
 		}
@@ -106,7 +105,7 @@ func (r *Runner) load() error {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}
-	for _, pe := range r.pods { // the agent before this one may have ended between writing this and doing so
+	for _, pe := range r.pods { // the previous agent may have exited before it released these addresses
 		if pe.stopped || pe.status.Phase.Final() {
 			r.releaseAddressLocked(pe)
 		}
@@ -120,7 +119,7 @@ func (r *Runner) read(path string) (*record, error) {
 		return nil, err
 	}
 	if info.Size() > maxStateBytes {
-		return nil, fmt.Errorf("%d bytes are too many", info.Size())
+		return nil, fmt.Errorf("state is too large: %d bytes", info.Size())
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -132,16 +131,16 @@ func (r *Runner) read(path string) (*record, error) {
 	}
 	switch {
 	case rec.Version != stateVersion:
-		return nil, fmt.Errorf("version %d is not known", rec.Version)
+		return nil, fmt.Errorf("unknown version %d", rec.Version)
 	case rec.Pod == nil || len(rec.Pod.Spec.Containers) == 0 || !validUID.MatchString(rec.Ref.UID):
-		return nil, errors.New("names no pod")
+		return nil, errors.New("no valid pod in the file")
 	case r.statePath(rec.Ref) != path:
-		return nil, errors.New("is another pod's")
+		return nil, errors.New("the file name does not match the pod")
 	}
 	return &rec, nil
 }
 
-// saveLocked writes the pod's record in the background. While one write is under way the next is only noted.
+// saveLocked writes the pod's record in the background. Calls during a write are merged into one more write.
 func (r *Runner) saveLocked(pe *podEntry) {
 	if pe.pod == nil {
 		return
@@ -156,7 +155,7 @@ func (r *Runner) saveLocked(pe *podEntry) {
 		defer func() { <-r.writeSlots }()
 		r.mu.Lock()
 		for pe.dirty {
-			if r.pods[pe.ref] != pe { // forgotten meanwhile
+			if r.pods[pe.ref] != pe { // the entry was deleted
 				break
 			}
 			rec, saved := pe.record(), pe.saved
@@ -199,10 +198,10 @@ func (r *Runner) save(ctx context.Context, pe *podEntry) error {
 	}
 }
 
-// erase removes the record of a pod that never ran and has been stopped, and reports whether there is none. On a full disk that is as good as a new
-// record: without one no agent starts the pod by itself, and the coordinator asks for its stop until the binding has ended.
+// erase deletes the record of a stopped pod that never ran, and reports whether the file is gone. It is the fallback for a full
+// disk. It is safe because an agent needs a record or an assignment to start a pod, and the assignment keeps requesting the stop.
 func (r *Runner) erase(ref container.PodRef) bool {
-	_ = atomicfile.Remove(r.statePath(ref)) // on a read-only disk it fails, though there may be none
+	_ = atomicfile.Remove(r.statePath(ref)) // fails on a read-only disk even if the file does not exist
 	_, err := os.Lstat(r.statePath(ref))
 	return errors.Is(err, fs.ErrNotExist)
 }
@@ -213,13 +212,13 @@ func (pe *podEntry) record() record {
 		Limiter: pe.limiter.record(), Checkpoint: pe.machine.Checkpoint()}
 }
 
-// writeDoneLocked takes in how a write ended. What must be durable before it is said is said from here.
+// writeDoneLocked handles the result of a state write. After a failure it schedules a retry.
 func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 	if err != nil {
 		pe.dirty, pe.saveAfter = true, time.Now().Add(retryInterval)
 		if !r.diskFailed {
 			r.diskFailed = true
-			r.deps.Log.Error("pod state not written: final states are held back until it is", "path", r.cfg.StateDir, "err", err)
+			r.deps.Log.Error("cannot write pod state: stopped pods are not reported until it is written", "path", r.cfg.StateDir, "err", err)
 		}
 		return
 	}
@@ -230,10 +229,10 @@ func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 	r.durableLocked(pe, rec)
 }
 
-// durableLocked says what may be said once a record is safe.
+// durableLocked takes the steps that must wait until rec is on disk: releasing resources and reporting that the pod has stopped.
 func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	if rec.Checkpoint.Status.Phase.Final() {
-		r.releaseAddressLocked(pe) // its sandbox stays, for the logs, but nothing runs in it any more
+		r.releaseAddressLocked(pe) // the sandbox remains only for its logs
 	}
 	if rec.Checkpoint.Stopped && !pe.durable {
 		pe.durable = true
@@ -245,12 +244,12 @@ func (r *Runner) durableLocked(pe *podEntry, rec *record) {
 	}
 }
 
-// unlinkLocked takes away the file of a pod that is forgotten.
+// unlinkLocked deletes the state file of a forgotten pod.
 func (r *Runner) unlinkLocked(pe *podEntry) {
 	if pe.saving || r.pods[pe.ref] != nil {
-		return // the writer does it, or it is another's by now
+		return // the running write will delete the file, or a new entry now owns it
 	}
 	if err := atomicfile.Remove(r.statePath(pe.ref)); err != nil {
-		r.deps.Log.Error("state of a forgotten pod stays", "path", r.statePath(pe.ref), "err", err)
+		r.deps.Log.Error("cannot delete the state file of a removed pod", "path", r.statePath(pe.ref), "err", err)
 	}
 }

@@ -20,7 +20,7 @@ type storageUser struct {
 	instances []pod.Instance
 }
 
-// enforceStorageLimits evicts pods that use more disk space than their limits allow.
+// enforceStorageLimits periodically evicts pods that use more disk space than their limits allow, until ctx ends.
 func (r *Runner) enforceStorageLimits(ctx context.Context) {
 	wait := time.NewTimer(storageInterval)
 	defer wait.Stop()
@@ -51,15 +51,15 @@ func (r *Runner) storageUsers() (all []storageUser) {
 	return all
 }
 
-// exceededLimit returns the kubelet's eviction message for the first exceeded limit, in the kubelet's order: a volume's, the pod's, a
-// container's. It is empty if there is none. Only pods and volumes with a limit are measured.
+// exceededLimit returns the eviction message for the first exceeded storage limit, or "". Like the kubelet, it checks volumes,
+// then the pod, then containers. It only measures pods and volumes that have a limit.
 func (r *Runner) exceededLimit(ctx context.Context, u storageUser) (why string) {
 	podLimit := peak(u.spec, func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit })
 	var total int64
 	count := func(used int64, err error) int64 {
 		if err != nil {
 			if ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
-				r.deps.Log.Warn("disk use not measured", "pod_uid", u.ref.UID, "err", err)
+				r.deps.Log.Warn("cannot measure disk use", "pod_uid", u.ref.UID, "err", err)
 			}
 			return 0
 		}
@@ -91,7 +91,7 @@ func (r *Runner) exceededLimit(ctx context.Context, u storageUser) (why string) 
 	return why
 }
 
-// bytesText writes an amount with the largest unit that it is a whole number of.
+// bytesText formats n with the largest binary unit that divides it, such as "3Mi".
 func bytesText(n int64) string {
 	units := [...]string{"", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"}
 	unit := 0

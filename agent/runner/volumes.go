@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// volumes are the directories that the pod's sandbox has. Where a runtime can't keep any in memory, Secrets are on disk.
+// volumes returns the volumes to create in the pod's sandbox. Secrets are stored in memory with full isolation, and on disk otherwise.
 func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	secretsInMemory := r.cfg.Isolation == container.IsolationFull
 	for _, v := range p.Spec.Volumes {
@@ -34,8 +34,8 @@ func (r *Runner) volumes(p *spec.Pod) (all []container.PodVolume) {
 	return all
 }
 
-// mount finds what a container's mount means here, and checks or makes a hostPath as its type says. mapped means that the container is
-// in the pod's user namespace.
+// mount resolves a volume mount. It checks or creates a hostPath according to its type. mapped means that the container runs in
+// the pod's user namespace.
 func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount, error) {
 	i := slices.IndexFunc(p.Spec.Volumes, func(v spec.Volume) bool { return v.Name == m.Volume })
 	if i < 0 {
@@ -56,16 +56,16 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount,
 	}
 	if r.cfg.Isolation == container.IsolationNone {
 		if m.ReadOnly {
-			return container.Mount{}, fmt.Errorf("volume %q: readOnly needs mount namespaces, which this node has not", v.Name)
+			return container.Mount{}, fmt.Errorf("volume %q: readOnly needs mount namespaces, which are not available on this node", v.Name)
 		}
 		if out.Source != out.Target || m.SubPath != "" {
-			return container.Mount{}, fmt.Errorf("volume %q: to mount it at %s needs mount namespaces, which this node has not", v.Name, m.Path)
+			return container.Mount{}, fmt.Errorf("volume %q: mounting it at %s needs mount namespaces, which are not available on this node", v.Name, m.Path)
 		}
 	}
 	return out, nil
 }
 
-// fileSystem are what hostPath needs of the host's files, or of those below an allowed directory: an *os.Root, which no link leads out of.
+// fileSystem is either the whole host (hostFiles) or an allowed directory (*os.Root), which symbolic links cannot escape.
 type fileSystem interface {
 	Stat(name string) (fs.FileInfo, error)
 	MkdirAll(name string, perm fs.FileMode) error
@@ -80,8 +80,8 @@ func (hostFiles) OpenFile(name string, flag int, perm fs.FileMode) (*os.File, er
 	return os.OpenFile(name, flag, perm)
 }
 
-// hostPath checks the path, or makes it where its type says so. It returns the allowed directory that the path must stay within,
-// empty where pods may mount any path.
+// hostPath checks or creates a hostPath volume. within is the allowed directory that the mount must not escape, or "" if any path
+// is allowed.
 func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || filepath.Clean(v.HostPath) != strings.TrimSuffix(v.HostPath, "/") && v.HostPath != "/" {
 		return "", "", errors.New("must be an absolute path without . and ..")
@@ -114,7 +114,7 @@ func (r *Runner) hostPath(v *spec.Volume, mapped bool) (path, within string, err
 	return path, within, err
 }
 
-// allowed finds the outermost directory of --host-path-allow that has the path, and the path from there.
+// allowed returns the outermost --host-path-allow directory that contains path, and the path relative to it.
 func (r *Runner) allowed(path string) (within, name string) {
 	for _, dir := range AllowedHostPaths(r.cfg.HostPathAllow) {
 		rel, err := filepath.Rel(dir, path)
@@ -164,10 +164,10 @@ func checkHostPath(on fileSystem, path, kind string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("type %s is not one that muster knows", kind)
+	return fmt.Errorf("type %s is not supported", kind)
 }
 
-// resolve follows symbolic links in as much of the path as exists.
+// resolve resolves symbolic links in the longest existing prefix of path.
 func resolve(path string) string {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		return real
@@ -178,7 +178,7 @@ func resolve(path string) string {
 	return filepath.Join(resolve(filepath.Dir(path)), filepath.Base(path))
 }
 
-// AllowedHostPaths are the directories that pods may mount, each as it was given and where its symbolic links lead now.
+// AllowedHostPaths returns the given directories, each both as written and with symbolic links resolved.
 func AllowedHostPaths(allow []string) (all []string) {
 	for _, dir := range allow {
 		all = append(all, filepath.Clean(dir))
