@@ -13,10 +13,10 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Bounds of one piece of an answer.
+// chunkBytes and chunkResults limit the size of one response message.
 const chunkBytes, chunkResults = 32 << 10, 1000
 
-// responseWriter sends what is written to it as pieces of an answer.
+// responseWriter sends the response to a coordinator's request as a stream of chunks.
 type responseWriter struct {
 	stream agentv1.AgentService_AnswerClient
 	id     uint64
@@ -52,7 +52,7 @@ func (w *responseWriter) results(all []*musterv1.ProbeAttempt) error {
 	return nil
 }
 
-// followed sends results as they come.
+// followed sends one batch of attempts to a client that is tailing probes.
 func (w *responseWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) error {
 	piece := &agentv1.FollowedResults{Dropped: dropped}
 	for i := range attempts {
@@ -61,7 +61,7 @@ func (w *responseWriter) followed(attempts []spec.ProbeAttempt, dropped uint64) 
 	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Followed{Followed: piece}})
 }
 
-// errorToProto puts an error into words that travel.
+// errorToProto converts an error to its wire form, with a reason that the coordinator can match.
 func errorToProto(err error) *agentv1.AnswerError {
 	why := reason.Internal
 	for _, known := range []struct {
@@ -80,13 +80,13 @@ func errorToProto(err error) *agentv1.AnswerError {
 	return &agentv1.AnswerError{Reason: why, Message: err.Error()}
 }
 
-// end closes the answer, with the reason when it could not be given.
+// end sends err, if any, closes the stream and waits for the coordinator to finish reading.
 func (w *responseWriter) end(err error) {
 	if err != nil && !errors.Is(err, context.Canceled) {
 		_ = w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Error{Error: errorToProto(err)}})
 	} else if !w.began {
-		_ = w.send(&agentv1.AnswerRequest{}) // names the question
+		_ = w.send(&agentv1.AnswerRequest{}) // even an empty response must carry the request ID
 	}
-	_ = w.stream.CloseSend() // it ends either way
+	_ = w.stream.CloseSend()
 	<-w.done
 }

@@ -12,16 +12,17 @@ import (
 )
 
 const (
-	// connectTimeout is how long a machine may take to answer, after which the next coordinator is tried. One that answers may take
-	// longer for its part of the handshake, when a whole fleet comes back to it: singleHandshakeTimeout where there is no other to try, for
-	// who gives up and comes again has it begin anew.
+	// connectTimeout limits the TCP connect, after which the agent tries the next coordinator. The TLS handshake gets more time,
+	// because it is slow while a whole fleet reconnects. With a single coordinator it gets even more, since a retry would only
+	// add load.
 	connectTimeout, handshakeTimeout, singleHandshakeTimeout = 2 * time.Second, 15 * time.Second, time.Minute
-	// window is how many bytes a coordinator may send ahead of what is read. gRPC would find that out with a ping for each message it
-	// receives, which costs both ends more than a renewal does.
+	// window is the flow control window in bytes. It is fixed because gRPC's dynamic window sends a ping for each received
+	// message, which costs more than the renewal itself.
 	window = 1 << 20
 )
 
-// WithDialer makes the TCP connections of a session. connected is called with the local address of each, before anything is sent; it may be nil.
+// WithDialer returns the option that opens a session's TCP connections. If connected is not nil, it is called with the local
+// address of each connection before any data is sent.
 func WithDialer(connected func(local netip.Addr)) grpc.DialOption {
 	dialer := &net.Dialer{Timeout: connectTimeout}
 	return grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
@@ -33,7 +34,7 @@ func WithDialer(connected func(local netip.Addr)) grpc.DialOption {
 	})
 }
 
-// DialOptions are how a session's connection is made, but for its credentials, to one of so many coordinators.
+// DialOptions returns the options for a session's connection, except credentials. coordinators is the number of known coordinators.
 func DialOptions(coordinators int) []grpc.DialOption {
 	handshake := handshakeTimeout
 	if coordinators == 1 {

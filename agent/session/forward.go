@@ -50,7 +50,7 @@ func (o *connection) exchange(ctx context.Context, id uint64, handle func(contex
 	<-over
 }
 
-// portForward moves what comes and goes until both directions have ended, one has failed, or ctx has ended.
+// portForward copies data between the client and a pod's port until both directions are closed, one fails, or ctx ends.
 func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
 	conn, err := o.deps.Pods.Dial(ctx, q.GetUid(), int(q.GetPort()))
 	if err != nil {
@@ -66,9 +66,9 @@ func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in 
 	go func() {
 		defer close(sent)
 		if _, err := io.Copy(conn, in); err == nil {
-			_ = conn.CloseWrite() // else it is closed already
+			_ = conn.CloseWrite() // fails only if conn is already closed
 		}
-		in.close(io.ErrClosedPipe) // nobody reads it any more
+		in.close(io.ErrClosedPipe) // discard further input
 	}()
 	_, err = io.Copy(outputWriter{w, func(p []byte) *agentv1.InteractRequest {
 		return &agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: p}}

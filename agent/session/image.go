@@ -31,7 +31,7 @@ func (s *Session) setStandby(pb *agentv1.StandbyImages) {
 	s.deps.Standby(images)
 }
 
-// image answers an ImageAsk.
+// image serves a request to list, pull, import or remove images.
 func (o *connection) image(ctx context.Context, q *agentv1.ImageAsk, archive io.Reader, w *interactWriter) error {
 	images, err := imageOperation(ctx, o.deps.Images, q, archive)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// maxInbox bounds what is written to a command and not taken yet, in bytes: more is not sent.
+// maxInbox is the number of unacknowledged input bytes that the coordinator may send.
 const maxInbox = 64 << 10
 
 // interact runs one command on the streams of whoever has asked, through a stream of its own. What is not read or written by
@@ -85,7 +85,7 @@ func terminalSize(pb *musterv1.TerminalSize) container.TerminalSize {
 	return container.TerminalSize{Columns: uint16(min(pb.GetColumns(), 1<<16-1)), Rows: uint16(min(pb.GetRows(), 1<<16-1))}
 }
 
-// interactWriter sends what a command writes; its methods may be called from any goroutine.
+// interactWriter is the sending side of an Interact stream. It is safe for concurrent use.
 type interactWriter struct {
 	id     uint64
 	mu     sync.Mutex
@@ -102,17 +102,17 @@ func (w *interactWriter) send(m *agentv1.InteractRequest) error {
 func (w *interactWriter) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_ = w.stream.CloseSend() // it ends either way
+	_ = w.stream.CloseSend()
 }
 
-// inbox is what is written to a command. One reads, others put.
+// inbox buffers a client's input for a single reader. It acknowledges bytes as they are read, which lets the coordinator send more.
 type inbox struct {
 	more chan struct{}
 	ack  func(n int)
 
 	mu  sync.Mutex
 	buf []byte
-	err error // why nothing more comes
+	err error // returned by Read once buf is empty
 }
 
 func (b *inbox) signal() {
@@ -122,12 +122,12 @@ func (b *inbox) signal() {
 	}
 }
 
-// put keeps what was written; false if that is too much.
+// put appends input. It returns false if the input would exceed maxInbox.
 func (b *inbox) put(p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.err != nil {
-		return true // it is not read any more
+		return true // discard input after close
 	}
 	if len(b.buf)+len(p) > maxInbox {
 		return false
@@ -137,7 +137,7 @@ func (b *inbox) put(p []byte) bool {
 	return true
 }
 
-// close says that nothing more comes; the first time counts.
+// close ends the input with err. Only the first call has an effect.
 func (b *inbox) close(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

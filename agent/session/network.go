@@ -12,34 +12,34 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Network is the flat pod network as the coordinator says it is.
+// Network is the coordinator's view of the pod network.
 type Network struct {
-	// PodCIDR is the network of this node's pods; not valid while it has none.
+	// PodCIDR is the address range of this node's pods. It is invalid until the node is assigned one.
 	PodCIDR netip.Prefix
-	// ClusterCIDR is what the networks of pods are cut from.
+	// ClusterCIDR contains the pod CIDRs of all nodes.
 	ClusterCIDR netip.Prefix
-	// Nodes are the other nodes whose pods have one, by name.
+	// Nodes lists the other nodes that have a pod CIDR, sorted by name.
 	Nodes []spec.NetworkNode
 }
 
-// maxNetworkNodes bounds the nodes of the network: a /8 has no more networks.
+// maxNetworkNodes is the number of /24 pod CIDRs in the largest cluster CIDR, a /8.
 const maxNetworkNodes = 1 << 16
 
-// networkParts puts together what comes in parts and changes.
+// networkParts assembles the Network from a full sync and later updates. Each of them may span several messages.
 type networkParts struct {
 	own, pool netip.Prefix
 	nodes     map[string]spec.NetworkNode
-	began     bool // a full set has begun to come
-	open      bool // a set has begun, and not ended
+	began     bool // the full sync has started
+	open      bool // more messages of the current update will follow
 }
 
-// gather adds one message; whole is whether it ends a set.
+// gather applies one message and reports whether it completes an update.
 func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	switch {
 	case pb.GetFull() && !p.open:
 		p.nodes, p.began = map[string]spec.NetworkNode{}, true
 	case !p.began:
-		return false, errors.New("network: a change before the full set")
+		return false, errors.New("network: an update arrived before the full sync")
 	}
 	p.open = pb.GetMore()
 	if p.own, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
@@ -64,7 +64,7 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	return !p.open, nil
 }
 
-// prefix parses a network; empty is none.
+// prefix parses a CIDR. An empty text yields the zero Prefix.
 func prefix(field, text string) (netip.Prefix, error) {
 	if text == "" {
 		return netip.Prefix{}, nil

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// maxQueuedAttempts bounds the results that wait to be sent; beyond it the oldest are dropped and counted.
+	// maxQueuedAttempts limits the unsent attempts. Beyond it, the oldest are dropped and counted.
 	maxQueuedAttempts = 16384
-	// maxChanges bounds the verdicts of one message: each comes with up to 2 KiB of texts, and a coordinator takes 4 MiB.
+	// maxChanges limits the verdicts in one message. Each has up to 2 KiB of text, and a coordinator accepts 4 MiB.
 	maxChanges = 1000
 )
 
@@ -22,13 +22,13 @@ type observed struct {
 	a  spec.Attempt
 }
 
-// results holds what is to be reported of probes: attempts in a ring, and of verdicts the latest of each probe.
+// Results queues probe attempts and verdicts until a session sends them. It is safe for concurrent use.
 type Results struct {
-	// changed is signalled when a verdict waits.
+	// changed is notified when there is something to send before the next renewal.
 	changed chan struct{}
 
 	mu       sync.Mutex
-	attempts []observed // a ring from head
+	attempts []observed // ring buffer, oldest at head
 	head     int
 	dropped  uint64
 	verdicts map[spec.ProbeID]spec.ProbeState
@@ -43,7 +43,7 @@ func NewResults() *Results {
 func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a.Output = "" // outputs stay with the agent, but for those that come with a verdict
+	a.Output = "" // output is only sent together with a verdict
 	if len(r.attempts) < maxQueuedAttempts {
 		r.attempts = append(r.attempts, observed{id, a})
 		return
@@ -61,7 +61,7 @@ func (r *Results) SetState(s spec.ProbeState) {
 	r.signal()
 }
 
-// resync makes sure that a new session hears of every verdict.
+// resync queues the current state of every probe for a new session.
 func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	clear(r.verdicts)
@@ -69,7 +69,7 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 	all := states()
 	r.mu.Lock()
 	for _, s := range all {
-		if _, since := r.verdicts[s.ID]; !since { // what has been said since then is newer
+		if _, since := r.verdicts[s.ID]; !since { // a state that was queued during states() is newer
 			r.verdicts[s.ID] = s
 		}
 	}
@@ -84,16 +84,15 @@ func (r *Results) signal() {
 	}
 }
 
-// queued is how many attempts wait.
+// queued returns the number of unsent attempts.
 func (r *Results) queued() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.attempts)
 }
 
-// batch takes the attempts that wait, and the verdicts if they are asked for, as far as this session has handles for
-// them; nil when there is nothing. A pod has its handles before it has probes: what is without one is of a pod that is to go, and
-// dropped.
+// batch drains the queued attempts, and optionally the verdicts, into a message. It returns nil if there is nothing to send. It
+// drops results of probes without a handle, since their pods are no longer assigned.
 func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -114,7 +113,7 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	if verdicts {
 		for id, s := range r.verdicts {
 			if len(out.Changes) == maxChanges {
-				r.signal() // for the others
+				r.signal() // the rest goes into the next batch
 				break
 			}
 			if h, ok := o.handles[id]; ok {

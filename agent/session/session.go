@@ -1,8 +1,12 @@
-// Package session keeps an agent's session with a coordinator: it opens one stream for renewals and one for everything
-// else, says all that the agent holds, takes assignments in, and reports statuses, probe results and events. When a
-// session ends it opens the next. Everything can be said again, so a lost message costs a repetition and nothing else.
+// Package session maintains an agent's connection to a coordinator, and reconnects when it breaks.
 //
-// It only moves messages: agent/lease owns the deadlines, agent/runner the pods, agent/prober the probes.
+// A session has two gRPC streams: one for lease renewals and one for everything else. It begins with a full sync, in which the
+// coordinator sends all assignments and the agent reports all its pods. After that, both send only changes. The next full sync
+// repairs any lost message.
+//
+// session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
+// results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
+// decisions are in agent/lease, agent/runner and agent/prober.
 package session
 
 import (
@@ -37,88 +41,66 @@ import (
 )
 
 const (
-	// welcomeTimeout is how long a coordinator may take to welcome, fullSetTimeout how long its full set of assignments may take
-	// after that, before the session is opened anew. One to which a whole fleet comes back welcomes a part at a time: whoever went
-	// and came again would wait anew, and take time from the others. That it lives is seen by gRPC's pings meanwhile.
+	// welcomeTimeout limits the wait for Welcome, and fullSetTimeout the following wait for the full sync. The first is long
+	// because a coordinator admits a reconnecting fleet in batches, and a retry would go to the back of the queue. gRPC
+	// keepalives detect a dead coordinator sooner.
 	welcomeTimeout, fullSetTimeout = time.Minute, 15 * time.Second
-	// minRetry and maxRetry bound the pause between attempts to open a session; after one that was steady the first comes
-	// at once.
+	// minRetry and maxRetry limit the back-off between attempts to open a session.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
-	// stableAfter is how long a session has to last for the next one not to be one more attempt: each costs a number on disk
-	// here and a write to the store there.
+	// stableAfter is how long a session must last to reset the back-off. Each new session costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
-	// refusedRetry is the longest pause after a coordinator has refused a session for now.
+	// refusedRetry limits the back-off after a temporary refusal.
 	refusedRetry = 500 * time.Millisecond
 	// restartTime is how soon a stopping agent promises to be back. The coordinator leaves its pods in place for that long.
 	restartTime = 30 * time.Second
-	// maxRenewalResults bounds the results that ride on a renewal, which stays below 4 KiB: more go through the other stream.
+	// maxRenewalResults limits the probe results that are attached to a renewal, which keeps it below 4 KiB. Larger batches use
+	// the main stream.
 	maxRenewalResults = 128
-	// batchStatuses and batchEvents bound one message. A coordinator takes no more than 4 MiB: statuses, which may be long, end one
-	// at batchBytes, too.
+	// batchStatuses and batchEvents limit the items in one message. A status batch also ends at batchBytes, because a coordinator
+	// accepts at most 4 MiB.
 	batchStatuses, batchEvents, batchBytes = 200, 200, 1 << 20
 )
 
-// Lease is what the session needs of agent/lease.
+// Lease is the part of lease.Lease that a session uses. See there for the methods.
 type Lease interface {
-	// Hello returns the number of a new session, higher than any before and safe on disk.
 	Hello() (session int64, err error)
-	// Sent notes the time before renewal n of this session goes out; Hello is number 0.
 	Sent(session int64, n uint64)
-	// Acked takes the acknowledgement of renewal n, which lasts for ttl from when it was sent.
 	Acked(session int64, n uint64, ttl time.Duration)
-	// Longest is the longest time that any fenced pod still has.
 	Longest() time.Duration
 }
 
-// Pods is what the session needs of agent/runner.
+// Pods is the part of runner.Runner that a session uses. See there for the methods.
 type Pods interface {
-	// Assign takes assignments in, in order.
 	Assign(a runner.Assignments)
-	// All returns everything that is held; complete means that what is not in it does not run.
 	All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool)
-	// LocalPods is every binding that is held, as it stands now.
 	LocalPods(ctx context.Context) []spec.LocalPod
-	// Next waits for statuses that have changed since they were last returned, and returns at most n.
 	Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
-	// Acked says what is stored, and what is not this node's and has to end.
 	Acked(committed, notYours []container.PodRef)
-	// Configure takes in what ConfigMaps and Secrets have, before the assignments that need them.
 	Configure(c runner.Configs)
-	// SetRestartPermits takes in how the restart guard stands for every guarded pod of the node; Disconnected says that the session has ended.
 	SetRestartPermits(all []spec.RestartPermit)
 	Disconnected()
-	// NextRestarts waits for what is new of guarded pods' restarts; with all it returns at once what there is of every one.
 	NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error)
-	// Reopen is signalled when only a new session can let a fenced pod go on.
 	Reopen() <-chan struct{}
-	// Logs writes what a container of a pod wrote.
 	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
-	// ContainerHistory is what is kept of how a pod's containers have ended, of one or with "" of all; without results of probes.
 	ContainerHistory(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
-	// Exec runs a command in a container of a pod on the streams given, and returns its exit code.
 	Exec(ctx context.Context, uid, container string, cmd container.Interaction) (int32, error)
-	// Dial connects to a TCP port of a pod.
 	Dial(ctx context.Context, uid string, port int) (container.Conn, error)
 }
 
-// Probes is what the session needs of agent/prober and agent/history.
+// Probes is the part of prober.Prober and history.History that a session uses. See there for the methods.
 type Probes interface {
-	// States returns what is believed of every probe.
 	States() []spec.ProbeState
-	// Results returns the newest results of a probe, oldest first.
 	Last(id spec.ProbeID, n int) []spec.Attempt
-	// Follow hands take what matching probes answer from now on, at most 256 attempts at a time and at first none, and how
-	// many were dropped before them, until ctx ends or take fails.
 	Follow(ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error) error
 }
 
-// Events is where the agent's events wait.
+// Events is the queue of the agent's unsent events.
 type Events interface {
-	// Next waits for events and returns at most n. They are not returned again.
+	// Next waits for events, removes at most n from the queue and returns them.
 	Next(ctx context.Context, n int) ([]spec.Event, error)
 }
 
-// Welcome is what a coordinator says at the start of a session.
+// Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID   string
 	Generation  int64
@@ -127,44 +109,43 @@ type Welcome struct {
 	LeaseTTL    time.Duration
 }
 
-// Config is who the agent is.
+// Config identifies the agent and provides its callbacks.
 type Config struct {
 	Node, Version string
 	Incarnation   fence.Incarnation
-	// NodeInfo returns what is true of the node now.
+	// NodeInfo returns the current description of the node.
 	NodeInfo func() spec.NodeInfo
-	// NodeInfoChanged is signalled when Facts returns something else than before. May be nil.
+	// NodeInfoChanged is notified when the result of NodeInfo changes. It may be nil.
 	NodeInfoChanged <-chan struct{}
-	// AddressLost is signalled when the machine has another address: the session ends, and the next one begins there. May be nil.
+	// AddressLost is notified when the machine loses the node's address, which ends the session. It may be nil.
 	AddressLost <-chan struct{}
-	// Dial connects to a coordinator; it is called for each session.
+	// Dial connects to a coordinator for a new session. lastErr is the error that ended the previous session, or nil.
 	Dial func(ctx context.Context, lastErr error) (*grpc.ClientConn, error)
-	// Welcomed is told at the start of each session. It must not block.
+	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
-	// Services is told what the cluster's names lead to: everything at the start of each session, then each change, one call after
-	// the other. It must not block.
+	// Services receives all Services at the start of each session, then each change. Calls are sequential and must not block.
 	Services func(spec.ServiceUpdate)
-	// Network is told what the pod network is, whole, at the start of each session and at each change, one call after the
-	// other. It must not block for long. Nil on a node that takes no part in it.
+	// Network receives the whole pod network at the start of each session and after each change. Calls are sequential and should
+	// return quickly. It is nil on a node without a pod network.
 	Network func(Network)
 }
 
-// Deps are the parts that the session speaks for.
+// Deps are the parts of the agent that a session connects to the coordinator.
 type Deps struct {
 	Lease   Lease
 	Pods    Pods
 	Probes  Probes
 	Results *Results
 	Events  Events
-	// Usage may be nil; then nothing is said of it.
+	// Usage is optional. Without it, no resource usage is reported.
 	Usage Usage
-	// Images is nil on a node that runs no images. Otherwise Standby receives all images to pull ahead, and must not block.
+	// Images is nil on a node that runs no images. Otherwise Standby receives the list of images to pre-pull, and must not block.
 	Images  container.Images
 	Standby func([]standby.Image)
 	Log     *slog.Logger
 }
 
-// Session is the agent's side of all its sessions, one after the other.
+// Session is the agent's side of a series of sessions, of which at most one is open at a time.
 type Session struct {
 	cfg  Config
 	deps Deps
@@ -178,7 +159,7 @@ type Session struct {
 // New returns a Session. It does not connect before Run.
 func New(cfg Config, deps Deps) *Session { return &Session{cfg: cfg, deps: deps} }
 
-// Up tells whether a session is open, and why the last one ended.
+// Up reports whether a session is open. If not, it also returns the error that ended the last attempt.
 func (s *Session) Up() (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -191,7 +172,7 @@ func (s *Session) setUp(up bool, err error) {
 	s.up, s.lastErr = up, err
 }
 
-// Run opens one session after the other until ctx ends, then says Bye.
+// Run keeps a session open until ctx ends, reconnecting with back-off. It sends Bye before it returns.
 func (s *Session) Run(ctx context.Context) error {
 	pause := time.Duration(0)
 	var repeats telemetry.Repeats
@@ -230,7 +211,7 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 }
 
-// temporaryRefusal tells whether a coordinator that answers will let the agent in soon.
+// temporaryRefusal reports whether the coordinator is reachable and is likely to accept the agent soon.
 func temporaryRefusal(err error) bool {
 	switch reason.Of(err) {
 	case reason.LeaseSealed, reason.NodeBarred, reason.NotLeader:
@@ -239,13 +220,13 @@ func temporaryRefusal(err error) bool {
 	return false
 }
 
-// The reasons for which the agent ends a session.
+// Reasons for the agent to end a session.
 var (
-	errReopen      = errors.New("a fenced pod can go on under a new session only")
+	errReopen      = errors.New("a fenced pod needs a new session to restart")
 	errAddressLost = errors.New("this machine has lost the address of its node")
 )
 
-// runOnce holds one session from Hello to its end, and reports whether it was opened.
+// runOnce runs one session from Hello to its end. opened reports whether the coordinator accepted it.
 func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
 	conn, err := s.cfg.Dial(ctx, lastErr)
@@ -257,9 +238,9 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 
 	number, err := s.deps.Lease.Hello()
 	if err != nil {
-		return false, fmt.Errorf("number the session: %w", err)
+		return false, fmt.Errorf("save the session number: %w", err)
 	}
-	// The streams outlive ctx for a moment, so that Bye can be said.
+	// The streams outlive ctx briefly, so that Bye can still be sent.
 	streamCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	stream, err := client.Connect(streamCtx)
@@ -304,7 +285,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
-		// Looked up now, as Welcome is the word of a coordinator that certainly serves.
+		// List the pods only now. A list from before Welcome could predate this coordinator's start.
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: localPodsToProto(s.deps.Pods.LocalPods(ctx))}}); err != nil {
 			return false, recvError(stream, err)
 		}
@@ -326,7 +307,7 @@ func localPodsToProto(all []spec.LocalPod) *agentv1.Holdings {
 	return pb
 }
 
-// recvError is why a stream that can't be sent to has ended.
+// recvError returns the real cause of a failed Send. gRPC returns io.EOF from Send and the cause from Recv.
 func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 	if !errors.Is(err, io.EOF) {
 		return err
@@ -335,7 +316,7 @@ func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 	return err
 }
 
-// connection is one open session.
+// connection is the state of one open session.
 type connection struct {
 	*Session
 	number int64
@@ -343,14 +324,14 @@ type connection struct {
 	stream agentv1.AgentService_ConnectClient
 	cancel context.CancelFunc
 
-	sending chan struct{} // holds one: a stream takes one sender at a time
+	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
 
-	// assigned is signalled when assignments have come: the next renewal goes out at once, so that fenced pods among
-	// them have time to start.
+	// assigned is notified when assignments arrive. It triggers an immediate renewal, because new fenced pods need one before
+	// they can start.
 	assigned chan struct{}
 
 	mu      sync.Mutex
-	synced  bool // the full set has come
+	synced  bool // the full sync has arrived
 	handles map[spec.ProbeID]uint32
 }
 
@@ -360,7 +341,7 @@ func (o *connection) send(m *agentv1.ConnectRequest) error {
 	return o.stream.Send(m)
 }
 
-// push sends while the session is held. When the stream is broken, receive is told why: only one may receive.
+// push sends a message. If the stream is broken, it waits until receive has read the real error and ended the session.
 func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error {
 	if o.send(m) == nil {
 		return nil
@@ -369,13 +350,13 @@ func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error 
 	return ctx.Err()
 }
 
-// run holds the session until a part of it fails or ctx ends.
+// run runs the session's goroutines until one fails or ctx ends.
 func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, watchdog *time.Timer) error {
 	defer watchdog.Stop()
 	o.handles = map[spec.ProbeID]uint32{}
 	held := make(chan struct{})
 	g, gctx := errgroup.WithContext(ctx)
-	// A part that fails ends the streams, and with them the parts that wait for a message.
+	// Canceling the streams unblocks the goroutines that are in Recv.
 	context.AfterFunc(gctx, func() {
 		if ctx.Err() != nil {
 			o.bye()
@@ -393,11 +374,11 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 		return o.report(gctx)
 	})
 	g.Go(func() error { return o.reportEvents(gctx) })
-	if welcome.GetTakesFacts() { // else the next Hello has them
+	if welcome.GetTakesFacts() { // an older coordinator reads the node info only from Hello
 		g.Go(func() error { return o.reportNodeInfo(gctx) })
 	}
 	g.Go(func() error {
-		select { // the full set lets pods go on that were fenced before
+		select { // the full sync restarts pods that were fenced earlier
 		case <-gctx.Done():
 			return gctx.Err()
 		case <-held:
@@ -414,7 +395,7 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 	return g.Wait()
 }
 
-// bye tells the coordinator that the agent means to be back. It waits a moment for the message to leave.
+// bye announces that the agent is stopping and expects to return. It waits up to 1.5 s for delivery.
 func (o *connection) bye() {
 	done := make(chan struct{})
 	go func() {
@@ -425,11 +406,11 @@ func (o *connection) bye() {
 		}
 		o.sending <- struct{}{}
 		defer func() { <-o.sending }()
-		_ = o.stream.CloseSend() // the stream ends either way
+		_ = o.stream.CloseSend()
 	}()
 	select {
 	case <-done:
-		// The coordinator ends the stream when it has read it all; receive sees that, or the bound below.
+		// The coordinator closes the stream after it has read Bye.
 		select {
 		case <-o.stream.Context().Done():
 		case <-time.After(500 * time.Millisecond):
@@ -438,7 +419,7 @@ func (o *connection) bye() {
 	}
 }
 
-// receive takes in what the coordinator says.
+// receive dispatches the coordinator's messages until the stream ends.
 func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *time.Timer) error {
 	var set runner.Assignments
 	var parts networkParts
@@ -489,7 +470,7 @@ func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *
 		case *agentv1.ConnectResponse_RestartGuards:
 			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
 			if err != nil {
-				return fmt.Errorf("restart guards: %w", err)
+				return fmt.Errorf("restart permits: %w", err)
 			}
 			o.deps.Pods.SetRestartPermits(permits)
 		case *agentv1.ConnectResponse_StandbyImages:
@@ -497,7 +478,7 @@ func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
-			go o.serveRequest(ctx, m.Ask) // bounded by the coordinator, and ends with the session
+			go o.serveRequest(ctx, m.Ask) // the coordinator limits concurrent requests, and they end with the session
 		}
 	}
 }
@@ -510,12 +491,13 @@ func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
 	return out
 }
 
-// gather adds one message to a set that comes in several.
+// gather adds one message to a set of assignments that may span several. It also updates the probe handles, the numbers that
+// identify probes on the wire.
 func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if pb.GetFull() && o.synced {
-		return errors.New("a second full set in one session")
+		return errors.New("a second full sync in one session")
 	}
 	set.Session, set.Full, set.SpareOthers = o.number, pb.GetFull(), pb.GetSpareOthers()
 	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
@@ -552,7 +534,7 @@ func (o *connection) isSynced() bool {
 	return o.synced
 }
 
-// renew sends one renewal every so often, with the results of the meantime.
+// renew sends periodic lease renewals, with recent probe results attached, and passes the acknowledgements to the lease.
 func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) error {
 	if every <= 0 {
 		return errors.New("welcome.renew_every is not positive")
@@ -578,7 +560,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Held: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 			}
-			// A renewal waits for nothing: what is too much for it is the reporter's to send.
+			// Renewals must stay small and fast, so a large batch is left to the main stream.
 			if o.deps.Results.queued() <= maxRenewalResults {
 				m.Results = o.batch(false)
 			} else {
@@ -586,7 +568,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			}
 			o.deps.Lease.Sent(o.number, n)
 			if stream.Send(m) != nil {
-				<-ctx.Done() // the receiver is told why
+				<-ctx.Done() // the receiving goroutine returns the real error
 				return ctx.Err()
 			}
 			select {
@@ -600,7 +582,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 	return g.Wait()
 }
 
-// report says everything that is held, then what changes.
+// report sends the status of all local pods and probes, and then every change.
 func (o *connection) report(ctx context.Context) error {
 	statuses, complete := o.deps.Pods.All(ctx)
 	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
@@ -654,7 +636,7 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 	return nil
 }
 
-// reportRestarts says how every guarded pod stands, then what changes.
+// reportRestarts sends the restart state of every pod under a restart limiter, and then every change.
 func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
 		reports, err := o.deps.Pods.NextRestarts(ctx, all)
@@ -669,7 +651,7 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 	}
 }
 
-// reportNodeInfo sends the node's facts when they have changed since Hello.
+// reportNodeInfo sends the node info whenever it changes.
 func (o *connection) reportNodeInfo(ctx context.Context) error {
 	for {
 		select {
@@ -700,7 +682,7 @@ func (o *connection) reportEvents(ctx context.Context) error {
 	}
 }
 
-// serveRequest answers one question through a stream of its own.
+// serveRequest serves one request from the coordinator on a separate stream.
 func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	if q := ask.GetExec(); q != nil {
 		o.interact(ctx, ask.GetId(), q)
@@ -718,12 +700,12 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	defer cancel()
 	stream, err := o.client.Answer(ctx)
 	if err != nil {
-		return // the session is over, and the question with it
+		return // the session has ended
 	}
 	w := &responseWriter{stream: stream, id: ask.GetId(), done: make(chan struct{})}
 	go func() {
-		// The coordinator ends the stream when it has it all, or when whoever asked has gone: a log that is followed may
-		// have nothing to say for long.
+		// The coordinator closes the stream when the response is complete or the client has left. Watch for that, since a
+		// followed log may be idle for a long time.
 		defer close(w.done)
 		defer cancel()
 		_ = stream.RecvMsg(&agentv1.AnswerResponse{})
@@ -745,12 +727,12 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	case *agentv1.Ask_Follow:
 		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
 	default:
-		err = fmt.Errorf("question %T: not built yet", q)
+		err = fmt.Errorf("request %T: not built yet", q)
 	}
 	w.end(err)
 }
 
-// probeFilter tells which probes a question is about.
+// probeFilter returns a function that matches the probes which a request selects.
 func probeFilter(q interface {
 	GetUid() string
 	GetContainer() string
@@ -778,10 +760,10 @@ func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttemp
 	return out[max(0, len(out)-limit):]
 }
 
-// historyAttempts is how many results of each probe come with what is kept of its container.
+// historyAttempts is the number of recent attempts per probe that are sent with a container's history.
 const historyAttempts = 8
 
-// sendHistory says what is kept of a pod's containers, each in a piece of its own.
+// sendHistory sends the termination records and recent probe attempts of a pod, one message per container.
 func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agentv1.EvidenceAsk) error {
 	all, err := o.deps.Pods.ContainerHistory(ctx, q.GetUid(), q.GetContainer())
 	if err != nil {

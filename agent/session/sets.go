@@ -9,11 +9,10 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// servicesParts puts together what comes in parts. The size of a set is bounded by the coordinator's: an agent trusts it with its
-// pods.
+// servicesParts assembles a Service update that spans several messages. It trusts the coordinator to limit the total size.
 type servicesParts struct{ set spec.ServiceUpdate }
 
-// gather adds one message, and tells whether it ends a set.
+// gather adds one message and reports whether it completes the update.
 func (p *servicesParts) gather(pb *agentv1.Services) bool {
 	if p.set.Services == nil {
 		p.set.Services = map[spec.ObjectName]*spec.ServiceRoute{}
@@ -36,10 +35,10 @@ func (p *servicesParts) take() spec.ServiceUpdate {
 	return set
 }
 
-// configsParts puts together what comes in parts.
+// configsParts assembles an update of ConfigMaps and Secrets that spans several messages.
 type configsParts struct{ set runner.Configs }
 
-// gather adds one message, and tells whether it ends a set.
+// gather adds one message and reports whether it completes the update.
 func (p *configsParts) gather(pb *agentv1.Configs) bool {
 	if p.set.Values == nil {
 		p.set.Values = map[spec.ConfigKey]map[string][]byte{}
@@ -51,7 +50,7 @@ func (p *configsParts) gather(pb *agentv1.Configs) bool {
 	for _, o := range pb.GetObjects() {
 		values := o.GetData()
 		if values == nil {
-			values = map[string][]byte{} // it is there, with nothing in it
+			values = map[string][]byte{} // nil would mean that the object does not exist
 		}
 		p.set.Values[wire.ConfigKeyFromProto(o.GetKey())] = values
 	}

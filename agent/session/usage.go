@@ -9,14 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Usage is what the session needs of agent/usage.
+// Usage is the part of usage.Meter that a session uses.
 type Usage interface {
-	// Next waits for a measurement with a higher number than that, and returns the newest and its number. 0 is before the
-	// first.
 	Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error)
 }
 
-// reportUsage says what the node uses, each time it was measured. A new session hears the newest measurement at once.
+// reportUsage sends the latest measurement of resource usage, and then every new one.
 func (o *connection) reportUsage(ctx context.Context) error {
 	if o.deps.Usage == nil {
 		return nil
@@ -34,7 +32,7 @@ func (o *connection) reportUsage(ctx context.Context) error {
 	}
 }
 
-// withHandles puts handles to the containers that this session has any for: others are of pods that are not assigned.
+// withHandles pairs each container's usage with its handle. It omits containers of pods that are not assigned.
 func (o *connection) withHandles(containers []spec.ContainerUsage) []wire.HandleUsage {
 	o.mu.Lock()
 	defer o.mu.Unlock()
