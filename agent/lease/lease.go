@@ -1,6 +1,8 @@
-// Package lease owns the deadlines of a node's fenced pods: it numbers the sessions, notes when renewals go out, and
-// writes what their acknowledgements allow onto the fence page, from which the pods' supervisors read it. The rules are
-// internal/fence's.
+// Package lease maintains the deadlines until which a node's fenced pods may run.
+//
+// It numbers the sessions and records when each renewal is sent. When the coordinator acknowledges a renewal, it writes new
+// deadlines to the fence page, a piece of shared memory with one slot per pod. Each supervisor reads its slot and kills its pod
+// before the deadline. The rules are in internal/fence.
 package lease
 
 import (
@@ -18,40 +20,40 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// MaxSlots is the number of the last slot of the page; slot 0 is the page's own.
+// MaxSlots is the highest slot number. Slot 0 is the page's header.
 const MaxSlots = 1023
 
-// ackWait is how long a start waits for its time at most; a coordinator that answers gives it within milliseconds.
+// ackWait limits how long Slot waits for the first deadline. The acknowledgement normally arrives within milliseconds.
 const ackWait = time.Second
 
-// The errors of a slot.
+// Errors returned by Slot.
 var (
-	// ErrNotAssigned means that this session has not assigned the binding, or that it has no time to start yet.
-	ErrNotAssigned = errors.New("not assigned by the present session")
+	// ErrNotAssigned means that the current session has not assigned the binding, or that its deadline is too close to start it.
+	ErrNotAssigned = errors.New("not assigned by the current session")
 	// ErrNoSlot means that every slot is taken.
 	ErrNoSlot = fmt.Errorf("all %d slots of the fence page are taken", MaxSlots)
 )
 
-// Page is the fence page; agent/supervisor's MappedPage is one. Times are readings of CLOCK_BOOTTIME.
+// Page is the fence page, implemented by supervisor.MappedPage. Times are readings of CLOCK_BOOTTIME.
 type Page interface {
-	// Assign gives a slot to an epoch, without any time; 0 gives it to none.
+	// Assign gives a slot to an epoch and clears its deadline. Epoch 0 frees the slot.
 	Assign(slot int, epoch int64)
 	SetDeadline(slot int, at time.Duration)
-	// Deadline is 0 when the slot is not that epoch's.
+	// Deadline returns the slot's deadline, or 0 if the slot belongs to another epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed is the latest that the slot's supervisor may have armed.
+	// Armed returns the latest deadline for which the slot's supervisor may have set its kill timer.
 	Armed(slot int) time.Duration
-	// Latest is the latest of all deadlines and of all that is armed.
+	// Latest returns the maximum of Deadline and Armed over all slots.
 	Latest() time.Duration
 }
 
-// Config is what a lease works with.
+// Config configures a Lease.
 type Config struct {
-	// Dir is where the session's number is kept; it exists.
+	// Dir is an existing directory in which the session number is stored.
 	Dir string
-	// Here is the boot and the place of the data directory, without an instance.
+	// Here identifies the current boot and the location of the data directory. Its Instance is ignored.
 	Here fence.Incarnation
-	// Page returns the page to write to. It is another one after a guard has been replaced while no supervisor lived.
+	// Page returns the current fence page. The page changes if the guard is replaced while no supervisor is running.
 	Page func() Page
 	// Now reads CLOCK_BOOTTIME.
 	Now func() time.Duration
@@ -59,11 +61,11 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is where the slot was given to the binding.
+	// page is the page on which the slot was assigned.
 	page Page
 }
 
-// Lease is a node's claim. Its methods may be called from any goroutine; none but Hello waits for the disk.
+// Lease is the agent's side of the node lease. It is safe for concurrent use. Only Hello does disk I/O.
 type Lease struct {
 	cfg Config
 
@@ -78,7 +80,8 @@ type Lease struct {
 	acked chan struct{}
 }
 
-// sessionRecord is the file that numbers the sessions. It says where the directory was then; older agents left that out.
+// sessionRecord is the content of sessionFile: the last session number and where the data directory was at that time. Older
+// agents did not record the location.
 type sessionRecord struct {
 	Instance  string `json:"instance"`
 	Session   int64  `json:"session"`
@@ -91,7 +94,7 @@ const sessionFile = "session.json"
 
 func (l *Lease) path() string { return filepath.Join(l.cfg.Dir, sessionFile) }
 
-// Instance returns the instance that last used a data directory.
+// Instance returns the agent instance ID that is stored in a data directory.
 func Instance(dir string) (string, error) {
 	var id sessionRecord
 	b, err := os.ReadFile(filepath.Join(dir, sessionFile))
@@ -101,8 +104,8 @@ func Instance(dir string) (string, error) {
 	return id.Instance, err
 }
 
-// New reads the last session's number. newInstance makes the id of a data directory that is new, or that has been copied or moved: the
-// agent of the original may still live, and its session numbers are not to be used twice.
+// New loads the last session number. It calls newInstance for a fresh ID if the data directory is new, copied or moved, because
+// the original agent may still be running with the old ID.
 func New(cfg Config, newInstance func() string) (*Lease, error) {
 	l := &Lease{cfg: cfg, incarnation: cfg.Here, holder: fence.NewHolder(), slots: map[fence.Binding]*fencedPod{}, acked: make(chan struct{})}
 	b, err := os.ReadFile(l.path())
@@ -112,13 +115,13 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 	var id sessionRecord
 	if err == nil {
 		if err := json.Unmarshal(b, &id); err != nil || id.Instance == "" || id.Session < 0 {
-			return nil, fmt.Errorf("%s is damaged: a session number that may have been used must not be used again; remove the data directory to start over", l.path())
+			return nil, fmt.Errorf("%s is damaged, and session numbers must never be reused: remove the data directory to start over", l.path())
 		}
 		l.moved = cfg.Here.DifferentDir(fence.Incarnation{Boot: id.Boot, Directory: id.Directory, Machine: id.Machine})
 	}
 	if err != nil || l.moved {
 		l.incarnation.Instance = newInstance()
-		// Two instances of a node must not have a session of the same number.
+		// Start at a random number, so that two instances of a node do not use the same session numbers.
 		l.session = rand.Int64N(1 << 40)
 		return l, l.save(l.session)
 	}
@@ -126,13 +129,13 @@ func New(cfg Config, newInstance func() string) (*Lease, error) {
 	return l, nil
 }
 
-// Incarnation is the instance, which was made with the data directory where it is now, in this boot.
+// Incarnation returns the agent's instance ID, boot ID and data directory location.
 func (l *Lease) Incarnation() fence.Incarnation { return l.incarnation }
 
-// Moved reports whether the data directory was elsewhere when it was last used.
+// Moved reports whether the data directory was copied or moved since its last use.
 func (l *Lease) Moved() bool { return l.moved }
 
-// save writes the file so that it is there, whole, after a power loss. On a full disk it still can: the room of the version before the last is used again.
+// save writes the session record atomically and durably. It works on a full disk, because it reuses the space of an older version.
 func (l *Lease) save(session int64) error {
 	b, err := json.Marshal(sessionRecord{
 		Instance: l.incarnation.Instance, Session: session, Boot: l.incarnation.Boot, Directory: l.incarnation.Directory, Machine: l.incarnation.Machine,
@@ -143,7 +146,7 @@ func (l *Lease) save(session int64) error {
 	return atomicfile.Rewrite(l.path(), b, 0o600, true)
 }
 
-// Hello returns the number of a new session, higher than any before, once it is safe on disk.
+// Hello begins a new session and returns its number. The number is higher than all earlier ones and is synced to disk.
 func (l *Lease) Hello() (int64, error) {
 	l.mu.Lock()
 	next := l.session + 1
@@ -158,14 +161,14 @@ func (l *Lease) Hello() (int64, error) {
 	return next, nil
 }
 
-// Sent notes the time before renewal n of a session goes out.
+// Sent records the send time of renewal n, and must be called before sending. The Hello message is renewal 0.
 func (l *Lease) Sent(session int64, n uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.holder.Sent(session, n, l.cfg.Now())
 }
 
-// Acked writes new deadlines onto the page: for ttl from when renewal n was sent.
+// Acked extends the deadlines of the assigned pods to ttl after renewal n was sent.
 func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,8 +181,8 @@ func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.acked = make(chan struct{})
 }
 
-// putLocked writes a binding's deadline onto the page, if it has one. A page that is new since the slot was given out
-// knows nothing of it: no supervisor lived when it was made.
+// putLocked writes a binding's deadline to the page, if it has one. If the page was replaced, it first assigns the slot again.
+// That is safe because a page is only replaced while no supervisor is running.
 func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	page := l.cfg.Page()
 	if page != h.page {
@@ -191,8 +194,8 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	}
 }
 
-// Assign takes the fenced bindings of a session: all of them with full, otherwise more. The next acknowledgement gives
-// them time to run.
+// Assign adds fenced bindings to the session's assignments, or replaces them if full is set. They get a deadline with the next
+// acknowledgement.
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -201,7 +204,7 @@ func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	}
 }
 
-// Withdraw says that bindings are no longer assigned: they get no more time.
+// Withdraw removes bindings from the session's assignments, so their deadlines are no longer extended.
 func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -211,8 +214,8 @@ func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.forgetLocked()
 }
 
-// Slot returns the slot of a binding that this session has assigned and that has time to start, the same at every call
-// until Release. What is newly assigned gets its time with the next acknowledgement: for that it waits, a second at most.
+// Slot returns the fence page slot of an assigned binding that has enough time left to start. The slot stays the same until
+// Release. If necessary, Slot waits up to ackWait for an acknowledgement to extend the deadline.
 func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
 	wait := time.NewTimer(ackWait)
 	defer wait.Stop()
@@ -234,7 +237,8 @@ func (l *Lease) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 	}
 }
 
-// trySlot is Slot without waiting: where only time lacks, it returns what is closed at the next acknowledgement.
+// trySlot is like Slot but does not wait. If only the deadline is insufficient, it returns a channel that the next
+// acknowledgement closes.
 func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -242,16 +246,16 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 		return 0, nil, ErrNotAssigned
 	}
 	page, now := l.cfg.Page(), l.cfg.Now()
-	// A supervisor that finds no time on the page ends at once.
+	// A supervisor exits immediately if its deadline is missing or too close.
 	if at, ok := l.holder.Deadline(b); !ok || at-now < fence.StartLead {
-		return 0, l.acked, fmt.Errorf("no time yet: %w", ErrNotAssigned)
+		return 0, l.acked, fmt.Errorf("lease not yet extended: %w", ErrNotAssigned)
 	}
 	if h := l.slots[b]; h != nil {
 		l.putLocked(b, h)
 		return h.slot, nil, nil
 	}
 	for i := 1; i <= MaxSlots; i++ {
-		// A supervisor that nobody here knows of yet may have armed by it.
+		// An armed slot may belong to a supervisor that has not been adopted yet.
 		if l.taken[i] || page.Armed(i) > now {
 			continue
 		}
@@ -264,7 +268,7 @@ func (l *Lease) trySlot(b fence.Binding) (slot int, acked <-chan struct{}, err e
 	return 0, nil, ErrNoSlot
 }
 
-// Adopt says that a pod which runs already has a slot; it has the time that the page gives it.
+// Adopt registers the slot of a pod that is already running. The pod keeps the deadline that is on the page.
 func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -275,13 +279,13 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	page := l.cfg.Page()
 	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
-		h.page = nil // the page is newer than the pod, or never gave it time: it is to hear of the epoch first
+		h.page = nil // the page has no deadline for this epoch, so putLocked must assign the slot first
 	}
 	l.taken[slot], l.slots[b] = true, h
 	l.holder.Adopt(b, page.Deadline(slot, epoch))
 }
 
-// Live tells whether a binding's deadline has not passed: nobody can have bound its pod anew elsewhere.
+// Live reports whether a binding's deadline is in the future, which proves that its pod has not been moved to another node.
 func (l *Lease) Live(uid string, epoch int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -289,7 +293,7 @@ func (l *Lease) Live(uid string, epoch int64) bool {
 	return h != nil && l.cfg.Page().Deadline(h.slot, epoch) > l.cfg.Now()
 }
 
-// Release gives a binding's slot back: no process of it is left.
+// Release frees a binding's slot. Call it only after all processes of the pod have exited.
 func (l *Lease) Release(uid string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -304,7 +308,7 @@ func (l *Lease) Release(uid string, epoch int64) {
 	l.forgetLocked()
 }
 
-// forgetLocked drops what is neither assigned nor runs here.
+// forgetLocked drops the bindings that are neither assigned nor using a slot.
 func (l *Lease) forgetLocked() {
 	for _, b := range l.holder.Unassigned() {
 		if l.slots[b] == nil {
@@ -313,8 +317,8 @@ func (l *Lease) forgetLocked() {
 	}
 }
 
-// Longest is the longest time that any fenced pod on this node still has, by its deadline or by what its supervisor has
-// armed, whether or not it has been adopted yet.
+// Longest returns the longest time that any fenced pod on this node may still run. It includes armed kill timers and pods that
+// have not been adopted yet.
 func (l *Lease) Longest() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
