@@ -8,30 +8,29 @@ import (
 )
 
 const (
-	// CostWindow is the least time over which the price of probes is measured.
+	// CostWindow is the minimum time over which the CPU cost of probes is averaged.
 	CostWindow = time.Minute
-	// costWarningInterval is how long nothing more is said of an instance whose probes are too dear.
+	// costWarningInterval is the minimum time between cost warnings for the same instance.
 	costWarningInterval = time.Hour
 )
 
-// ProbeUsage is what a probe has taken since some moment: processor time, and the attempts of which it was measured.
+// ProbeUsage is the cumulative CPU time of a probe and the number of attempts that it covers.
 type ProbeUsage struct {
 	CPU      time.Duration
 	Attempts int
 }
 
-// ProbeCost measures what the probes of one container take of its CPU limit. The zero value has seen nothing.
+// ProbeCost tracks how much of a container's CPU limit its probes use. The zero value is ready to use.
 type ProbeCost struct {
-	// instance is the one that since, spent and said are about.
+	// instance is the container instance that the other fields refer to.
 	instance        string
 	since, warnedAt time.Time
 	spent           map[spec.ProbeKind]ProbeUsage
 }
 
-// Check takes in what each probe of an instance has spent in all, and returns an event when since the time before, but over
-// CostWindow at least, that was more than percent of a limit of milliCPU thousandths of a core. It is returned once for an
-// instance, and again after an hour when it is still so. Called sooner than CostWindow after the time before it does
-// nothing; what was spent on an earlier instance, or before a gap in what is known, counts for nothing.
+// Check compares the cumulative usage of an instance's probes with that of the previous check. It returns a warning if the probes
+// used more than percent of the milliCPU limit, at most once per costWarningInterval. It ignores calls within CostWindow of the
+// previous check. A new instance starts a new measurement.
 func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKind]ProbeUsage, milliCPU int64, percent int) (Event, bool) {
 	over := now.Sub(p.since)
 	if instance == p.instance && over < CostWindow {
@@ -49,7 +48,7 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	for _, kind := range spec.ProbeKinds {
 		took := ProbeUsage{spent[kind].CPU - before.spent[kind].CPU, spent[kind].Attempts - before.spent[kind].Attempts}
 		if took.CPU < 0 || took.Attempts < 0 {
-			return Event{}, false // counted anew meanwhile
+			return Event{}, false // the counters were reset
 		}
 		total += took.CPU
 		if took.CPU > most.CPU {
@@ -65,6 +64,6 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	}
 	p.warnedAt = now
 	return Event{Type: spec.EventWarning, Reason: "ProbesExpensive", Message: fmt.Sprintf(
-		"Probes take %.1f%% of the CPU limit of %dm (more than %d%%): %v of processor time in %v, of which the %s probe took %v in %d attempts",
+		"Probes take %.1f%% of the CPU limit of %dm (more than %d%%): %v of CPU time in %v, of which the %s probe took %v in %d attempts",
 		part, milliCPU, percent, total.Round(time.Millisecond), over.Round(time.Second), costliest, most.CPU.Round(time.Millisecond), most.Attempts)}, true
 }

@@ -1,21 +1,20 @@
-// Package pod decides everything about one pod on its node: when its sandbox is made and removed, which container
-// starts, restarts, waits or is stopped and with how much grace, which probes run, and what its status, conditions,
-// phase and events are. It is pure: facts and the time come in, a Plan goes out. agent/runner carries plans out and
-// brings facts; agent/health and agent/prober make the verdicts of probes.
+// Package pod is the state machine of one pod on its node. It decides when the sandbox is created and removed, when containers
+// start, restart and stop, and which probes run. It also computes the pod's status and events.
 //
-// The life of a pod, as a Machine sees it:
+// The package is pure. [Machine.Decide] takes the time, the desired state and the observed state, and returns a [Plan], which
+// agent/runner executes. machine.go has the main logic, restart.go the restart policy and back-off, init.go the init containers
+// and sidecars, and status.go the phase and conditions.
 //
-//	          sandbox made, first starts             every container ended, none to be restarted
-//	Pending ────────────────────────────▶ Running ─────────────────────────────▶ Succeeded | Failed
-//	   │                                 │  ▲  │                                          │
-//	   │               lease expired:    ▼  │  │ container ended: back-off, next instance │
-//	   │               not an exit     fenced  │                                          │
-//	   │                    assigned anew ─┘   │                                          │
-//	   └──────────────── asked to stop ────────┴──────────────────────────────────────────┘
-//	                          ▼
-//	           stopping: SIGTERM to all at once, then SIGKILL, sandbox removed ─▶ Stopped (final)
+//	         containers started             all exited, none will restart
+//	Pending ───────────────────▶ Running ────────────────────────────────▶ Succeeded | Failed
+//	                              │   ▲
+//	                lease expired ▼   │ assigned by a new session
+//	                              fenced
 //
-// Each start of a container with an image follows a PullImage action. A failed pull has its own back-off and is no restart.
+//	any state ── stop or deletion ──▶ SIGTERM, SIGKILL, remove sandbox ──▶ Stopped (final)
 //
-// Rules of the form 8.3.1 in comments and tests are those of docs/probes.md.
+// A PullImage action precedes each start of a container with an image. A failed pull has a separate back-off and does not count
+// as a restart.
+//
+// Rule numbers such as 8.3.1 refer to docs/probes.md.
 package pod

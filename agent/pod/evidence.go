@@ -6,16 +6,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// DetailRequest is something that the machine wants to keep of an instance and that others know: answer with Keep.
+// DetailRequest requests data for an instance's termination record. The caller supplies it through Machine.AddDetails.
 type DetailRequest struct {
 	Container, Instance string
-	// Probe asks for its last attempts; 0 asks for the memory that the instance was last seen with.
+	// Probe selects the probe whose last attempts are needed. Zero requests the instance's last measured memory use instead.
 	Probe spec.ProbeKind
 }
 
-// StopRequest is how an instance was asked to end.
+// StopRequest records why and when an instance was told to stop.
 type StopRequest struct {
-	// Instance is its id.
 	Instance string
 	Probe    spec.ProbeKind
 	Hook     bool
@@ -25,7 +24,7 @@ type StopRequest struct {
 	Attempts []spec.Attempt
 }
 
-// recordStop notes that an instance was asked to end, and what led to it. A grace that is shortened is noted, the first reason stays.
+// recordStop records a stop request and reports whether it is the first for this instance. Later requests only update the grace period.
 func (c *container) recordStop(now time.Time, g time.Duration, why string, probe spec.ProbeKind) (first bool) {
 	if c.Stop != nil && c.Stop.Instance == c.Instance.ID {
 		c.Stop.Grace = now.Add(g).Sub(c.Stop.Time)
@@ -35,7 +34,7 @@ func (c *container) recordStop(now time.Time, g time.Duration, why string, probe
 	return true
 }
 
-// recordTermination keeps how an instance has ended.
+// recordTermination appends a termination record for the instance, unless one exists.
 func (c *container) recordTermination(in *Instance) {
 	if n := len(c.Terminations); n > 0 && c.Terminations[n-1].Attempt >= in.Attempt {
 		return
@@ -45,11 +44,11 @@ func (c *container) recordTermination(in *Instance) {
 		end.Probe, end.HookFailed, end.Why, end.StopTime, end.Grace, end.Attempts = s.Probe, s.Hook, s.Why, s.Time, s.Grace, s.Attempts
 	}
 	c.Stop, c.needsMemory = nil, in.Reason == reasonOOMKilled
-	// A new array: Memory may have given the old one away.
+	// Copy the slice, because a Checkpoint may share the old one.
 	c.Terminations = append(append([]spec.TerminationRecord(nil), c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]...), end)
 }
 
-// AddDetails answers Asked: the attempts of the instance that was asked for, oldest first, of which the newest are kept; or its memory.
+// AddDetails fulfills a DetailRequest, either with probe attempts (oldest first) or with the memory use measured at the given time.
 func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory int64, at time.Time) {
 	c := m.containers[a.Container]
 	if c == nil {
@@ -69,7 +68,7 @@ func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory in
 	}
 }
 
-// requestMemory asks for the memory of instances that were killed for want of it.
+// requestMemory requests the last measured memory use of OOM-killed instances.
 func (m *Machine) requestMemory(plan *Plan) {
 	for name, c := range m.containers {
 		if c.needsMemory {
@@ -79,10 +78,10 @@ func (m *Machine) requestMemory(plan *Plan) {
 	}
 }
 
-// reasonOOMKilled is the runtime's word for an instance that took more memory than it may.
+// reasonOOMKilled is the runtime's reason for an instance that exceeded its memory limit.
 const reasonOOMKilled = "OOMKilled"
 
-// History is what is kept of a container at a moment; nil for one that there is not.
+// History returns a container's termination records and current back-off, or nil for an unknown container.
 func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 	c := m.containers[name]
 	if c == nil {
@@ -100,7 +99,7 @@ func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 	return e
 }
 
-// DropAttempts gives up the attempts that are kept with ends, for a record that would become too large.
+// DropAttempts removes the recorded probe attempts, to shrink a checkpoint that is too large to store.
 func (m *Checkpoint) DropAttempts() {
 	for name, cm := range m.Containers {
 		ends := append([]spec.TerminationRecord(nil), cm.Terminations...)

@@ -7,30 +7,30 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deferralReported is how long a restart waits before anybody is told: mostly a coordinator answers at once.
+// deferralReportDelay is how long a restart is deferred before the status and an event show it. The coordinator usually allows it sooner.
 const deferralReportDelay = time.Second
 
-// Limiter is how the restart guard of the pod's owner stands; see coordinator/restartguard. The zero Guard is off: liveness
-// restarts at once.
+// Limiter is the state of the restart limiter of the pod's Deployment; see coordinator/restartlimit. With the zero value, a
+// liveness failure restarts the container immediately.
 type Limiter struct {
 	On bool
-	// Allowed: liveness may restart without asking.
+	// Allowed means that this pod may restart after a liveness failure.
 	Allowed bool
-	// Limiting: too many pods of the owner fail.
+	// Limiting means that too many pods of the Deployment are failing.
 	Limiting bool
 }
 
-// Restarts is what there is to say to the guard.
+// Restarts is the pod's input to the restart limiter.
 type Restarts struct {
-	// DeferredSince is the time since when a restart waits; zero when none does.
+	// DeferredSince is when the oldest waiting restart was deferred, or zero if none is waiting.
 	DeferredSince time.Time
-	// Last is when liveness restarted a container of the pod last while the guard was on; zero for never.
+	// Last is the time of the last liveness restart while the limiter was on, or zero.
 	Last time.Time
-	// Live: the liveness of each container that was restarted has succeeded since.
+	// Live means that every restarted container has passed its liveness probe since its restart.
 	Live bool
 }
 
-// Restarts says how the pod stands with its restarts as of the last decision.
+// Restarts returns the pod's restart state as of the last Decide.
 func (m *Machine) Restarts() Restarts {
 	r := Restarts{Live: true}
 	for _, c := range m.containers {
@@ -41,7 +41,7 @@ func (m *Machine) Restarts() Restarts {
 			continue
 		}
 		at := c.killed
-		if at.IsZero() { // before the agent's start
+		if at.IsZero() { // the kill predates this agent run
 			at = c.LivenessKill
 		}
 		if at.After(r.Last) {
@@ -52,7 +52,7 @@ func (m *Machine) Restarts() Restarts {
 	return r
 }
 
-// deferRestart tells whether the restart of a container whose liveness fails has to wait.
+// deferRestart defers the restart after a liveness failure if the limiter requires it, and reports whether it did.
 func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c *container, plan *Plan) bool {
 	if !w.Limiter.On || w.Limiter.Allowed || c.stopping == c.Instance.ID {
 		return false
@@ -71,14 +71,14 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 	return true
 }
 
-// killedByLiveness notes a restart that the guard counts.
+// killedByLiveness records a liveness restart for the limiter.
 func (c *container) killedByLiveness(now time.Time, w *Desired) {
 	if w.Limiter.On && c.stopping != c.Instance.ID {
 		c.killed, c.LivenessKill, c.Recovered = now, wall(now), false
 	}
 }
 
-// clearDeferrals forgets which restarts waited, but for those that still do.
+// clearDeferrals ends the deferrals that the current Decide has not renewed.
 func (m *Machine) clearDeferrals() {
 	for _, c := range m.containers {
 		if !c.stillDeferred {
@@ -99,8 +99,8 @@ func deferralReason(w *Desired) (reason, text string) {
 	return "NotAllowed", "the coordinator has not allowed it"
 }
 
-// livenessUnknown tells whether a restart may have waited before this agent's start, of which its probe has not said anything yet:
-// then what was told stays.
+// livenessUnknown reports whether an adopted container has no liveness verdict yet. Its restart may have been deferred before the
+// agent restarted, so the RestartHeld condition must stay unchanged.
 func (m *Machine) livenessUnknown(w *Desired) bool {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		c := m.containers[sc.Name]
@@ -111,7 +111,7 @@ func (m *Machine) livenessUnknown(w *Desired) bool {
 	return false
 }
 
-// deferralReported tells whether anybody was told of a restart that waits.
+// deferralReported reports whether any restart has been deferred for at least deferralReportDelay.
 func (m *Machine) deferralReported() bool {
 	for _, c := range m.containers {
 		if c.deferralReported {

@@ -2,19 +2,19 @@ package pod
 
 import "github.com/musterhq/muster/internal/spec"
 
-// waitsForHook tells whether the newest instance runs and its postStart hook has not ended: until then it has not started, no
-// probe of it is asked (rule 5.3.4), and the containers after it wait.
+// waitsForHook reports whether the container is running but its postStart hook has not finished. Until then it does not count as
+// started, its probes do not run (rule 5.3.4), and later containers wait.
 func (c *container) waitsForHook(sc *spec.Container) bool {
 	return sc.PostStart != nil && c.running() && c.Instance.ID != "" && c.PostStartDone != c.Instance.ID
 }
 
-// hookFailed tells whether the newest instance runs and its postStart hook has failed.
+// hookFailed reports whether the container is running and its postStart hook has failed.
 func (c *container) hookFailed() bool {
 	return c.running() && c.HookFailed && c.PostStartDone == c.Instance.ID
 }
 
-// planHooks has the postStart hooks done of instances that have started. After a restart of the agent one that was under way
-// is done again: whether it ended is not known.
+// planHooks runs the postStart hooks of new instances. A hook that was interrupted by an agent restart runs again, since its
+// result is unknown.
 func (m *Machine) planHooks(w *Desired, plan *Plan) {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		c := m.containers[sc.Name]
@@ -24,7 +24,7 @@ func (m *Machine) planHooks(w *Desired, plan *Plan) {
 	}
 }
 
-// postStartDone takes in how a postStart hook ended. One of an instance that is ending anyway, or has been replaced, says nothing.
+// postStartDone records the result of a postStart hook. It ignores failures of instances that are stopping or were replaced.
 func (m *Machine) postStartDone(w *Desired, c *container, a Action, r Result) {
 	if c.Instance == nil || c.Instance.ID != a.ID {
 		return
@@ -33,7 +33,7 @@ func (m *Machine) postStartDone(w *Desired, c *container, a Action, r Result) {
 	if r.Failure == None || c.stopping == a.ID || w.stopping() {
 		return
 	}
-	// Why is left out, as the kubelet does: a server's words may hold secrets.
+	// Like the kubelet, omit the error, because it may contain secrets.
 	m.event(spec.EventWarning, "FailedPostStartHook", "PostStartHook failed", a.Container)
 	c.HookFailed = true
 }

@@ -21,7 +21,7 @@ const pullErrorShown = 3 * time.Second
 // failoverRecovery is how long restarts count as part of a failover. A pod that has moved often crashes until its dependencies are back.
 const failoverRecovery = 5 * time.Minute
 
-// pull is the image step of a container's next start. It is not persisted: a restarted agent pulls again at once.
+// pull tracks the image pull for a container's next start. It is not persisted, so a restarted agent pulls again without back-off.
 type pull struct {
 	// imageID is set once the image is ready. The start clears it, so every start applies the pull policy.
 	imageID string
@@ -47,7 +47,8 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
 }
 
-// keepsOrder reports whether later containers wait for this one's pull. The first starts in a sandbox keep their order until one fails.
+// keepsOrder reports whether later containers must wait for this container's pull. That is the case for its first start in a
+// sandbox, unless an attempt has failed.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }

@@ -7,18 +7,18 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// done tells whether a plain init container has completed in the sandbox that is there: a new sandbox is initialized anew.
+// done reports whether an init container has completed in the current sandbox. Init containers run again in each new sandbox.
 func (c *container) done(s *Observed) bool {
 	return c.Instance != nil && !c.Instance.Running && c.Instance.ExitCode == 0 && c.inSandbox(s) && !c.reset()
 }
 
-// inSandbox tells whether the newest instance is, or was, in the sandbox that is there.
+// inSandbox reports whether the newest instance belongs to the current sandbox.
 func (c *container) inSandbox(s *Observed) bool {
 	return c.Instance != nil && s.Exists && !s.Dead && c.Sandbox.Equal(wall(s.CreatedAt))
 }
 
-// initialized tells whether a regular container has been started in the sandbox that is there: from then on the pod is
-// initialized, and a sidecar that restarts holds nothing back.
+// initialized reports whether a regular container has started in the current sandbox. After that, a restarting sidecar no longer
+// blocks other containers.
 func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	return slices.ContainsFunc(w.Pod.Spec.Containers, func(sc spec.Container) bool {
 		c := m.containers[sc.Name]
@@ -26,7 +26,7 @@ func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	})
 }
 
-// incomplete names the init containers that still hold the regular ones back (rules 7.3 and 9.1).
+// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1).
 func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	if m.initialized(w, s) {
 		return nil
@@ -42,7 +42,7 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	return names
 }
 
-// initFailed tells whether an init container has failed for good (rule 9.4).
+// initFailed reports whether an init container has failed and will not restart (rule 9.4).
 func (m *Machine) initFailed(w *Desired) bool {
 	for i := range w.Pod.Spec.InitContainers {
 		sc := &w.Pod.Spec.InitContainers[i]
@@ -54,7 +54,7 @@ func (m *Machine) initFailed(w *Desired) bool {
 	return false
 }
 
-// finished tells whether no regular container runs or ever will again: the sidecars end then (rule 9.3).
+// finished reports whether no regular container is running or will run again. The sidecars must then stop (rule 9.3).
 func (m *Machine) finished(w *Desired) bool {
 	if m.initFailed(w) {
 		return true
@@ -65,7 +65,7 @@ func (m *Machine) finished(w *Desired) bool {
 	})
 }
 
-// markEnding tells the sidecars whether they are still of use.
+// markEnding marks the sidecars of a finished pod, so that they do not restart.
 func (m *Machine) markEnding(w *Desired) {
 	over := m.finished(w)
 	for _, c := range m.containers {
@@ -73,7 +73,7 @@ func (m *Machine) markEnding(w *Desired) {
 	}
 }
 
-// due are the containers to start now, in the order of the spec. Those that must wait are announced.
+// due returns the containers to start now, in spec order. For containers in back-off it records an event and schedules a recheck.
 func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due []*spec.Container) {
 	want := func(sc *spec.Container, c *container) {
 		if c.needsBackoff() {
@@ -123,15 +123,14 @@ func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due [
 	return due
 }
 
-// needsBackoff tells whether the newest instance ended in a way that makes the next one wait. The lease's doing is no exit, nor is
-// what another container's exit has brought about, and an init container that completed runs again only because its sandbox
-// was lost.
+// needsBackoff reports whether back-off applies to the container's next start. It does not apply after a lease expiry, after
+// another container triggered RestartAllContainers, or to a completed init container that runs again in a new sandbox.
 func (c *container) needsBackoff() bool {
 	return c.Instance != nil && !c.expired() && (!c.reset() || c.CausedReset) && (c.role != plainInit || c.Instance.ExitCode != 0)
 }
 
-// stopSidecar stops the last sidecar that runs: they end one by one in the reverse of their order, within what is left of
-// the pod's grace, and each has the least grace in any case (rule 10.4). It returns that one, nil when none runs.
+// stopSidecar stops the last running sidecar and returns it, or nil if none is running. Sidecars stop one at a time in reverse
+// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4).
 func (m *Machine) stopSidecar(now time.Time, w *Desired, plan *Plan) *container {
 	for _, sc := range slices.Backward(w.Pod.Spec.AllContainers()) {
 		c := m.containers[sc.Name]

@@ -10,51 +10,53 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// How failed actions are tried again, and how often a probe that is not ready is triggered without news.
+// The retry constants set the delay after a failed action. resync is how often an unready container gets an extra readiness probe
+// if nothing changes.
 const (
 	retryFirst  = time.Second
 	retryMax    = 30 * time.Second
 	retryFenced = 200 * time.Millisecond
 	resync      = time.Minute
-	// stopSlack is how long after its grace a stop may take before the whole sandbox is removed.
+	// stopSlack is how long a stop may exceed its grace period before the whole sandbox is removed.
 	stopSlack = 5 * time.Second
-	// maxText bounds what others say in a status or an event.
+	// maxText limits external text, such as errors and probe output, in a status or an event.
 	maxText = 1024
-	// maxMessages limits the termination messages of a pod, in equal shares for its containers, as the kubelet does.
+	// maxMessages limits the total bytes of a pod's termination messages. As in the kubelet, each container gets an equal share.
 	maxMessages = 12 << 10
 )
 
-// Machine decides about one binding of one pod. It is not safe for concurrent use.
+// Machine is the state machine for one binding of a pod. It is not safe for concurrent use.
 type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced: the lease ended the pod, which waits for an assignment; fencedSandbox is the sandbox that this was read from.
+	// fenced means that the lease expired and the pod waits for a new assignment. fencedSandbox is the creation time of the
+	// affected sandbox, so that each expiry is handled once.
 	fenced        bool
 	fencedSandbox time.Time
-	// evicted is why the node has ended the pod for good; evictedReason replaces ReasonEvicted in its status.
+	// evicted is the status message of a pod that the node has terminated permanently. evictedReason, if set, replaces ReasonEvicted.
 	evicted, evictedReason string
-	// mayHaveStarted covers starts whose instance is unknown.
+	// mayHaveStarted means that a container may have run even though no instance is recorded.
 	mayHaveStarted bool
-	// rebuild: the sandbox is to go before anything else starts.
+	// rebuild means that the sandbox must be removed before any container starts.
 	rebuild bool
-	// resetting: containers are still to end because all of the pod restart; nothing starts meanwhile.
+	// resetting means that RestartAllContainers is still stopping containers, so none may start.
 	resetting bool
-	// unassigned: a fenced pod that is known from the disk only makes no new sandbox.
+	// unassigned marks a fenced pod that was loaded from disk. It gets no new sandbox until a session assigns it.
 	unassigned  bool
 	deadSandbox time.Time
-	// stopSince is when the pod began to end, for good or because its regular containers have.
+	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
 	stopSince time.Time
 	seq       int
 	inflight  map[int]Action
 	retry     retry
 	events    []Event
-	// changed is set when something has changed since the readiness probes were last triggered.
+	// changed is set if the pod's state has changed since readiness probes were last triggered.
 	changed   bool
 	triggered time.Time
 }
 
-// retry spaces the attempts at an action that fails.
+// retry is the exponential back-off of a failing action.
 type retry struct {
 	delay time.Duration
 	at    time.Time
@@ -65,60 +67,60 @@ func (r *retry) failed(now time.Time) {
 	r.at = now.Add(r.delay)
 }
 
-// role is what a container is to its pod.
+// role distinguishes regular containers, init containers and sidecars.
 type role uint8
 
 const (
 	regular role = iota
-	// plainInit is an init container that runs to its end before the next one starts.
+	// plainInit is an init container that must complete before the next container starts.
 	plainInit
-	// sidecar is an init container that runs on beside the regular ones.
+	// sidecar is an init container that keeps running alongside the regular containers.
 	sidecar
 )
 
 type container struct {
 	ContainerCheckpoint
 	role role
-	// ending is set for a sidecar whose pod is over.
+	// ending is set for a sidecar whose pod has finished.
 	ending bool
-	// restored is the status from before the agent's restart, for the instance it names (rule 11.3).
+	// restored is the status from before the agent restarted. It only applies to the instance with the same ID (rule 11.3).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
-	// ended is when the instance ended, on a scale that a change of the clock does not move.
+	// ended is the instance's exit time on the monotonic clock.
 	ended time.Time
-	// stopping is the instance that is being stopped, until the deadline, because of that kind of probe.
+	// stopping is the ID of the instance that is being stopped. deadline is the end of its grace period.
 	stopping string
 	deadline time.Time
-	// deferredSince is since when its restart waits, deferralReported whether that was told, stillDeferred whether it does by this decision.
+	// deferredSince is when the restart was first deferred. deferralReported is set after the event. stillDeferred is set if the
+	// current Decide has deferred it again.
 	deferredSince                   time.Time
 	deferralReported, stillDeferred bool
-	// killed is LivenessKill on a scale that a change of the clock does not move; zero if that was before the agent's start.
+	// killed is LivenessKill on the monotonic clock. It is zero if the kill predates this agent run.
 	killed time.Time
-	// preStopStarted is the instance whose preStop hook was asked for.
+	// preStopStarted is the ID of the instance whose preStop hook must not run again.
 	preStopStarted string
-	// backoffReported is the attempt whose wait was told in an event.
+	// backoffReported is the last attempt number for which a BackOff event was recorded.
 	backoffReported int32
-	// waiting is why it can't be started now.
+	// waiting is the reason why the container cannot start now.
 	waiting spec.Waiting
 	retry   retry
 	pull    pull
 	due     bool
-	// needsMemory is set until the memory of the newest end is asked for.
+	// needsMemory is set from an OOM kill until its memory use has been requested.
 	needsMemory bool
 }
 
-// verdict is what is believed of one probe of the newest instance.
+// verdict is the state of one probe of the newest instance.
 type verdict struct {
 	result spec.Result
-	// errored is why the last attempt could not be made.
+	// errored is the error message while the probe cannot be executed.
 	errored string
-	// unhealthy: a failure was told since the last success.
+	// unhealthy is set if an attempt has failed since the last Healthy event.
 	unhealthy bool
 }
 
-// New returns a machine for a pod that is new to this node, or with its memory for one that is taken up again. first
-// has the restarts of its containers on other nodes and may be nil. assigned is false for a fenced pod that is known
-// from the disk only: no sandbox is made for it before Reassigned.
+// New returns the state machine for a pod. m is the checkpoint to resume from, or nil for a new pod. first has each container's
+// restart count from earlier nodes and may be nil. If assigned is false, no sandbox is created before Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -148,7 +150,7 @@ func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Mac
 	return mc
 }
 
-// Checkpoint is what to keep for New.
+// Checkpoint returns the state to persist. New can resume from it.
 func (m *Machine) Checkpoint() Checkpoint {
 	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evicted, Containers: map[string]ContainerCheckpoint{}}
 	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
@@ -167,7 +169,7 @@ func (m *Machine) Checkpoint() Checkpoint {
 	return mem
 }
 
-// Reassigned tells that a session which began after the fence has assigned the pod: it may start again.
+// Reassigned allows a fenced pod to start again. Call it only for an assignment from a session that began after the pod was fenced.
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
@@ -175,8 +177,8 @@ func (m *Machine) Reassigned() {
 	}
 }
 
-// Evict ends the pod for good, because it takes of the node what it must not: once its containers have ended it is Failed, and
-// that is why. A pod that is over, or has been evicted already, stays as it is.
+// Evict terminates the pod permanently. After its containers have exited, the phase is Failed and the status message is why.
+// Evict does nothing if the pod is already finished, stopped or evicted.
 func (m *Machine) Evict(why string) {
 	if m.evicted != "" || m.stopped || m.status.Phase.Final() {
 		return
@@ -185,7 +187,7 @@ func (m *Machine) Evict(why string) {
 	m.event(spec.EventWarning, ReasonEvicted, m.evicted, "")
 }
 
-// Idle reports whether no action on the sandbox is under way. Pulls don't touch the sandbox.
+// Idle reports whether no action is in flight, except image pulls, which do not touch the sandbox.
 func (m *Machine) Idle() bool {
 	for _, a := range m.inflight {
 		if a.Kind != PullImage {
@@ -195,7 +197,7 @@ func (m *Machine) Idle() bool {
 	return true
 }
 
-// Done tells how an action ended. Facts that are older than its end must not be given to Decide any more.
+// Done records the result of an action. Later calls of Decide must not pass observations from before the action finished.
 func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 	a, ok := m.inflight[seq]
 	if !ok {
@@ -276,7 +278,7 @@ func (m *Machine) startDone(now time.Time, c *container, a Action, r Result, tex
 	}
 }
 
-// Probe takes in what an attempt has brought. Decide should follow when it returns true.
+// Probe records a probe report. If it returns true, the caller should call Decide.
 func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	c := m.containers[n.Container]
 	if c == nil || n.Kind < spec.Liveness || n.Kind > spec.Startup || c.Instance == nil || c.Instance.ID == "" ||
@@ -302,7 +304,7 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	case spec.OutcomeInconclusive:
 		errored = v.errored
 	}
-	if (v.errored == "") != (errored == "") { // the text of the first stays: attempts must not become writes
+	if (v.errored == "") != (errored == "") { // keep the first message, so that repeated errors cause no status updates
 		v.errored, changed = errored, true
 	}
 	if n.Kind == spec.Liveness && n.Verdict == spec.ResultSuccess {
@@ -319,7 +321,7 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	return changed || len(m.events) > 0
 }
 
-// Decide folds in the facts and says what is to be done.
+// Decide compares the desired state w with the observed state s, and returns the actions to take and the status to report.
 func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	var plan Plan
 	if m.status.StartTime.IsZero() {
@@ -360,7 +362,7 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	return plan
 }
 
-// observe brings what is remembered of the instances in line with what is there.
+// observe updates the recorded instances from the runtime's state, and detects an expired lease or a dead supervisor.
 func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 	expired := s.Dead && s.DeadReason == ReasonLeaseExpired
 	seen := map[string]bool{}
@@ -373,13 +375,13 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			in.Running, in.FinishedAt, in.ExitCode, in.Signal, in.Reason = false, wall(now), 137, 9, s.DeadReason
 		}
 		expired = expired || (!in.Running && in.Reason == ReasonLeaseExpired)
-		// An older one says nothing of the newest, but that it is gone.
+		// If the runtime lists an older instance, the newest one has disappeared.
 		seen[in.Name] = c.Instance == nil || in.Attempt >= c.Instance.Attempt
 		m.observeInstance(now, c, in)
 		c.Sandbox = wall(s.CreatedAt)
 	}
 	for name, c := range m.containers {
-		if c.Instance == nil || !c.Instance.Running || seen[name] || m.pending(StartContainer, name) { // how a start ends is told
+		if c.Instance == nil || !c.Instance.Running || seen[name] || m.pending(StartContainer, name) { // Done reports a pending start
 			continue
 		}
 		in := *c.Instance
@@ -390,7 +392,7 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 		case w.stopping():
 			in.Reason = "Error"
 		default:
-			in.Message = "nothing is left of the container: the machine or the pod's supervisor was restarted"
+			in.Message = "the container has disappeared: the machine or the pod's supervisor was restarted"
 		}
 		m.observeInstance(now, c, in)
 	}
@@ -400,16 +402,16 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 			m.event(spec.EventWarning, ReasonLeaseExpired, "The node's lease ran out: the pod was stopped and waits to be assigned again", "")
 		}
 	}
-	if w.stopping() || m.cannotRerun(w) { // removing a sandbox ends its supervisor, and neither pod gets a new one
+	if w.stopping() || m.cannotRerun(w) { // no new sandbox will be created, so the event below does not apply
 		return
 	}
 	if s.Exists && s.Dead && !expired && !m.deadSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
 		m.deadSandbox, m.changed = s.CreatedAt, true
-		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor died and its containers with it: its sandbox is made anew", "")
+		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor died and its containers with it: recreating the sandbox", "")
 	}
 }
 
-// reportHints reports the FailureHint of instances that have exited with an error, once each.
+// reportHints records the FailureHint once for each instance that has exited with an error.
 func (m *Machine) reportHints() {
 	for name, c := range m.containers {
 		if c.FailureHint == "" || c.running() || len(c.Terminations) == 0 {
@@ -417,14 +419,14 @@ func (m *Machine) reportHints() {
 		}
 		if end := &c.Terminations[len(c.Terminations)-1]; end.Reason == "Error" && end.Signal == 0 && end.Why == "" {
 			m.event(spec.EventWarning, "FailureHint", c.FailureHint, name)
-			c.Terminations = slices.Clone(c.Terminations) // Memory shares the old array
+			c.Terminations = slices.Clone(c.Terminations) // a Checkpoint may share the old slice
 			c.Terminations[len(c.Terminations)-1].Hint = c.FailureHint
 		}
 		c.FailureHint = ""
 	}
 }
 
-// observeInstance takes in the state of an instance. Older instances than the one that is known are passed over.
+// observeInstance records the state of an instance. It ignores instances that are older than the recorded one.
 func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	in.StartedAt, in.FinishedAt = wall(in.StartedAt), wall(in.FinishedAt)
 	if share := maxMessages / len(m.containers); len(in.Message) > share {
@@ -438,9 +440,9 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	case old == nil:
 	case old.ID == in.ID && old.Attempt == in.Attempt:
 		if !old.Running || *old == in {
-			return // an end is final
+			return // unchanged, or already terminated
 		}
-	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // it was listed while it started, and could not
+	case in.Attempt == old.Attempt && in.ID == "" && old.Running: // the instance was listed as running, but its start then failed
 	case in.Attempt <= old.Attempt:
 		return
 	default:
@@ -461,9 +463,9 @@ func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
 	}
 }
 
-// endTime is when the newest instance ended.
+// endTime returns when the newest instance exited, on the monotonic clock.
 func (c *container) endTime(now time.Time) time.Time {
-	if c.ended.IsZero() { // it had ended before the agent's start
+	if c.ended.IsZero() { // the exit predates this agent run
 		c.ended = now.Add(-max(0, now.Sub(c.Instance.FinishedAt)))
 	}
 	return c.ended
@@ -478,12 +480,12 @@ func (c *container) nextAttempt() int32 {
 	return c.Instance.Attempt + 1
 }
 
-// expired tells whether the lease ended the newest instance. That is no exit.
+// expired reports whether the newest instance was killed because the lease expired. The restart policy does not apply to such an exit.
 func (c *container) expired() bool {
 	return c.Instance != nil && !c.Instance.Running && c.Instance.Reason == ReasonLeaseExpired
 }
 
-// willStart tells whether a container that does not run now is to start, if not at once then later.
+// willStart reports whether a container that is not running will be started, now or after a back-off.
 func (c *container) willStart(w *Desired, sc *spec.Container) bool {
 	switch {
 	case w.stopping():
@@ -501,7 +503,7 @@ func (c *container) willStart(w *Desired, sc *spec.Container) bool {
 	return restarts(w.Pod, sc, c.Instance.ExitCode)
 }
 
-// planRun is for a pod that is wanted.
+// planRun plans the actions for a pod that should be running.
 func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	for _, c := range m.containers {
 		c.due = false
@@ -530,7 +532,7 @@ func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	}
 	if s.Exists && (s.Dead || m.rebuild) {
 		if m.Idle() && m.mayRetry(now, &m.retry, plan) {
-			m.act(plan, Action{Kind: RemoveSandbox, Why: "it is to be made anew"})
+			m.act(plan, Action{Kind: RemoveSandbox, Why: "the sandbox must be recreated"})
 		}
 		return
 	}
@@ -542,7 +544,7 @@ func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 		return
 	}
 	m.planPulls(now, w, due, plan)
-	for _, sc := range due { // one after the other, in the order of the spec
+	for _, sc := range due { // start one container at a time, in spec order
 		c := m.containers[sc.Name]
 		if m.pending(StartContainer, "") {
 			return
@@ -563,7 +565,7 @@ func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	}
 }
 
-// planEviction stops whatever runs.
+// planEviction stops all running containers with the minimum grace period.
 func (m *Machine) planEviction(now time.Time, w *Desired, plan *Plan) {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		if c := m.containers[sc.Name]; c != nil && c.running() {
@@ -572,7 +574,7 @@ func (m *Machine) planEviction(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// planKills is rule 8.1 with 8.3.1: what the verdicts of probes lead to.
+// planKills stops containers whose liveness probe, startup probe or postStart hook has failed (rules 8.1 and 8.3.1).
 func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	type kill struct {
 		sc   *spec.Container
@@ -634,7 +636,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	}
 }
 
-// stop asks for the end of a running instance, because of that kind of probe if it is not 0, or for a shorter grace of one that is being stopped.
+// stop plans to stop a running instance with grace period g, or shortens the grace period of a stop in progress. probe is the
+// kind of probe that caused the stop, or 0.
 func (m *Machine) stop(now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan) {
 	deadline, hook := now.Add(g), false
 	if c.stopping == c.Instance.ID {
@@ -646,7 +649,7 @@ func (m *Machine) stop(now time.Time, w *Desired, sc *spec.Container, c *contain
 			return
 		}
 		m.event(spec.EventNormal, "Killing", why, sc.Name)
-		// No time was given where the deletion's grace is 0 (rule 8.2).
+		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2).
 		hook = sc.PreStop != nil && c.preStopStarted != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
 	}
 	if c.recordStop(now, g, why, probe) && probe != 0 {
@@ -659,7 +662,7 @@ func (m *Machine) stop(now time.Time, w *Desired, sc *spec.Container, c *contain
 	m.act(plan, Action{Kind: StopContainer, Container: sc.Name, ID: c.Instance.ID, Grace: g, PreStop: hook, Why: why})
 }
 
-// planStop is section 10: a pod that is to end here.
+// planStop terminates a pod that is deleted or must leave the node (section 10 of docs/probes.md).
 func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
 		m.stopSince, m.changed = now, true
@@ -681,7 +684,7 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 		}
 		alive = true
 		if !w.Pod.Deleting() {
-			c.MustRestart = c.Instance.ID // should the stop be called off, it was no exit
+			c.MustRestart = c.Instance.ID // restart the container if the stop is canceled
 		}
 		m.stop(now, w, sc, c, 0, grace(w, sc, 0), "Stopping container "+sc.Name, plan)
 		if c.deadline.After(last) {
@@ -716,7 +719,7 @@ func (m *Machine) act(plan *Plan, a Action) {
 	plan.Actions = append(plan.Actions, a)
 }
 
-// pending tells whether such an action is under way, for that container or with "" for any.
+// pending reports whether an action of kind k is in flight for the named container. An empty name matches any.
 func (m *Machine) pending(k ActionKind, name string) bool {
 	for _, a := range m.inflight {
 		if a.Kind == k && (name == "" || a.Container == name) {
@@ -744,7 +747,7 @@ func (p *Plan) recheck(t time.Time) {
 	}
 }
 
-// planProbes says which rows the prober should have, and is rule 5.5.1.
+// planProbes lists the probes that should run, and triggers the readiness probes of unready containers (rule 5.5.1).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	trigger := m.changed || now.Sub(m.triggered) >= resync
 	for _, sc := range w.Pod.Spec.AllContainers() {
@@ -753,7 +756,7 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
-			// Rules 5.1.4 and 10.1: an end for good ends the probes; deletion ends all but readiness.
+			// A container that will not restart has no probes (rule 5.1.4). A terminating pod keeps only readiness probes (10.1).
 			if sc.Probe(kind) == nil || c.waitsForHook(sc) || (w.stopping() && kind != spec.Readiness) || (!c.running() && !c.willStart(w, sc)) {
 				continue
 			}
@@ -774,7 +777,7 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	m.changed = false
 }
 
-// started is rule 7.1 with 11.3: a new instance is never started before its own startup probe succeeded.
+// started reports whether the container counts as started. Each new instance must pass the startup probe itself (rules 7.1 and 11.3).
 func (c *container) started(sc *spec.Container) bool {
 	switch {
 	case !c.running(), c.waitsForHook(sc):
@@ -787,8 +790,8 @@ func (c *container) started(sc *spec.Container) bool {
 	return sc.Startup == nil
 }
 
-// ready is rule 7.2. What was ready before the agent's restart stays so until its probe says otherwise; unlike 11.3 this
-// looks at the container's own standing and not at the pod's, so that the restart changes nothing that can be seen.
+// ready reports whether the container is ready (rule 7.2). After an agent restart, the saved value applies until the probe
+// reaches a verdict. Unlike in rule 11.3, the saved value is the container's rather than the pod's, so clients see no change.
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
@@ -803,13 +806,13 @@ func (c *container) ready(sc *spec.Container) bool {
 	return c.verdicts[spec.Readiness].result == spec.ResultSuccess
 }
 
-// podText is how the texts of events name a pod.
+// podText formats a pod's identity as in the kubelet's events.
 func podText(p *spec.Pod) string { return fmt.Sprintf("%s_%s(%s)", p.Name, p.Namespace, p.UID) }
 
-// wall is t as it would come back from being stored: in UTC and without the monotonic part.
+// wall returns t in UTC without its monotonic reading, so that it compares equal after being stored and loaded.
 func wall(t time.Time) time.Time { return t.Round(0).UTC() }
 
-// truncate bounds what others say, and makes it text.
+// truncate shortens s to maxText bytes and replaces invalid UTF-8.
 func truncate(s string) string {
 	if len(s) > maxText {
 		s = s[:maxText-len("…")] + "…"

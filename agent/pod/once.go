@@ -14,8 +14,8 @@ func (m *Machine) cannotRerun(w *Desired) bool {
 	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
 }
 
-// failInterrupted ends a spent pod for good if it has lost its sandbox or has to leave the node.
-// As after an eviction, the phase becomes Failed only when no container runs.
+// failInterrupted fails a pod that cannot be rerun, if it has lost its sandbox or must leave the node. As after an eviction, the
+// phase becomes Failed only when no container is running.
 func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	if !m.cannotRerun(w) || m.evicted != "" || m.status.Phase.Final() || w.Pod.Deleting() || m.completed(w.Pod) {
 		return

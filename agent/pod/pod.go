@@ -6,19 +6,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Desired is what is asked of the pod.
+// Desired is the desired state of a pod.
 type Desired struct {
-	// Pod is the object; never nil. Its containers do not change during a Machine's life.
+	// Pod must not be nil. Its containers must not change during a Machine's lifetime.
 	Pod *spec.Pod
 	// HostIP is the node's address.
 	HostIP string
-	// Stop asks to stop the pod for good and to say so. A pod with a deletion time is stopped as well.
+	// Stop requests that the pod stop permanently on this node. A deletion time on the pod has the same effect.
 	Stop bool
-	// Blocked keeps a new sandbox from being made: something else must go first.
+	// Blocked prevents the creation of a sandbox while an older binding is still stopping.
 	Blocked bool
-	// Limiter is the restart guard of the pod's owner.
+	// Limiter is the state of the Deployment's restart limiter.
 	Limiter Limiter
-	// RunImages means that a container with an image needs it before each start.
+	// RunImages means that the node runs images, so a pull must precede each start.
 	RunImages bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
@@ -26,88 +26,86 @@ type Desired struct {
 
 func (w *Desired) stopping() bool { return w.Stop || w.Pod.Deleting() }
 
-// Observed is what the runtime says of the pod.
+// Observed is the state of a pod as reported by the runtime.
 type Observed struct {
-	// Known is false while nothing certain can be said: nothing is decided then.
+	// Known is false if the other fields may be outdated. Decide then plans no actions.
 	Known bool
-	// Exists tells whether there is a sandbox.
+	// Exists is set if the pod has a sandbox.
 	Exists bool
-	// CreatedAt tells one sandbox of a pod from the next.
+	// CreatedAt is the sandbox's creation time, which also identifies it.
 	CreatedAt time.Time
-	// Dead is set when the sandbox's supervisor is gone, with everything in it; DeadReason is LeaseExpired or
-	// SupervisorDied.
+	// Dead means that the supervisor and all containers have exited. DeadReason is LeaseExpired or SupervisorDied.
 	Dead       bool
 	DeadReason string
-	// Fence is kernel or best-effort for fenced pods.
+	// Fence is how a fenced pod's deadline is enforced: "kernel" or "best-effort".
 	Fence string
 	IP    string
 	// Instances has the newest instance of each container.
 	Instances []Instance
 }
 
-// Instance is one instance of a container.
+// Instance is one run of a container, from start to exit.
 type Instance struct {
-	// ID is new for every instance; empty for one that could not be started.
+	// ID is unique to the instance. It is empty if the start failed.
 	ID      string
 	Name    string
 	Attempt int32
 	Running bool
-	// StartedAt and FinishedAt are by the node's clock.
+	// StartedAt and FinishedAt come from the node's wall clock.
 	StartedAt, FinishedAt time.Time
-	// ExitCode is 128 + Signal for a death by signal.
+	// ExitCode is 128 + Signal if a signal killed the instance.
 	ExitCode, Signal int32
-	// Reason is why it ended: Completed, Error, OOMKilled or one of the Reason constants.
+	// Reason is the termination reason: Completed, Error, OOMKilled or one of the Reason constants.
 	Reason, Message string
 }
 
-// The reasons of an end that are not the container's own doing.
+// Reasons that appear in statuses and events.
 const (
 	ReasonLeaseExpired   = "LeaseExpired"
 	ReasonSupervisorDied = "SupervisorDied"
-	// ReasonStartError is an instance whose command could not be executed; its exit code is 128.
+	// ReasonStartError means that the command could not be executed. The exit code is 128.
 	ReasonStartError = "StartError"
-	// ReasonEvicted is a pod that its node has ended.
+	// ReasonEvicted means that the node has terminated the pod.
 	ReasonEvicted = "Evicted"
-	// ReasonRestartHeld is the reason of the event about a restart that waits.
+	// ReasonRestartHeld is the event reason for a deferred restart.
 	ReasonRestartHeld = "RestartHeld"
-	// ReasonUnknown is an instance of which nothing is left, for instance after the machine was rebooted.
+	// ReasonUnknown means that the instance has disappeared, for example in a reboot.
 	ReasonUnknown = "ContainerStatusUnknown"
 )
 
-// ProbeReport is what an attempt of a probe has brought.
+// ProbeReport is the result of a probe attempt.
 type ProbeReport struct {
 	Container string
 	Kind      spec.ProbeKind
-	// Instance is the id of the instance that was asked. News of others than the newest are dropped.
+	// Instance is the ID of the probed instance. Reports about older instances are ignored.
 	Instance string
 	Outcome  spec.Outcome
-	// Output is what the attempt said, at most 1 KiB; for an errored one, why it could not be made.
+	// Output is the attempt's output or error message, at most 1 KiB.
 	Output string
-	// Verdict is what is believed now; ResultUnknown while no threshold was met since the agent's start.
+	// Verdict is the current verdict. It is ResultUnknown until the instance has met a threshold under this agent.
 	Verdict spec.Result
 }
 
-// ActionKind is what to do.
+// ActionKind is the type of an Action.
 type ActionKind uint8
 
-// The actions.
+// The kinds of action. Their comments refer to the fields of Action.
 const (
-	// EnsureSandbox makes the sandbox.
+	// EnsureSandbox creates the sandbox.
 	EnsureSandbox ActionKind = iota + 1
-	// StartContainer starts the instance Attempt of Container.
+	// StartContainer starts instance number Attempt of Container.
 	StartContainer
-	// StopContainer stops the instance ID of Container within Grace. A second one for the same instance means a
-	// shorter grace.
+	// StopContainer stops instance ID within Grace. A second action for the same instance shortens the grace period.
 	StopContainer
-	// RemoveSandbox kills what is left and removes the sandbox.
+	// RemoveSandbox kills any remaining processes and removes the sandbox.
 	RemoveSandbox
-	// RunPostStart does the postStart hook of Container for its instance ID. It ends with the instance, if not before.
+	// RunPostStart runs the postStart hook of instance ID. The hook is canceled if the instance exits.
 	RunPostStart
-	// PullImage makes the image of Container ready, by its pull policy. Plan.CancelPulls ends it.
+	// PullImage provides the image of Container according to its pull policy. Plan.CancelPulls cancels it.
 	PullImage
 )
 
-// String is the action in words.
+// String returns the action's name for logs and events.
 func (k ActionKind) String() string {
 	switch k {
 	case EnsureSandbox:
@@ -126,119 +124,117 @@ func (k ActionKind) String() string {
 	return "nothing"
 }
 
-// Action is one thing to do. Its end is told with Machine.Done; until then it is not asked for again.
+// Action is an operation for the caller to execute. The machine does not repeat it before the caller passes its result to Machine.Done.
 type Action struct {
-	// Seq names the action in Done.
+	// Seq identifies the action in Machine.Done.
 	Seq       int
 	Kind      ActionKind
 	Container string
 	Attempt   int32
 	ID        string
 	Grace     time.Duration
-	// PreStop has the container's preStop hook done first, within Grace; of which MinGrace is left then in any case.
+	// PreStop runs the preStop hook first. The hook's time counts against Grace, but the container always gets MinGrace after it.
 	PreStop bool
 	// Urgent lets PullImage use the node's copy of the image if the registry is slow or down.
 	Urgent bool
-	// Why is for the log.
+	// Why is the reason for the action, for the log.
 	Why string
 }
 
-// Failure is how an action failed.
+// Failure classifies the error of an action.
 type Failure uint8
 
-// The failures.
 const (
-	// None: it was done.
+	// None means that the action succeeded.
 	None Failure = iota
-	// CannotStart: the command can't be executed; that counts as an instance that ended.
+	// CannotStart means that the command cannot be executed. It counts as a terminated instance.
 	CannotStart
-	// Misconfigured: the container can't be put together, for instance a volume is missing; it is tried again.
+	// Misconfigured means that something the container needs, such as a volume, is missing or not allowed. The action is retried.
 	Misconfigured
-	// Fenced: the lease has too little time left; it is tried again, and the page decides.
+	// Fenced means that the lease has too little time left. The action is retried shortly.
 	Fenced
-	// Other: it is tried again.
+	// Other is any other error. The action is retried.
 	Other
-	// InvalidImage: the image reference can't be parsed.
+	// InvalidImage means that the image reference cannot be parsed.
 	InvalidImage
-	// ImageAbsent: the node lacks the image, and the pull policy is Never.
+	// ImageAbsent means that the node lacks the image and the pull policy is Never.
 	ImageAbsent
-	// Canceled: Plan.CancelPulls ended the pull.
+	// Canceled means that Plan.CancelPulls ended the pull.
 	Canceled
 )
 
-// Result is how an action ended.
+// Result is the result of an action.
 type Result struct {
 	Failure Failure
-	// Text says why, for people.
+	// Text is the error message for users.
 	Text string
-	// Instance is the new one after StartContainer.
+	// Instance is the instance that StartContainer created.
 	Instance Instance
-	// FailureHint is advice for the case that this instance fails; it may be empty.
+	// FailureHint is optional advice to show if the new instance fails.
 	FailureHint string
 	// ImageID is set after a successful PullImage.
 	ImageID string
-	// HookFailed tells of a preStop hook; the instance was stopped all the same.
+	// HookFailed means that the preStop hook failed. The instance was stopped anyway.
 	HookFailed bool
 }
 
-// Event is something to tell about the pod, or about one container of it.
+// Event is an event about the pod or one of its containers.
 type Event struct {
 	// Type is Normal or Warning.
 	Type            string
 	Reason, Message string
-	// Container is empty when it is about the whole pod.
+	// Container is empty for an event about the whole pod.
 	Container string
 }
 
-// Probe is a row that the prober should have.
+// Probe describes a probe that the prober should run.
 type Probe struct {
 	Container string
 	Kind      spec.ProbeKind
-	// Instance is the newest instance; StartedAt is when it started.
+	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  string
 	StartedAt time.Time
-	// Running is false when the instance has ended.
-	Running bool
-	// Started gates: a startup probe rests when it is true, the others rest until it is (rule 5.2.9).
+	Running   bool
+	// Started enables liveness and readiness probes, and disables the startup probe (rule 5.2.9).
 	Started bool
-	// Adopted means that the instance ran before this agent did: no verdict is assumed for it (rule 11.2).
+	// Adopted means that the instance was started before the agent restarted. Its verdict starts as unknown (rule 11.2).
 	Adopted bool
-	// ReportFirst asks to be told of the first verdict of an instance also when it is the one that was assumed.
+	// ReportFirst requests a report of an instance's first verdict, even if it equals the initial value.
 	ReportFirst bool
-	// Deferred: the verdict has no consequence yet, so the probe goes on being asked.
+	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
 	Deferred bool
 }
 
-// Plan is a decision.
+// Plan is the result of Machine.Decide.
 type Plan struct {
-	// Actions may be done at once and in parallel.
+	// Actions may be executed immediately and in parallel.
 	Actions []Action
-	// Status is what to report; StatusChanged tells whether it differs from the plan before.
+	// Status is the pod's status. StatusChanged is set if it differs from the previous plan's.
 	Status        spec.PodStatus
 	StatusChanged bool
-	// Stopped is final: no process of the pod lives, none is being started, none will be.
+	// Stopped means that the pod has no processes and will never start any.
 	Stopped bool
-	// Fenced means that the lease has ended the pod: only an assignment by a newer session starts it again.
+	// Fenced means that the lease has expired. Only an assignment from a newer session restarts the pod.
 	Fenced bool
 	// CancelPulls means that no container will start, so no image is needed.
 	CancelPulls bool
 	Events      []Event
-	// Probes are all rows that the prober should have now; Trigger are the ones of them to attempt at once.
+	// Probes lists all probes that should run. Trigger is the subset to run immediately.
 	Probes  []Probe
 	Trigger []Probe
-	// DetailRequests are to be answered with Machine.Keep at once.
+	// DetailRequests must be fulfilled immediately with Machine.AddDetails.
 	DetailRequests []DetailRequest
-	// Recheck is when to decide again without news; zero means never.
+	// Recheck is when to call Decide again if nothing changes. Zero means never.
 	Recheck time.Time
 }
 
-// Checkpoint is what must not be forgotten when the agent restarts. It can be stored as JSON.
+// Checkpoint is the state that survives an agent restart. It is stored as JSON, so its JSON names must not change.
 type Checkpoint struct {
 	Status        spec.PodStatus
 	Stopped       bool
 	Fenced        bool
 	FencedSandbox time.Time `json:"FenceOf"`
-	// Evicted is why the pod was ended by its node; empty if it was not.
+	// Evicted and EvictedReason are the status message and reason if the node has terminated the pod.
 	Evicted, EvictedReason string `json:",omitempty"`
 	// MayHaveStarted is set while a start is in flight, and after one with an unknown result.
 	// With restartPolicy Never it must be on disk before StartContainer is carried out.
@@ -246,33 +242,32 @@ type Checkpoint struct {
 	Containers     map[string]ContainerCheckpoint
 }
 
-// ContainerCheckpoint is what must not be forgotten of a container.
+// ContainerCheckpoint is the part of a Checkpoint for one container.
 type ContainerCheckpoint struct {
-	// Instance is the newest one, nil before the first.
+	// Instance is the newest instance, or nil before the first start.
 	Instance *Instance
 	// ImageID and FailureHint belong to the newest instance.
 	ImageID, FailureHint string `json:",omitempty"`
-	// Sandbox is when the sandbox was made that the newest instance was last seen in.
+	// Sandbox is the creation time of the sandbox in which the newest instance was last seen.
 	Sandbox time.Time
-	// Last is how the one before ended.
+	// Last is the termination state of the previous instance.
 	Last *spec.Terminated
-	// First is the attempt number of the first instance: restarts on other nodes are counted on.
+	// First is the attempt number of the first instance on this node. It continues the restart count from earlier nodes.
 	First int32
-	// PostStartDone is the instance whose postStart hook has ended, HookFailed whether it failed.
+	// PostStartDone is the ID of the instance whose postStart hook has finished. HookFailed is set if that hook failed.
 	PostStartDone string `json:"Hooked,omitempty"`
 	HookFailed    bool   `json:",omitempty"`
-	// LivenessKill is when liveness killed an instance last while the restart guard was on, Lived whether one has been live since.
+	// LivenessKill is the time of the last liveness kill while the limiter was on. Recovered is set if the probe has passed since.
 	LivenessKill time.Time `json:",omitzero"`
 	Recovered    bool      `json:"Lived,omitzero"`
-	// MustRestart is the instance that a probe killed and that will be restarted whatever its exit code (rule 8.1).
+	// MustRestart is the ID of an instance that muster stopped and that restarts regardless of its exit code (rule 8.1).
 	MustRestart string `json:"Owed"`
-	// Reset is 1 more than the attempt that is done away with because all containers of the pod restart; 0 for none. Resetter is
-	// set when its own exit asked for that.
+	// Reset is 1 + the attempt number of the instance that RestartAllContainers replaces, or 0. CausedReset is set if this
+	// container's exit triggered the restart.
 	Reset       int32 `json:",omitempty"`
 	CausedReset bool  `json:"Resetter,omitempty"`
-	// Backoff is the restart delay; see backoff.
-	Backoff Backoff
-	// Terminations are how the last instances ended, at most spec.KeptEnds; Stop is how the newest was asked to, nil if it was not.
+	Backoff     Backoff
+	// Terminations has the latest termination records. Stop is the request to stop the newest instance, or nil.
 	Terminations []spec.TerminationRecord `json:"Ends,omitempty"`
 	Stop         *StopRequest             `json:",omitempty"`
 }

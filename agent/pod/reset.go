@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartsAll tells whether the first rule that an exit code matches restarts all containers of the pod.
+// restartsAll reports whether the first restart rule that matches exitCode has the action RestartAllContainers.
 func restartsAll(c *spec.Container, exitCode int32) bool {
 	for _, r := range c.RestartRules {
 		if slices.Contains(r.ExitCodes, exitCode) == r.In {
@@ -17,16 +17,16 @@ func restartsAll(c *spec.Container, exitCode int32) bool {
 	return false
 }
 
-// What is said of containers that end, or wait, because all of their pod restart.
+// The status reason and message of containers that are affected by RestartAllContainers.
 const (
 	reasonRestartingAll = "RestartingAllContainers"
 	restartingAllText   = "another container's exit restarts all containers of the pod"
 )
 
-// reset tells whether the newest instance is done away with: the pod's containers start anew, from the first init container on.
+// reset reports whether RestartAllContainers is replacing the newest instance.
 func (c *container) reset() bool { return c.Instance != nil && c.Reset == c.Instance.Attempt+1 }
 
-// resets tells whether any container waits to start anew together with all others.
+// resets reports whether any container has yet to restart after RestartAllContainers.
 func (m *Machine) resets() bool {
 	for _, c := range m.containers {
 		if c.reset() {
@@ -40,8 +40,7 @@ func hasResetRule(c *spec.Container) bool {
 	return slices.ContainsFunc(c.RestartRules, func(r spec.RestartRule) bool { return r.Action == spec.ActionRestartAll })
 }
 
-// markResets is RestartAllContainers of rule 8.4: an exit that a rule of its container names is the end of all instances that
-// the pod has.
+// markResets marks all instances for replacement if a container's exit matches a RestartAllContainers rule (rule 8.4).
 func (m *Machine) markResets(w *Desired) {
 	m.resetting = false
 	if w.stopping() || m.fenced || m.evicted != "" || m.status.Phase.Final() {
@@ -52,7 +51,7 @@ func (m *Machine) markResets(w *Desired) {
 		if c := m.containers[sc.Name]; c != nil && c.Instance != nil && !c.Instance.Running && !c.reset() && !c.expired() &&
 			restartsAll(sc, c.Instance.ExitCode) {
 			asked = true
-			if m.pending(StartContainer, "") { // what is being started has to end, too
+			if m.pending(StartContainer, "") { // wait for the new instance, which must be marked too
 				continue
 			}
 			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true
@@ -70,7 +69,7 @@ func (m *Machine) markResets(w *Desired) {
 	}
 }
 
-// planResets ends what still runs of a pod whose containers all restart: with no time but the least, and so without hooks.
+// planResets stops the remaining containers for RestartAllContainers, with the minimum grace period and without preStop hooks.
 func (m *Machine) planResets(now time.Time, w *Desired, plan *Plan) {
 	for _, sc := range w.Pod.Spec.AllContainers() {
 		if c := m.containers[sc.Name]; c != nil && c.reset() && c.running() {

@@ -7,28 +7,28 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The restart delays of rule 8.5, and the floor of rule 8.3.
+// The restart back-off (rule 8.5) and the minimum grace period (rule 8.3).
 const (
 	BackoffFirst = 10 * time.Second
 	BackoffMax   = 300 * time.Second
-	// BackoffReset is how long an instance must have run for the delays to begin anew.
+	// BackoffReset is how long an instance must run to reset the back-off.
 	BackoffReset = 10 * time.Minute
-	// MinGrace is the least time between SIGTERM and SIGKILL.
+	// MinGrace is the minimum time between SIGTERM and SIGKILL.
 	MinGrace = 2 * time.Second
 )
 
-// Backoff is one container's restart delay. Unlike the kubelet's it sees the instance that was just killed, and it
-// outlives the agent, so that a restart of the agent changes nothing.
+// Backoff is a container's restart back-off. Unlike in the kubelet, it also counts an instance that was just killed, and it
+// survives an agent restart.
 type Backoff struct {
-	// Delay is how long after its end the next instance may start; 0 before the first restart.
+	// Delay is the time between an exit and the next start. It is 0 before the first restart.
 	Delay time.Duration
-	// Stamp is when the last restart was begun; a time of day alone once it has been stored.
+	// Stamp is when the last restart began. It loses its monotonic reading when it is stored.
 	Stamp time.Time
-	// Attempt is the instance that the last restart was for: trying to start it again costs no further delay.
+	// Attempt is the attempt number of the last restart. Retrying that same start adds no delay.
 	Attempt int32
 }
 
-// wait is how much longer an instance that has ended at the given time must wait before the next one may start.
+// wait returns the remaining delay before the given attempt may start. ended is when the previous instance exited.
 func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	if b.Delay == 0 || b.Attempt == attempt || ended.Sub(b.Stamp) > BackoffReset {
 		return 0
@@ -36,10 +36,10 @@ func (b *Backoff) wait(now, ended time.Time, attempt int32) time.Duration {
 	return max(0, b.Delay-now.Sub(ended))
 }
 
-// begin notes that the instance attempt is being started after one that ended at the given time.
+// begin records the start of an attempt and updates the delay. ended is when the previous instance exited.
 func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	switch {
-	case b.Delay > 0 && b.Attempt == attempt: // tried again
+	case b.Delay > 0 && b.Attempt == attempt: // a retry of the same start
 	case b.Delay == 0 || ended.Sub(b.Stamp) > BackoffReset:
 		b.Delay = BackoffFirst
 	default:
@@ -48,7 +48,7 @@ func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	b.Stamp, b.Attempt = now, attempt
 }
 
-// policy is the container's own restart policy, or the pod's (rule 8.1).
+// policy returns the container's restart policy, which defaults to the pod's (rule 8.1).
 func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
 	switch {
 	case c.RestartPolicy != "":
@@ -59,7 +59,7 @@ func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
 	return spec.RestartAlways
 }
 
-// restarts is rule 8.4: whether an exit with this code leads to a restart.
+// restarts reports whether the container restarts after exiting with exitCode (rule 8.4).
 func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	if c.RestartPolicy != "" {
 		for _, r := range c.RestartRules {
@@ -77,7 +77,7 @@ func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	return true
 }
 
-// grace is rule 8.3. killedBy is the kind of probe that asked for the kill, 0 for none.
+// grace returns the grace period for stopping a container (rule 8.3). killedBy is the kind of probe that caused the stop, or 0.
 func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration {
 	g := w.Pod.Spec.TerminationGrace
 	switch probe := c.Probe(killedBy); {

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// buildStatus makes the status from what is known now.
+// buildStatus computes the pod's current status.
 func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodStatus {
 	st := spec.PodStatus{Phase: m.status.Phase, Reason: m.status.Reason, Message: m.status.Message, HostIP: w.HostIP,
 		PodIP: m.status.PodIP, StartTime: m.status.StartTime, Fence: m.status.Fence}
@@ -88,7 +88,7 @@ func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container,
 }
 
 func waitsForAssignment() spec.Waiting {
-	return spec.Waiting{Reason: ReasonLeaseExpired, Message: "waits for a coordinator to assign the pod anew"}
+	return spec.Waiting{Reason: ReasonLeaseExpired, Message: "waiting for a coordinator to assign the pod again"}
 }
 
 func terminated(in *Instance) *spec.Terminated {
@@ -96,8 +96,8 @@ func terminated(in *Instance) *spec.Terminated {
 		StartedAt: in.StartedAt, FinishedAt: in.FinishedAt, ID: in.ID}
 }
 
-// phase is rules 7.7 and 7.8. A pod that is stopped without being deleted keeps its phase: it goes on elsewhere, unless it is spent.
-// A pod whose end is certain keeps its phase until the last sidecar is gone: what is final has no process left.
+// phase computes the pod's phase (rules 7.7 and 7.8). A pod that is stopped in order to run on another node keeps its phase. The
+// phase becomes final only after all containers, including sidecars, have exited.
 func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 	if m.status.Phase.Final() {
 		return m.status.Phase
@@ -158,7 +158,7 @@ func (m *Machine) allExitedZero() bool {
 	return true
 }
 
-// conditions is rules 7.3 to 7.6.
+// conditions adds the pod's conditions to st (rules 7.3 to 7.6).
 func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.PodStatus) {
 	set := func(kind string, status spec.ConditionStatus, reason, message string) {
 		c := spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: wall(now)}
@@ -177,9 +177,9 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	switch incomplete := m.incomplete(w, s); {
 	case st.Phase == spec.PhaseSucceeded:
 		set(spec.ConditionInitialized, spec.ConditionTrue, "PodCompleted", "")
-	case old != nil && (st.Phase.Final() || w.stopping()): // what is being taken away undoes nothing
+	case old != nil && (st.Phase.Final() || w.stopping()): // termination does not change Initialized
 		set(spec.ConditionInitialized, old.Status, old.Reason, old.Message)
-	case old != nil && old.Status == spec.ConditionTrue && m.resets(): // and what starts anew stays initialized
+	case old != nil && old.Status == spec.ConditionTrue && m.resets(): // RestartAllContainers leaves the pod initialized
 		set(spec.ConditionInitialized, old.Status, old.Reason, old.Message)
 	case len(incomplete) > 0:
 		set(spec.ConditionInitialized, spec.ConditionFalse, "ContainersNotInitialized",
@@ -235,7 +235,7 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	} else if m.status.Condition(spec.ConditionRestartHeld) != nil && !m.livenessUnknown(w) {
 		set(spec.ConditionRestartHeld, spec.ConditionFalse, "", "")
 	}
-	for _, c := range m.status.Conditions { // those of others stay
+	for _, c := range m.status.Conditions { // keep the conditions that were not set above
 		if st.Condition(c.Type) == nil {
 			st.Conditions = append(st.Conditions, c)
 		}
@@ -243,10 +243,10 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	slices.SortFunc(st.Conditions[own:], func(a, b spec.Condition) int { return cmp.Compare(a.Type, b.Type) })
 }
 
-// finalReasons are the reasons of conditions of a pod that has ended.
+// finalReasons maps a final phase to the reason used in conditions.
 var finalReasons = map[spec.Phase]string{spec.PhaseSucceeded: "PodCompleted", spec.PhaseFailed: "PodFailed"}
 
-// unmetGates is rule 7.4.
+// unmetGates returns a message for each readiness gate that is not True (rule 7.4).
 func (m *Machine) unmetGates(w *Desired) []string {
 	var blocked []string
 	for _, gate := range w.Pod.Spec.ReadinessGates {
@@ -260,7 +260,7 @@ func (m *Machine) unmetGates(w *Desired) []string {
 	return blocked
 }
 
-// probeErrors says which probes of running containers could not be attempted the last time.
+// probeErrors describes the probes of running containers that currently cannot be executed.
 func (m *Machine) probeErrors(w *Desired) string {
 	var all []string
 	for _, sc := range w.Pod.Spec.AllContainers() {
