@@ -5,46 +5,44 @@ import (
 	"time"
 )
 
-// The prober doubts itself: an attempt that ran into its time-out while this process got no processor time says nothing about the
-// container. Lateness is what tells: how much later than asked for the monitor was woken while the attempt was under way.
+// An attempt that times out while the agent is starved of CPU proves nothing about the container, so it counts as inconclusive.
+// The stall monitor detects starvation by measuring how late its own timer fires.
 const (
-	// watchAfter is how long an attempt is under way before the monitor watches it, or a quarter of its time-out where that is less: most
-	// are over by then, and wake nobody.
+	// Monitoring starts after watchAfter, or a quarter of the timeout if that is less. Most attempts finish sooner and cause no wake-up.
 	watchAfter = 30 * time.Millisecond
-	// tickInterval is how often the monitor looks at the clock while it watches.
+	// tickInterval is the period of the monitor's timer.
 	tickInterval = 20 * time.Millisecond
-	// minDelay is how late a beat has to be to count, and minStall how much of it, in all, an attempt's time-out is doubted for, or a
-	// twentieth of the time-out where that is more.
+	// Timer delays up to minDelay are ignored. A timeout is inconclusive if the delays add up to at least minStall and 5% of the timeout.
 	minDelay, minStall = 5 * time.Millisecond, 20 * time.Millisecond
-	// inconclusiveRetry is the longest pause before a probe is asked again whose attempt was doubted.
+	// inconclusiveRetry is the longest pause after an inconclusive attempt.
 	inconclusiveRetry = time.Second
 )
 
-// stallMonitor measures how late this process is, while somebody watches. Its zero value is ready.
+// stallMonitor measures how long this process is stalled. It only ticks while attempts are being watched. The zero value is ready to use.
 type stallMonitor struct {
 	mu       sync.Mutex
 	watching int
 	ticking  bool
 	lastTick time.Time
-	// sum is all lateness so far.
+	// sum is the total delay measured so far.
 	sum time.Duration
 }
 
-// watch is one attempt under way. It can be used again once it is over.
+// watch measures the stall during one attempt. It can be reused after end.
 type watch struct {
 	m     *stallMonitor
 	timer *time.Timer
 
-	// Under m.mu. The monitor watches it after that long.
+	// The following fields are guarded by m.mu. The watch joins the monitor at begun + after.
 	begun  time.Time
 	after  time.Duration
 	joined bool
 	done   bool
-	// before is the monitor's sum at the start, own what the watch was late itself.
+	// before is the monitor's sum when the watch joined. own is the delay of the watch's own timer.
 	before, own time.Duration
 }
 
-// begin watches an attempt with that time-out from now on.
+// begin starts watching an attempt that has the given timeout.
 func (w *watch) begin(timeout time.Duration) {
 	after := min(watchAfter, timeout/4)
 	w.m.mu.Lock()
@@ -61,7 +59,7 @@ func (w *watch) join() {
 	m := w.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if w.done || w.joined { // a timer that fires as it is stopped may find the next attempt under way: that joins early
+	if w.done || w.joined { // a leftover timer of the previous attempt may have joined this one early
 		return
 	}
 	now := time.Now()
@@ -76,7 +74,7 @@ func (w *watch) join() {
 	}
 }
 
-// tick is one beat; the last one is that after the last watch.
+// tick adds its own delay to the sum, and schedules the next tick if any watch is active.
 func (m *stallMonitor) tick() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -90,7 +88,7 @@ func (m *stallMonitor) tick() {
 	time.AfterFunc(tickInterval, m.tick)
 }
 
-// overdueLocked is how late the next beat is already.
+// overdueLocked returns by how much the next tick is already overdue.
 func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
 	if !m.ticking {
 		return 0
@@ -101,7 +99,7 @@ func (m *stallMonitor) overdueLocked(now time.Time) time.Duration {
 	return 0
 }
 
-// end is how late this process was since begin.
+// end stops the watch and returns how long the process was stalled since begin.
 func (w *watch) end() time.Duration {
 	w.timer.Stop()
 	m := w.m
@@ -110,7 +108,7 @@ func (w *watch) end() time.Duration {
 	w.done = true
 	now := time.Now()
 	if !w.joined {
-		// The join itself is what was late.
+		// The join timer has not fired, possibly because of a stall.
 		if own := now.Sub(w.begun) - w.after; own > minDelay {
 			return own
 		}
@@ -120,7 +118,7 @@ func (w *watch) end() time.Duration {
 	return w.own + max(0, m.sum+m.overdueLocked(now)-w.before)
 }
 
-// significantStall tells whether a time-out after so much lateness is to be doubted.
+// significantStall reports whether a stall was long enough to explain a timeout.
 func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }

@@ -6,31 +6,30 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The prober says when it can not keep up: attempts that begin long after their time. Each is made nevertheless, in the order in
-// which they were due, and a time that passes meanwhile counts as one with the next: so all probes are asked more seldom, and
-// none is taken for failed that was not asked.
+// The prober is overloaded if attempts start long after they were due. It still runs them in order and merges missed periods. All
+// probes then run less often, but a skipped attempt never counts as a failure.
 const (
-	// lateDivisor is which part of its period after its time an attempt is late, and minLate what is late at least.
+	// An attempt is late if its lag exceeds both period/lateDivisor and minLate.
 	lateDivisor, minLate = 10, 500 * time.Millisecond
-	// overloadWindow is how long attempts are counted before it is judged anew whether there are too many late ones: a hundredth, and
-	// at least minLateAttempts. It is over once a whole time had none.
+	// Overload begins after a window in which at least 1% of the attempts, and at least minLateAttempts, were late. It ends after
+	// a window without late attempts.
 	overloadWindow  = 10 * time.Second
 	minLateAttempts = 3
 )
 
-// overload counts late attempts. Its zero value is ready; all times are those of now.
+// overload detects overload by counting late attempts. The zero value is ready to use.
 type overload struct {
 	since time.Time
-	// started and late are those since then, and most the most lag.
+	// started, late and maxLag cover the current window, which began at since.
 	started, late int64
 	maxLag        time.Duration
-	// active: it has too many.
+	// active is set during overload.
 	active bool
-	// unread are those since the last reading of Lateness.
+	// unread has the counts since the last call of read.
 	unread spec.ProbeLateness
 }
 
-// begin counts an attempt that begins with a lag, and says what is to be told where that has changed.
+// begin counts an attempt. If overload has just begun or ended, it returns the statistics of the last window and true.
 func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLateness, bool) {
 	o.count(lag, period)
 	if o.since.IsZero() {
@@ -52,7 +51,7 @@ func (o *overload) begin(now time.Time, lag, period time.Duration) (spec.ProbeLa
 	return stats, o.active != was
 }
 
-// Late tells whether an attempt of a probe with that period which begins so long after its time is late.
+// Late reports whether an attempt counts as late if it starts lag after its due time.
 func Late(lag, period time.Duration) bool { return lag > max(period/lateDivisor, minLate) }
 
 func (o *overload) count(lag, period time.Duration) {
@@ -66,7 +65,7 @@ func (o *overload) count(lag, period time.Duration) {
 	o.maxLag, o.unread.Max = max(o.maxLag, lag), max(o.unread.Max, lag)
 }
 
-// read is what was counted since the last time.
+// read returns the counts since the previous call.
 func (o *overload) read() spec.ProbeLateness {
 	unread := o.unread
 	unread.Overloaded = o.active

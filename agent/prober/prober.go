@@ -1,7 +1,9 @@
-// Package prober says when each probe of a node is asked, makes the attempts with a bounded number under way, and tells
-// what has come of them. A waiting probe is a row in a wheel, not a goroutine or a timer: rows that are due at nearly
-// the same moment are started by one wake-up. What an attempt is, is agent/probe's; what outcomes count for is
-// agent/health's.
+// Package prober schedules the probes of a node, runs them with limited concurrency and reports the results.
+//
+// A waiting probe is a row in a timing wheel (wheel.go) and has no goroutine or timer. Probes that are due at about the same time
+// share one wake-up. stall.go and overload.go handle an agent that is short of CPU.
+//
+// agent/probe executes a single attempt, and agent/health applies the thresholds. Rule numbers refer to docs/probes.md.
 package prober
 
 import (
@@ -23,18 +25,18 @@ import (
 )
 
 const (
-	// FineSlot is the width of the narrowest slots, and all others are multiples of it; MaxSlot is that of the widest.
+	// FineSlot and MaxSlot are the smallest and largest slot widths in the timing wheel. All widths are multiples of FineSlot.
 	FineSlot, MaxSlot = 5 * time.Millisecond, 100 * time.Millisecond
-	// MaxInFlight bounds the attempts under way; more wait their turn, and their lag says so.
+	// MaxInFlight limits concurrent attempts. Further attempts wait, which shows in their lag.
 	MaxInFlight = 256
-	// maxAttempts is how often an attempt that could not be made is made at most in one run (4.1).
+	// maxAttempts limits the attempts in one run. Only errored attempts are retried (rule 4.1).
 	maxAttempts = 3
-	// maxOutput bounds what is kept of an attempt's output, in bytes.
+	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
 )
 
-// Slot is how wide slots are for probes of a period: an attempt starts at most so much after its time, while the agent gets processor
-// time. Waking up is most of the price of few probes: the more that start together, the less each of them costs.
+// Slot returns the scheduling granularity for a probe period. Unless the agent is short of CPU, an attempt starts at most that
+// much after its due time. Wider slots save CPU, because more probes share a wake-up.
 func Slot(period time.Duration) time.Duration {
 	switch {
 	case period >= 10*time.Second:
@@ -45,106 +47,106 @@ func Slot(period time.Duration) time.Duration {
 	return FineSlot
 }
 
-// Row is one probe and where its container stands.
+// Row describes one probe and the state of its container.
 type Row struct {
 	ID      spec.ProbeID
 	Pod     spec.ObjectName
 	Probe   *spec.Probe
 	Address string
 	Ports   []spec.Port
-	// Instance is the newest instance's id, StartedAt when it started; Running is false once it has ended.
+	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  container.ContainerID
 	StartedAt time.Time
 	Running   bool
-	// Started opens the gate of liveness and readiness, and shuts that of startup.
+	// Started enables liveness and readiness probes, and disables the startup probe.
 	Started bool
-	// Adopted means that the instance ran before this agent.
+	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// ReportFirst has Report told of the first verdict of an instance also when it is the one that was assumed.
+	// ReportFirst requests a report of an instance's first verdict, even if it equals the initial value.
 	ReportFirst bool
-	// Deferred means that a failing verdict has no consequence yet: the probe goes on being asked, a period after the last time.
+	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
 	Deferred bool
 }
 
-// Report is what an attempt has brought that somebody may have to act on.
+// Report is an attempt's result that the runner may need to act on.
 type Report struct {
 	ID       spec.ProbeID
 	Instance container.ContainerID
 	Outcome  spec.Outcome
 	Output   string
-	// Verdict is what is believed now; ResultUnknown while no threshold was met since the agent's start.
+	// Verdict is the current verdict. It is ResultUnknown until the instance has met a threshold under this agent.
 	Verdict spec.Result
 }
 
-// Config is what a prober works with. None of the functions may block or call the prober back.
+// Config contains a prober's callbacks. They must not call the prober, and only Attempt may block.
 type Config struct {
-	// Attempt makes one attempt; it may block for the probe's timeout.
+	// Attempt runs one attempt. It may block for up to the probe's timeout.
 	Attempt func(ctx context.Context, q *probe.Request) probe.Result
-	// Begin begins an attempt that needs nobody to wait for it, as probe.Attempter's does; nil: there are none.
+	// Begin starts an attempt without blocking; see probe.Attempter.Begin. It may be nil.
 	Begin func(ctx context.Context, q *probe.Request, done probe.Callback) (probe.Result, probe.Progress)
-	// Report is told of every attempt that is no plain success, of every change of a verdict, of the first success after an
-	// attempt that could not be made, and of the first verdict of a guarded row.
+	// Report is called for every attempt that is not a plain success, changes the verdict, or follows an errored attempt. See
+	// also Row.ReportFirst.
 	Report func(Report)
-	// Result is told of every attempt.
+	// Result is called with the final attempt of every run.
 	Result func(spec.ProbeID, spec.Attempt)
-	// Last is the newest attempt that Result was told of; nil before the first. Without it nobody is told of any.
+	// Last returns the latest attempt that was passed to Result, or nil. It is optional and fills in ProbeState.Last.
 	Last func(spec.ProbeID) *spec.Attempt
-	// StateChanged is told of every change of what is believed.
+	// StateChanged is called when a probe's verdict, error state or instance changes.
 	StateChanged func(spec.ProbeState)
-	// Late says how late this process was while an attempt was under way, which it is told the beginning of; nil measures it.
+	// Late replaces the stall monitor in tests. It returns how long the process was stalled since began.
 	Late func(began time.Time) time.Duration
-	// Overload is told when attempts have begun to be late, of the last seconds, and when they no longer are; it may be nil.
+	// Overload is called when overload begins and ends. It may be nil.
 	Overload func(spec.ProbeLateness)
-	// Removed is told of probes that are removed.
+	// Removed is called when a probe is removed.
 	Removed func(spec.ObjectName, spec.ProbeID)
 	Metrics Metrics
 	Log     *slog.Logger
 }
 
-// Metrics counts runs, with the kubelet's meaning.
+// Metrics counts probe runs in the same way as the kubelet.
 type Metrics interface {
-	// Run is told of every run that counts, with how long its last attempt took.
+	// Run records a successful or failed run and the duration of its last attempt.
 	Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration)
-	// Lag is told how late each attempt began.
+	// Lag records how late an attempt started.
 	Lag(d time.Duration)
 }
 
-// row is a Row in the wheel. There are as many as probes, so it has nothing twice. Under Prober.mu.
+// row is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
 type row struct {
 	id  spec.ProbeID
 	pod spec.ObjectName
-	// request is what its attempts ask: another one when that changes, as an attempt may be under way.
+	// request is replaced rather than modified, because a running attempt may still use it.
 	request *probe.Request
 	tracker health.Tracker
 	phase   time.Duration
-	// started is when the instance started, by a clock that nobody sets: what a Row says is by the wall's.
+	// started is Row.StartedAt converted to the monotonic clock.
 	started time.Time
-	// at is the row's own time, from which its period counts. due is when it is to be asked for it: the end of a slot.
+	// at is the scheduled time, from which the period is counted. due is the end of the slot in which the row is queued.
 	at, due moment
-	// inconclusiveSince is when the first attempt was doubted since one was not; zero when the last was not.
+	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
 	errored           string
-	// last is the outcome of the last attempt; zero before the first.
+	// last is the outcome of the last attempt, or zero before the first.
 	last spec.Outcome
-	// thresholdMet is whether a threshold was met since the agent's start, for this instance.
+	// thresholdMet is set once the instance has met a threshold under this agent.
 	thresholdMet bool
 	reportFirst  bool
 	queued       bool
 	running      bool
-	// again is set when a trigger has come, or a new instance, while an attempt was under way.
+	// again requests another run right after the current one, because of a trigger or a new instance.
 	again   bool
 	removed bool
 }
 
-// Prober asks the probes of a node. Its methods may be called from any goroutine and never block.
+// Prober runs the probes of a node. It is safe for concurrent use, and only Run blocks.
 type Prober struct {
 	cfg   Config
 	clock clock
 	wake  chan struct{}
 	slots chan struct{}
-	// runs hands runs to workers that have made one before: their stacks have grown already.
+	// runs passes work to idle workers. Reusing a worker avoids growing a new stack.
 	runs chan *run
-	// wg are the workers and the runs that need none.
+	// wg counts the workers and the non-blocking attempts in flight.
 	wg sync.WaitGroup
 
 	monitor stallMonitor
@@ -152,13 +154,12 @@ type Prober struct {
 	mu    sync.Mutex
 	rows  map[spec.ProbeID]*row
 	wheel wheel
-	// free are runs that are over: at most MaxInFlight.
-	free []*run
-	// overload knows whether it keeps up.
+	// free has up to MaxInFlight finished runs for reuse.
+	free     []*run
 	overload overload
 }
 
-// New builds a prober; nothing is asked before Run.
+// New returns a Prober. No probe runs before Run is called.
 func New(cfg Config) *Prober {
 	return &Prober{
 		cfg: cfg, clock: clock{time.Now()}, wake: make(chan struct{}, 1), slots: make(chan struct{}, MaxInFlight), runs: make(chan *run),
@@ -166,7 +167,7 @@ func New(cfg Config) *Prober {
 	}
 }
 
-// phaseOf spreads probes over their period, the same at every start.
+// phaseOf returns a stable offset within the period, which spreads probes evenly over time.
 func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(id.PodUID))
@@ -175,13 +176,13 @@ func phaseOf(id spec.ProbeID, period time.Duration) time.Duration {
 	return time.Duration(h.Sum64() % uint64(max(period, 1)))
 }
 
-// untilPhase is how long after at the row's phase comes, less than a period.
+// untilPhase returns the time from at to the row's next phase offset. It is less than one period.
 func (w *row) untilPhase(at moment) time.Duration {
 	period := max(w.request.Probe.Period, 1)
 	return (w.phase - time.Duration(at)%period + period) % period
 }
 
-// Set adds a row, or replaces the one of the same ID. A new instance resets what was counted.
+// Set adds or updates a probe. A new instance resets the probe's counters and verdict.
 func (p *Prober) Set(r Row) {
 	at := time.Now()
 	p.mu.Lock()
@@ -196,7 +197,7 @@ func (p *Prober) Set(r Row) {
 		w.request = &probe.Request{Probe: r.Probe, Address: r.Address, Ports: r.Ports, Instance: r.Instance}
 	}
 	if fresh {
-		// Its first attempt has nothing to do with when the instance before it would have been asked next.
+		// A new instance does not inherit the schedule of the previous one.
 		w.started, w.queued = at.Add(-max(0, at.Sub(r.StartedAt))), false
 	}
 	w.pod, w.reportFirst = r.Pod, r.ReportFirst
@@ -209,7 +210,7 @@ func (p *Prober) Set(r Row) {
 	if changed || fresh {
 		p.cfg.StateChanged(w.state(p.last(w)))
 	}
-	// The first attempt comes as soon as the gate opens, not up to a period later.
+	// Run the first attempt as soon as the probe is enabled, instead of up to a period later.
 	if w.tracker.Enabled() && !w.running && !w.queued {
 		now, next := p.clock.of(at), p.clock.of(w.tracker.OpensAt())
 		if r.Deferred {
@@ -218,14 +219,14 @@ func (p *Prober) Set(r Row) {
 		if next <= now {
 			next = now
 			if r.Adopted {
-				next = now.add(w.untilPhase(now)) // a restart of the agent does not ask everything at once
+				next = now.add(w.untilPhase(now)) // avoid a burst of probes after an agent restart
 			}
 		}
 		p.queue(w, next, next)
 	}
 }
 
-// Remove ends a row; unknown ones are no error.
+// Remove removes a probe. It ignores unknown IDs.
 func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -236,7 +237,7 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	}
 }
 
-// Trigger asks a probe at once, unless its gate is shut, and starts its period anew (5.5).
+// Trigger runs a probe immediately, if it may run, and restarts its period (rule 5.5).
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -252,14 +253,14 @@ func (p *Prober) Trigger(id spec.ProbeID) {
 	p.queue(w, p.clock.of(now), p.clock.of(now))
 }
 
-// Lateness is how late attempts began since it was asked last.
+// Lateness returns statistics on late attempts since the previous call.
 func (p *Prober) Lateness() spec.ProbeLateness {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.overload.read()
 }
 
-// States returns what is believed of every probe.
+// States returns the current state of every probe.
 func (p *Prober) States() []spec.ProbeState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -270,7 +271,7 @@ func (p *Prober) States() []spec.ProbeState {
 	return out
 }
 
-// last is a row's newest attempt.
+// last returns the row's latest attempt, or nil.
 func (p *Prober) last(w *row) *spec.Attempt {
 	if p.cfg.Last == nil {
 		return nil
@@ -286,7 +287,7 @@ func (w *row) state(last *spec.Attempt) spec.ProbeState {
 	}
 }
 
-// queue puts a row into the wheel for a moment, at its own time or after it, taking it from where it was.
+// queue schedules the row to run at when, replacing any earlier schedule. Its next period is counted from at.
 func (p *Prober) queue(w *row, at, when moment) {
 	w.at, w.queued = at, true
 	if p.wheel.add(w, when, Slot(w.request.Probe.Period)) {
@@ -297,7 +298,7 @@ func (p *Prober) queue(w *row, at, when moment) {
 	}
 }
 
-// Run asks until ctx ends, and returns when no attempt is under way.
+// Run runs probes until ctx ends, then waits for the attempts in flight.
 func (p *Prober) Run(ctx context.Context) error {
 	defer p.wg.Wait()
 	timer := time.NewTimer(time.Hour)
@@ -328,12 +329,12 @@ func (p *Prober) Run(ctx context.Context) error {
 		case <-timer.C:
 		case <-p.wake:
 		case free <- struct{}{}:
-			<-p.slots // there is room: begin takes it
+			<-p.slots // a slot is free; leave it for begin
 		}
 	}
 }
 
-// begin starts a row's run if there is room.
+// begin starts a run of the row if it is due. It returns false if MaxInFlight is reached.
 func (p *Prober) begin(ctx context.Context, w *row) bool {
 	now := time.Now()
 	r, room := p.admit(w, now)
@@ -351,20 +352,21 @@ func (p *Prober) begin(ctx context.Context, w *row) bool {
 		case probe.Pending:
 			return true
 		}
-		r.lateness() // its watch ends; the attempts to come have their own
+		r.lateness() // stop the watch; the worker starts a new one
 		p.wg.Done()
 	}
 	p.dispatch(r)
 	return true
 }
 
-// admit makes a run of a row that is due; nil where there is none to make, and false where there is no room for it.
+// admit takes a concurrency slot and returns a run for the row. It returns nil, true if the row should not run now, and nil,
+// false if no slot is free.
 func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	lag := p.clock.of(now).sub(w.due)
 	if w.removed || w.running || !w.queued || lag < 0 {
-		return nil, true // it has been moved, or has gone
+		return nil, true // an outdated wheel entry
 	}
 	if !w.tracker.Open(now) {
 		w.queued = false
@@ -393,28 +395,28 @@ func (p *Prober) admit(w *row, now time.Time) (*run, bool) {
 	return r, true
 }
 
-// run is one run under way.
+// run is one execution of a probe, consisting of up to maxAttempts attempts.
 type run struct {
 	p       *Prober
 	ctx     context.Context
 	row     *row
 	request *probe.Request
-	// began is when it began, and lag how late that was; made is how many attempts have been made of it.
+	// began is the start of the current attempt, lag is how late the run started, and made counts the finished attempts.
 	began time.Time
 	lag   time.Duration
 	made  int
-	// watched measures how late this process is while the attempt is under way, unless Config.Late does.
+	// watched measures stalls during the attempt, unless Config.Late is set.
 	watched watch
 }
 
-// watch has the lateness of this process measured from now on.
+// watch starts measuring stalls.
 func (r *run) watch() {
 	if r.p.cfg.Late == nil {
 		r.watched.begin(r.request.Probe.Timeout)
 	}
 }
 
-// lateness is how late this process was since watch.
+// lateness stops measuring and returns how long the process was stalled since watch.
 func (r *run) lateness() time.Duration {
 	if r.p.cfg.Late != nil {
 		return r.p.cfg.Late(r.began)
@@ -422,7 +424,7 @@ func (r *run) lateness() time.Duration {
 	return r.watched.end()
 }
 
-// Done takes the answer of an attempt that was begun by Config.Begin.
+// Done receives the result of an attempt that Config.Begin started.
 func (r *run) Done(res probe.Result) {
 	p, lateness := r.p, r.lateness()
 	defer p.wg.Done()
@@ -433,7 +435,7 @@ func (r *run) Done(res probe.Result) {
 	r.end(&res, lateness)
 }
 
-// dispatch has a worker make the attempts of a run that are left.
+// dispatch passes a run to an idle worker, or starts a new worker.
 func (p *Prober) dispatch(r *run) {
 	select {
 	case p.runs <- r:
@@ -442,7 +444,7 @@ func (p *Prober) dispatch(r *run) {
 	}
 }
 
-// work makes runs, one after the other, until their context ends. There are never more workers than MaxInFlight.
+// work executes runs until the context ends. MaxInFlight limits the number of workers.
 func (p *Prober) work(r *run) {
 	for ctx := r.ctx; ; {
 		r.runAttempts()
@@ -454,7 +456,7 @@ func (p *Prober) work(r *run) {
 	}
 }
 
-// runAttempts makes the attempts of a run that are left, and ends it.
+// runAttempts executes the remaining attempts of the run and then ends it.
 func (r *run) runAttempts() {
 	for {
 		r.began = time.Now()
@@ -468,7 +470,7 @@ func (r *run) runAttempts() {
 	}
 }
 
-// end takes the answer of the last attempt in, and frees the run's slot.
+// end applies the result of the last attempt and frees the run's slot.
 func (r *run) end(res *probe.Result, lateness time.Duration) {
 	p := r.p
 	p.mu.Lock()
@@ -479,7 +481,7 @@ func (r *run) end(res *probe.Result, lateness time.Duration) {
 	<-p.slots
 }
 
-// applyResult folds an answer in, unless nobody waits for it any more.
+// applyResult records the result and schedules the next run. It drops results for removed probes and replaced instances.
 func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	p, w := r.p, r.row
 	took := time.Since(r.began)
@@ -490,7 +492,7 @@ func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	if w.request.Instance == r.request.Instance {
 		if res.Outcome == spec.OutcomeFailure && w.inconclusive(took, lateness, p.clock.of(r.began.Add(took))) {
 			res.Outcome = spec.OutcomeInconclusive
-			res.Output = fmt.Sprintf("the agent was %v late itself: %s", lateness.Round(time.Millisecond), res.Output)
+			res.Output = fmt.Sprintf("the agent was stalled for %v: %s", lateness.Round(time.Millisecond), res.Output)
 		} else if res.Outcome == spec.OutcomeSuccess || res.Outcome == spec.OutcomeWarning {
 			w.inconclusiveSince = 0
 		}
@@ -499,7 +501,7 @@ func (r *run) applyResult(res *probe.Result, lateness time.Duration) {
 	p.scheduleNext(w, w.due.add(r.lag))
 }
 
-// attempt makes an attempt. One that panics could not be made: a bug in one handler ends no agent (5.1.5).
+// attempt runs one attempt. A panic counts as an errored attempt, so a bug in a handler cannot crash the agent (rule 5.1.5).
 func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Result) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -510,7 +512,7 @@ func (p *Prober) attempt(ctx context.Context, q *probe.Request) (res probe.Resul
 	return p.cfg.Attempt(ctx, q)
 }
 
-// record takes an answer in.
+// record updates the row's verdict with a result and calls the callbacks.
 func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag time.Duration) {
 	now := time.Now()
 	result := resultOf(res.Outcome)
@@ -547,7 +549,7 @@ func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag ti
 	}
 }
 
-// sanitizeOutput cuts an output to maxOutput, at the end of a character, and puts U+FFFD in the place of what is no UTF-8.
+// sanitizeOutput replaces invalid UTF-8 with U+FFFD and truncates the output to maxOutput bytes, at a character boundary.
 func sanitizeOutput(output string) string {
 	output = strings.ToValidUTF8(output[:min(len(output), maxOutput+utf8.UTFMax-1)], "\uFFFD")
 	for len(output) > maxOutput {
@@ -557,7 +559,7 @@ func sanitizeOutput(output string) string {
 	return output
 }
 
-// resultOf is what an outcome counts as (4.2).
+// resultOf maps an outcome to success, failure or unknown (rule 4.2).
 func resultOf(o spec.Outcome) spec.Result {
 	switch o {
 	case spec.OutcomeSuccess, spec.OutcomeWarning:
@@ -568,15 +570,16 @@ func resultOf(o spec.Outcome) spec.Result {
 	return spec.ResultUnknown
 }
 
-// scheduleNext puts a row whose run began at that moment into the wheel again, at the next of its times: one a period after the
-// other. Times that had passed when the run began are over, so that a stall is followed by one attempt of each probe; those
-// that have passed since count as one (5.1.3). Pods that started together would be asked together for ever, so a row that
-// succeeds comes later by at most a tenth of its period until it has drifted to its phase.
+// scheduleNext queues the row for its next period. Periods that were missed before the run began are skipped, so a stall causes
+// no burst. Periods that were missed during the run merge into one attempt (rule 5.1.3).
+//
+// Pods that start together would always be probed together. To spread them, each success delays the next run by up to a tenth of
+// the period, until the row reaches its phase offset.
 func (p *Prober) scheduleNext(w *row, began moment) {
 	again := w.again
 	w.again = false
 	if !w.tracker.Enabled() {
-		return // Set wakes it when its gate opens
+		return // Set queues the row when the probe is enabled again
 	}
 	now, period := p.clock.now(), w.request.Probe.Period
 	if again {
@@ -584,12 +587,12 @@ func (p *Prober) scheduleNext(w *row, began moment) {
 		return
 	}
 	passed := max(0, began.sub(w.at))/period + 1
-	if p.overload.active { // all take turns: whose time comes soon would be asked more often than others
+	if p.overload.active { // go to the back of the queue, so that all probes get an equal share
 		passed = max(1, now.sub(w.at)/period)
 	}
 	next := w.at.add(passed * period)
 	if soon := began.add(inconclusiveRetry); w.last == spec.OutcomeInconclusive && soon < next {
-		p.queue(w, w.at, max(soon, now)) // between its times, which stay
+		p.queue(w, w.at, max(soon, now)) // an extra attempt that does not shift the schedule
 		return
 	}
 	if resultOf(w.last) == spec.ResultSuccess {

@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// wheel has the rows that wait, by the slot of time in which they are due. A row that is put in again stays in its old
-// slot too: whoever takes it looks at its due time.
+// wheel groups waiting rows by the time slot in which they are due. A rescheduled row also stays in its old slot, so the caller
+// of take must check row.due.
 type wheel struct {
 	slots map[moment][]*row
 	times times
-	// spare are the arrays of slots that are over.
+	// spare has the slices of expired slots, for reuse.
 	spare [][]*row
 }
 
-// spareSlots bounds the arrays that are kept.
+// spareSlots limits the length of wheel.spare.
 const spareSlots = 16
 
-// times are the slots that have rows, soonest first.
+// times is a min-heap of the end times of non-empty slots.
 type times []moment
 
 func (t times) Len() int           { return len(t) }
@@ -31,8 +31,8 @@ func (t *times) Pop() any {
 	return last
 }
 
-// add puts a row into the slot of that width that ends at or after at, sets its due time to the slot's end, and reports
-// whether that slot is now the soonest.
+// add rounds at up to a multiple of width, sets r.due to that time and queues the row there. It reports whether that created a
+// new earliest slot.
 func (w *wheel) add(r *row, at moment, width time.Duration) (soonest bool) {
 	if w.slots == nil {
 		w.slots = map[moment][]*row{}
@@ -53,7 +53,7 @@ func (w *wheel) add(r *row, at moment, width time.Duration) (soonest bool) {
 	return w.times[0] == end && len(w.slots[end]) == 1
 }
 
-// take appends the rows of every slot that has ended.
+// take removes all expired slots and appends their rows to out.
 func (w *wheel) take(now moment, out []*row) []*row {
 	for len(w.times) > 0 && w.times[0] <= now {
 		end := heap.Pop(&w.times).(moment)
@@ -68,7 +68,7 @@ func (w *wheel) take(now moment, out []*row) []*row {
 	return out
 }
 
-// next is when the soonest slot ends; false when there is none.
+// next returns the end of the earliest slot, or false if the wheel is empty.
 func (w *wheel) next() (moment, bool) {
 	if len(w.times) == 0 {
 		return 0, false
