@@ -1,6 +1,7 @@
-// Package health turns the outcomes of one probe's attempts into a verdict: thresholds, gates and holds, by the rules of
-// docs/probes.md, sections 4 and 5. It is pure and knows no container but by the id of its newest instance; what a
-// verdict leads to is for agent/pod to say.
+// Package health turns the results of a probe into a verdict. It applies the success and failure thresholds and decides when the
+// probe may run, following sections 4 and 5 of docs/probes.md.
+//
+// The package is pure. agent/prober supplies the results, and agent/pod acts on the verdict.
 package health
 
 import (
@@ -9,23 +10,22 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Container are where the probe's container stands.
+// Container is the state of the probed container.
 type Container struct {
-	// Instance is the newest instance's id; empty before the first.
+	// Instance is the ID of the newest instance, or empty before the first start.
 	Instance string
-	// StartedAt is by the clock of the times that the tracker is given.
+	// StartedAt must come from the same clock as the other times passed to the Tracker.
 	StartedAt time.Time
 	Running   bool
-	// Started is whether the container counts as started: it opens the gate of liveness and readiness, and shuts that of
-	// startup.
+	// Started enables liveness and readiness probes, and disables the startup probe.
 	Started bool
-	// Adopted means that the instance ran before this agent did.
+	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// Deferred means that a failing verdict of liveness has no consequence yet: the probe goes on being asked, and a success ends it.
+	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running, so the container can recover.
 	Deferred bool
 }
 
-// Tracker is what is believed of one probe. The zero Tracker is no probe: use New.
+// Tracker tracks the verdict of one probe. Create it with New.
 type Tracker struct {
 	container Container
 	since     time.Time
@@ -40,14 +40,15 @@ type Tracker struct {
 	hasValue  bool
 }
 
-// New returns the tracker of a probe of which nothing is known.
+// New returns a Tracker whose verdict is unknown.
 func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 	return Tracker{kind: kind, success: max(1, p.SuccessThreshold), failure: max(1, p.FailureThreshold), delay: p.InitialDelay}
 }
 
-// SetContainer takes the container's facts and reports whether the verdict has changed. A new instance starts with the kind's
-// initial value, a full run before it, and no hold (5.2.4, 5.3); one that ran before this agent has none (11.2). A
-// container that does not run is a failure (5.2.6).
+// SetContainer updates the container's state and reports whether the verdict changed.
+//
+// A new instance resets the counters, resumes a paused probe and gets the initial verdict of the probe kind (rules 5.2.4 and
+// 5.3). An adopted instance starts as unknown (11.2). A container that is not running counts as failed (5.2.6).
 func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if f.Instance != t.container.Instance {
@@ -86,13 +87,13 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 	t.verdict, t.hasValue = v, true
 }
 
-// Open tells whether an attempt may be made now: there is a running instance, its initial delay is over (5.2.8), it is
-// not on hold (5.2.5), and the startup gate is open for this kind (5.2.9).
+// Open reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8).
 func (t *Tracker) Open(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
 
-// Enabled is Open but for the initial delay.
+// Enabled reports whether the container is running, the probe is not paused (rule 5.2.5), and the startup state allows this kind
+// of probe (5.2.9).
 func (t *Tracker) Enabled() bool {
 	if t.paused || !t.container.Running || t.container.Instance == "" {
 		return false
@@ -100,15 +101,14 @@ func (t *Tracker) Enabled() bool {
 	return t.container.Started != (t.kind == spec.Startup)
 }
 
-// OpensAt is when the initial delay is over.
+// OpensAt returns the end of the initial delay.
 func (t *Tracker) OpensAt() time.Time { return t.container.StartedAt.Add(t.delay) }
 
-// Observe folds in what a run counts as, and reports whether the verdict has changed. A verdict changes after an unbroken
-// run of its threshold (5.2.11 to 5.2.13). After a failing liveness verdict, and after any of startup, the probe is on
-// hold until there is a new instance.
+// Observe records a result and reports whether the verdict changed. The verdict changes when consecutive equal results reach the
+// threshold (rules 5.2.11 to 5.2.13). After a liveness failure or any startup verdict, the probe pauses until the next instance.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	if r == spec.ResultUnknown || t.paused {
-		return false // discarded (4.3)
+		return false // the result is discarded (rule 4.3)
 	}
 	if r != t.last {
 		t.last, t.run = r, 0
@@ -129,14 +129,14 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	return changed
 }
 
-// Verdict is what is believed; ResultUnknown while nothing is.
+// Verdict returns the current verdict, or ResultUnknown if there is none yet.
 func (t *Tracker) Verdict() spec.Result { return t.verdict }
 
-// Since is when the verdict was reached.
+// Since returns when the current verdict was reached.
 func (t *Tracker) Since() time.Time { return t.since }
 
-// RunLength is how many equal results there were in a row.
+// RunLength returns the number of consecutive equal results.
 func (t *Tracker) RunLength() int32 { return t.run }
 
-// Instance is the newest instance's id.
+// Instance returns the ID of the newest instance.
 func (t *Tracker) Instance() string { return t.container.Instance }
