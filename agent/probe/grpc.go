@@ -19,19 +19,18 @@ import (
 )
 
 const (
-	// maxGRPCMessage and maxGRPCHeader bound a server's answer and its headers, in bytes.
+	// maxGRPCMessage and maxGRPCHeader limit the size of a response and its headers, in bytes.
 	maxGRPCMessage, maxGRPCHeader = MaxOutput, 64 << 10
-	// grpcBuffer is the size of a connection's buffers, in bytes: an answer is a few dozen.
+	// grpcBuffer is the size of a connection's buffers. A typical response has only a few dozen bytes.
 	grpcBuffer = 4 << 10
 )
 
-// health asks a server for the health of a service, on a connection of its own (3.5). Everything but SERVING is a failure.
-// A connection that can not be made fails at once, unlike the kubelet's (3.5.1), which tries again until the time is over.
-// timeout is what ctx was given, for the texts.
+// health runs a gRPC health check on a new connection. Any status except SERVING is a failure (rule 3.5). A failed connect is
+// reported immediately, whereas the kubelet retries until the timeout (3.5.1). timeout is only used in messages.
 func (a *Attempter) health(ctx context.Context, address string, action *spec.GRPCAction, timeout time.Duration) Result {
 	creds := insecure.NewCredentials()
 	if action.Mode == spec.ModeTLS {
-		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}) //nolint:gosec // as with HTTPS: whether it answers is the question
+		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}) //nolint:gosec // probes do not verify certificates
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(creds),
@@ -65,14 +64,14 @@ func (a *Attempter) health(ctx context.Context, address string, action *spec.GRP
 	}
 }
 
-// connected tries once to connect, and tells whether a connection has come to be.
+// connected makes one connection attempt and reports whether it succeeded.
 func connected(ctx context.Context, conn *grpc.ClientConn) bool {
 	conn.Connect()
 	begun := false
 	for {
 		at := conn.GetState()
 		switch {
-		case at == connectivity.Ready, at == connectivity.Idle && begun: // Idle: it has come and gone; the call says how
+		case at == connectivity.Ready, at == connectivity.Idle && begun: // idle again means closed after connecting; the RPC reports why
 			return true
 		case at == connectivity.TransientFailure, at == connectivity.Shutdown:
 			return false

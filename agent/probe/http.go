@@ -16,19 +16,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxRequests is how many requests redirects may make of one attempt (3.3.6).
+// maxRequests limits the requests of one attempt, including redirects (rule 3.3.6).
 const maxRequests = 10
 
-// maxHeader bounds the header of an answer, in bytes.
+// maxHeader limits the size of the response headers, in bytes.
 const maxHeader = 1 << 20
 
-// tlsSessions bounds the TLS sessions that are kept to go on with, by address: some KiB each.
+// tlsSessions limits the cache for TLS session resumption. An entry takes a few KiB.
 const tlsSessions = 1024
 
-// httpClient makes GETs as the kubelet does: a connection each, no proxy, no verification of certificates.
+// httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
 type httpClient struct {
 	client *http.Client
-	// h2c speaks HTTP/2 without TLS, which no server is asked to agree to first (3.3.4).
+	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4).
 	h2c    *http.Client
 	dialer *net.Dialer
 }
@@ -38,8 +38,8 @@ func newHTTPClient(d *net.Dialer) *httpClient {
 	c.client = &http.Client{
 		Transport: &http.Transport{
 			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
-			// A session that goes on needs no certificate. None is verified: by rule 3.3.3 whether it answers is the question, not who.
-			TLSClientConfig:        &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true}, //nolint:gosec // as it says above
+			// Resuming sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
+			TLSClientConfig:        &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true}, //nolint:gosec // rule 3.3.3
 			TLSHandshakeTimeout:    10 * time.Second,
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,
@@ -53,7 +53,7 @@ func newHTTPClient(d *net.Dialer) *httpClient {
 	return c
 }
 
-// clientFor is the client of an action's protocol.
+// clientFor returns the client for the action's protocol.
 func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	if a.Protocol == spec.ProtocolHTTP2 {
 		return c.h2c
@@ -61,7 +61,7 @@ func (c *httpClient) clientFor(a *spec.HTTPAction) *http.Client {
 	return c.client
 }
 
-// checkRedirect follows a redirect to the same host name (3.3.6); another one is an answer in itself (3.3.7).
+// checkRedirect follows redirects to the same host (rule 3.3.6). A redirect to another host is the final response (3.3.7).
 func checkRedirect(req *http.Request, via []*http.Request) error {
 	if req.URL.Hostname() != via[0].URL.Hostname() {
 		return http.ErrUseLastResponse
@@ -72,7 +72,7 @@ func checkRedirect(req *http.Request, via []*http.Request) error {
 	return nil
 }
 
-// target is the URL of an attempt (3.3.1).
+// target returns the URL to probe (rule 3.3.1).
 func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	u, err := url.Parse(a.Path)
 	if err != nil {
@@ -85,7 +85,7 @@ func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	return u
 }
 
-// setHeaders are what is sent besides what every request has (3.3.2).
+// setHeaders adds the configured headers and the defaults for User-Agent and Accept (rule 3.3.2).
 func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	hostSet := false
 	for _, h := range given {
@@ -108,7 +108,7 @@ func setHeaders(req *http.Request, given []spec.Header, agent string) {
 	}
 }
 
-// request is what an attempt asks.
+// request builds the GET request of an HTTP probe.
 func request(ctx context.Context, a *spec.HTTPAction, host string, port int) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, target(a, host, port).String(), nil)
 	if err != nil {
@@ -118,7 +118,7 @@ func request(ctx context.Context, a *spec.HTTPAction, host string, port int) (*h
 	return req, nil
 }
 
-// get makes an attempt through net/http alone.
+// get runs an HTTP probe with net/http.
 func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, port int) Result {
 	req, err := request(ctx, a, host, port)
 	if err != nil {
@@ -127,7 +127,7 @@ func (c *httpClient) get(ctx context.Context, a *spec.HTTPAction, host string, p
 	return do(c.clientFor(a), req)
 }
 
-// do makes the GET through net/http.
+// do sends the request and converts the response to a Result.
 func do(client *http.Client, req *http.Request) Result {
 	u := req.URL
 	resp, err := client.Do(req)
@@ -136,7 +136,7 @@ func do(client *http.Client, req *http.Request) Result {
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		// What follows is no body: net/http hands out the connection, which no deadline ends any more.
+		// Do not read the body. After status 101 it is the raw connection, which ignores the deadline.
 		return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
@@ -153,8 +153,8 @@ func do(client *http.Client, req *http.Request) Result {
 	return failed(fmt.Sprintf("HTTP probe failed with statuscode: %d", resp.StatusCode))
 }
 
-// HTTPHook makes the GET of a container's hook at the pod's address: whatever is answered will do, only that nothing is is an
-// error. ports are the container's. It lasts as long as ctx at most.
+// HTTPHook sends the request of an httpGet lifecycle hook to a pod. Any response counts as success, regardless of its status.
+// ports resolves named ports.
 func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, address string, ports []spec.Port) error {
 	port, err := resolvePort(action.Port, ports)
 	if err != nil {
@@ -170,7 +170,7 @@ func (a *Attempter) HTTPHook(ctx context.Context, action *spec.HTTPAction, addre
 	if err != nil {
 		return err
 	}
-	if resp.StatusCode != http.StatusSwitchingProtocols { // as above
+	if resp.StatusCode != http.StatusSwitchingProtocols { // after status 101, reading would ignore the deadline
 		_, _ = io.CopyN(io.Discard, resp.Body, MaxOutput)
 	}
 	return resp.Body.Close()

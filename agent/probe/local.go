@@ -15,20 +15,19 @@ import (
 	"github.com/musterhq/muster/agent/container"
 )
 
-// pipeDelay is how long output is waited for that something still holds open which the command has left running.
+// pipeDelay limits the wait for output if the command leaves a child that keeps the pipes open.
 const pipeDelay = 100 * time.Millisecond
 
-// Local runs commands on this machine, as this process's user, in no container: an Execer for trying a probe where there is
-// no pod.
+// Local is an Execer that runs commands directly on this machine as the current user. It is used to try probes without a pod.
 type Local struct {
-	// Env is the whole environment, "NAME=value"; the absolute directories of its last PATH are where commands are looked for.
+	// Env is the complete environment, as NAME=value pairs. Commands are looked up in the absolute directories of its PATH.
 	Env []string
-	// Dir is the working directory, absolute.
+	// Dir is the absolute path of the working directory.
 	Dir string
 }
 
-// Exec runs a command and waits for it. At its time-out it is killed with all of its process group. It fails with
-// container.ErrCannotStart and container.ErrTimeout.
+// Exec runs a command and waits for it. On timeout it kills the process group and returns container.ErrTimeout. If the command
+// cannot start, it returns container.ErrCannotStart.
 func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error) {
 	if cmd.Timeout > 0 {
 		var cancel context.CancelFunc
@@ -70,7 +69,7 @@ func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.
 	}, nil
 }
 
-// find is the path of a program: a name without a slash is looked for in the environment's PATH.
+// find returns the path of a program. A name without a slash is looked up in the PATH of l.Env.
 func (l Local) find(name string) (string, error) {
 	if strings.Contains(name, "/") {
 		if filepath.IsAbs(name) {
@@ -93,7 +92,7 @@ func (l Local) find(name string) (string, error) {
 	return "", exec.ErrNotFound
 }
 
-// capture keeps the first bytes that are written to it.
+// capture keeps the first limit bytes written and discards the rest.
 type capture struct {
 	bytes.Buffer
 	limit int

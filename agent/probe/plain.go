@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has what a quick attempt and net/http have to agree on: the request, what of an answer is plain, and how a connection
-// is handed over in the middle, with all that has been read, so that there is one request and one meaning of each answer.
+// This file has the HTTP part of the fast path. It parses only simple responses. For any other response it hands the open
+// connection and the bytes read so far to net/http, so the server still sees a single request.
 
-// timeout is the error of what took too long, in net's words.
+// timeout imitates the unexported timeout error of package net.
 type timeout struct{}
 
 func (timeout) Error() string        { return "i/o timeout" }
@@ -31,10 +31,10 @@ var (
 	errCanceled = errors.New("operation was canceled")
 )
 
-// connectionClose is the header by which net/http asks for one answer only; it is the last one.
+// connectionClose is the last header that net/http sends if keep-alives are disabled, plus the end of the headers.
 const connectionClose = "Connection: close\r\n\r\n"
 
-// serialize is the request as net/http sends it; false for one that it may send in another way.
+// serialize returns the bytes that net/http would send for req. It returns false if req has headers that net/http treats specially.
 func serialize(req *http.Request) ([]byte, bool) {
 	for _, name := range []string{"Connection", "Upgrade", "Expect"} {
 		if _, given := req.Header[name]; given {
@@ -50,8 +50,8 @@ func serialize(req *http.Request) ([]byte, bool) {
 	return b.Bytes(), true
 }
 
-// handOver has net/http go on with a connection on which so much of the request has been sent and some of the answer read. err is
-// what ended the reading or the writing, nil while nothing has.
+// handOver lets net/http finish a request that the fast path started. sent is the number of request bytes already written, read
+// has the response bytes already received, and err is the socket error so far, if any.
 func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPort, sent int, read []byte, err error) Result {
 	conn := &resumedConn{file: file, to: to, sent: sent, read: read, err: err, requestSent: make(chan struct{}), closed: make(chan struct{})}
 	ctx := context.WithValue(req.Context(), handoverKey{}, &handover{conn: conn})
@@ -60,13 +60,13 @@ func (c *httpClient) handOver(req *http.Request, file *os.File, to netip.AddrPor
 
 type handoverKey struct{}
 
-// handover is a connection that is given to the first dial of an attempt.
+// handover carries an open connection to the first dial of a request. Redirects dial normally.
 type handover struct {
 	once sync.Once
 	conn *resumedConn
 }
 
-// dialContext is net.Dialer's, but for an attempt that has a connection already.
+// dialContext returns the connection that was handed over in ctx, if any, and otherwise dials a new one.
 func (c *httpClient) dialContext(ctx context.Context, network, addr string) (conn net.Conn, err error) {
 	if h, ok := ctx.Value(handoverKey{}).(*handover); ok {
 		h.once.Do(func() { conn = h.conn })
@@ -77,16 +77,17 @@ func (c *httpClient) dialContext(ctx context.Context, network, addr string) (con
 	return c.dialer.DialContext(ctx, network, addr)
 }
 
-// resumedConn is a connection of which some has happened: what is written first has been sent, what is read first has come. Its
-// errors are those of a net.TCPConn, in its words.
+// resumedConn makes a partly used socket look new to net/http. Write skips the bytes that were already sent, and Read first
+// replays the bytes that were already received. Its errors match those of net.TCPConn.
 type resumedConn struct {
-	file *os.File // a socket that does not block
+	file *os.File // a non-blocking socket
 	to   netip.AddrPort
 	sent int
 	read []byte
-	err  error // what ended the reading or the writing; nil while nothing has
+	err  error // a socket error from before the handover, or nil
 
-	// requestSent is closed once the request has been written: an answer that comes before would be taken for nobody's.
+	// requestSent is closed after net/http has written the request. Read waits for it, because net/http rejects an earlier
+	// response as unsolicited.
 	requestSent chan struct{}
 	// closed is closed by Close.
 	closed    chan struct{}
@@ -105,7 +106,7 @@ func (h *resumedConn) Read(p []byte) (int, error) {
 		return n, nil
 	}
 	if err := h.err; err != nil {
-		h.err = nil // a socket tells its error once
+		h.err = nil // a socket returns its error only once
 		return 0, h.opError("read", err)
 	}
 	n, err := h.file.Read(p)
@@ -171,36 +172,37 @@ func (h *resumedConn) LocalAddr() net.Addr {
 
 func (h *resumedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }
 
-// Close leaves the socket to whoever opened it, who closes it when the attempt is over; what waits for it is let go.
+// Close unblocks pending reads and writes. The socket itself is closed by conn.handOver.
 func (h *resumedConn) Close() error {
 	h.closeOnce.Do(func() { close(h.closed) })
 	return h.file.SetDeadline(time.Unix(1, 0))
 }
 
-// The attempt's own deadline holds.
+// Deadlines are ignored, because the request's context limits the attempt.
 func (h *resumedConn) SetDeadline(time.Time) error      { return nil }
 func (h *resumedConn) SetReadDeadline(time.Time) error  { return nil }
 func (h *resumedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// parseState is how far the head of an answer was understood.
+// parseState is the result of parsing a response head.
 type parseState uint8
 
 const (
-	// partial heads need more bytes.
+	// partial means that more bytes are needed.
 	partial parseState = iota
-	// complete heads are plain.
+	// complete means that the head is complete and simple enough for the fast path.
 	complete
-	// unsupported ones are for net/http to judge.
+	// unsupported means that net/http must parse the response.
 	unsupported
 )
 
-// head is the head of a plain answer: a final status that is no redirect and has a body of a given length.
+// head describes a simple response, which has a Content-Length and a final status that is not a redirect. size is the length of
+// the status line and headers, and length is that of the body.
 type head struct {
 	size, status, length int
 }
 
-// parse understands a head if it is plain, and nothing else. What is strange is found as soon as its line is there: net/http, which
-// reads line by line, may not need the rest.
+// parse parses the status line and headers in b. It returns unsupported at the first unusual line, because net/http may reject
+// that line without waiting for the rest.
 func (h *head) parse(b []byte) parseState {
 	*h = head{length: -1}
 	for at := 0; ; {
@@ -231,7 +233,7 @@ func (h *head) parse(b []byte) parseState {
 	}
 }
 
-// statusLine understands "HTTP/1.1 200", and a reason if there is one.
+// statusLine parses a line such as "HTTP/1.1 200 OK" and reports whether the fast path supports it.
 func (h *head) statusLine(line []byte) bool {
 	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' || len(line) > 12 && line[12] != ' ' || !printable(line) {
 		return false
@@ -245,7 +247,7 @@ func (h *head) statusLine(line []byte) bool {
 	return h.status >= 200 && h.status != 204 && (h.status < 300 || h.status >= 400)
 }
 
-// field understands a header field.
+// field parses a header line and reports whether the fast path supports it.
 func (h *head) field(line []byte) bool {
 	name, value, ok := bytes.Cut(line, []byte(":"))
 	if !ok || len(name) == 0 || !token(name) || !printable(value) {
@@ -270,7 +272,7 @@ func (h *head) field(line []byte) bool {
 	return true
 }
 
-// printable tells whether a line has nothing but printable ASCII and tabs.
+// printable reports whether b contains only printable ASCII and tabs.
 func printable(b []byte) bool {
 	for _, c := range b {
 		if (c < ' ' || c > '~') && c != '\t' {
@@ -280,7 +282,7 @@ func printable(b []byte) bool {
 	return true
 }
 
-// token tells whether a name is one of letters, digits and dashes.
+// token reports whether b contains only letters, digits and dashes.
 func token(b []byte) bool {
 	for _, c := range b {
 		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' {

@@ -1,5 +1,8 @@
-// Package probe makes one attempt of a probe: a command in the container, a GET, a connection, a call. What an outcome
-// counts for is agent/health's to say, and when to ask agent/prober's. The rules are those of docs/probes.md, section 3.
+// Package probe executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/probes.md.
+// agent/prober schedules the attempts, and agent/health applies the thresholds.
+//
+// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
+// the same results as the standard path (probe.go, http.go) with less CPU.
 package probe
 
 import (
@@ -15,56 +18,56 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxOutput bounds what is kept of an answer, in bytes (3.2.3, 3.3.9).
+// MaxOutput limits the output of an attempt, in bytes (rules 3.2.3 and 3.3.9).
 const MaxOutput = 10240
 
-// UserAgent is what HTTP and gRPC probes call themselves: people match on the kubelet's.
+// UserAgent is sent by HTTP and gRPC probes. It is the kubelet's value, because applications filter on it.
 const UserAgent = "kube-probe/1.37"
 
-// HookUserAgent is what the GETs of hooks call themselves, as the kubelet's do.
+// HookUserAgent is sent by httpGet hooks. It is the kubelet's value.
 const HookUserAgent = "kube-lifecycle/1.37"
 
-// Request is what attempts ask. One that is asked again costs less: it keeps what is the same each time. So it must not change once
-// it was asked, nor be asked by two at once.
+// Request is a probe together with its target. It caches data between attempts, so it must not be modified after the first
+// attempt or used concurrently.
 type Request struct {
 	Probe *spec.Probe
-	// Address is the pod's; Ports resolve named ports.
+	// Address is the pod's IP address. Ports resolves named ports.
 	Address string
 	Ports   []spec.Port
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
 
-	// raw is what a quick GET sends, where that is not the usual one.
+	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
 	raw  string
 	path codePath
 }
 
-// Result is what came of it.
+// Result is the result of one attempt.
 type Result struct {
-	// Outcome is never OutcomeInconclusive: only the prober knows whether the agent was late.
+	// Outcome is never OutcomeInconclusive, because only the prober can detect a stalled agent.
 	Outcome spec.Outcome
-	// Output is what was said, at most MaxOutput bytes; for OutcomeErrored, why the attempt could not be made.
+	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
-	// CPU is the processor time of a command with its children; negative where it is not measured.
+	// CPU is the CPU time of an exec probe, including child processes. It is negative if it was not measured.
 	CPU time.Duration
 }
 
-// Execer runs commands in containers; container.Runtime does.
+// Execer runs commands in containers. It is implemented by container.Runtime.
 type Execer interface {
 	Exec(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error)
 }
 
-// Attempter makes attempts. It is safe for concurrent use.
+// Attempter executes probe attempts. It is safe for concurrent use.
 type Attempter struct {
 	exec Execer
 	http *httpClient
 	dial *net.Dialer
-	// noFastPath makes every attempt through net and net/http alone, which the quick ones are held to.
+	// noFastPath forces the standard path. Tests use it to compare the two paths.
 	noFastPath bool
 	poller     poller
 }
 
-// New returns an attempter that runs commands through e.
+// New returns an Attempter that runs exec probes with e.
 func New(e Execer) *Attempter {
 	d := &net.Dialer{KeepAlive: -1}
 	client := newHTTPClient(d)
@@ -81,7 +84,7 @@ func failed(output string) Result {
 
 func clip(s string) string { return s[:min(len(s), MaxOutput)] }
 
-// Attempt makes one attempt, which takes at most the probe's timeout.
+// Attempt runs one attempt and blocks for at most the probe's timeout.
 func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	if result, ok := a.attemptFast(ctx, q); ok {
 		return result
@@ -124,7 +127,7 @@ func hostOf(given, pod string) string {
 	return pod
 }
 
-// resolvePort finds a port by number or name (3.1.3).
+// resolvePort returns the number of a numeric or named port (rule 3.1.3).
 func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	n := int(p.Number)
 	if p.Name != "" {
@@ -145,7 +148,7 @@ func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	return n, nil
 }
 
-// execute runs a command (3.2).
+// execute runs an exec probe (rule 3.2).
 func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	command := q.Probe.Exec.Command
 	res, err := a.exec.Exec(ctx, q.Instance, container.ExecConfig{Argv: command, Timeout: q.Probe.Timeout, OutputLimit: MaxOutput})
@@ -163,7 +166,7 @@ func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	return result
 }
 
-// connect opens a connection and closes it (3.4).
+// connect runs a TCP probe by opening and closing a connection (rule 3.4).
 func (a *Attempter) connect(ctx context.Context, address string) Result {
 	conn, err := a.dial.DialContext(ctx, "tcp", address)
 	if err != nil {

@@ -20,49 +20,49 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// This file makes the common attempts, a connection or a GET without TLS to an IP address, with as little work as it can: a
-// socket, one write, a read, a close. None has a goroutine or a timer. What can be done at once is done by the caller; one
-// goroutine serves all those that have to wait, and is there only while there are any.
+// This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has
+// no goroutine or timer. The caller connects and writes. A single poller goroutine, started on demand, finishes all attempts that
+// must wait.
 
 const (
-	// bufferSize is what an answer's head and the kept part of its body have to fit.
+	// bufferSize must fit the response headers and MaxOutput bytes of the body. Otherwise net/http takes over.
 	bufferSize = 16 << 10
-	// sweepInterval is how often attempts that wait are looked at for the end of their context, or of their time where that comes sooner.
+	// sweepInterval is how often the poller checks pending attempts for a canceled context.
 	sweepInterval = 50 * time.Millisecond
-	// maxEvents is how many sockets are asked for at a time.
+	// maxEvents is the number of epoll events read at a time.
 	maxEvents = 64
-	// maxSpare is how many sockets are kept to be connected again.
+	// maxSpare limits the sockets that are kept for reuse.
 	maxSpare = 128
 )
 
-// Progress says how an attempt has begun.
+// Progress is the state of an attempt when Begin returns.
 type Progress uint8
 
 const (
-	// NotStarted attempts are for Attempt to make: nothing has been done.
+	// NotStarted means that the fast path does not apply. The caller must use Attempt.
 	NotStarted Progress = iota
-	// Pending attempts call Done once.
+	// Pending means that the callback receives the result, exactly once.
 	Pending
-	// Finished are attempts whose answer is there; Done is not called.
+	// Finished means that Begin has returned the result. The callback is not called.
 	Finished
 )
 
-// Callback is told the answer of an attempt that was under way.
+// Callback receives the result of a pending attempt.
 type Callback interface {
 	Done(a Result)
 }
 
-// codePath is how a question is asked.
+// codePath is the implementation that executes a Request.
 type codePath uint8
 
 const (
 	undecided codePath = iota
-	// standardPath is by net and net/http, quick by this file.
+	// standardPath uses the packages net and net/http.
 	standardPath
 	fastPath
 )
 
-// target is where a question goes that can be asked quickly; false for others.
+// target returns the address to connect to, or false if the request cannot use the fast path.
 func (q *Request) target() (netip.AddrPort, bool) {
 	if q.path == standardPath {
 		return netip.AddrPort{}, false
@@ -88,7 +88,7 @@ func (q *Request) target() (netip.AddrPort, bool) {
 	return to, ok && q.path == fastPath
 }
 
-// choosePath says how to ask, and keeps the request where it is not the usual one.
+// choosePath selects the code path for the request, and fills in q.raw if the fast path needs it.
 func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	if q.Probe.HTTP == nil || isSimpleGet(q.Probe.HTTP, host, to) {
 		return fastPath
@@ -105,7 +105,7 @@ func (q *Request) choosePath(host string, to netip.AddrPort) codePath {
 	return fastPath
 }
 
-// isSimpleGet tells whether a GET is one that sends knows how to write, as most are.
+// isSimpleGet reports whether the request needs no escaping and no custom headers, so that appendRequest can build it directly.
 func isSimpleGet(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
 	var text [64]byte
 	if !strings.EqualFold(a.Scheme, "http") || len(a.Headers) > 0 || string(to.Addr().AppendTo(text[:0])) != host ||
@@ -120,8 +120,7 @@ func isSimpleGet(a *spec.HTTPAction, host string, to netip.AddrPort) bool {
 	return true
 }
 
-// appendRequest appends what is sent: the request that was kept, or the usual one, of which nothing has to be. Where a connection is all, it
-// is nothing.
+// appendRequest appends the HTTP request to b. For a TCP probe it appends nothing.
 func (q *Request) appendRequest(b []byte, to netip.AddrPort) []byte {
 	if q.Probe.HTTP == nil || q.raw != "" {
 		return append(b, q.raw...)
@@ -131,7 +130,7 @@ func (q *Request) appendRequest(b []byte, to netip.AddrPort) []byte {
 	return append(b, "\r\nUser-Agent: "+UserAgent+"\r\nAccept: */*\r\n"+connectionClose...)
 }
 
-// address is where an attempt goes, where no name has to be looked up for it.
+// address parses host as an IP address. It returns false for a host name or an address with a zone.
 func address(host string, port int) (netip.AddrPort, bool) {
 	ip, err := netip.ParseAddr(host)
 	if err != nil || ip.Zone() != "" {
@@ -140,8 +139,8 @@ func address(host string, port int) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(ip.Unmap(), uint16(port)), true
 }
 
-// Begin begins an attempt without waiting for anything, if it is of a common kind; done may be told of its end before Begin returns.
-// The attempt takes at most the probe's timeout; the end of ctx ends it within 50 ms.
+// Begin starts an attempt on the fast path, if possible, and never blocks. done may be called before Begin returns. The attempt
+// takes at most the probe's timeout, and stops within 50 ms after ctx ends.
 func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Result, Progress) {
 	to, ok := q.target()
 	if !ok || a.noFastPath || ctx.Err() != nil {
@@ -167,7 +166,7 @@ func (a *Attempter) Begin(ctx context.Context, q *Request, done Callback) (Resul
 	return Result{}, Pending
 }
 
-// attemptFast makes an attempt by Begin, and waits for its end; false where it has to be made in another way.
+// attemptFast calls Begin and waits for the result. It returns false if the fast path does not apply.
 func (a *Attempter) attemptFast(ctx context.Context, q *Request) (Result, bool) {
 	done := make(resultChan, 1)
 	switch result, begun := a.Begin(ctx, q, done); begun {
@@ -183,7 +182,7 @@ type resultChan chan Result
 
 func (c resultChan) Done(a Result) { c <- a }
 
-// conn is a quick attempt that has been begun.
+// conn is the state of one attempt on the fast path.
 type conn struct {
 	q        *Request
 	to       netip.AddrPort
@@ -192,36 +191,36 @@ type conn struct {
 	deadline time.Time
 
 	socket
-	// request is what is to be sent; empty where a connection is all.
+	// request has the bytes to send. It is empty for a TCP probe.
 	request []byte
-	// connected: the request has begun to be sent.
+	// connected is set after the first successful write.
 	connected bool
 	// peerClosed reports whether the peer has closed its side of the connection.
 	peerClosed bool
 	sent       int
-	// read is what has been read so far of an answer that has not come whole.
+	// read buffers an incomplete response.
 	read []byte
-	// err is what has ended the writing or the reading.
+	// err is the read or write error to pass on to net/http.
 	err error
-	// result is there once the attempt is over.
+	// result is valid in stage finished.
 	result Result
 
-	// slot is where it waits, and next what it needs; both are the serving goroutine's once it waits.
+	// slot is the index in poller.slots, and next is the current stage. After poller.add, only the poller goroutine uses them.
 	slot int32
 	next stage
 }
 
 // socket is a TCP socket.
 type socket struct {
-	// fd is negative where there is none.
+	// fd is negative if no socket is open.
 	fd int
-	// watched: the epoll instance knows it, and says nothing of it until it is asked to.
+	// watched means that the socket is registered with epoll. The registration is one-shot and must be rearmed for each event.
 	watched bool
 }
 
 var conns = sync.Pool{New: func() any { return &conn{} }}
 
-// release closes what is open and gives the conn back: nobody may have it any more.
+// release closes the socket and returns c to the pool. c must not be used afterwards.
 func (c *conn) release() {
 	if c.fd >= 0 {
 		closeSocket(c.fd)
@@ -230,20 +229,20 @@ func (c *conn) release() {
 	conns.Put(c)
 }
 
-// stage is what an attempt needs next.
+// stage is the state of an attempt after a step.
 type stage uint8
 
 const (
-	// wait: it waits for the peer.
+	// wait means that the attempt is waiting for the peer.
 	wait stage = iota
-	// finished: it has its answer.
+	// finished means that the result is available.
 	finished
-	// fallBack: net/http has to go on with it.
+	// fallBack means that the standard path must take over.
 	fallBack
 )
 
-// advance begins, or goes on where there is room to read to. One that panics could not be made: a bug in reading an answer ends no
-// agent (5.1.5).
+// advance starts the attempt if buf is nil, and otherwise continues it. A panic counts as an errored attempt, so a parser bug
+// cannot crash the agent (rule 5.1.5).
 func (c *conn) advance(buf []byte) (next stage) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -257,7 +256,7 @@ func (c *conn) advance(buf []byte) (next stage) {
 	return c.step(buf)
 }
 
-// begin opens the connection and sends the request, as far as that goes without waiting.
+// begin connects and sends as much of the request as possible without blocking.
 func (c *conn) begin() stage {
 	c.request = c.q.appendRequest(c.request, c.to)
 	if c.fd < 0 {
@@ -267,9 +266,9 @@ func (c *conn) begin() stage {
 	}
 	switch err := connect(c.fd, c.to); {
 	case err == nil, errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.EINTR):
-		return c.finishConnect() // on this machine it stands by now
+		return c.finishConnect() // a local connection is usually established already
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		return fallBack // net tries again
+		return fallBack // package net retries this error
 	default:
 		return c.dialFailed(os.NewSyscallError("connect", err))
 	}
@@ -284,7 +283,7 @@ func (c *conn) open() (err error) {
 	return os.NewSyscallError("socket", err)
 }
 
-// dialFailed is what becomes of an attempt that has no connection, in net's words.
+// dialFailed fails the attempt with the message that package net would give for a failed dial.
 func (c *conn) dialFailed(err error) stage {
 	err = &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(c.to), Err: err}
 	if c.q.Probe.HTTP != nil {
@@ -294,7 +293,7 @@ func (c *conn) dialFailed(err error) stage {
 	return finished
 }
 
-// getFailed is what becomes of a GET that was not answered, in net/http's words.
+// getFailed fails the attempt with the message that the standard path would give for a failed GET.
 func (c *conn) getFailed(err error) stage {
 	why := ""
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -307,13 +306,13 @@ func (c *conn) getFailed(err error) stage {
 	return finished
 }
 
-// head is that of the answer, as far as it was understood: its size is 0 while it has not come whole.
+// head parses the response received so far. The size is 0 if the headers are incomplete.
 func (c *conn) head() (h head) {
 	h.parse(c.read)
 	return h
 }
 
-// finishConnect goes on as far as the connection stands.
+// finishConnect continues after a non-blocking connect. An HTTP probe writes its request, and a TCP probe checks the socket's state.
 func (c *conn) finishConnect() stage {
 	if len(c.request) > 0 {
 		return c.write()
@@ -327,18 +326,18 @@ func (c *conn) finishConnect() stage {
 			return c.dialFailed(os.NewSyscallError("connect", syscall.Errno(n)))
 		}
 	}
-	if c.selfConnected() { // nobody listens
+	if c.selfConnected() { // only possible if the port has no listener
 		return c.dialFailed(os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	}
 	c.result = Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	return finished
 }
 
-// selfConnected tells whether the socket is connected to itself: without anybody who listens, the port that was chosen for this end was
-// the very one it connects to.
+// selfConnected reports whether the socket is connected to itself. This happens if the kernel picks the unused destination port
+// as the source port.
 func (c *conn) selfConnected() bool {
 	to := c.to
-	if to.Port() < 1024 { // never chosen
+	if to.Port() < 1024 { // not an ephemeral port
 		return false
 	}
 	own, err := unix.Getsockname(c.fd)
@@ -354,7 +353,7 @@ func (c *conn) selfConnected() bool {
 	return false
 }
 
-// write sends what is left of the request. The first byte that is taken says that the connection stands.
+// write sends the rest of the request. An error before the first byte is a connect error.
 func (c *conn) write() stage {
 	for c.sent < len(c.request) {
 		switch n, err := write(c.fd, c.request[c.sent:]); {
@@ -374,7 +373,7 @@ func (c *conn) write() stage {
 	return wait
 }
 
-// step goes on with an attempt whose socket is ready; room is where it may read to.
+// step continues an attempt whose socket is ready. buf is scratch space for reading.
 func (c *conn) step(buf []byte) stage {
 	if len(c.request) == 0 || c.sent < len(c.request) {
 		if next := c.finishConnect(); next != wait || c.sent < len(c.request) {
@@ -384,7 +383,7 @@ func (c *conn) step(buf []byte) stage {
 	return c.receive(buf)
 }
 
-// receive reads the answer, until there is no more or it is judged.
+// receive reads the response until the result is known or the socket would block.
 func (c *conn) receive(buf []byte) stage {
 	n := copy(buf, c.read)
 	for {
@@ -412,7 +411,7 @@ func (c *conn) receive(buf []byte) stage {
 	}
 }
 
-// evaluate judges an answer as far as it has come; full means that there is no room for more of it.
+// evaluate decides the next stage from the response received so far. full means that the buffer has no space left.
 func evaluate(read []byte, full bool) (stage, Result) {
 	var head head
 	switch state := head.parse(read); {
@@ -432,7 +431,7 @@ func evaluate(read []byte, full bool) (stage, Result) {
 	return finished, failed("HTTP probe failed with statuscode: " + strconv.Itoa(head.status))
 }
 
-// expire is what becomes of an attempt whose time has come, or its context's end.
+// expire fails an attempt that has timed out or was canceled.
 func (c *conn) expire() stage {
 	switch err := c.ctx.Err(); {
 	case err != nil && c.q.Probe.HTTP != nil:
@@ -445,8 +444,7 @@ func (c *conn) expire() stage {
 	return c.dialFailed(errTimeout)
 }
 
-// handOver has net/http go on with a GET, and ends it. The conn is not given back: net/http may look at what was read for a moment
-// longer than the attempt lasts.
+// handOver finishes the attempt with net/http. It does not return c to the pool, because net/http may still access c.read afterwards.
 func (c *conn) handOver(client *httpClient) {
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
@@ -460,37 +458,37 @@ func (c *conn) handOver(client *httpClient) {
 	c.done.Done(client.handOver(req, file, c.to, c.sent, c.read, c.err))
 }
 
-// poller are the quick attempts that wait for their peers.
+// poller drives all pending fast-path attempts from one goroutine.
 type poller struct {
 	client *httpClient
 
 	mu sync.Mutex
-	// poll is an epoll instance, which the runtime's own poller watches; nil before the first attempt that waits.
+	// poll is an epoll instance that is itself watched by Go's network poller. It is created on first use.
 	poll  *os.File
 	epoll int
 	slots []slot
 	free  []int32
 	count int
-	// spare are sockets of IPv4 that are not connected: to connect one again costs a fifth less than to close it and open another.
+	// spare has disconnected IPv4 sockets. Reusing one is 20% cheaper than closing it and opening another.
 	spare []socket
-	// serving: there is a goroutine that serves them.
+	// serving is set while the serve goroutine is running.
 	serving bool
-	// next is when the first of them may have to end.
+	// next is no later than the earliest deadline of a pending attempt.
 	next time.Time
 
-	// What follows is the serving goroutine's: where answers are read to, what is ready, and what has ended.
+	// The remaining fields are scratch space for the serve goroutine.
 	buf    [bufferSize]byte
 	events [maxEvents]unix.EpollEvent
 	ended  []*conn
 }
 
-// slot is where an attempt waits; turn is how many have waited there before.
+// slot contains one pending attempt. generation increases on each reuse, so that stale epoll events can be ignored.
 type slot struct {
 	conn       *conn
 	generation int32
 }
 
-// add takes in an attempt that has to wait.
+// add registers a pending attempt and starts the serve goroutine if necessary.
 func (w *poller) add(c *conn) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -510,7 +508,7 @@ func (w *poller) add(c *conn) error {
 	w.count++
 	if end := c.deadline; w.count == 1 || end.Before(w.next) {
 		w.next = end
-		_ = w.poll.SetReadDeadline(end) // it can not fail: the file is open, and polled
+		_ = w.poll.SetReadDeadline(end) // cannot fail for an open, pollable file
 	}
 	if !w.serving {
 		w.serving = true
@@ -519,7 +517,7 @@ func (w *poller) add(c *conn) error {
 	return nil
 }
 
-// watch has the epoll instance say once when an attempt can go on.
+// watch arms a one-shot epoll event for the attempt's socket.
 func (w *poller) watch(c *conn, turn int32) error {
 	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: turn}
 	if len(c.request) == 0 || c.sent < len(c.request) {
@@ -533,7 +531,7 @@ func (w *poller) watch(c *conn, turn int32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
 }
 
-// takeSocket is a socket to connect to there: a spare one, or none.
+// takeSocket returns a spare socket that can connect to the address, or one with fd -1.
 func (w *poller) takeSocket(to netip.AddrPort) (s socket) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -544,7 +542,7 @@ func (w *poller) takeSocket(to netip.AddrPort) (s socket) {
 	return socket{fd: -1}
 }
 
-// recycleSocket takes the socket of an attempt that succeeded, if the peer has closed its side. Other sockets are closed.
+// recycleSocket keeps the socket for reuse if the attempt succeeded and the peer has closed its side.
 func (w *poller) recycleSocket(c *conn) {
 	if c.result.Outcome != spec.OutcomeSuccess || !c.peerClosed || !c.to.Addr().Is4() || disconnect(c.fd) != nil {
 		return
@@ -573,11 +571,11 @@ func (w *poller) openLocked() error {
 	return nil
 }
 
-// serve goes on with those whose sockets are ready or whose time has come, until none waits.
+// serve handles socket events and timeouts until no attempt is pending.
 func (w *poller) serve() {
 	raw, err := w.poll.SyscallConn()
 	if err != nil {
-		panic(err) // only a file that is closed has none
+		panic(err) // only possible if the file was closed
 	}
 	n := 0
 	asked := func(fd uintptr) bool {
@@ -587,7 +585,7 @@ func (w *poller) serve() {
 	var swept time.Time
 	for w.armTimer(time.Now(), swept) {
 		n = 0
-		_ = raw.Read(asked) // its only error is that it is time to look
+		_ = raw.Read(asked) // the only error is the deadline, which triggers a sweep
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
 		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
 			w.ended, swept = w.sweep(now, w.ended), now
@@ -597,13 +595,13 @@ func (w *poller) serve() {
 	}
 }
 
-// armTimer tells whether any wait still, and sets when they are to be looked at next.
+// armTimer sets the time of the next sweep. It returns false if no attempt is pending, and serve must then exit.
 func (w *poller) armTimer(now, swept time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.count == 0 {
 		w.serving = false
-		_ = w.poll.SetReadDeadline(time.Time{}) // it would wake for nothing
+		_ = w.poll.SetReadDeadline(time.Time{}) // avoid a useless wake-up
 		return false
 	}
 	at := swept.Add(sweepInterval)
@@ -617,7 +615,7 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 	return true
 }
 
-// step goes on with those that are ready, and adds those that wait no more.
+// step advances the attempts that have events, and appends those that are no longer waiting to ended.
 func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*conn {
 	var ready [maxEvents]*conn
 	now := time.Now()
@@ -633,7 +631,7 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 		case c == nil:
 			continue
 		case c.deadline.Before(now):
-			c.next = c.expire() // what comes now comes too late
+			c.next = c.expire() // a response after the deadline does not count
 		default:
 			c.peerClosed = events[i].Events&unix.EPOLLRDHUP != 0
 			c.next = c.advance(buf)
@@ -650,7 +648,7 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 	return ended
 }
 
-// sweep adds those whose time has come, or the end of their context.
+// sweep appends the attempts that have timed out or were canceled to ended.
 func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -674,7 +672,7 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 	return ended
 }
 
-// finish gives their places back, and tells their answers or has net/http go on.
+// finish frees the attempts' slots, then delivers their results or hands them over to net/http.
 func (w *poller) finish(ended []*conn) {
 	if len(ended) == 0 {
 		return
@@ -687,7 +685,7 @@ func (w *poller) finish(ended []*conn) {
 		w.free = append(w.free, c.slot)
 		w.count--
 		if c.next == fallBack {
-			_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, c.fd, nil) // it is there
+			_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, c.fd, nil) // cannot fail for a registered socket
 		}
 	}
 	w.mu.Unlock()

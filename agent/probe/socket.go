@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has the system calls that quick attempts are made of. None of them waits, so the scheduler is not told of them: it would
-// prepare to go on without this thread, and wakes another one for that each time that the agent has slept.
+// This file has the system calls of the fast path. None of them blocks, so they use RawSyscall and bypass Go's scheduler. A
+// normal system call would wake an extra runtime thread each time the agent has been idle.
 
-// connect begins a connection.
+// connect starts a non-blocking connect.
 func connect(fd int, to netip.AddrPort) error {
 	var port [2]byte
 	binary.BigEndian.PutUint16(port[:], to.Port())
@@ -24,8 +24,7 @@ func connect(fd int, to netip.AddrPort) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// disconnect closes a connection in order, and leaves the socket as if it had just been opened. The peer must have closed its side:
-// otherwise it gets a reset.
+// disconnect closes the connection gracefully and makes the socket reusable. The peer must have closed its side, or it receives a reset.
 func disconnect(fd int) error {
 	if err := errnoErr(unix.RawSyscall(unix.SYS_SHUTDOWN, uintptr(fd), unix.SHUT_WR, 0)); err != nil {
 		return err
@@ -46,7 +45,7 @@ func write(fd int, b []byte) (int, error) {
 
 func closeSocket(fd int) { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(fd), 0, 0) }
 
-// pollConnect is what there is to say of a connection that was begun; 0 while there is nothing.
+// pollConnect returns the poll events of a connecting socket, or 0 while the connect is in progress.
 func pollConnect(fd int) int16 {
 	var now unix.Timespec
 	at := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
@@ -56,7 +55,7 @@ func pollConnect(fd int) int16 {
 	return at.Revents
 }
 
-// ready takes the events that an epoll instance has by now.
+// ready reads the available epoll events without blocking and returns their number.
 func ready(epoll int, events []unix.EpollEvent) int {
 	n, _, err := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(epoll), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0)
 	if err != 0 {
@@ -65,7 +64,7 @@ func ready(epoll int, events []unix.EpollEvent) int {
 	return int(n)
 }
 
-// errnoErr is a system call's error.
+// errnoErr converts the results of RawSyscall to an error, which is nil on success.
 func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	if err != 0 {
 		return err
