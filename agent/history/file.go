@@ -19,21 +19,22 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The file is a header of one page and then blocks, each of which can be read alone: it begins with its number and one word that has
-// the length and the checksum of what is in it, and defines the texts and probes that its attempts name. The word is written last and
-// with one store, so that a process that is killed loses at most the attempt that it was writing; what a crash of the machine has torn
-// does not match its checksum. Blocks are filled one after the other, and once all are full, the oldest is the next.
+// The file has a one-page header followed by a ring of blocks. When all blocks are full, the oldest is overwritten.
+//
+// Each block is self-contained: it defines the texts and probes that its attempts refer to. It starts with a sequence number and
+// a commit word, which contains the length and checksum of its records. The commit word is written last and atomically, so a
+// killed process loses at most one attempt. The checksum detects blocks torn by a machine crash.
 const (
 	fileVersion = 1
 	pageBytes   = 4 << 10
 	blockBytes  = 256 << 10
-	// blockHead is the number and the word.
+	// blockHead is the size of the sequence number and the commit word.
 	blockHead = 16
-	// maxTexts bounds what outputs take of a block: a quarter, so that what is said does not crowd out when.
+	// maxTexts limits the bytes of probe output in a block, so that output cannot crowd out the attempts.
 	maxTexts = blockBytes / 4
-	// growBytes is by how much the file grows at a time.
+	// growBytes is how much disk space is allocated at a time.
 	growBytes = 4 << 20
-	// MinFile and MaxFile bound a file's size.
+	// MinFile and MaxFile are the limits of the file size, in bytes.
 	MinFile, MaxFile = 4 << 20, 4 << 30
 )
 
@@ -41,37 +42,38 @@ var fileMagic = [8]byte{'m', 'u', 's', 't', 'e', 'r', 'H', '\n'}
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// The records of a block.
+// Record types and sizes.
 const (
-	recordText    = 1 // length uint16, text; its number is the next from firstText on
-	recordProbe   = 2 // numbers of uid and container, uint32 each, kind; its number is the next from 0 on
+	recordText    = 1 // uint16 length, then the text; texts are numbered from firstText
+	recordProbe   = 2 // uint32 text numbers of pod UID and container, then the kind; probes are numbered from 0
 	recordAttempt = 3
-	// attemptBytes is what an attempt takes: probe, instance, output; start; took, cpu, lag; outcome and result.
+	// attemptBytes is the size of an attempt record: type, three references (probe, instance, output), start time, three
+	// durations (elapsed, CPU, lag), and one byte for outcome and result.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1
 	probeBytes   = 1 + 2*4 + 1
-	firstText    = 2 // 0 is no text, 1 an output that was not kept
-	// maxText bounds any text.
+	firstText    = 2 // 0 and 1 are noOutput and lostOutput
+	// maxText limits the length of a text record.
 	maxText = MaxOutput
 )
 
-// ErrNewer means that a file was written by a newer muster.
-var errNewer = errors.New("is of a newer format")
+// errNewer means that the file was written by a newer version of muster.
+var errNewer = errors.New("has a newer format")
 
-// File keeps attempts on disk, in memory that the kernel writes there: what a process has put in survives its end, however it ends,
-// and but for the last seconds a loss of power. Its methods may be called from any goroutine.
+// File stores attempts in a memory-mapped file. Its content survives a process crash; a power failure may lose the last seconds.
+// It is safe for concurrent use.
 type File struct {
 	path string
 	log  *slog.Logger
 
 	mu sync.Mutex
 	f  *os.File
-	// data is the whole file, mapped; only the first ready blocks of it may be touched. Nil once closed.
+	// data maps the file at its maximum size, but only the allocated blocks may be accessed. It is nil after Close.
 	data         []byte
 	blocks       int
 	allocated    int
 	growFailed   bool
 	current      int
-	number       uint64 // of the current block
+	number       uint64 // sequence number of the current block
 	used         int
 	sum          uint32
 	texts        map[string]uint32
@@ -82,9 +84,9 @@ type File struct {
 	head         [3]byte
 }
 
-// OpenFile opens or makes a history of at most that size, in bytes: MinFile to MaxFile. A file of a newer format is put aside as
-// PATH.newer, one whose header is damaged or that the disk does not give as PATH.damaged, each in the place of one before, and a new
-// one is begun; damaged blocks are left out. What a file of another size has is taken over. All of that is logged.
+// OpenFile opens or creates a history file of at most size bytes. An existing file of another size is converted, and damaged
+// blocks are skipped. An unusable file is renamed to PATH.newer or PATH.damaged and replaced with an empty one. All these cases
+// are logged.
 func OpenFile(path string, size int64, log *slog.Logger) (*File, error) {
 	if size < MinFile || size > MaxFile {
 		return nil, fmt.Errorf("size of the history: %d, must be %d to %d", size, MinFile, MaxFile)
@@ -103,7 +105,7 @@ func OpenFile(path string, size int64, log *slog.Logger) (*File, error) {
 		if errors.Is(err, errNewer) {
 			aside = path + ".newer"
 		}
-		log.Warn("history of probes put aside: a new one is begun", "path", path, "aside", aside, "err", err)
+		log.Warn("probe history file is unusable: renaming it and starting a new one", "path", path, "aside", aside, "err", err)
 		if err := os.Rename(path, aside); err != nil {
 			return nil, err
 		}
@@ -114,12 +116,12 @@ func OpenFile(path string, size int64, log *slog.Logger) (*File, error) {
 }
 
 var (
-	errDamaged = errors.New("has no whole header")
-	errFault   = errors.New("the disk does not give or take what is in the file")
+	errDamaged = errors.New("has a damaged header")
+	errFault   = errors.New("I/O error on the mapped file")
 )
 
-// catchFault runs f, which reads or writes what is mapped. The kernel has no error for it but a signal, which ends the process, unless the
-// goroutine has asked for a panic.
+// catchFault runs f, which accesses the mapping, and returns errFault on an I/O error. The kernel reports such errors with
+// SIGBUS, which would otherwise kill the process.
 func catchFault(f func()) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -135,7 +137,7 @@ func catchFault(f func()) (err error) {
 	return nil
 }
 
-// header is the first page.
+// header encodes the file header.
 func header(blocks int) []byte {
 	p := make([]byte, 24)
 	copy(p, fileMagic[:])
@@ -181,7 +183,7 @@ func open(path string, log *slog.Logger) (*File, error) {
 	return mapFile(f, path, int(blocks), log)
 }
 
-// mapFile maps a file with a whole header and looks through its blocks.
+// mapFile maps a file with a valid header and prepares it for writing.
 func mapFile(f *os.File, path string, blocks int, log *slog.Logger) (*File, error) {
 	info, err := f.Stat()
 	if err != nil {
@@ -202,19 +204,19 @@ func mapFile(f *os.File, path string, blocks int, log *slog.Logger) (*File, erro
 	}
 	if !room {
 		h.Close()
-		return nil, fmt.Errorf("make room for %s: no space", path)
+		return nil, fmt.Errorf("allocate %s: no space", path)
 	}
 	return h, nil
 }
 
-// scan looks through the blocks and begins one; false when there is none.
+// scan discards damaged blocks and starts a block after the newest one. It returns false if no block can be allocated.
 func (h *File) scan() bool {
 	damaged := 0
 	h.current = -1
 	for i := range h.allocated {
 		b := h.block(i)
 		n := binary.LittleEndian.Uint64(b)
-		if n == 0 || binary.LittleEndian.Uint64(b[8:]) == 0 { // never begun, or killed while it was
+		if n == 0 || binary.LittleEndian.Uint64(b[8:]) == 0 { // unused, or never committed
 			continue
 		}
 		if _, ok := verifyBlock(b); !ok {
@@ -227,7 +229,7 @@ func (h *File) scan() bool {
 		}
 	}
 	if damaged > 0 {
-		h.log.Warn("blocks of the history of probes are damaged and left out", "path", h.path, "damaged", damaged, "blocks", h.allocated)
+		h.log.Warn("skipping damaged blocks in the probe history", "path", h.path, "damaged", damaged, "blocks", h.allocated)
 	}
 	return h.nextBlock()
 }
@@ -236,7 +238,7 @@ func (h *File) block(i int) []byte {
 	return h.data[pageBytes+i*blockBytes : pageBytes+(i+1)*blockBytes]
 }
 
-// verifyBlock returns the records of a block if they are what was written.
+// verifyBlock returns the records of a block and whether their checksum is correct.
 func verifyBlock(b []byte) (records []byte, ok bool) {
 	word := atomic.LoadUint64((*uint64)(unsafe.Pointer(&b[8])))
 	used := int(uint32(word))
@@ -247,14 +249,14 @@ func verifyBlock(b []byte) (records []byte, ok bool) {
 	return b[blockHead : blockHead+used], sum == uint32(word>>32)
 }
 
-// nextBlock begins the next block; false when there is none.
+// nextBlock starts a new block, growing the file if necessary. It returns false if no block can be allocated.
 func (h *File) nextBlock() bool {
 	next := (h.current + 1) % h.blocks
 	if next >= h.allocated {
 		if err := h.grow(); err != nil {
 			if !h.growFailed {
 				h.growFailed = true
-				h.log.Warn("history of probes does not grow: what is oldest in it is overwritten", "path", h.path, "blocks", h.allocated, "err", err)
+				h.log.Warn("cannot grow the probe history file: overwriting the oldest results", "path", h.path, "blocks", h.allocated, "err", err)
 			}
 			if h.allocated == 0 {
 				return false
@@ -276,7 +278,7 @@ func (h *File) nextBlock() bool {
 	return true
 }
 
-// grow has the disk set room aside: what is written to memory later cannot fail for want of it.
+// grow allocates disk space for more blocks, so that writes to the mapping cannot fail on a full disk.
 func (h *File) grow() error {
 	from := int64(pageBytes + h.allocated*blockBytes)
 	more := min(h.blocks-h.allocated, growBytes/blockBytes)
@@ -295,19 +297,19 @@ func (h *File) grow() error {
 	return nil
 }
 
-// publish makes what was written part of the block.
+// publish commits the appended records by updating the block's length and checksum.
 func (h *File) publish(b []byte) {
 	atomic.StoreUint64((*uint64)(unsafe.Pointer(&b[8])), uint64(uint32(h.used))|uint64(h.sum)<<32)
 }
 
-// put adds bytes that are not yet part of the block.
+// put appends p to block b. Readers see it after publish.
 func (h *File) put(b, p []byte) {
 	copy(b[blockHead+h.used:], p)
 	h.used += len(p)
 	h.sum = crc32.Update(h.sum, castagnoli, p)
 }
 
-// Add keeps an attempt. It makes no system call but when the file grows.
+// Add stores an attempt. It makes no system call unless the file must grow.
 func (h *File) Add(id spec.ProbeID, a *spec.Attempt) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -319,9 +321,9 @@ func (h *File) Add(id spec.ProbeID, a *spec.Attempt) {
 	}
 }
 
-// disableLocked lets go of a file that fails: what is in memory goes on.
+// disableLocked closes the file after an I/O error. The in-memory history keeps working.
 func (h *File) disableLocked(err error) {
-	h.log.Warn("results of probes are kept in memory only", "path", h.path, "err", err)
+	h.log.Warn("probe history file failed: keeping the history in memory only", "path", h.path, "err", err)
 	h.closeLocked()
 }
 
@@ -360,7 +362,8 @@ func (h *File) addLocked(id spec.ProbeID, a *spec.Attempt) {
 
 func bounded(s string) string { return s[:min(len(s), maxText)] }
 
-// text is the number of a text in the current block, which has it from now on. An output that takes more than outputs may is not kept.
+// text returns the number of s in the current block, adding a text record if necessary. It returns lostOutput for probe output
+// that would exceed maxTexts.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -386,7 +389,7 @@ func (h *File) text(b []byte, s string, output bool) uint32 {
 	return n
 }
 
-// Last returns the newest n attempts of a probe, oldest first. It holds Add up for no longer than a block takes to read.
+// Last returns the last n attempts of a probe, oldest first. It releases the lock after each block, so Add is not blocked for long.
 func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	var parts [][]spec.Attempt
 	found, before := 0, uint64(0)
@@ -407,7 +410,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return out
 }
 
-// older returns the attempts of a probe in the newest block with a number below that (0: any), and its number, 0 for none.
+// older finds the newest block whose sequence number is less than below, where 0 means no limit. It returns the probe's attempts
+// in that block and the block's number, or 0 if there is no such block.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -441,13 +445,13 @@ func (h *File) olderLocked(below uint64, id *spec.ProbeID) (out []spec.Attempt, 
 	return out, number
 }
 
-// blockProbe is a probe as a block has it.
+// blockProbe is a decoded probe record.
 type blockProbe struct {
 	uid, container []byte
 	kind           spec.ProbeKind
 }
 
-// read hands each attempt of a block to f, in their order; what follows something that cannot be is left out.
+// read calls f for each attempt in a block, in order. It stops at the first invalid record.
 func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 	texts := [][]byte{nil, []byte(LostOutput)}
 	var probes []blockProbe
@@ -482,7 +486,7 @@ func read(p []byte, f func(probe *blockProbe, attempt func() spec.Attempt)) {
 	}
 }
 
-// resize takes what a file has over into one of that many blocks, which takes its place.
+// resize replaces the file with a copy that has the given number of blocks. It closes h.
 func (h *File) resize(blocks int) (*File, error) {
 	defer h.Close()
 	dst, err := create(h.path+".new", blocks, h.log)
@@ -498,11 +502,11 @@ func (h *File) resize(blocks int) (*File, error) {
 		return nil, err
 	}
 	dst.path = h.path
-	h.log.Info("history of probes has another size", "path", h.path, "bytes", pageBytes+blocks*blockBytes)
+	h.log.Info("probe history file resized", "path", h.path, "bytes", pageBytes+blocks*blockBytes)
 	return dst, nil
 }
 
-// copyTo adds all attempts to another file, oldest first. Nobody else has either of them yet.
+// copyTo adds all attempts to dst, oldest first. It takes no locks, because neither file is shared yet.
 func (h *File) copyTo(dst *File) {
 	numbers := []uint64{}
 	for before := uint64(0); ; {
@@ -527,7 +531,7 @@ func (h *File) copyTo(dst *File) {
 	}
 }
 
-// Close lets go of the file; what is added later is not kept in it.
+// Close unmaps and closes the file. Later calls of Add do nothing.
 func (h *File) Close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -537,7 +541,7 @@ func (h *File) Close() {
 }
 
 func (h *File) closeLocked() {
-	_ = unix.Munmap(h.data) // of a mapping that is there
+	_ = unix.Munmap(h.data) // cannot fail for a valid mapping
 	h.data = nil
 	h.f.Close()
 }

@@ -6,10 +6,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// QueueSize is how many attempts wait for one that follows; one more, and the oldest of them is dropped.
+// QueueSize limits the attempts that are queued for one follower. Beyond it, the oldest are dropped.
 const QueueSize = 256
 
-// follower is somebody who is told of attempts. Under History.mu, but for match and more.
+// follower is the state of one Follow call. History.mu guards waiting and dropped.
 type follower struct {
 	match   func(spec.ProbeID) bool
 	more    chan struct{}
@@ -17,9 +17,9 @@ type follower struct {
 	dropped uint64
 }
 
-// Follow hands take what matching probes answer from now on, in that order, until ctx ends or take fails, and returns why.
-// The first call has nothing: what is added after it began is told. dropped counts what was lost before what it comes with,
-// as take was too slow. match must not block. Probes that are forgotten and come back are followed like others.
+// Follow calls take with batches of new attempts of the matching probes, until ctx ends or take fails. The first call has no
+// attempts and signals that the subscription is active. dropped counts the attempts lost before the batch because take was too
+// slow. match must not block.
 func (h *History) Follow(ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error) error {
 	f := &follower{match: match, more: make(chan struct{}, 1)}
 	h.mu.Lock()
@@ -47,7 +47,7 @@ func (h *History) Follow(ctx context.Context, match func(spec.ProbeID) bool, tak
 	}
 }
 
-// notifyFollowersLocked puts an attempt in line for those that follow its probe.
+// notifyFollowersLocked queues an attempt for all followers of its probe.
 func (h *History) notifyFollowersLocked(id spec.ProbeID, a *spec.Attempt) {
 	for f := range h.followers {
 		if !f.match(id) {

@@ -1,5 +1,7 @@
-// Package history holds what the probes of a node have answered: of each the last attempts, in memory, older ones in a file that
-// outlives the agent, and what all of them have cost. Who follows is told of each attempt as it is added.
+// Package history stores the probe attempts of a node, for "muster probe history" and "muster probe tail".
+//
+// The latest attempts of each probe are in memory (ring.go), together with the probe's total CPU time. All attempts also go to an
+// optional file of fixed size that survives agent restarts (file.go). follow.go streams new attempts to clients.
 package history
 
 import (
@@ -10,15 +12,15 @@ import (
 )
 
 const (
-	// RingSize is how many attempts of a probe are kept.
+	// RingSize is the number of attempts per probe that are kept in memory.
 	RingSize = 32
-	// MaxOutput bounds what is kept of an attempt's output, MaxOutputs all that is kept of outputs, each different one counted
-	// once; both in bytes.
+	// MaxOutput limits the stored output of one attempt. MaxOutputs limits the total size of all distinct outputs in memory. Both
+	// are in bytes.
 	MaxOutput, MaxOutputs = 1 << 10, 16 << 20
 )
 
-// History is the memory. Its methods may be called from any goroutine. Probes that are forgotten bound it: each holds at
-// most Keep attempts, in a kilobyte, and all of them MaxOutputs of what was said.
+// History stores probe attempts. It uses about 1 KiB of memory per probe until Forget, plus at most MaxOutputs. It is safe for
+// concurrent use.
 type History struct {
 	mu        sync.Mutex
 	rings     map[spec.ProbeID]*ring
@@ -27,13 +29,12 @@ type History struct {
 	followers map[*follower]struct{}
 }
 
-// New returns a history that has in memory what is added to it, and with a file also what is in that, where everything is put; file
-// may be nil.
+// New returns a History that is backed by file. If file is nil, attempts are kept in memory only.
 func New(file *File) *History {
 	return &History{file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}, followers: map[*follower]struct{}{}}
 }
 
-// Add keeps an attempt. Its durations are kept in microseconds, up to 71 minutes.
+// Add stores an attempt. Durations are truncated to microseconds and capped at 71 minutes.
 func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	a.Output = a.Output[:min(len(a.Output), MaxOutput)]
 	h.mu.Lock()
@@ -44,7 +45,7 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		h.rings[id] = r
 	}
 	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag), outcome: a.Outcome, result: a.Result}
-	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the common case, without a look-up
+	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the output usually repeats; skip the map lookup
 		e.output = last.output
 		h.outputs.retain(e.output)
 	} else {
@@ -61,8 +62,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	h.notifyFollowersLocked(id, &a)
 }
 
-// Usage returns the processor time of a probe's attempts, those no longer kept included, and how many they were: attempts
-// of which it was not measured do not count.
+// Usage returns the total CPU time and number of a probe's attempts, including those no longer stored. It only counts attempts
+// whose CPU time was measured.
 func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -72,8 +73,8 @@ func (h *History) Usage(id spec.ProbeID) (cpu time.Duration, attempts int) {
 	return 0, 0
 }
 
-// Last returns the newest n attempts of a probe, oldest first: those in memory, and if there is a file and they are not enough,
-// those in it, which may be of an agent before this one.
+// Last returns the last n attempts of a probe, oldest first. If memory has too few, it reads the file, which also covers earlier
+// agent runs.
 func (h *History) Last(id spec.ProbeID, n int) []spec.Attempt {
 	recent := h.recent(id, n)
 	if h.file == nil || len(recent) >= n {
@@ -85,7 +86,7 @@ func (h *History) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return recent
 }
 
-// Newest is the last attempt of a probe that was added; nil before the first.
+// Newest returns a probe's latest attempt in memory, or nil.
 func (h *History) Newest(id spec.ProbeID) *spec.Attempt {
 	if last := h.recent(id, 1); len(last) > 0 {
 		return &last[0]
@@ -112,7 +113,7 @@ func (h *History) recent(id spec.ProbeID, n int) []spec.Attempt {
 	return out
 }
 
-// Forget drops a probe.
+// Forget removes a probe from memory. Its attempts remain in the file.
 func (h *History) Forget(id spec.ProbeID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -7,18 +7,18 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// entry is an attempt as it is kept: times in microseconds, texts by their numbers. It has no pointers: a node with 10,000 probes
-// keeps 320,000 of them.
+// entry is the compact form of an attempt, with durations in microseconds and texts as numbers. It has no pointers for the
+// garbage collector to scan, since 10,000 probes need 320,000 entries.
 type entry struct {
 	start          int64 // nanoseconds since 1970
 	took, cpu, lag uint32
 	output         uint32
 	outcome        spec.Outcome
 	result         spec.Result
-	instance       uint8 // in ring.instances
+	instance       uint8 // index into ring.instances
 }
 
-// absent is a figure that was not measured.
+// absent encodes a duration that was not measured.
 const absent = math.MaxUint32
 
 func micros(d time.Duration) uint32 {
@@ -35,19 +35,19 @@ func duration(us uint32) time.Duration {
 	return time.Duration(us) * time.Microsecond
 }
 
-// ring has the last attempts of one probe.
+// ring is a ring buffer of one probe's latest attempts.
 type ring struct {
-	// entries grow to Keep; then next is the oldest.
+	// entries grows to RingSize. After that, next is the index of the oldest entry.
 	entries []entry
-	// instances are those of the entries, the newest last; at most one more than there are entries.
+	// instances lists the instance IDs that entries refer to, oldest first.
 	instances []string
-	// cpu is the processor time of all attempts of which it was measured, measured how many those were.
+	// cpu is the total CPU time of all measured attempts, and measured is their number.
 	cpu      time.Duration
 	measured uint32
 	next     uint8
 }
 
-// at is the entry of that age, 0 for the oldest.
+// at returns the i-th oldest entry, counting from 0.
 func (r *ring) at(i int) *entry { return &r.entries[(int(r.next)+i)%len(r.entries)] }
 
 func (r *ring) newest() *entry {
@@ -57,14 +57,14 @@ func (r *ring) newest() *entry {
 	return r.at(len(r.entries) - 1)
 }
 
-// add puts an entry in, and returns the output of the one that had to go for it.
+// add appends an entry and returns the output number of the entry that it overwrote, if any.
 func (r *ring) add(e entry, instance string) (gone uint32) {
 	if n := len(r.instances); n == 0 || r.instances[n-1] != instance {
 		r.instances = append(r.instances, instance)
 	}
 	e.instance = uint8(len(r.instances) - 1)
 	if len(r.entries) < RingSize {
-		if len(r.entries) == cap(r.entries) { // by doubling: a probe that has just begun takes little
+		if len(r.entries) == cap(r.entries) { // grow gradually, so that a new probe uses little memory
 			r.entries = append(make([]entry, 0, min(max(2*cap(r.entries), 4), RingSize)), r.entries...)
 		}
 		r.entries = append(r.entries, e)
@@ -77,7 +77,7 @@ func (r *ring) add(e entry, instance string) (gone uint32) {
 	return gone
 }
 
-// trim lets go of instances of which no attempt is left: they come and go in order.
+// trim drops the instance IDs that are older than the oldest entry.
 func (r *ring) trim() {
 	unused := r.at(0).instance
 	if unused == 0 {
@@ -89,7 +89,7 @@ func (r *ring) trim() {
 	}
 }
 
-// outputs keeps each text once, for as long as an attempt has it.
+// outputs is a reference-counted table that stores each distinct output once.
 type outputs struct {
 	numbers map[string]uint32
 	slots   []slot
@@ -102,14 +102,14 @@ type slot struct {
 	uses int
 }
 
-// The numbers that need no slot: no output, and one that was not kept.
+// Output numbers below firstSlot are reserved for empty output and for output that was dropped.
 const (
 	noOutput, lostOutput uint32 = 0, 1
 	firstSlot            uint32 = 2
 )
 
-// LostOutput is in the place of an output when the different outputs of a node take MaxOutputs already.
-const LostOutput = "(not kept: the outputs of this node's probes take all the room that there is for them)"
+// LostOutput replaces an output that was dropped for lack of space.
+const LostOutput = "(not kept: this node's storage for probe output is full)"
 
 func (o *outputs) intern(text string) uint32 {
 	if text == "" {
@@ -135,7 +135,7 @@ func (o *outputs) intern(text string) uint32 {
 	return n
 }
 
-// retain is keep for the output of an attempt that is kept.
+// retain adds a reference to a stored output.
 func (o *outputs) retain(n uint32) {
 	if n >= firstSlot {
 		o.slots[n-firstSlot].uses++
