@@ -12,8 +12,7 @@ import (
 // clockTick is the unit of /proc/stat: USER_HZ is 100 on every architecture that Go runs on.
 const clockTick = 10 * time.Millisecond
 
-// Machine reads what everything on this machine uses: the time in which its cores were neither idle nor taken by another
-// machine, and the memory that could not be had without taking it from somebody.
+// Machine returns the usage of the whole machine. CPU time excludes idle and steal time, and memory excludes reclaimable caches.
 func Machine() Reading {
 	r := Reading{-1, -1}
 	if text, err := os.ReadFile("/proc/stat"); err == nil {
@@ -25,7 +24,7 @@ func Machine() Reading {
 	return r
 }
 
-// busyTime adds up user, nice, system, irq and softirq of all cores.
+// busyTime sums the user, nice, system, irq and softirq times in /proc/stat. It returns -1 if it cannot parse them.
 func busyTime(stat []byte) time.Duration {
 	line, _, _ := bytes.Cut(stat, []byte("\n"))
 	f := bytes.Fields(line)
@@ -43,7 +42,7 @@ func busyTime(stat []byte) time.Duration {
 	return time.Duration(total) * clockTick
 }
 
-// usedMemory is MemTotal without MemAvailable.
+// usedMemory returns MemTotal minus MemAvailable in bytes, or -1 if either is missing.
 func usedMemory(meminfo []byte) int64 {
 	total, free := int64(-1), int64(-1)
 	for line := range bytes.Lines(meminfo) {
@@ -68,7 +67,7 @@ func usedMemory(meminfo []byte) int64 {
 	return (total - free) << 10
 }
 
-// Self reads what this process uses: its memory is what it has resident.
+// Self returns the CPU time and resident memory of this process.
 func Self() Reading {
 	r := Reading{-1, -1}
 	var u unix.Rusage

@@ -1,6 +1,6 @@
-// Package usage measures what a node uses: its containers, the whole machine, and what muster itself takes of it. Memory
-// can be told at once, processor time only between two measurements, so the agent measures every 15 seconds and always
-// knows what was used over the last of these. Who wants to know takes the newest measurement; none is kept longer.
+// Package usage measures the CPU and memory usage of a node's containers, the whole machine and muster itself, for "muster top".
+//
+// A Meter measures every 15 seconds and reports CPU usage as the average since the previous measurement. It keeps only the latest result.
 package usage
 
 import (
@@ -17,40 +17,40 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Interval is from one measurement to the next.
+// Interval is the time between measurements.
 const Interval = 15 * time.Second
 
-// Runtime is what is measured; container.Runtime is one.
+// Runtime is the part of container.Runtime that a Meter uses.
 type Runtime interface {
 	List(ctx context.Context) (container.List, error)
 	Usage(ctx context.Context, id container.ContainerID) (container.Usage, error)
 	Overhead(ctx context.Context) (time.Duration, error)
 }
 
-// Reading is what has been used up to a moment, and is used at it; what is negative is not known.
+// Reading is a sample of resource usage. Negative values mean unknown.
 type Reading struct {
-	// CPU is processor time since some moment that stays the same.
+	// CPU is the cumulative CPU time since a fixed starting point.
 	CPU         time.Duration
 	MemoryBytes int64
 }
 
-// Config says what is measured beside the runtime's containers.
+// Config provides the sources that a Meter reads in addition to the runtime.
 type Config struct {
-	// Node is the node's name: nodes measure at different moments, so that what they say of it comes evenly.
+	// Node is the node's name. Its hash offsets the schedule, so that nodes do not all report at the same time.
 	Node string
-	// Machine and Self read what the machine and this process use.
+	// Machine and Self return the usage of the machine and of this process.
 	Machine, Self func() Reading
-	// Probes says how late probes were asked since it was asked last; nil where there are none.
+	// Probes returns statistics on late probes since its previous call. It may be nil.
 	Probes func() spec.ProbeLateness
 }
 
-// Meter measures. Its methods may be called from any goroutine.
+// Meter measures resource usage periodically. It is safe for concurrent use.
 type Meter struct {
 	cfg     Config
 	runtime Runtime
 	log     *slog.Logger
 
-	// previous is owned by Run.
+	// previous is only accessed by Run.
 	previous readings
 
 	mu       sync.Mutex
@@ -59,19 +59,19 @@ type Meter struct {
 	measured chan struct{} // closed at the next measurement
 }
 
-// readings are those of one measurement.
+// readings has the raw samples of one measurement.
 type readings struct {
 	at                         time.Time
 	machine, self, supervisors Reading
 	containers                 map[container.ContainerID]container.Usage
 }
 
-// New builds a meter; nothing is measured before Run.
+// New returns a Meter. It measures nothing before Run is called.
 func New(cfg Config, r Runtime, log *slog.Logger) *Meter {
 	return &Meter{cfg: cfg, runtime: r, log: log, measured: make(chan struct{})}
 }
 
-// Run measures at once, and then every 15 seconds, until ctx ends.
+// Run measures immediately and then every Interval, until ctx ends.
 func (m *Meter) Run(ctx context.Context) error {
 	failed := false
 	for {
@@ -81,9 +81,9 @@ func (m *Meter) Run(ctx context.Context) error {
 		}
 		if (err != nil) != failed {
 			if failed = err != nil; failed {
-				m.log.Warn("what containers use is not measured", "err", err)
+				m.log.Warn("cannot measure container usage", "err", err)
 			} else {
-				m.log.Info("what containers use is measured again")
+				m.log.Info("measuring container usage works again")
 			}
 		}
 		select {
@@ -94,7 +94,7 @@ func (m *Meter) Run(ctx context.Context) error {
 	}
 }
 
-// pause is the time to the node's next moment. One that is too near for two measurements to tell much is left out.
+// pause returns the time until the node's next scheduled measurement. It skips one that is too close to give a meaningful average.
 func (m *Meter) pause(now time.Time) time.Duration {
 	h := fnv.New64a()
 	h.Write([]byte(m.cfg.Node))
@@ -106,8 +106,8 @@ func (m *Meter) pause(now time.Time) time.Duration {
 	return next
 }
 
-// Next waits for a measurement with a higher number than that, and returns the newest and its number. 0 is before the
-// first. It fails only when ctx ends.
+// Next waits for a measurement whose sequence number is greater than after, and returns the latest with its number. Numbers start
+// at 1. Next fails only when ctx ends.
 func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error) {
 	for {
 		m.mu.Lock()
@@ -124,7 +124,8 @@ func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64,
 	}
 }
 
-// Memory is what a container took at the newest measurement, and when that was; 0 when it was not measured.
+// Memory returns a container's memory use in bytes at the latest measurement, and the time of that measurement. It returns 0 if
+// the value is unknown.
 func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -136,7 +137,7 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	return 0, time.Time{}
 }
 
-// measure reads everything and makes known what was used since the time before.
+// measure takes new readings and publishes the usage since the previous ones.
 func (m *Meter) measure(ctx context.Context) error {
 	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}, containers: map[container.ContainerID]container.Usage{}}
 	now.at = time.Now()
@@ -162,10 +163,10 @@ func (m *Meter) measure(ctx context.Context) error {
 			}
 			cur, uerr := m.runtime.Usage(ctx, c.ID)
 			if errors.Is(uerr, container.ErrNotFound) || errors.Is(uerr, container.ErrNotRunning) {
-				continue // it has ended meanwhile
+				continue // the container exited after the listing
 			}
 			if uerr != nil {
-				err = cmp.Or(err, uerr) // the others will be like the first
+				err = cmp.Or(err, uerr) // report only the first error
 				continue
 			}
 			now.containers[c.ID] = cur
@@ -189,8 +190,8 @@ func (m *Meter) measure(ctx context.Context) error {
 	return err
 }
 
-// rate is what was used between two readings, on average, and the memory of the second. Readings that add up what many
-// processes say may go back a little when one has just ended: then nothing was used.
+// rate returns the average CPU usage between two readings and the memory of the second. A sum over several processes can decrease
+// when one exits; that counts as zero usage.
 func rate(prev, cur Reading, window time.Duration) spec.Usage {
 	u := spec.Usage{MicroCPU: -1, MemoryBytes: cur.MemoryBytes}
 	if window > 0 && prev.CPU >= 0 && cur.CPU >= 0 {
