@@ -25,7 +25,7 @@ const (
 type Image struct {
 	// Name is the full reference.
 	Name string
-	// ImageID, if set, is the ID or a digest reference of what the pod runs. If the stored image is another one, Name is pulled once more.
+	// ImageID, if set, is the ID or digest of the image that the pod runs. If the stored image differs, Name is pulled once more.
 	ImageID string
 	// Auth has the pod's pull secrets. They are kept in memory only.
 	Auth []container.DockerConfig
@@ -48,7 +48,7 @@ type Puller struct {
 	entries []*entry
 }
 
-// entry is an image with its schedule, which belongs to Run.
+// entry is an image with its pull schedule. Only Run accesses the schedule.
 type entry struct {
 	Image
 	due     time.Time
@@ -79,7 +79,7 @@ func (p *Puller) Set(images []Image) {
 	}
 }
 
-// Keeps reports whether a full reference is among the images.
+// Keeps reports whether name, a full image reference, is one of the standby images.
 func (p *Puller) Keeps(name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -105,7 +105,7 @@ func (p *Puller) Run(ctx context.Context) error {
 	return nil
 }
 
-// next returns the entry that is due first; nil if there is none.
+// next returns the entry that is due first, or nil.
 func (p *Puller) next() *entry {
 	p.mu.Lock()
 	defer p.mu.Unlock()
