@@ -14,22 +14,23 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// addressCheckInterval is how often the agent checks that the machine still has the node's address. A session notices it only after some seconds.
+// addressCheckInterval is how often the agent checks that the machine still has the node's address. The session would need
+// several seconds to notice the loss.
 const addressCheckInterval = time.Second
 
-// address is the one that others reach this node at. Unless it is given by --advertise it follows the machine's: when the machine has lost it, the
-// session ends, and the local end of the next one's connection is the new address.
+// address is the IP address at which other machines reach this node. Unless --advertise fixes it, it can change. If the machine
+// loses the address, the session ends and the node adopts the local address of the next connection.
 type address struct {
 	fixed bool
 	log   *slog.Logger
-	// lost is signalled when the machine has lost the address.
+	// lost is notified when the machine loses the address.
 	lost chan struct{}
 
 	mu sync.Mutex
 	ip netip.Addr
 }
 
-// IP is the address as it is now.
+// IP returns the current address.
 func (a *address) IP() netip.Addr {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -38,7 +39,7 @@ func (a *address) IP() netip.Addr {
 
 func (a *address) String() string { return a.IP().String() }
 
-// withPortOf is where others reach what listens at HOST:PORT here.
+// withPortOf joins the node's address with the port of a listen address.
 func (a *address) withPortOf(listening string) string {
 	_, port, err := net.SplitHostPort(listening)
 	if err != nil {
@@ -60,14 +61,15 @@ func (a *address) update(local netip.Addr) bool {
 	return true
 }
 
-// shouldFollow reports whether the local end of a connection takes the place of the node's address. An address that the machine still has on a connected
-// link stays: a machine with several may reach one coordinator from this and the next from that. A coordinator on this machine may be reached
-// over loopback, where no other node reaches anything. What is set up for one family of addresses takes none of the other.
+// shouldFollow reports whether the local address of a connection should replace the node's address.
+//
+// The node keeps an address that is still on a connected link, because a machine with several addresses may use a different one
+// for each coordinator. It never switches to loopback, which other nodes cannot reach, or between IPv4 and IPv6.
 func shouldFollow(now, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == now.Is4()
 }
 
-// Run notices that the machine has lost the address, until ctx ends.
+// Run polls the machine's addresses until ctx ends, and notifies lost when the node's address disappears.
 func (a *address) Run(ctx context.Context) error {
 	was := true
 	for wake.Sleep(ctx, addressCheckInterval) {
@@ -80,7 +82,7 @@ func (a *address) Run(ctx context.Context) error {
 	return nil
 }
 
-// address is where others reach this node: the local end of a connection to a coordinator, unless it was given.
+// initialAddress resolves --advertise. Without that setting it returns the source address of the route to the first coordinator.
 func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	if a.cfg.Advertise != "" {
 		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.cfg.Advertise)
@@ -89,10 +91,10 @@ func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 		}
 		return ips[0].Unmap(), nil
 	}
-	// No packet is sent: the kernel only says which address it would send from.
+	// Dialing UDP sends no packet. It only makes the kernel choose a source address.
 	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", a.cfg.Join[0])
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("find the address that others reach this node at (or give --advertise): %w", err)
+		return netip.Addr{}, fmt.Errorf("cannot determine the node's address (set it with --advertise): %w", err)
 	}
 	defer conn.Close()
 	ip := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestANodesAddressFollowsItsMachines(t *testing.T) {
+func TestNodeAddressFollowsMachineAddress(t *testing.T) {
 	for name, tc := range map[string]struct {
 		now, local string
 		connected  bool

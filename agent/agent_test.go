@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestNodesHaveKubernetesLabelsUnlessGivenOthers(t *testing.T) {
+func TestGivenNodeLabelsOverrideDefaults(t *testing.T) {
 	got := nodeLabels("n1", map[string]string{"disk": "ssd", "kubernetes.io/hostname": "box"})
 	want := map[string]string{"disk": "ssd", "kubernetes.io/hostname": "box", "kubernetes.io/os": "linux", "kubernetes.io/arch": arch}
 	want["beta.kubernetes.io/os"], want["beta.kubernetes.io/arch"] = "linux", arch

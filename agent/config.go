@@ -64,7 +64,7 @@ const MaxProbeCPUWarning = 100
 // MinProbeHistoryMiB and MaxProbeHistoryMiB are the limits of a non-zero Config.ProbeHistoryMiB.
 const MinProbeHistoryMiB, MaxProbeHistoryMiB = history.MinFile >> 20, history.MaxFile >> 20
 
-// New checks the configuration; nothing is opened before Run.
+// New validates the configuration and returns an Agent. It opens no files or ports.
 func New(cfg Config) (*Agent, error) {
 	switch {
 	case cfg.DataDir == "":
@@ -90,7 +90,7 @@ func New(cfg Config) (*Agent, error) {
 	return &Agent{cfg: cfg, log: cfg.Log, events: event.New("agent", cfg.Node), infoChanged: make(chan struct{}, 1)}, nil
 }
 
-// runAs finds the user that containers run as; both -1 for the agent's own.
+// lookupUser resolves the --run-as setting. It returns -1, -1 if containers run as the agent's own user.
 func lookupUser(name string) (uid, gid int, err error) {
 	if name == "" {
 		if os.Geteuid() != 0 {
@@ -114,7 +114,7 @@ func lookupUser(name string) (uid, gid int, err error) {
 	case uid == os.Geteuid():
 		return -1, -1, nil
 	case os.Geteuid() != 0:
-		return 0, 0, fmt.Errorf("run as %s: only root can run containers as somebody else", name)
+		return 0, 0, fmt.Errorf("run as %s: only root can run containers as another user", name)
 	}
 	return uid, gid, nil
 }

@@ -14,33 +14,32 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// gossip takes part once a session has told the key.
+// gossip runs the node's member of the gossip cluster. It starts when the first session delivers the encryption key.
 type gossip struct {
-	cfg     Config
-	address *address
-	// advertised says where this node is reached.
+	cfg        Config
+	address    *address
 	advertised func() datadir.Addresses
 	log        *slog.Logger
-	// bound is what the sockets are bound to.
+	// bound is the listen address with the actual port, so that a new member can bind it again.
 	bound   string
 	sockets *membership.Sockets
-	moved   chan struct{} // holds one
+	moved   chan struct{} // notified when the node's address changes
 
-	welcome     atomic.Pointer[session.Welcome] // of the latest session
+	welcome     atomic.Pointer[session.Welcome] // from the latest session
 	keyReceived chan struct{}
 }
 
-// welcomed takes the key of the first session; seeds may change with each.
+// welcomed stores the gossip key and seeds that a new session has delivered.
 func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
 		close(g.keyReceived)
 	}
 }
 
-// rebindInterval is how often the gossip tries to get its port back.
+// rebindInterval is the pause between attempts to bind the gossip port again.
 const rebindInterval = 10 * time.Second
 
-// Run waits for the key, then takes part until ctx ends.
+// Run waits for the key, then gossips until ctx ends. A member cannot change its address, so each address change starts a new member.
 func (g *gossip) Run(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -56,7 +55,7 @@ func (g *gossip) Run(ctx context.Context) error {
 			if g.sockets, err = membership.Bind(g.bound); err == nil {
 				break
 			}
-			g.log.Error("the gossip does not listen", "err", err)
+			g.log.Error("cannot bind the gossip port", "err", err)
 			if !wake.Sleep(ctx, rebindInterval) {
 				return nil
 			}
@@ -64,7 +63,7 @@ func (g *gossip) Run(ctx context.Context) error {
 	}
 }
 
-// runMember is one member's life, which ends with ctx or when the node's address changes.
+// runMember runs one member until ctx ends or the node's address changes.
 func (g *gossip) runMember(ctx context.Context) error {
 	wake.Clear(g.moved) // the new member already uses the current address
 	welcome := g.welcome.Load()

@@ -11,10 +11,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// imageMode is what a node does with images. reason is set if it refuses them because they don't work.
+// imageMode is how a node treats images: run, ignore or refuse. reason is set if the node refuses images because it cannot run them.
 type imageMode struct{ mode, reason string }
 
-// refusal returns why the node refuses images; empty if it runs or ignores them.
+// refusal returns the reason why the node refuses images, or "" if it runs or ignores them.
 func (m imageMode) refusal() string {
 	if m.mode != spec.ImagesRefuse {
 		return ""
@@ -22,7 +22,7 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages applies the setting --images to a runtime that runs images, or has a reason why it can't.
+// resolveImages determines the image mode from --images. works is whether the runtime can run images; if not, reason explains why.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:
@@ -35,7 +35,7 @@ func resolveImages(setting string, works bool, reason string) (imageMode, error)
 	return imageMode{mode: setting}, nil
 }
 
-// hiddenPaths returns a function that lists what pods must not see: muster's directories and the node's registry credentials.
+// hiddenPaths returns a function that lists the paths to hide from pods: muster's directories and the node's registry credentials.
 func (a *Agent) hiddenPaths(dataDir string) (func() []string, error) {
 	var credentials []string
 	for _, path := range []string{a.cfg.RegistryConfig, a.cfg.RegistryAuth} {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// inventoryPause merges changes of the image store, since each report is a write to etcd.
+	// inventoryPause batches changes of the image store, because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
 	// noSpaceTime is how long a node declines an image that did not fit on its disk. It accepts the image earlier once freedEnough bytes
 	// were freed.
@@ -27,12 +27,12 @@ const (
 	freedEnough = 2 * minFree
 )
 
-// inventory has the facts about a node's images: which are stored, and which did not fit. It is safe for concurrent use.
+// inventory tracks which images a node has stored and which did not fit on its disk. It is safe for concurrent use.
 type inventory struct {
 	// free returns the free bytes of the store's file system.
 	free  func() uint64
 	event func(warning bool, reason, message string)
-	// changed is signalled when facts has a new result.
+	// changed is notified when the result of report changes.
 	changed chan struct{}
 
 	mu      sync.Mutex
@@ -40,14 +40,14 @@ type inventory struct {
 	noSpace []failedPull // oldest first
 }
 
-// failedPull is a pull that filled the disk, with the free bytes after its cleanup.
+// failedPull is a pull that ran out of disk space. free is the number of free bytes after its cleanup.
 type failedPull struct {
 	image string
 	at    time.Time
 	free  uint64
 }
 
-// report returns NodeFacts.StoredImages and NoSpaceFor.
+// report returns the values for NodeInfo.StoredImages and NodeInfo.NoSpaceFor.
 func (v *inventory) report() (stored []spec.NodeImage, noSpaceFor []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -82,7 +82,7 @@ func (v *inventory) forgetLocked(match func(failedPull) bool) {
 	}
 }
 
-// run follows the store until ctx ends. onStandby reports whether an image is kept for pods of other nodes.
+// run keeps the inventory up to date until ctx ends. onStandby reports whether an image is kept for pods that may fail over to this node.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
 	for wake.Sleep(ctx, inventoryPause) {
 		select {
@@ -107,8 +107,8 @@ func (v *inventory) refresh(ctx context.Context, store container.Images, onStand
 	v.forgetLocked(func(f failedPull) bool { return time.Since(f.at) >= noSpaceTime || v.free() >= f.free+freedEnough })
 }
 
-// reportedImages selects the images for NodeFacts: first those that pods need, then the largest. The result does not depend on the time
-// of their last use, so a steady node reports no changes.
+// reportedImages selects the images for NodeInfo: first those that pods need, then the largest. The result does not depend on
+// when images were last used, so an idle node reports no changes.
 func reportedImages(images []container.Image, onStandby func(name string) bool) (reported []spec.NodeImage) {
 	slices.SortFunc(images, func(a, b container.Image) int {
 		return cmp.Or(cmp.Compare(b.SizeBytes, a.SizeBytes), cmp.Compare(a.ID, b.ID))
@@ -136,7 +136,7 @@ func reportedImages(images []container.Image, onStandby func(name string) bool) 
 	return reported
 }
 
-// freeBytes returns the free space of a directory's file system; 0 if it is unknown.
+// freeImageBytes returns the free space on the image store's file system, or 0 if it is unknown.
 func (a *Agent) freeImageBytes() uint64 {
 	var fs unix.Statfs_t
 	if unix.Statfs(a.path("images"), &fs) != nil {

@@ -25,13 +25,14 @@ import (
 )
 
 const (
-	// identityFile has the node's key and certificate, in the data directory.
+	// identityFile is the file in the data directory that contains the node's key and certificate.
 	identityFile = "identity.pem"
-	// joinTimeout bounds one attempt to join, joinRetry is the pause between two.
+	// joinTimeout limits one attempt to join. joinRetry is the pause between attempts.
 	joinTimeout, joinRetry = 10 * time.Second, time.Second
 )
 
-// certificate is the node's certificate, on disk and in use. It is replaced at two thirds of its life, and when coordinators refuse it.
+// certificate manages the node's certificate on disk and in memory. It renews the certificate after two thirds of its lifetime,
+// and replaces it if it has expired or was revoked.
 type certificate struct {
 	cfg    *Config
 	path   string
@@ -39,14 +40,15 @@ type certificate struct {
 
 	mu    sync.Mutex // held while the certificate is replaced
 	creds *identity.Credentials
-	// key signs all requests with a token. The same key may ask again after a lost answer, and that counts as one use of the token.
+	// key is reused for all attempts to join. Requests with the same key count as one use of the token, so it is safe to retry
+	// after a lost response.
 	key *ecdsa.PrivateKey
-	// requests counts requests without a session: each goes to the next coordinator.
+	// requests counts join requests, to choose coordinators in round-robin order.
 	requests int
 }
 
-// openCertificate loads the node's certificate, or gets one for the token. It tries again while no coordinator answers, and while the
-// node's name is taken: an administrator may delete the node that has it. When ctx ends it returns nil.
+// openCertificate loads the node's certificate, or requests one with the join token. It retries while no coordinator is reachable
+// or the node name is taken, since an administrator may free the name. It returns nil, nil if ctx ends.
 func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile)}
 	creds, err := identity.Load(c.path)
@@ -61,7 +63,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	case cfg.Token == "":
-		return nil, fmt.Errorf("node %s has no certificate yet: pass --token with what \"muster token create\" prints", cfg.Node)
+		return nil, fmt.Errorf("node %s has no certificate yet: pass --token with the output of \"muster token create\"", cfg.Node)
 	}
 	var repeats telemetry.Repeats
 	for {
@@ -70,7 +72,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 		case err == nil:
 			return c, nil
 		case ctx.Err() != nil:
-			return nil, nil //nolint:nilnil // the caller's ctx says why
+			return nil, nil //nolint:nilnil // the caller checks ctx
 		case !retryable(err):
 			return nil, fmt.Errorf("join: %s", status.Convert(err).Message())
 		}
@@ -78,12 +80,12 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 			cfg.Log.Warn("not joined yet", "err", text)
 		}
 		if !wake.Sleep(ctx, joinRetry) {
-			return nil, nil //nolint:nilnil // as above
+			return nil, nil //nolint:nilnil // the caller checks ctx
 		}
 	}
 }
 
-// retryable reports whether a later attempt to join may succeed as it is.
+// retryable reports whether the same join request may succeed later.
 func retryable(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded:
@@ -95,7 +97,7 @@ func retryable(err error) bool {
 	return reason.Of(err) == reason.NodeExists
 }
 
-// join gets a certificate for the token, once.
+// join makes one attempt to get a certificate with the join token.
 func (c *certificate) join(ctx context.Context) error {
 	token, err := identity.ParseToken(c.cfg.Token)
 	if err != nil {
@@ -109,7 +111,7 @@ func (c *certificate) join(ctx context.Context) error {
 	return c.request(ctx, identity.JoinTLS(token), c.key, &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret})
 }
 
-// request asks the next coordinator for a certificate, without showing one.
+// request sends a join request to the next coordinator, without a TLS client certificate, and installs the result.
 func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.PrivateKey, req *agentv1.JoinRequest) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
@@ -135,7 +137,7 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	return nil
 }
 
-// install saves a new certificate and uses it from now on.
+// install saves a new certificate and uses it for future connections.
 func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	creds, err := identity.NewCredentials(key, cert, ca)
 	if err != nil {
@@ -149,8 +151,8 @@ func (c *certificate) install(key *ecdsa.PrivateKey, cert, ca []byte) error {
 	return nil
 }
 
-// replace replaces a certificate that no coordinator accepts: one that has ended by its own key, one that was revoked with the token,
-// if there is one. last is the error of the last session; it may be nil.
+// replace replaces a certificate that coordinators no longer accept. An expired certificate is renewed with its own key. A
+// revoked one needs the join token. last is the error that ended the previous session, or nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -160,7 +162,7 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 		err := c.request(ctx, identity.ClientTLS(c.creds.CA, nil), c.creds.Key, req)
 		revoked = reason.Of(err) == reason.Revoked
 		if err != nil && (!revoked || c.cfg.Token == "") {
-			return status.Errorf(status.Code(err), "replace the certificate, which ended at %s: %s",
+			return status.Errorf(status.Code(err), "replace the certificate, which expired at %s: %s",
 				c.creds.Certificate.NotAfter.UTC().Format(time.RFC3339), status.Convert(err).Message())
 		}
 	}
@@ -172,12 +174,12 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 	return nil
 }
 
-// rotate replaces the certificate at two thirds of its life; while that fails it is tried again each minute.
+// rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It runs until ctx ends.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (*grpc.ClientConn, error)) error {
 	// Certificates from older coordinators lack the name that Prometheus verifies. They are renewed early, once per run.
 	outdated := c.holder.Get().Leaf.VerifyHostname(identity.AnyNode) != nil
 	due := func() bool { return outdated || !time.Now().Before(identity.RenewAt(c.holder.Get())) }
-	for wake.Sleep(ctx, time.Minute) { // a longer sleep would not notice that the clock was set, or the machine suspended
+	for wake.Sleep(ctx, time.Minute) { // one long sleep would miss clock changes and suspends
 		if !due() {
 			continue
 		}

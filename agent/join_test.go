@@ -31,10 +31,10 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-func TestACertificateIsRenewedSoonAfterTheClockWasSetForward(t *testing.T) {
+func TestCertificateIsRenewedSoonAfterClockJump(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logged bytes.Buffer
-		// The bubble's clock cannot be set: an older certificate stands for what that would make of this one.
+		// The synctest clock cannot jump, so the test swaps in an older certificate instead.
 		aged := func(by time.Duration) *x509.Certificate {
 			begin := time.Now().Add(-by)
 			return &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(30 * 24 * time.Hour)}
@@ -65,7 +65,7 @@ func TestACertificateIsRenewedSoonAfterTheClockWasSetForward(t *testing.T) {
 	})
 }
 
-// coordinator signs what agents ask for, unless it refuses.
+// coordinator is a fake coordinator that signs join requests.
 type coordinator struct {
 	agentv1.UnimplementedAgentServiceServer
 	t       *testing.T
@@ -75,7 +75,7 @@ type coordinator struct {
 
 	mu     sync.Mutex
 	asked  []*agentv1.JoinRequest
-	refuse []error // one for each request, then none
+	refuse []error // errors to return for the next requests
 }
 
 func (c *coordinator) sign(public any, is identity.Principal, until time.Time) []byte {
@@ -158,7 +158,7 @@ func refusal(code codes.Code, why string) error {
 	return s.Err()
 }
 
-func TestAnAgentWaitsForItsNameToBeFree(t *testing.T) {
+func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	c := serveJoins(t)
 	c.refuse = []error{refusal(codes.FailedPrecondition, reason.NodeExists)}
 	cert, err := openCertificate(t.Context(), c.config(), t.TempDir())
@@ -187,7 +187,7 @@ func sameKey(t *testing.T, a, b *agentv1.JoinRequest) bool {
 	return x.PublicKey.(*ecdsa.PublicKey).Equal(y.PublicKey)
 }
 
-func TestACertificateThatNoCoordinatorAcceptsIsReplaced(t *testing.T) {
+func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 	c := serveJoins(t)
 	for name, row := range map[string]struct {
 		left    time.Duration
@@ -246,7 +246,7 @@ func TestACertificateThatNoCoordinatorAcceptsIsReplaced(t *testing.T) {
 	}
 }
 
-func TestAnAgentIsKnownByTheNameOfItsNewestCertificate(t *testing.T) {
+func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -37,13 +37,14 @@ func (a *Agent) dnsAddress() string {
 	return ""
 }
 
-// resolvConf says what a pod's /etc/resolv.conf has to say. node is what the node tells pods, with a network of their own or without.
+// resolvConf returns a function that generates a pod's /etc/resolv.conf. node returns the node's resolver configuration, for pods
+// with or without their own network namespace.
 func resolvConf(server *dns.Server, podNet *hostgw.Network, node func(ownNetwork bool) string) func(*spec.Pod) string {
 	return func(p *spec.Pod) string {
 		at := ""
 		switch bound := server.Bound(); {
 		case podNet != nil:
-			at = podNet.Gateway().String() // a pod has an address: the node has a network
+			at = podNet.Gateway().String() // the gateway exists, because pods start only after the node has a pod CIDR
 		case bound.Port() == dns.Port:
 			at = bound.Addr().String()
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAPodThatAddsToTheNodesResolversCanReachThem(t *testing.T) {
+func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {
 	node := func(ownNetwork bool) string {
 		if ownNetwork {
 			return "nameserver 192.0.2.1\n"

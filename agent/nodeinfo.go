@@ -50,7 +50,7 @@ func allocatable() spec.ResourceList {
 	return spec.ResourceList{MilliCPU: int64(runtime.NumCPU()) * 1000, MemoryBytes: int64(info.Totalram) * int64(info.Unit)}
 }
 
-// nodeLabels are the labels of the node: those that it is given, over those that every node has in Kubernetes.
+// nodeLabels returns Kubernetes' standard node labels, overridden by the given ones.
 func nodeLabels(node string, given map[string]string) map[string]string {
 	labels := map[string]string{
 		"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,

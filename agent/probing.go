@@ -17,12 +17,11 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// Probing is what probes the pods of a node, and all of an agent's work on a result but the session's: the prober, what it
-// remembers and what it counts. An agent and the load test of probes are built of it.
+// Probing combines a prober with its history and metrics. It is exported so that the load test measures the same code as the agent runs.
 type Probing struct {
 	*prober.Prober
 	*history.History
-	// Metrics serves the probes' metrics alone.
+	// Metrics serves only the probe metrics.
 	Metrics http.Handler
 }
 
@@ -56,7 +55,7 @@ func (a *Agent) buildProber(context.Context) (err error) {
 	return err
 }
 
-// historyFile is where results of probes are kept; nil where there is to be none, or where it cannot be made: pods matter more.
+// historyFile opens the probe history file. It returns nil if the file is disabled or cannot be opened, because pods can run without it.
 func (a *Agent) historyFile(path string) *history.File {
 	if a.cfg.ProbeHistoryMiB == 0 {
 		return nil
@@ -67,7 +66,7 @@ func (a *Agent) historyFile(path string) *history.File {
 		f, err = history.OpenFile(path, int64(a.cfg.ProbeHistoryMiB)<<20, a.log)
 	}
 	if err != nil {
-		a.log.Warn("results of probes are kept in memory only", "path", path, "err", err)
+		a.log.Warn("cannot open the probe history file: keeping the history in memory only", "path", path, "err", err)
 		return nil
 	}
 	a.onStop(f.Close)

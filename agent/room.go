@@ -18,19 +18,19 @@ import (
 )
 
 const (
-	// checkInterval is how often the data directory is checked, recheckInterval how often while no pod can start.
+	// The data directory is checked every checkInterval, or every recheckInterval while it has a problem.
 	checkInterval, recheckInterval = 30 * time.Second, 5 * time.Second
-	// minFree and minInodes are what a pod's start needs of the data directory, with some more for its first logs. Once there was less,
-	// pods start again only with twice as much, so that the state does not change with every file.
+	// minFree (bytes) and minInodes are enough to start a pod and write its first logs. Recovering from a shortage takes twice as
+	// much, which prevents flapping.
 	minFree, minInodes = 16 << 20, 256
 )
 
-// diskCheck knows whether the data directory has what a pod's start needs.
+// diskCheck monitors whether the data directory is writable and has enough space to start a pod.
 type diskCheck struct {
 	dir       string
 	log       *slog.Logger
-	requested chan struct{} // holds one: a pod did not start
-	changed   chan struct{} // holds one
+	requested chan struct{} // triggers an early check
+	changed   chan struct{} // notified when the problem changes
 
 	mu      sync.Mutex
 	problem string
@@ -42,17 +42,17 @@ func newDiskCheck(dir string, changed chan struct{}, log *slog.Logger) *diskChec
 	return r
 }
 
-// Problem says why no pod can start; empty when pods can.
+// Problem returns the reason why no pod can start, or "" if the directory is usable.
 func (r *diskCheck) Problem() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.problem
 }
 
-// request asks for a check now. It does not block.
+// request triggers a check without blocking. It is called when a pod fails to start.
 func (r *diskCheck) request() { wake.Notify(r.requested) }
 
-// Run checks the directory now and then, until ctx ends.
+// Run checks the directory periodically and on request, until ctx ends.
 func (r *diskCheck) Run(ctx context.Context) error {
 	for {
 		pause := checkInterval
@@ -66,7 +66,7 @@ func (r *diskCheck) Run(ctx context.Context) error {
 		case <-time.After(pause):
 		}
 		r.check()
-		if !wake.Sleep(ctx, time.Second) { // pods that fail one after the other need one check
+		if !wake.Sleep(ctx, time.Second) { // merge the requests of pods that fail together
 			return nil
 		}
 	}
@@ -90,7 +90,7 @@ func (r *diskCheck) check() {
 	wake.Notify(r.changed)
 }
 
-// checkDataDir checks that a small file can be written and synced in a data directory, and that there is room for more.
+// checkDataDir verifies that a small file can be written and synced in dir, and that enough space is left.
 func checkDataDir(dir string, recovering bool) error {
 	f, err := os.CreateTemp(dir, ".room-")
 	if err != nil {
@@ -98,7 +98,7 @@ func checkDataDir(dir string, recovering bool) error {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
-	if !datadir.Is(dir) { // an unmounted disk leaves an empty directory, and saving state creates a deleted one again
+	if !datadir.Is(dir) { // dir may be an empty mount point, or may have been deleted and recreated
 		return fmt.Errorf("%s has lost its content: %w", dir, fs.ErrNotExist)
 	}
 	if _, err := f.Write(make([]byte, 4096)); err != nil {
@@ -114,7 +114,7 @@ func checkDataDir(dir string, recovering bool) error {
 	return checkSpace(&has, recovering)
 }
 
-// checkSpace checks what a file system has left. Some count no inodes.
+// checkSpace fails with ENOSPC if too few bytes or inodes are free. Some file systems report no inode counts.
 func checkSpace(has *unix.Statfs_t, recovering bool) error {
 	times := uint64(1)
 	if recovering {
@@ -129,7 +129,7 @@ func checkSpace(has *unix.Statfs_t, recovering bool) error {
 	return nil
 }
 
-// describeProblem is why pods can't start, in words that do not change from one check to the next.
+// describeProblem turns an error into a fixed message, so that the node info does not change with every check.
 func describeProblem(err error) string {
 	switch {
 	case err == nil:

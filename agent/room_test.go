@@ -14,19 +14,19 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 )
 
-func TestANodeNeedsRoomForPodsToStart(t *testing.T) {
+func TestCheckSpace(t *testing.T) {
 	const block = 4096
 	for name, tc := range map[string]struct {
 		free, files, inodes uint64
 		recovering, want    bool
 	}{
-		"plenty":                        {free: 1 << 30, files: 1e6, inodes: 1e6, want: true},
-		"just enough":                   {free: minFree, files: 1e6, inodes: minInodes, want: true},
-		"too little space":              {free: minFree - block, files: 1e6, inodes: 1e6},
-		"too few inodes":                {free: 1 << 30, files: 1e6, inodes: minInodes - 1},
-		"a file system without inodes":  {free: 1 << 30, want: true},
-		"just enough after there was":   {free: minFree, files: 1e6, inodes: 1e6, recovering: true},
-		"twice as much after there was": {free: 2 * minFree, files: 1e6, inodes: 2 * minInodes, recovering: true, want: true},
+		"plenty":                         {free: 1 << 30, files: 1e6, inodes: 1e6, want: true},
+		"just enough":                    {free: minFree, files: 1e6, inodes: minInodes, want: true},
+		"too little space":               {free: minFree - block, files: 1e6, inodes: 1e6},
+		"too few inodes":                 {free: 1 << 30, files: 1e6, inodes: minInodes - 1},
+		"a file system without inodes":   {free: 1 << 30, want: true},
+		"just enough after a shortage":   {free: minFree, files: 1e6, inodes: 1e6, recovering: true},
+		"twice as much after a shortage": {free: 2 * minFree, files: 1e6, inodes: 2 * minInodes, recovering: true, want: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := checkSpace(&unix.Statfs_t{Bsize: block, Bavail: tc.free / block, Files: tc.files, Ffree: tc.inodes}, tc.recovering)
@@ -37,7 +37,7 @@ func TestANodeNeedsRoomForPodsToStart(t *testing.T) {
 	}
 }
 
-func TestReasonsArePlain(t *testing.T) {
+func TestDiskProblemsHaveFixedMessages(t *testing.T) {
 	for want, err := range map[string]error{
 		"":                                    nil,
 		"no space left on its data directory": &fs.PathError{Err: syscall.ENOSPC},
@@ -51,7 +51,7 @@ func TestReasonsArePlain(t *testing.T) {
 	}
 }
 
-func TestAMissingDataDirectoryIsNoticedAndItsReturnToo(t *testing.T) {
+func TestDiskCheckDetectsMissingDirectoryAndRecovery(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	r := newDiskCheck(dir, make(chan struct{}, 1), slog.New(slog.DiscardHandler))
 	if r.Problem() != "its data directory is missing" {

@@ -21,7 +21,7 @@ func (a *Agent) findSupervisor(context.Context) (err error) {
 	return err
 }
 
-// observedStore reports the result of every pull, whether for a pod, ahead of a failover, or for "muster image pull".
+// observedStore is an image store that reports the result of every pull.
 type observedStore struct {
 	*image.Store
 	pulled func(ref string, err error)
@@ -44,7 +44,7 @@ func (a *Agent) openRuntime(ctx context.Context) error {
 	}
 	for _, c := range groups.Controllers() {
 		if c.Reason != "" {
-			a.log.Info("control groups lack a controller", "controller", c.Name, "why", c.Reason)
+			a.log.Info("a cgroup controller is not available", "controller", c.Name, "why", c.Reason)
 		}
 	}
 	cfg := process.Config{

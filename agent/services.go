@@ -26,12 +26,12 @@ import (
 // services passes the cluster's Services to DNS and to the proxy.
 type services struct {
 	names    *dns.Names
-	proxy    *proxy.Proxy // nil where it can't work
+	proxy    *proxy.Proxy // nil if the node cannot run the proxy
 	loopback bool
-	status   atomic.Pointer[string] // NodeFacts.ServiceProxy
+	status   atomic.Pointer[string] // reported as NodeInfo.ServiceProxy
 }
 
-// newServices completes cfg and builds the proxy. It signals changed when the status changes.
+// newServices completes cfg and builds the proxy. It notifies changed when the proxy's status changes.
 func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, changed chan struct{}, log *slog.Logger) *services {
 	s := &services{names: names, loopback: cfg.Address().IsLoopback()}
 	set := func(status string) {
@@ -39,7 +39,7 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 		names.SetVirtual(status == spec.ServiceProxyReady)
 	}
 	cfg.Report = func(status string) {
-		log.Warn("the status of virtual addresses changed", "status", status)
+		log.Warn("the status of the Service proxy changed", "status", status)
 		set(status)
 		wake.Notify(changed)
 	}
@@ -89,7 +89,7 @@ func onOtherMachine(e spec.Endpoint) bool {
 	return !here
 }
 
-// leave removes the rules of a deleted node. On loopback they stay, since the cluster's other agents share them.
+// leave removes the proxy rules after the node was deleted. A node on loopback keeps them, because it shares them with other agents.
 func (s *services) leave() {
 	if s.proxy != nil && !s.loopback {
 		s.proxy.Update(spec.ServiceUpdate{Full: true})
@@ -110,7 +110,7 @@ func CleanNetwork(dataDir string) error {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
 	if !hostgw.Permitted() {
-		return nil // an agent of this user has made none
+		return nil // an unprivileged agent creates none of these
 	}
 	podNet := hostgw.Config{ID: instance, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.CAHash(creds.CA), ""), hostgw.Clean(podNet))

@@ -75,7 +75,7 @@ type dialer struct {
 	join        []string
 	ca          *x509.Certificate
 	certificate *identity.Holder
-	// connected is told the local end of each connection.
+	// connected is called with the local address of each connection.
 	connected   func(netip.Addr)
 	current     atomic.Uint32 // index into join, modulo its length
 	unconfirmed atomic.Bool   // the latest session attempt has not been accepted
@@ -90,7 +90,7 @@ func (d *dialer) beginSession() {
 
 func (d *dialer) dial(context.Context) (*grpc.ClientConn, error) {
 	to := d.join[int(d.current.Load())%len(d.join)]
-	// The name by which coordinators know the agent changes with its certificate.
+	// Build the TLS config each time, because the server name that identifies the agent changes with its certificate.
 	creds := credentials.NewTLS(identity.AgentTLS(d.ca, d.certificate))
 	opts := append(session.DialOptions(len(d.join)), session.WithDialer(d.connected), grpc.WithTransportCredentials(creds))
 	return grpc.NewClient("passthrough:///"+to, opts...)
