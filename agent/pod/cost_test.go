@@ -71,7 +71,7 @@ func TestTheEventHasTheFiguresAndTheDearestProbe(t *testing.T) {
 	e, ok := cost.Check(now.Add(75*time.Second), "a", map[spec.ProbeKind]ProbeUsage{
 		spec.Liveness: {500 * time.Millisecond, 5}, spec.Readiness: {2 * time.Second, 30},
 	}, 100, 10)
-	const want = "Probes take 20.0% of the CPU limit of 100m (more than 10%): 1.5s of processor time in 1m15s, of which the readiness probe took 1s in 20 attempts"
+	const want = "Probes take 20.0% of the CPU limit of 100m (more than 10%): 1.5s of CPU time in 1m15s, of which the readiness probe took 1s in 20 attempts"
 	if !ok || e.Message != want {
 		t.Errorf("got %q, want %q", e.Message, want)
 	}
