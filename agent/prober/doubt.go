@@ -123,8 +123,8 @@ func significantStall(lateness, timeout time.Duration) bool {
 	return lateness >= max(minStall, timeout/20)
 }
 
-// inconclusive tells whether a failure of a row is doubted: it timed out while this process was late, and has not been doubted for as
-// long as it takes the threshold to be met. So a container that does not answer is found within twice the time.
+// inconclusive reports whether a failure should be ignored because it timed out while the agent was stalled. Failures are ignored for at
+// most failureThreshold periods, so detecting a hung container takes at most twice the normal time.
 func (w *row) inconclusive(took, lateness time.Duration, now moment) bool {
 	asked := w.request.Probe
 	if took < asked.Timeout || !significantStall(lateness, asked.Timeout) {
