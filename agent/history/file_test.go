@@ -178,7 +178,7 @@ func TestAFileThatCannotBeReadIsPutAside(t *testing.T) {
 			}
 			var log bytes.Buffer
 			f = opened(t, path, &log)
-			if got := f.Last(id, 5); len(got) != 0 || !strings.Contains(log.String(), "put aside") {
+			if got := f.Last(id, 5); len(got) != 0 || !strings.Contains(log.String(), "renaming it") {
 				t.Errorf("%d are told, logged %q", len(got), &log)
 			}
 			if kept, err := os.ReadFile(path + "." + tc.aside); err != nil || !bytes.Equal(kept, data) {
@@ -253,7 +253,7 @@ func TestAFileThatTheDiskDoesNotGiveIsGoneOnWithout(t *testing.T) {
 			if got := h.Last(id, 5); len(got) < 2 || got[len(got)-1].Start.Unix() != 2 {
 				t.Errorf("%d are told: %s", len(got), starts(got))
 			}
-			if n := strings.Count(log.String(), "kept in memory only"); n != 1 {
+			if n := strings.Count(log.String(), "history in memory only"); n != 1 {
 				t.Errorf("it is said %d times:\n%s", n, &log)
 			}
 		})
@@ -293,7 +293,7 @@ func TestOnAFullDiskTheFileStaysAsItIsAndTheOldestIsOverwritten(t *testing.T) {
 	if n := len(got); n < growBytes/attemptBytes/2 || n > growBytes/attemptBytes || got[n-1].Start.Unix() != total-1 {
 		t.Errorf("%d are told", n)
 	}
-	if n := strings.Count(log.String(), "does not grow"); n != 1 {
+	if n := strings.Count(log.String(), "cannot grow"); n != 1 {
 		t.Errorf("it is said %d times:\n%s", n, &log)
 	}
 }
