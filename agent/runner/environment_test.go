@@ -120,16 +120,16 @@ func TestContainersThatCannotBePutTogetherSayWhy(t *testing.T) {
 		"no file":            {volume(dir+"/none", "File", dir+"/none"), privileged, "no such file"},
 		"no socket":          {volume(dir, "Socket", dir), privileged, "is not a socket"},
 		"no device":          {volume(file, "BlockDevice", file), privileged, "is not a block device"},
-		"unknown type":       {volume(dir, "Tape", dir), privileged, "type Tape is not one that muster knows"},
+		"unknown type":       {volume(dir, "Tape", dir), privileged, "type Tape is not supported"},
 		"root where forbidden": {func(p *spec.Pod) {
 			p.Spec.Security.RunAsNonRoot, p.Spec.Security.RunAsUser = true, new(int64)
 		}, privileged, "runAs"},
 		"other path without namespaces": {volume(dir, "", "/data"), func(b *bench) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" },
-			"to mount it at /data needs mount namespaces"},
+			"mounting it at /data needs mount namespaces"},
 		"emptyDir without namespaces": {func(p *spec.Pod) {
 			p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}
 			p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
-		}, func(b *bench) { b.cfg.Isolation = "none" }, "to mount it at /data needs mount namespaces"},
+		}, func(b *bench) { b.cfg.Isolation = "none" }, "mounting it at /data needs mount namespaces"},
 		"read-only root without namespaces": {func(p *spec.Pod) { p.Spec.Containers[0].Security.ReadOnlyRootFilesystem = true },
 			func(b *bench) { b.cfg.Isolation = "none" }, "readOnlyRootFilesystem needs mount namespaces"},
 		"not allowed": {volume(dir, "", dir), nil, "not below --host-path-allow"},

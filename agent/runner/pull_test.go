@@ -247,7 +247,7 @@ func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 	}{
 		"default":       {set: func(*bench) {}, mapped: true},
 		"privileged":    {set: func(b *bench) { b.cfg.AllowPrivileged = true }},
-		"ordinary user": {set: func(b *bench) { b.cfg.Isolation = "user" }, hint: true},
+		"non-root agent": {set: func(b *bench) { b.cfg.Isolation = "user" }, hint: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withImages(t, func(t *testing.T, b *bench, _ *imageStore) {

@@ -122,7 +122,7 @@ func TestStopIsSaidOnlyWhenDurableAndKeptUntilASetIsWithoutIt(t *testing.T) {
 		if s := b.must("a", 1); s.Stopped || len(b.running()) != 0 {
 			t.Errorf("stopped %v while it can not be stored, running %v", s.Stopped, b.running())
 		}
-		if n := strings.Count(b.log.String(), "pod state not written"); n != 1 {
+		if n := strings.Count(b.log.String(), "cannot write pod state"); n != 1 {
 			t.Errorf("%d lines about the disk, want 1", n)
 		}
 		if err := os.Rename(b.dir+"/away", b.cfg.StateDir); err != nil {
@@ -466,7 +466,7 @@ func TestUnknownPodIsReportedAndGoesWithTheFirstSet(t *testing.T) {
 		}
 		b.start()
 		b.settle(time.Minute)
-		if n := strings.Count(b.log.String(), "state of a pod is damaged"); n != 1 {
+		if n := strings.Count(b.log.String(), "pod state file is damaged"); n != 1 {
 			t.Errorf("%d lines about the damaged file, want 1", n)
 		}
 		if all, complete := b.r.All(t.Context()); len(all) != 2 || !complete || len(b.running()) != 2 {
@@ -678,7 +678,7 @@ func TestHostPortsLeadToThePodOrItDoesNotStart(t *testing.T) {
 	on(t, func(t *testing.T, b *bench) {
 		b.full(1, fast(publishing(), 1))
 		b.settle(time.Second)
-		if !b.hasEvent("hostPort 80: this node's pods have no network of their own") {
+		if !b.hasEvent("hostPort 80: this node has no pod network") {
 			t.Errorf("events %v", b.events)
 		}
 	})

@@ -62,7 +62,7 @@ func TestANetworkThatMakesNoSenseIsRefused(t *testing.T) {
 		n    *agentv1.Network
 		says string
 	}{
-		"a change first":       {&agentv1.Network{}, "before the full set"},
+		"a change first":       {&agentv1.Network{}, "before the full sync"},
 		"an own that is none":  {&agentv1.Network{Full: true, PodCidr: "x"}, "pod_cidr"},
 		"a pool that is none":  {&agentv1.Network{Full: true, ClusterCidr: "10.0.0.0"}, "cluster_cidr"},
 		"a node nowhere":       {&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address"},

@@ -610,7 +610,7 @@ func TestWithTheFullSetASessionGoesOn(t *testing.T) {
 func TestASecondFullSetEndsTheSession(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		w.assign(w.link(1), &agentv1.Assignments{Full: true})
-		if _, err := w.s.Up(); err == nil || !strings.Contains(err.Error(), "second full set") {
+		if _, err := w.s.Up(); err == nil || !strings.Contains(err.Error(), "second full sync") {
 			t.Errorf("ended with %v", err)
 		}
 	})
