@@ -40,7 +40,7 @@ spec:
 	if err := cmd.Run(); !errors.As(err, &exit) || exit.ExitCode() != 7 || out.String() != "out\n" {
 		t.Errorf("%v, %q, %q; want the command's own exit code and output", err, out.String(), errs.String())
 	}
-	if want := "runs in container first: -c chooses another\nerr\n"; errs.String() != want {
+	if want := "using container first; select another with -c\nerr\n"; errs.String() != want {
 		t.Errorf("stderr %q, want %q", errs.String(), want)
 	}
 

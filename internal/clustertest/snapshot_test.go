@@ -52,7 +52,7 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 	if _, err := c.Try("snapshot", "save", file); err == nil || !strings.Contains(err.Error(), "exists") {
 		t.Errorf("a second save to the same file: %v", err)
 	}
-	if out := c.Muster("snapshot", "verify", file); !strings.Contains(out, "pods:") || !strings.Contains(out, "whole") {
+	if out := c.Muster("snapshot", "verify", file); !strings.Contains(out, "pods:") || !strings.Contains(out, "intact") {
 		t.Errorf("verify says %q", out)
 	}
 

@@ -35,34 +35,33 @@ type applyFlags struct {
 func applyCommand(o *options) *cobra.Command {
 	var a applyFlags
 	cmd := &cobra.Command{
-		Use:   "apply -f FILE|DIR|URL|-",
-		Short: "Store what manifests ask for",
-		Long: "Store the objects of Kubernetes manifests, YAML or JSON, many documents to a file. A directory's\n" +
-			"*.yaml, *.yml and *.json are applied by name. An object with a finding is not stored at all; the others are.\n\n" +
-			"What \"get -o yaml\" prints can be applied: the status and what the coordinator fills in are ignored where they are\n" +
-			"those of the live object, and told of otherwise.",
-		Example: "  muster apply -f web.yaml\n  muster apply -f manifests/ --dry-run=server   # would it be stored, and where would pods go?\n" +
-			"  muster apply -f web.yaml --replace            # make anew what cannot change\n  muster get pod web -o yaml | muster apply -f -",
-		Args: cobra.NoArgs,
+		Use: "apply -f FILE|DIR|URL|-", Args: cobra.NoArgs, Short: "Create or update objects from manifests",
+		Long: `Create or update the objects in Kubernetes manifests (YAML or JSON). For a directory, the *.yaml, *.yml and *.json
+files are applied in name order. An invalid object is not stored, but the other objects are.
+
+You can apply the output of "muster get -o yaml". The status and other server-set fields are ignored.`,
+		Example: `  muster apply -f web.yaml
+  muster apply -f manifests/ --dry-run=server   # validate, and show where pods would run
+  muster apply -f web.yaml --replace            # recreate objects whose immutable fields changed`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runApply(cmd.Context(), o, a) },
 	}
 	f := cmd.Flags()
 	f.StringSliceVarP(&a.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
-	f.StringVar(&a.dryRun, "dry-run", "none", "store nothing. server: validate, default and place; client: validate here, and compare with what is stored; none")
-	f.BoolVar(&a.replace, "replace", false, "where a field that cannot change has changed: delete the object and create it anew")
+	f.StringVar(&a.dryRun, "dry-run", "none", "none, server (validate, default and schedule without storing) or client (validate locally)")
+	f.BoolVar(&a.replace, "replace", false, "delete and recreate an object if an immutable field has changed")
 	f.BoolVar(&a.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	return cmd
 }
 
-// source is one file's text.
+// source is the content of one manifest file.
 type source struct {
 	name string
 	text []byte
 }
 
-// readSources reads files, the manifests of directories, URLs and stdin.
+// readSources reads the arguments of -f: files, directories, URLs, and "-" for stdin.
 func (o *options) readSources(ctx context.Context, files []string) ([]source, error) {
 	var sources []source
 	for _, f := range files {
@@ -96,13 +95,13 @@ func (o *options) readSources(ctx context.Context, files []string) ([]source, er
 				return nil, err
 			}
 			names = nil
-			for _, e := range entries { // by name
+			for _, e := range entries { // sorted by name
 				if !e.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) {
 					names = append(names, filepath.Join(f, e.Name()))
 				}
 			}
 			if len(names) == 0 {
-				return nil, fmt.Errorf("%s: no *.yaml, *.yml or *.json in it: name the files themselves", f)
+				return nil, fmt.Errorf("%s: the directory has no *.yaml, *.yml or *.json files", f)
 			}
 		}
 		for _, name := range names {
@@ -131,7 +130,7 @@ func readAll(name string, r io.Reader) ([]byte, error) {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	if len(text) > manifest.MaxFile {
-		return nil, fmt.Errorf("%s: more than %d bytes: part it into smaller files", name, manifest.MaxFile)
+		return nil, fmt.Errorf("%s: more than %d bytes: split it into smaller files", name, manifest.MaxFile)
 	}
 	return text, nil
 }
@@ -163,17 +162,17 @@ func runApply(ctx context.Context, o *options, a applyFlags) error {
 	})
 }
 
-// outcome is what became of one object of a manifest.
+// outcome is the result of applying one object.
 type outcome struct {
 	// done is "created", "configured", "unchanged" or "replaced".
 	done     string
 	warnings []string
-	// node is where a dry run would place a new pod; empty for nothing to be said.
+	// node is the node on which a dry run would place a new pod, or empty.
 	node string
 	err  error
 }
 
-// tellApplied says what became of an object, and whether it failed.
+// printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
 func (o *options) tellApplied(x *object, a applyFlags, r outcome) (failed bool) {
 	for _, w := range r.warnings {
 		fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
@@ -198,19 +197,19 @@ func (o *options) tellApplied(x *object, a applyFlags, r outcome) (failed bool) 
 	return false
 }
 
-// report tells why an object was not stored, a line for each finding.
+// report prints the error for an object, with one line per field error.
 func (o *options) report(obj object, err error) {
 	for line := range strings.SplitSeq(explain(err), "\n") {
 		fmt.Fprintf(o.world.Stderr, "%s: %s: %s\n", obj.source, obj.ref(), line)
 	}
 }
 
-// inFlight is how many objects are written at a time: the store takes many writes in one turn of its disk, and where what
-// was applied first already starts on the same processors, each turn is long.
+// maxConcurrentWrites limits the objects that are written in parallel. It is high because the store commits many writes with one
+// disk sync, and commits are slow while the first pods start on the same machine.
 const inFlight = 256
 
-// apart counts the first objects that may be written at the same time: of one kind, and none named twice. What is of
-// another kind may need those before it.
+// batchSize returns how many objects at the start of the list can be written concurrently. They have the same kind and distinct
+// names. A new kind ends the batch, because it may depend on the earlier objects.
 func apart(objects []object) int {
 	seen := map[string]bool{}
 	for i := range objects {
@@ -223,8 +222,8 @@ func apart(objects []object) int {
 	return len(objects)
 }
 
-// inOrder does n things, most of them at a time, and hands what each came to over in their order, until take is false:
-// then nothing more is begun. It returns once all that was begun is done.
+// inOrder calls do for 0 to n-1 with at most limit concurrent calls, and passes the results to take in index order. If take
+// returns false, no further calls start. inOrder returns when all started calls have finished.
 func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {
@@ -233,7 +232,7 @@ func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
 	var next atomic.Int64
 	var working sync.WaitGroup
 	defer working.Wait()
-	defer next.Store(int64(n)) // nothing more is begun
+	defer next.Store(int64(n)) // start no further calls
 	for range min(n, most) {
 		working.Go(func() {
 			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {
@@ -248,20 +247,20 @@ func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
 	}
 }
 
-// object is one object of a manifest, on its way to the coordinator.
+// object is a decoded object of a manifest.
 type object struct {
 	kind            *objectType
 	source          string
 	namespace, name string
 	value           kind.Message
-	// claims are what the manifest says of the live object, and lenient whether a wish among them only warns.
+	// serverFields are the manifest's values for server-set fields. lenient is true with --ignore-unsupported.
 	claims  []manifest.Claim
 	lenient bool
 }
 
 func (x object) ref() string { return x.kind.singular + "/" + x.name }
 
-// apply stores the object, or finds out what that would do.
+// apply stores the object, or performs the requested dry run.
 func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	warnings, err := x.heed(ctx, c)
 	if err != nil {
@@ -282,7 +281,7 @@ func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
 	return r
 }
 
-// maxApplies is how often a write is tried while others write the same object.
+// maxApplies limits the attempts of a write that conflicts with concurrent writes.
 const maxApplies = 5
 
 func (x object) write(ctx context.Context, c *client, replace bool) outcome {
@@ -304,27 +303,26 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 		return outcome{err: err}
 	}
 	if err := untilGone(ctx, c, t, uid); err != nil {
-		return outcome{err: fmt.Errorf("it is being deleted, and not made anew: %w: apply it again once it is gone", err)}
+		return outcome{err: fmt.Errorf("it is being deleted and was not recreated: %w: apply it again once it is gone", err)}
 	}
 	r, _ = x.update(ctx, c, false)
 	r.done = "replaced"
 	return r
 }
 
-// replaceable refuses what would not come back as it was: a Deployment makes another in place of a pod that it lacks.
+// checkReplaceable rejects --replace for a pod that has an owner, because the owner would create its own replacement.
 func (x object) replaceable(ctx context.Context, c *client) error {
 	if x.kind != podKind {
 		return nil
 	}
 	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 	if o := r.GetPod().GetMeta().GetOwner(); err == nil && o != nil {
-		return fmt.Errorf("it belongs to %s/%s, which would make another: change that instead", strings.ToLower(o.GetKind()), o.GetName())
+		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead", strings.ToLower(o.GetKind()), o.GetName())
 	}
 	return nil
 }
 
-// tryOut has the coordinator say what a write would do, and what would then be stored: a new pod is placed too. With
-// replace, what cannot change is made anew.
+// serverDryRun returns the outcome of a write and the object that it would store. For a new pod, it also finds a node.
 func (x object) tryOut(ctx context.Context, c *client, replace bool) (outcome, item) {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
@@ -345,7 +343,7 @@ func (x object) tryOut(ctx context.Context, c *client, replace bool) (outcome, i
 	return outcome{err: err}, item{}
 }
 
-// create has the coordinator say what a creation would do; nothing is stored.
+// dryRunCreate is serverDryRun for an object that does not exist yet or is being replaced.
 func (x object) create(ctx context.Context, c *client) (outcome, item) {
 	if !x.kind.supports(kind.Create) {
 		return x.update(ctx, c, true)
@@ -357,13 +355,14 @@ func (x object) create(ctx context.Context, c *client) (outcome, item) {
 		return out, would
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
-	if n := len(warnings); out.node == "" && n > 0 { // the last one says why it fits nowhere
+	if n := len(warnings); out.node == "" && n > 0 { // the last warning is the scheduler's reason
 		out.err, out.warnings = &unplacedError{warnings[n-1]}, warnings[:n-1]
 	}
 	return out, would
 }
 
-// place returns the node for one pod of a Deployment, or for a stored pod that has no node yet; empty for other objects.
+// place returns the node that the scheduler would choose for a replica of a Deployment or for an unscheduled stored pod. It
+// returns "" for other objects.
 func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	trial := object{kind: podKind}
 	switch v := x.value.(type) {
@@ -383,7 +382,7 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 		}
 		template := v.GetSpec().GetTemplate()
 		meta := &musterv1.ObjectMeta{Namespace: x.namespace, Name: "muster-dry-run", Labels: template.GetLabels()}
-		// Placement ignores a stored pod of the same name. So the trial replaces a replica, and does not compete with it.
+		// The scheduler ignores a stored pod with the same name. Reuse a replica's name, so that the trial pod does not compete with it.
 		for _, p := range pods {
 			if p.GetMeta().GetOwner().GetName() == x.name && p.GetNode() != "" {
 				meta.Name = p.GetMeta().GetName()
@@ -397,20 +396,20 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	return r.node, r.err
 }
 
-// unplacedError says why a pod would stay pending.
+// unschedulableError is the reason why a pod would stay pending.
 type unplacedError struct{ why string }
 
 func (e *unplacedError) Error() string {
-	return fmt.Sprintf(`it would fit no node now: %s: "muster describe nodes" shows what there is`, e.why)
+	return fmt.Sprintf(`it would fit no node now: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
-// update writes the object, or with validateOnly says what would be stored.
+// update creates or updates the object and returns it as stored. With validateOnly, nothing is stored.
 func (x object) update(ctx context.Context, c *client, validateOnly bool) (outcome, item) {
 	r, err := x.kind.call(ctx, c, kind.Update, kind.Request{Object: x.value, AllowMissing: true, ValidateOnly: validateOnly})
 	return outcome{done: display.EnumWord(r.Result.String(), "WRITE_RESULT_"), warnings: r.Warnings, err: err}, x.kind.item(r.Object)
 }
 
-// guess says what a write would do, of an object that is valid here; a new one is not shown to the coordinator.
+// clientDryRun returns the outcome of a write. It sends the object to the coordinator only to compare it with an existing one.
 func (x object) guess(ctx context.Context, c *client) outcome {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
@@ -423,8 +422,8 @@ func (x object) guess(ctx context.Context, c *client) outcome {
 	return outcome{err: err}
 }
 
-// heed compares what the manifest says of a live object with that. What is the same goes without a word, the rest is left
-// out with a warning; a wish that cannot be granted is an error.
+// checkServerFields compares the manifest's server-set fields with the live object. Equal values are accepted silently, and other
+// values are ignored with a warning. A different node name or owner is an error, because the user expects it to have an effect.
 func (x object) heed(ctx context.Context, c *client) (warnings []string, err error) {
 	if len(x.claims) == 0 {
 		return nil, nil
@@ -451,9 +450,9 @@ func (x object) heed(ctx context.Context, c *client) (warnings []string, err err
 		case wish:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")
 		case is == nil:
-			warnings = append(warnings, claim.Path+": ignored: it has no meaning here")
+			warnings = append(warnings, claim.Path+": ignored: the server sets this field")
 		default:
-			warnings = append(warnings, claim.Path+": ignored: the live object has another")
+			warnings = append(warnings, claim.Path+": ignored: the live object has a different value")
 		}
 	}
 	if len(wishes) > 0 {
@@ -462,13 +461,13 @@ func (x object) heed(ctx context.Context, c *client) (warnings []string, err err
 	return warnings, nil
 }
 
-// inNamespace puts the object into the namespace of -n; one that names another is refused.
+// inNamespace returns the namespace for an object whose manifest specifies own. It fails if own conflicts with -n.
 func (o *options) inNamespace(own string) (string, error) {
 	switch {
 	case own == "":
 		return o.namespace, nil
 	case o.namespaceGiven && own != o.namespace:
-		return "", fmt.Errorf("metadata.namespace: %q is not the namespace of -n, %q: leave one of them out", own, o.namespace)
+		return "", fmt.Errorf("metadata.namespace: %q does not match -n %q: omit one of them", own, o.namespace)
 	}
 	return own, nil
 }

@@ -48,7 +48,7 @@ func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
 	}
 }
 
-func TestOnlyAChangeOfWhatCannotChangeIsReplaced(t *testing.T) {
+func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 	violation := func(field, description, why string) *errdetails.BadRequest_FieldViolation {
 		return &errdetails.BadRequest_FieldViolation{Field: field, Description: description, Reason: why}
 	}
@@ -73,7 +73,7 @@ func TestOnlyAChangeOfWhatCannotChangeIsReplaced(t *testing.T) {
 	}
 }
 
-func TestWhatIsDoneAtATimeIsTakenInOrderAndStopsWhenAsked(t *testing.T) {
+func TestInOrderKeepsOrderAndStopsEarly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n, most := rapid.IntRange(0, 50).Draw(t, "n"), rapid.IntRange(1, 8).Draw(t, "most")
 		stop := rapid.IntRange(0, 60).Draw(t, "stop")
@@ -101,7 +101,7 @@ func TestWhatIsDoneAtATimeIsTakenInOrderAndStopsWhenAsked(t *testing.T) {
 	})
 }
 
-func TestObjectsAreWrittenTogetherUnlessOneMayNeedAnother(t *testing.T) {
+func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
 	x := func(k *objectType, name string) object { return object{kind: k, namespace: "default", name: name} }
 	for _, c := range []struct {
 		objects []object
@@ -117,7 +117,7 @@ func TestObjectsAreWrittenTogetherUnlessOneMayNeedAnother(t *testing.T) {
 	}
 }
 
-func TestWhatGetPrintsCanBeAppliedWithoutAWord(t *testing.T) {
+func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
 	s := newShell(t, aCluster())
 	for _, what := range []string{"pods", "pod/web", "deployments"} {
 		for _, format := range []string{"yaml", "json"} {
@@ -130,7 +130,7 @@ func TestWhatGetPrintsCanBeAppliedWithoutAWord(t *testing.T) {
 	}
 	text := s.ok("get", "pod", "web", "-o", "yaml")
 	a := s.runWith(strings.Replace(text, "phase: Running", "phase: Failed", 1), "apply", "-f", "-")
-	if a.status != 0 || a.stderr != "stdin:document 1: pod/web: warning: status: ignored: the live object has another\n" {
+	if a.status != 0 || a.stderr != "stdin:document 1: pod/web: warning: status: ignored: the live object has a different value\n" {
 		t.Errorf("with another status: %+v", a)
 	}
 	a = s.runWith(strings.Replace(text, "nodeName: n1", "nodeName: n2", 1), "apply", "-f", "-")
@@ -151,12 +151,12 @@ func TestAPodOfADeploymentIsNotReplaced(t *testing.T) {
 	s := newShell(t, f)
 	text := strings.Replace(s.ok("get", "pod", "owned", "-o", "yaml"), `"8080"`, `"9090"`, 1)
 	a := s.runWith(text, "apply", "--replace", "-f", "-")
-	if a.status != 1 || a.stderr != "stdin:document 1: pod/owned: it belongs to deployment/site, which would make another: change that instead\n" {
+	if a.status != 1 || a.stderr != "stdin:document 1: pod/owned: it belongs to deployment/site, which would create another pod: change the owner instead\n" {
 		t.Errorf("%+v", a)
 	}
 }
 
-func TestWhatWasScaledStaysSoUnlessTheManifestSaysHowMany(t *testing.T) {
+func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t)}}
 	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
 	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {

@@ -22,10 +22,10 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 	d.meta(b.GetMeta())
 	d.line(0, "Min Available", display.IntOrPercent(s.GetMinAvailable()))
 	d.line(0, "Max Unavailable", display.IntOrPercent(s.GetMaxUnavailable()))
-	selector := "<none>, so no pod"
+	selector := "<none> (matches no pods)"
 	if s.GetSelector() != nil {
 		if selector = display.Selector(s.GetSelector()); selector == "<none>" {
-			selector = "<none>, so every pod"
+			selector = "<none> (matches all pods)"
 		}
 	}
 	d.line(0, "Selector", selector)

@@ -22,13 +22,13 @@ func Main(ctx context.Context, args []string, env cli.Env) int {
 	return cli.Run(ctx, cli.NewRoot(Commands(env)...), args, env)
 }
 
-// shell runs commands in a world of its own.
+// shell runs commands in-process with its own environment variables.
 type shell struct {
 	t   *testing.T
 	env map[string]string
 }
 
-// newShell has a config that leads to the fake; nil: none.
+// newShell returns a shell whose client config points to f. If f is nil, there is no client config.
 func newShell(t *testing.T, f *fake) *shell {
 	t.Helper()
 	s := &shell{t, map[string]string{"HOME": t.TempDir()}}
@@ -80,7 +80,7 @@ func (s *shell) ok(args ...string) string {
 	return a.stdout
 }
 
-func TestWhatIsNotBuiltIsRefusedByItsName(t *testing.T) {
+func TestUnsupportedTypesAreRejectedByName(t *testing.T) {
 	s := newShell(t, nil)
 	for line, name := range map[string]string{
 		"get daemonsets": "type daemonsets", "get sts web": "type statefulsets", "get namespaces": "type namespaces",
@@ -93,7 +93,7 @@ func TestWhatIsNotBuiltIsRefusedByItsName(t *testing.T) {
 	}
 }
 
-func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
+func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 	s := newShell(t, newFake())
 	for line, want := range map[string]string{
 		"probe":                               "a command is missing",
@@ -113,16 +113,16 @@ func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 		"get members -l a=b":                  "have no labels",
 		"get pod/a b":                         "want TYPE/NAME",
 		"get pod a/b":                         "a name has no slash",
-		"describe events":                     "describe does not know events",
+		"describe events":                     "describe does not support events",
 		"apply":                               "-f is required",
 		"apply -f x --dry-run=maybe":          "want none, server or client",
 		"apply x":                             `unknown command "x"`,
 		"delete pod":                          "want a name, -l SELECTOR or --all",
-		"delete pod a --all":                  "make no sense",
+		"delete pod a --all":                  "cannot be used together",
 		"delete pod a --grace-period -1":      "at least 0",
 		"delete events x":                     "cannot be deleted",
-		"delete pods -l a=b -f x":             "-f names the objects itself",
-		"delete deploy a --allow-second-copy": "for pods by their names",
+		"delete pods -l a=b -f x":             "-f cannot be used together",
+		"delete deploy a --allow-second-copy": "requires pod names",
 		"wait pod/a":                          "--for is required",
 		"wait --for=frob pod/a":               "want condition=",
 		"wait --for=delete pods":              "want a name",
@@ -132,7 +132,7 @@ func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 		"logs":                                "accepts 1 arg(s), received 0",
 		"logs node/a":                         "want a pod",
 		"logs a --tail -2":                    "--tail",
-		"logs a -f --previous":                "--previous is complete",
+		"logs a -f --previous":                "--previous and -f",
 		"move":                                "accepts 1 arg(s)",
 		"scale deployment/a":                  "--replicas is required",
 		"scale pod/a --replicas 1":            "want deployment/NAME",
@@ -155,7 +155,7 @@ func TestAWrongCommandLineIsUsageAndSaysWhereToLook(t *testing.T) {
 	}
 }
 
-func TestTheConfigIsTheFlagElseTheVariableElseTheHome(t *testing.T) {
+func TestClientConfigPrecedence(t *testing.T) {
 	s := newShell(t, nil)
 	if a := s.run("status"); a.status != 1 || a.stderr != "no cluster: start one with \"muster dev\", or pass --context\n" {
 		t.Errorf("without any config: %d %q", a.status, a.stderr)
@@ -202,7 +202,7 @@ func TestTheConfigIsTheFlagElseTheVariableElseTheHome(t *testing.T) {
 	}
 }
 
-func TestTheClientConfigIsViewedWithoutKeysAndExportedForOthers(t *testing.T) {
+func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 	s := newShell(t, newFake())
 	if out := s.ok("config", "view"); strings.Contains(out, "PRIVATE KEY") || !strings.Contains(out, "BEGIN CERTIFICATE") {
 		t.Errorf("config view: %s", out)
@@ -232,7 +232,7 @@ func TestTheClientConfigIsViewedWithoutKeysAndExportedForOthers(t *testing.T) {
 	}
 }
 
-func TestAnUnreachableClusterIsOneLineWithTheNextStep(t *testing.T) {
+func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 	f := newFake()
 	target := f.start(t)
 	s := newShell(t, nil)
@@ -270,7 +270,7 @@ func TestAnUnreachableClusterIsOneLineWithTheNextStep(t *testing.T) {
 	}
 }
 
-func TestWhatTheCoordinatorRefusesComesWithTheNextStep(t *testing.T) {
+func TestAPIErrorsSuggestNextStep(t *testing.T) {
 	f := newFake()
 	p := webPod("web", "n1", true)
 	p.FailoverClass = musterv1.FailoverClass_FAILOVER_CLASS_STAY
@@ -338,7 +338,7 @@ func TestAgesHaveTwoUnitsAtMost(t *testing.T) {
 	}
 }
 
-func TestAPodsStatusIsTheWordThatSaysMost(t *testing.T) {
+func TestPodStatusColumn(t *testing.T) {
 	waiting := func(r string) *musterv1.ContainerState {
 		return &musterv1.ContainerState{State: &musterv1.ContainerState_Waiting{Waiting: &musterv1.ContainerWaiting{Reason: r}}}
 	}
@@ -375,7 +375,7 @@ func TestAPodsStatusIsTheWordThatSaysMost(t *testing.T) {
 	}
 }
 
-// initializing gives a pod two init containers that stand so.
+// initializing makes p a pending pod with one init container per state.
 func initializing(p *musterv1.Pod, states ...*musterv1.ContainerState) {
 	p.Status.Phase = musterv1.PodPhase_POD_PHASE_PENDING
 	p.Status.Conditions = nil

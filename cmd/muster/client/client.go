@@ -1,5 +1,9 @@
-// Package client implements the commands that use a cluster, such as apply, get and logs. They turn arguments into API
-// calls and responses into text. The rules about objects belong to the coordinator.
+// Package client implements the commands that use a cluster, such as apply, get and logs. They turn arguments into API calls and
+// responses into text. The rules about objects belong to the coordinator.
+//
+// Each command is in the file of its name, with its flags and help text. options.go has the shared flags, connect.go the API
+// connection, kinds.go the parsing of TYPE/NAME arguments, and print.go the output formats. The table columns of each kind are
+// declared in package internal/kind.
 package client
 
 import (
@@ -31,11 +35,11 @@ func Apply(ctx context.Context, env cli.Env, configFile string, files []string) 
 func versionCommand(o *options) *cobra.Command {
 	clientOnly := false
 	cmd := &cobra.Command{
-		Use: "version", Short: "Show the versions of this client and of the coordinator", Args: cobra.NoArgs,
+		Use: "version", Args: cobra.NoArgs, Short: "Show the client and server versions",
 		Example: "  muster version\n  muster version --client -o json",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runVersion(cmd.Context(), o, clientOnly) },
 	}
-	cmd.Flags().BoolVar(&clientOnly, "client", false, "this client's version only")
+	cmd.Flags().BoolVar(&clientOnly, "client", false, "show only the client version, without contacting a cluster")
 	o.connectFlags(cmd)
 	o.outputFlag(cmd, "json", "yaml")
 	return cmd

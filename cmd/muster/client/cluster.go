@@ -20,7 +20,7 @@ import (
 
 func statusCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show how the cluster is doing", Args: cobra.NoArgs,
+		Use: "status", Args: cobra.NoArgs, Short: "Show the health of the cluster",
 		Example: "  muster status\n  muster status -o jsonpath='{.nodes}'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, err := newPrinter(o.world.Stdout, o.output)
@@ -47,7 +47,7 @@ func statusCommand(o *options) *cobra.Command {
 func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) error {
 	leader := s.GetLeader()
 	if leader == "" {
-		leader = "none: nothing is placed or moved until there is one"
+		leader = "none: pods are not scheduled or moved until a leader is elected"
 	}
 	store := fmt.Sprintf("writable, revision %d", s.GetRevision())
 	if !s.GetWritable() {
@@ -55,7 +55,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	}
 	failover := "on"
 	if s.GetFrozen() {
-		failover = fmt.Sprintf(`FROZEN: %s ("muster resume" lets it go on)`, s.GetFrozenReason())
+		failover = fmt.Sprintf(`FROZEN: %s (run "muster resume" to continue)`, s.GetFrozenReason())
 	}
 	pods := s.GetPodStates()
 	if len(pods) == 0 {
@@ -82,7 +82,7 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	return nil
 }
 
-// counts is "5: 3 Ready, 2 Lost".
+// counts formats the non-zero counts, such as "2 Lost, 3 Ready".
 func counts(by map[string]int32) string {
 	total, parts := int32(0), []string{}
 	for _, name := range slices.Sorted(maps.Keys(by)) {
@@ -99,11 +99,13 @@ func counts(by map[string]int32) string {
 
 func resumeCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resume [deployment/NAME]", Short: "Let a frozen failover, or held restarts, go on", Args: cobra.MaximumNArgs(1),
-		Example: "  muster status     # says why failover is frozen\n  muster resume\n" +
-			"  muster describe deployment/site     # says whether restarts are held\n  muster resume deployment/site",
-		Long: "Let a frozen failover go on; or, for a Deployment of which too many pods fail liveness at once, let the held restarts\n" +
-			"go on one at a time, each once the one before is live, or has had a window's time.",
+		Use: "resume [deployment/NAME]", Args: cobra.MaximumNArgs(1), Short: "Resume frozen failover or held restarts",
+		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
+
+With a Deployment, release the restarts that are held because too many of its pods fail liveness. The pods restart
+one at a time, each after the previous one is live or the restart window has passed.`,
+		Example: `  muster resume
+  muster resume deployment/site`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return resumeRestarts(cmd.Context(), o, args)
@@ -123,7 +125,7 @@ func resumeCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// resumeRestarts lets the held restarts of Deployments go on.
+// resumeRestarts releases the deferred restarts of the named Deployments.
 func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	names, err := deploymentNames("resume", args)
 	if err != nil {
@@ -134,7 +136,7 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 			if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
 				return objectRef{deploymentKind, o.namespace, name}.named(err)
 			}
-			fmt.Fprintf(o.world.Stdout, "deployment/%s: restarts go on, one at a time\n", name)
+			fmt.Fprintf(o.world.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)
 		}
 		return nil
 	})
@@ -143,12 +145,15 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 func moveCommand(o *options) *cobra.Command {
 	risk := false
 	cmd := &cobra.Command{
-		Use: "move POD", Short: "Move a pod to another node", Args: cobra.ExactArgs(1),
-		Example: "  muster move web\n  muster move web --accept-risk     # the old instance is dead: don't wait for its node",
-		Long: "Ask a pod's holder to stop it, then run it on another node. Returns at once; \"muster get failovers\" shows how it goes.\n\n" +
-			"--accept-risk is for a pod that waits for a lost node, since an earlier instance may still run there: one of the class stay, or a " +
-			"fenced one whose earlier instance was not fenced. \"muster why POD\" says which node it waits for.\n\n" +
-			"A pod with restartPolicy Never that may have started does not move. On a lost node, --accept-risk marks it as Failed.",
+		Use: "move POD", Args: cobra.ExactArgs(1), Short: "Move a pod to another node",
+		Long: `Stop a pod and start it on another node. The command returns immediately; "muster get failovers" shows the progress.
+
+A pod waits for a lost node if an old instance may still run there. This affects the failover class stay, and fenced
+pods whose old instance was not fenced. "muster why POD" names the node, and --accept-risk ends the wait.
+
+A pod with restartPolicy Never that may have started does not move. On a lost node, --accept-risk marks it as Failed.`,
+		Example: `  muster move web
+  muster move web --accept-risk   # only if you know that the old instance is dead`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := podName(args[0])
 			if err != nil {
@@ -167,14 +172,14 @@ func moveCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&risk, "accept-risk", false, "a second instance may run, and both may write to the same data")
+	cmd.Flags().BoolVar(&risk, "accept-risk", false, "do not wait for a lost node; two instances may then write to the same data")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
-// podName understands NAME and pod/NAME.
+// podName parses NAME or pod/NAME.
 func podName(word string) (string, error) {
 	if !strings.Contains(word, "/") {
 		return word, nil
@@ -198,11 +203,11 @@ func completePod(o *options) cobra.CompletionFunc {
 	}
 }
 
-// cordonCommand is cordon, and uncordon where off is false.
+// cordonCommand returns "muster cordon" or, if unschedulable is false, "muster uncordon".
 func cordonCommand(o *options, off bool) *cobra.Command {
-	verb, short := "uncordon", "Let pods be placed on a node again"
+	verb, short := "uncordon", "Mark nodes as schedulable"
 	if off {
-		verb, short = "cordon", "Place no new pods on a node"
+		verb, short = "cordon", "Mark nodes as unschedulable"
 	}
 	cmd := &cobra.Command{
 		Use: verb + " NODE…", Short: short, Args: cobra.MinimumNArgs(1),
@@ -235,7 +240,7 @@ func setCordon(ctx context.Context, o *options, c *client, name, verb string, of
 		fmt.Fprintf(o.world.Stdout, "node/%s already %sed\n", name, verb)
 		return nil
 	}
-	// The whole of what a user may set is sent back; a change by somebody else in between is refused.
+	// The update carries the node's revision, so it fails if the node was modified concurrently.
 	n.Unschedulable = off
 	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
@@ -247,8 +252,9 @@ func setCordon(ctx context.Context, o *options, c *client, name, verb string, of
 func tokenCommand(o *options) *cobra.Command {
 	role, ttl, uses := "node", time.Hour, int32(1)
 	create := &cobra.Command{
-		Use: "create", Short: "Make a token and print it alone on stdout", Args: cobra.NoArgs,
-		Example: "  muster token create                                 # lets one agent in, within an hour\n  muster token create --role viewer --ttl 24h",
+		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
+		Example: `  muster token create   # lets one agent join within an hour
+  muster token create --role viewer --ttl 24h`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n, ok := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 			if !ok || n == 0 {
@@ -267,9 +273,9 @@ func tokenCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	create.Flags().StringVar(&role, "role", role, "what it gives: node, viewer, editor or admin")
-	create.Flags().DurationVar(&ttl, "ttl", ttl, "how long it lasts, 1m to 720h")
-	create.Flags().Int32Var(&uses, "uses", uses, "how often it can be used, 1 to 1000")
+	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, viewer, editor or admin")
+	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
+	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
 		Example: "  muster token list",
@@ -283,7 +289,7 @@ func tokenCommand(o *options) *cobra.Command {
 	}
 	o.outputFlag(list, "table", "json", "yaml", "jsonpath=…")
 	revoke := &cobra.Command{
-		Use: "revoke ID", Short: "End a token", Args: cobra.ExactArgs(1),
+		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
 		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
@@ -301,7 +307,7 @@ func tokenCommand(o *options) *cobra.Command {
 	for _, c := range []*cobra.Command{create, list, revoke} {
 		o.connectFlags(c)
 	}
-	return parent("token", "Let agents and people in", create, list, revoke)
+	return parent("token", "Manage join and access tokens", create, list, revoke)
 }
 
 func listTokens(ctx context.Context, c *client, p *printer) error {
@@ -358,7 +364,7 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) error {
 		}
 	}
 	if err != nil {
-		// The client's own version is told either way.
+		// An unreachable server is not a failure, because the client version was printed.
 		fmt.Fprintln(o.world.Stderr, "server: "+explain(err))
 	}
 	return nil

@@ -188,7 +188,7 @@ func checkFields(k *objectType, terms []fieldTerm) error {
 	}
 	for _, t := range terms {
 		if !slices.Contains(there, t.path) {
-			return usagef("--field-selector: %s are not selected by %s: there is %s", k.plural, t.path, strings.Join(there, ", "))
+			return usagef("--field-selector: %s are not selected by %s: want one of %s", k.plural, t.path, strings.Join(there, ", "))
 		}
 	}
 	return nil

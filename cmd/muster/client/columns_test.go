@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-func TestGetChoosesOrdersAndShowsByAnObjectsOwnFields(t *testing.T) {
+func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 	f := aCluster()
 	late := webPod("a-late", "", false)
 	late.Meta.Labels = map[string]string{"app": "late", "example.com/tier": "back"}
@@ -62,7 +62,7 @@ func TestGetChoosesOrdersAndShowsByAnObjectsOwnFields(t *testing.T) {
 		t.Errorf("nothing of all: %+v", a)
 	}
 	for line, want := range map[string]string{
-		"get pods --field-selector spec.hostNetwork=true": "pods are not selected by spec.hostNetwork: there is metadata.name, metadata.namespace, spec.nodeName, status.phase",
+		"get pods --field-selector spec.hostNetwork=true": "pods are not selected by spec.hostNetwork: want one of metadata.name, metadata.namespace, spec.nodeName, status.phase",
 		"get nodes --field-selector spec.nodeName=n1":     "nodes are not selected by spec.nodeName",
 		"get members --field-selector metadata.name=n1":   "members have no such fields",
 		"get pods --field-selector frob":                  "want FIELD=VALUE",
@@ -72,7 +72,7 @@ func TestGetChoosesOrdersAndShowsByAnObjectsOwnFields(t *testing.T) {
 		"get pods -o custom-columns":                      "want NAME:JSONPATH",
 		"get pods -o jsonpath-file":                       "want -o jsonpath-file=FILE",
 		"get pods -o wide=x":                              "want -o wide, which takes no value",
-		"get all web":                                     "which type is it of",
+		"get all web":                                     "cannot be used with a name",
 	} {
 		if a := s.run(strings.Fields(line)...); a.status != 2 || !strings.Contains(a.stderr, want) || a.stdout != "" {
 			t.Errorf("%s: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)
@@ -80,10 +80,10 @@ func TestGetChoosesOrdersAndShowsByAnObjectsOwnFields(t *testing.T) {
 	}
 }
 
-func TestValuesAreOrderedByWhatTheyMean(t *testing.T) {
+func TestSortComparesValuesByType(t *testing.T) {
 	for _, c := range [][]any{
 		{nil, 2.0, 10.0, "2026-01-02T03:04:05Z", "2026-01-02T03:04:05.1Z", "2026-01-02T03:04:05.12Z", "a", "b"},
-		{"10", "9"}, // text that looks like a number is text
+		{"10", "9"}, // numeric strings sort as strings
 	} {
 		shuffled := slices.Clone(c)
 		slices.Reverse(shuffled)
@@ -94,7 +94,7 @@ func TestValuesAreOrderedByWhatTheyMean(t *testing.T) {
 	}
 }
 
-func TestAWatchShowsWhatIsChosenAndWhatLeavesTheChoiceOnce(t *testing.T) {
+func TestWatchPrintsObjectOnceAfterItStopsMatching(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "-w", "--field-selector", "status.phase=Running", "--no-headers")
@@ -105,7 +105,7 @@ func TestAWatchShowsWhatIsChosenAndWhatLeavesTheChoiceOnce(t *testing.T) {
 	f.setPod(failed)
 	eventually(t, stdout, `(?m)^web +0/1`)
 	failed.Meta.Revision++
-	f.setPod(failed) // it is not chosen any more
+	f.setPod(failed) // no longer matches the field selector
 	f.mu.Lock()
 	delete(f.pods, "default/web2")
 	f.changedLocked()
@@ -116,14 +116,14 @@ func TestAWatchShowsWhatIsChosenAndWhatLeavesTheChoiceOnce(t *testing.T) {
 	}
 }
 
-func TestWatchOnlyLeavesOutWhatThereIs(t *testing.T) {
+func TestWatchOnlyOmitsInitialList(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "--watch-only", "-o", "name")
 	defer stop()
 	for n := 0; !strings.Contains(stdout.String(), "pod/new"); n++ {
 		p := webPod("new", "n1", true)
-		p.Meta.Revision = int64(n) // whenever the watch begins, it sees a change
+		p.Meta.Revision = int64(n) // keep changing the pod, because the watch starts at an unknown time
 		f.setPod(p)
 		eventually(t, stdout, "")
 	}
@@ -132,7 +132,7 @@ func TestWatchOnlyLeavesOutWhatThereIs(t *testing.T) {
 	}
 }
 
-func TestAColumnIsMadeOfAllThatItsPathFinds(t *testing.T) {
+func TestCustomColumnJoinsAllMatches(t *testing.T) {
 	var out strings.Builder
 	p, err := newPrinter(&out, "custom-columns=A:.a[*],B:.b,C:.c")
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 
 func configCommand(o *options) *cobra.Command {
 	view := &cobra.Command{
-		Use: "view", Short: "Show the client config without its keys", Args: cobra.NoArgs,
+		Use: "view", Args: cobra.NoArgs, Short: "Show the client config without private keys",
 		Example: "  muster config view",
 		RunE: func(*cobra.Command, []string) error {
 			conf, _, err := o.loadConfig()
@@ -48,7 +48,7 @@ func configCommand(o *options) *cobra.Command {
 			}
 			current, err := conf.Context(o.contextName())
 			if err != nil {
-				current = clientconfig.Context{} // none is current, which is no obstacle to listing them
+				current = clientconfig.Context{} // list the contexts even if none is current
 			}
 			rows := [][]string{}
 			for _, c := range conf.Contexts {
@@ -62,7 +62,7 @@ func configCommand(o *options) *cobra.Command {
 		},
 	}
 	use := &cobra.Command{
-		Use: "use-context NAME", Short: "Make a context the current one", Args: cobra.ExactArgs(1),
+		Use: "use-context NAME", Args: cobra.ExactArgs(1), Short: "Set the current context",
 		Example: "  muster config use-context dev",
 		RunE: func(_ *cobra.Command, args []string) error {
 			conf, path, err := o.loadConfig()
@@ -96,12 +96,12 @@ func configCommand(o *options) *cobra.Command {
 			return o.export(target, args[0])
 		},
 	}
-	export.Flags().StringVar(&role, "role", "", "viewer, editor or admin: write a new certificate of this role, valid for a year (default: the context's own)")
+	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")
 	for _, c := range []*cobra.Command{view, contexts, use, export} {
 		c.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
 		c.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
 	}
-	return parent("config", "Show and change which cluster is meant", view, contexts, use, export)
+	return parent("config", "View and modify the client config", view, contexts, use, export)
 }
 
 func orDefault(namespace string) string {
@@ -120,7 +120,7 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 	return conf, path, err
 }
 
-// issue returns the context with a new key and certificate of a role. Only administrators get one.
+// issue returns target with a new key and a certificate for the given role. The caller needs the admin role.
 func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
 	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
@@ -167,7 +167,7 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 		if err := os.WriteFile(path, []byte(f.text), 0o600); err != nil {
 			return err
 		}
-		if err := os.Chmod(path, 0o600); err != nil { // where it was there before
+		if err := os.Chmod(path, 0o600); err != nil { // WriteFile keeps the mode of an existing file
 			return err
 		}
 	}

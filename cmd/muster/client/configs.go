@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/display"
 )
 
-// service describes a Service with what is behind it.
+// service describes a Service and its endpoints. e may be nil.
 func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	d.meta(s.GetMeta())
 	d.line(0, "Selector", display.Labels(s.GetSpec().GetSelector())...)
@@ -59,7 +59,7 @@ func (d *description) endpoints(e *musterv1.Endpoints) {
 	}
 }
 
-// config describes a ConfigMap's values, and of a Secret only how long they are.
+// config describes a ConfigMap or Secret. It prints texts in full, and only the sizes of binary or secret values.
 func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, sizes map[string]int) {
 	d.meta(m)
 	d.head(0, "Data")

@@ -15,16 +15,16 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// callLimit bounds one unary call, whatever --timeout says.
+// callTimeout limits each unary call, regardless of --timeout.
 const callLimit = 30 * time.Second
 
-// options are the flags that most commands share.
+// options are the environment and the flag values that most commands share.
 type options struct {
 	world World
 
 	config    cli.ConfigFlags
 	namespace string
-	// namespaceGiven is whether -n was, once connected.
+	// namespaceGiven is true if the user passed -n. connect sets it when it fills in the default namespace.
 	namespaceGiven bool
 	allNamespaces  bool
 	selector       string
@@ -32,26 +32,26 @@ type options struct {
 	timeout        time.Duration
 }
 
-// connectFlags adds the flags that say which cluster is meant.
+// connectFlags adds --config, --context and --timeout.
 func (o *options) connectFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
-	cmd.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
-	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "give up after this time; 0: no limit beyond that of a single call")
+	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
+	cmd.Flags().StringVar(&o.config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
+	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "maximum duration of the command; 0 limits only individual requests")
 }
 
 func (o *options) namespaceFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.namespace, "namespace", "n", "", "namespace (default: the context's, else default)")
+	cmd.Flags().StringVarP(&o.namespace, "namespace", "n", "", `namespace to use (default: the context's namespace or "default")`)
 }
 
 func (o *options) allNamespacesFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "every namespace")
+	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "include objects in all namespaces")
 }
 
 func (o *options) selectorFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.selector, "selector", "l", "", "label selector: k=v, k!=v, k in (a,b), k notin (a,b), k, !k; a comma between")
+	cmd.Flags().StringVarP(&o.selector, "selector", "l", "", "comma-separated label selector: k=v, k!=v, k in (a,b), k notin (a,b), k, !k")
 }
 
-// outputFlag adds -o with the formats a command knows.
+// outputFlag adds -o, and rejects other formats than the given ones before the command runs.
 func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: "+strings.Join(formats, "|"))
 	check := cmd.PreRunE
@@ -65,7 +65,7 @@ func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 				return nil
 			}
 		}
-		return usagef("-o %s: unknown format; there is %s", o.output, strings.Join(formats, ", "))
+		return usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
 	}
 }
 
@@ -85,9 +85,9 @@ type client struct {
 	cluster     musterv1.ClusterServiceClient
 }
 
-func (c *client) Close() { _ = c.conn.Close() } // nothing to do about a connection that does not close
+func (c *client) Close() { _ = c.conn.Close() }
 
-// connect prepares a client; nothing is sent yet.
+// connect returns a client for the selected context and sets the default namespace. It does not send a request.
 func (o *options) connect() (*client, error) {
 	target, err := o.target()
 	if err != nil {
@@ -118,7 +118,7 @@ func (o *options) connect() (*client, error) {
 	}, nil
 }
 
-// with connects, runs f under --timeout and disconnects.
+// withClient calls f with a client and a context that expires after --timeout. It closes the client afterwards.
 func (o *options) with(ctx context.Context, f func(context.Context, *client) error) error {
 	if o.timeout < 0 {
 		return usagef("--timeout %v: must not be negative", o.timeout)
@@ -138,7 +138,7 @@ func (o *options) with(ctx context.Context, f func(context.Context, *client) err
 
 func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		if method != musterv1.ImageService_PullImage_FullMethodName { // a pull may take long; the agent ends one that stalls
+		if method != musterv1.ImageService_PullImage_FullMethodName { // pulls can take long, and the agent cancels stalled ones
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, callLimit)
 			defer cancel()
@@ -165,7 +165,7 @@ type namedStream struct {
 	target clientconfig.Context
 }
 
-// RecvMsg tells with an error where it came from.
+// RecvMsg adds the server's address to gRPC errors.
 func (s *namedStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	if _, ok := status.FromError(err); err == nil || !ok {
@@ -174,7 +174,7 @@ func (s *namedStream) RecvMsg(m any) error {
 	return &cli.ServerError{Target: s.target, Err: err}
 }
 
-// isCode tells whether err is a status of that code.
+// isCode reports whether err is a gRPC error with the given code.
 func isCode(err error, code codes.Code) bool {
 	s, ok := status.FromError(err)
 	return ok && err != nil && s.Code() == code

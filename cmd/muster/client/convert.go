@@ -9,8 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// decodeFiles reads what files ask for, in their order. A file that cannot be read at all is told on stderr, and bad is
-// true; the others are read all the same.
+// decodeFiles decodes the manifests in order. If a file cannot be parsed, it prints the error, sets bad and continues.
 func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
 	sources, err := o.readSources(ctx, files)
 	if err != nil {
@@ -28,7 +27,7 @@ func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest
 	return found, bad, nil
 }
 
-// readManifests reads the objects to store. bad is true when some of them cannot be stored, which has been told.
+// readManifests returns the valid objects of the manifests. It prints all warnings and field errors, and sets bad after an error.
 func (o *options) readManifests(ctx context.Context, files []string, opts manifest.Options) (objects []object, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, opts)
 	if err != nil {
@@ -70,8 +69,8 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 	return objects, bad, nil
 }
 
-// readNames reads which objects manifests name, whether they could be stored or not. bad is true when a name could not
-// be read, which has been told. So it is for a refused kind, unless ignoreMissing is set.
+// readNames returns references to the objects of the manifests, even to invalid ones. It prints an error and sets bad if a
+// document has no usable name or, unless ignoreMissing is set, an unsupported kind.
 func (o *options) readNames(ctx context.Context, files []string, ignoreMissing bool) (targets []objectRef, bad bool, err error) {
 	found, bad, err := o.decodeFiles(ctx, files, manifest.Options{IgnoreUnsupported: true})
 	if err != nil {
@@ -82,15 +81,15 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		k, kerr := kindOf(f.Kind)
 		switch {
 		case f.Kind == "Namespace" && f.Name != "":
-			continue // namespaces come and go with their objects
+			continue // namespaces are implicit and cannot be deleted
 		case f.Kind == "List" && !f.Failed():
-			continue // a warning about the whole List: its objects stand for themselves
+			continue // only carries a warning; the List's items are separate entries
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
 			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.world.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil:
-			fmt.Fprintf(o.world.Stderr, "%s: no object of a known kind with a name: nothing to delete\n", f.Source)
+			fmt.Fprintf(o.world.Stderr, "%s: the document needs a known kind and a name", f.Source)
 			bad = true
 		case nerr != nil:
 			fmt.Fprintf(o.world.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)

@@ -30,11 +30,13 @@ func deleteCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "delete TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE",
 		Short: "Delete objects and wait until they are gone",
-		Example: "  muster delete pod web\n  muster delete -f web.yaml\n  muster delete pods -l app=web --grace-period 0\n" +
-			"  muster delete pod web --allow-second-copy     # its node is lost: free the name at once",
-		Long: "Delete pods, Deployments with their pods, Services and the like, or nodes that are gone for good. Returns when everything is gone.\n\n" +
-			"--grace-period 0 kills at once; given again it shortens a deletion under way. A pod on a node that cannot be\n" +
-			"reached is gone when it is certain that it runs no more.",
+		Long: `Delete objects and wait until they are gone. Deleting a Deployment also deletes its pods.
+
+--grace-period 0 kills containers immediately, even if their deletion is already in progress.
+A pod on an unreachable node is removed only when it is guaranteed to have stopped.`,
+		Example: `  muster delete pod web
+  muster delete -f web.yaml
+  muster delete pods -l app=web --grace-period 0`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d.graceSet = cmd.Flags().Changed("grace-period")
 			return runDelete(cmd.Context(), o, d, args)
@@ -42,13 +44,13 @@ func deleteCommand(o *options) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringSliceVarP(&d.files, "filename", "f", nil, "delete what these manifests name: a file, a directory, an https:// URL, or - for stdin")
-	f.BoolVar(&d.all, "all", false, "every object of the type in the namespace")
-	f.BoolVar(&d.wait, "wait", true, "return when the objects are gone; false: once deletion is recorded")
-	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL, at least 0 (default: the pod's own)")
-	f.BoolVar(&d.now, "now", false, "the same as --grace-period=1")
-	f.BoolVar(&d.ignoreMissing, "ignore-not-found", false, "what is not there counts as deleted")
-	f.BoolVar(&d.force, "force", false, "for a node: revoke its certificate and end its session, even if it has pods; no effect on other objects")
-	f.BoolVar(&d.secondCopy, "allow-second-copy", false, "for a pod on a lost node: give up the fence, so that the name is free at once")
+	f.BoolVar(&d.all, "all", false, "delete all objects of the type in the namespace")
+	f.BoolVar(&d.wait, "wait", true, "wait until the objects are gone; if false, return once the deletion is recorded")
+	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL (default: the pod's grace period)")
+	f.BoolVar(&d.now, "now", false, "same as --grace-period=1")
+	f.BoolVar(&d.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
+	f.BoolVar(&d.force, "force", false, "nodes only: revoke the certificate and close the session even if the node has pods")
+	f.BoolVar(&d.secondCopy, "allow-second-copy", false, "delete a pod on a lost node immediately, although it may still be running")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	o.selectorFlag(cmd)
@@ -56,7 +58,7 @@ func deleteCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// objectRef is one object to delete.
+// objectRef identifies an object by kind, namespace and name.
 type objectRef struct {
 	kind            *objectType
 	namespace, name string
@@ -65,13 +67,13 @@ type objectRef struct {
 func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) error {
 	switch {
 	case d.graceSet && d.now:
-		return usagef("--grace-period and --now together make no sense: leave one out")
+		return usagef("--grace-period and --now cannot be used together")
 	case d.graceSet && d.grace < 0:
 		return usagef("--grace-period %d: must be at least 0", d.grace)
 	case len(d.files) > 0 && (len(args) > 0 || o.selector != "" || d.all):
-		return usagef("-f names the objects itself: leave out the rest")
+		return usagef("-f cannot be used together with names, -l or --all")
 	case d.all && o.selector != "":
-		return usagef("--all and -l together make no sense: leave one out")
+		return usagef("--all and -l cannot be used together")
 	}
 	if d.now {
 		d.grace, d.graceSet = 1, true
@@ -89,16 +91,16 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 			case n.name == "" && !d.all && o.selector == "":
 				return usagef("delete %s: want a name, -l SELECTOR or --all", n.kind.plural)
 			case n.name != "" && (d.all || o.selector != ""):
-				return usagef("a name and -l or --all together make no sense: leave one out")
+				return usagef("a name and -l or --all cannot be used together")
 			case d.secondCopy && (n.kind != podKind || n.name == ""):
-				return usagef("--allow-second-copy is for pods by their names")
+				return usagef("--allow-second-copy requires pod names")
 			}
 		}
 	} else if d.secondCopy {
-		return usagef("--allow-second-copy is for pods by their names")
+		return usagef("--allow-second-copy requires pod names")
 	}
 	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind }) {
-		fmt.Fprintln(o.world.Stderr, "--force changes nothing: --grace-period=0 alone kills at once, and --allow-second-copy gives up the fence")
+		fmt.Fprintln(o.world.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
 		targets, bad, err := o.targets(ctx, c, named, d.files, d.ignoreMissing)
@@ -112,10 +114,10 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 	})
 }
 
-// deletesAtOnce is how many deletions are asked for at a time.
+// maxConcurrentDeletes limits the delete requests in flight.
 const deletesAtOnce = 16
 
-// deleteAll asks for every deletion first and then waits for all of them.
+// deleteAll requests all deletions first and then waits for them, so that their grace periods overlap.
 func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []objectRef) error {
 	failed := false
 	type going struct {
@@ -148,7 +150,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		if d.wait {
 			if err := untilGone(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
-					err = fmt.Errorf("%s/%s is still there after --timeout %v; its deletion goes on: \"muster describe %s %s\" says what it waits for",
+					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
 						w.kind.singular, w.name, o.timeout, w.kind.singular, w.name)
 				}
 				return err
@@ -162,7 +164,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 	return nil
 }
 
-// named puts our own words in place of the coordinator's where the object is not there.
+// wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
 func (t objectRef) named(err error) error {
 	if isCode(err, codes.NotFound) {
 		return t.kind.missing(t.namespace, t.name)
@@ -178,7 +180,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	switch t.kind {
 	case podKind:
 		if d.secondCopy {
-			fmt.Fprintf(o.world.Stderr, "--allow-second-copy: if the old instance of %s/%s still runs, a new one may run beside it, and both may write to the same data\n", t.namespace, t.name)
+			fmt.Fprintf(o.world.Stderr, "--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n", t.namespace, t.name)
 		}
 		r, err := c.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
@@ -211,7 +213,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	return uid, nil
 }
 
-// selectorOf is a Deployment's selector in the syntax of a filter; empty where it selects everything.
+// selectorOf returns a Deployment's selector in the syntax of -l, or "" if it matches all pods.
 func selectorOf(d *musterv1.Deployment) string {
 	if s := display.Selector(d.GetSpec().GetSelector()); s != "<none>" {
 		return s
@@ -219,7 +221,7 @@ func selectorOf(d *musterv1.Deployment) string {
 	return ""
 }
 
-// untilGone returns once the object, or the one of that uid where it is known, is no longer there.
+// waitForDeletion blocks until the object no longer exists. If uid is set, an object with another UID does not count.
 func untilGone(ctx context.Context, c *client, t objectRef, uid string) error {
 	q := query{namespace: t.namespace, name: t.name}
 	if !t.kind.namespaced {
@@ -231,7 +233,7 @@ func untilGone(ctx context.Context, c *client, t objectRef, uid string) error {
 			return !there, nil
 		}
 		if uid != "" && ch.item.uid != uid {
-			return true, nil // somebody has made a new one already
+			return true, nil // the object has already been recreated
 		}
 		there = ch.what != musterv1.ChangeType_CHANGE_TYPE_DELETED
 		return !there, nil

@@ -22,7 +22,7 @@ import (
 
 func describeCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "describe TYPE [NAME…] | TYPE/NAME…", Short: "Tell all about objects",
+		Use: "describe TYPE [NAME…] | TYPE/NAME…", Short: "Show details of objects, including their events",
 		Example: "  muster describe pod web\n  muster describe node/node-1 deployment/site",
 		RunE:    func(cmd *cobra.Command, args []string) error { return runDescribe(cmd.Context(), o, args) },
 	}
@@ -41,7 +41,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 	}
 	for _, obj := range objects {
 		if obj.kind.declared == nil || obj.kind == eventKind {
-			return usagef(`describe does not know %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
+			return usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
 		}
 	}
 	return o.with(ctx, func(ctx context.Context, c *client) error {
@@ -143,7 +143,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	return d.b.String(), nil
 }
 
-// probeStates are what is believed of a pod's probes, by container and kind.
+// probeStates returns the states of a pod's probes, keyed by "CONTAINER/KIND".
 func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
 	all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
 		r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize, PageToken: token})
@@ -156,12 +156,12 @@ func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*muste
 	return by, err
 }
 
-// description is text under way.
+// description builds the output of "muster describe".
 type description struct {
 	b strings.Builder
 }
 
-// line is "key:   value", indented by two blanks a level; further values go below the first.
+// line writes "key: value", indented by two spaces per level. Further values are aligned below the first.
 func (d *description) line(level int, key string, values ...string) {
 	indent := strings.Repeat("  ", level)
 	if len(values) == 0 {
@@ -177,7 +177,7 @@ func (d *description) line(level int, key string, values ...string) {
 	}
 }
 
-// head is a line that only has a name and a colon.
+// head writes a section heading.
 func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
 }
@@ -224,7 +224,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		failover += ", fenced by " + s.GetFence()
 	}
 	if next := p.GetMeta().GetAnnotations()[spec.AnnotationFailover]; next != "" && next != display.FailoverClass(p.GetFailoverClass()) {
-		failover += ", started before it was made " + next
+		failover += ", started before the class was changed to " + next
 	}
 	d.line(0, "Failover", failover)
 	if p.GetEpoch() != 0 {
@@ -261,10 +261,10 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	d.conditions(s.GetConditions())
 }
 
-// maxFits is how many nodes are listed that a pod does not fit.
+// maxFits limits the nodes that are listed for a pending pod.
 const maxFits = 50
 
-// fits says of each node why a pod that waits does not fit it.
+// fits writes, for each node, the reason why a pending pod does not fit on it.
 func (d *description) fits(nodes []*musterv1.NodeFit) {
 	var lines []string
 	for _, n := range nodes[:min(len(nodes), maxFits)] {
@@ -280,7 +280,7 @@ func (d *description) fits(nodes []*musterv1.NodeFit) {
 	d.line(0, "Nodes", lines...)
 }
 
-// volumeText says where a volume's files are.
+// volumeText describes the source of a volume.
 func volumeText(v *musterv1.Volume) string {
 	if f := v.GetFiles(); f != nil {
 		var from []string
@@ -384,7 +384,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
 	probes := "late " + lateProbes(late)
 	if late.GetBegun() > 0 {
-		probes += fmt.Sprintf(", the latest by %v", late.GetMost().AsDuration().Round(time.Millisecond))
+		probes += fmt.Sprintf(", by at most %v", late.GetMost().AsDuration().Round(time.Millisecond))
 	}
 	d.line(0, "Probes", probes)
 	d.line(0, "Address", display.OrNone(f.GetAddress()))
@@ -422,14 +422,14 @@ func (d *description) deployment(x *musterv1.Deployment) {
 	s := x.GetStatus()
 	d.meta(x.GetMeta())
 	d.line(0, "Selector", display.Selector(x.GetSpec().GetSelector()))
-	d.line(0, "Replicas", fmt.Sprintf("%d wanted, %d there, %d up to date, %d ready, %d available",
+	d.line(0, "Replicas", fmt.Sprintf("%d desired, %d total, %d updated, %d ready, %d available",
 		display.Replicas(x), s.GetReplicas(), s.GetUpdatedReplicas(), s.GetReadyReplicas(), s.GetAvailableReplicas()))
 	d.rollout(x)
 	d.template(x.GetSpec().GetTemplate())
 	d.conditions(s.GetConditions())
 }
 
-// rollout is how a Deployment's pods are replaced.
+// rollout writes a Deployment's update strategy, revision and restart limit.
 func (d *description) rollout(x *musterv1.Deployment) {
 	s := x.GetSpec()
 	strategy := strategyType(s.GetStrategy().GetType())
@@ -453,7 +453,6 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	d.line(0, "Restart Guard", guard)
 }
 
-// template is what pods are made from.
 func (d *description) template(t *musterv1.PodTemplate) {
 	d.head(0, "Pod Template")
 	d.line(1, "Labels", display.Labels(t.GetLabels())...)
@@ -500,7 +499,7 @@ func (d *description) events(events []*musterv1.Event) {
 	d.b.WriteString(align(rows, widthsOf(rows)))
 }
 
-// trimLines takes the blanks off the ends of lines.
+// trimLines removes trailing spaces from each line.
 func trimLines(s string) string {
 	var b strings.Builder
 	for line := range strings.Lines(s) {
@@ -509,7 +508,7 @@ func trimLines(s string) string {
 	return b.String()
 }
 
-// when is a time for people, with how long ago it was.
+// timeAndAge formats t as local time followed by its age.
 func when(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "<none>"
@@ -559,7 +558,7 @@ func resources(r *musterv1.ResourceList) string {
 	return fmt.Sprintf("cpu %dm, memory %dMi", r.GetMilliCpu(), r.GetMemoryBytes()>>20)
 }
 
-// probeText is a probe in one line: the question, then its times.
+// probeText formats the handler and the timing of a probe as one line.
 func probeText(p *musterv1.Probe) string {
 	port := func(r *musterv1.PortReference) string {
 		if r.GetName() != "" {
@@ -586,13 +585,13 @@ func probeText(p *musterv1.Probe) string {
 		p.GetTimeout().AsDuration(), p.GetPeriod().AsDuration(), p.GetSuccessThreshold(), p.GetFailureThreshold())
 }
 
-// kindProbe is one probe of a container and its kind's name.
+// kindProbe is a probe with the name of its kind, such as "Liveness".
 type kindProbe struct {
 	name  string
 	probe *musterv1.Probe
 }
 
-// probesOf are the probes that a container has.
+// probesOf returns the probes that are set on a container.
 func probesOf(c *musterv1.Container) []kindProbe {
 	return slices.DeleteFunc([]kindProbe{{"Liveness", c.GetLiveness()}, {"Readiness", c.GetReadiness()}, {"Startup", c.GetStartup()}},
 		func(k kindProbe) bool { return k.probe == nil })

@@ -17,10 +17,10 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// envDiff names a program that compares two directories, with its first arguments, in place of our own comparison.
+// envDiff is the environment variable with a command that replaces the built-in diff.
 const envDiff = "MUSTER_EXTERNAL_DIFF"
 
-// The exit statuses of diff; a greater one is a failure.
+// Exit statuses of "muster diff", as in kubectl.
 const (
 	exitDiffers    = 1
 	exitDiffFailed = 2
@@ -34,14 +34,14 @@ type diffFlags struct {
 func diffCommand(o *options) *cobra.Command {
 	var d diffFlags
 	cmd := &cobra.Command{
-		Use:   "diff -f FILE|DIR|URL|-",
-		Short: "Show what apply would change",
-		Long: "Compare the objects of manifests, as they would be stored, with what is stored. The exit status is 0 where apply\n" +
-			"would change nothing, 1 where it would, and more than 1 where that cannot be told.\n\n" +
-			envDiff + " names a program that is given two directories, that of the live objects and the other, instead;\n" +
-			"its words are parted at blanks, and its exit status is taken over.",
-		Example: "  muster diff -f web.yaml\n  muster get deployment site -o yaml | sed s/v1/v2/ | muster diff -f -\n" +
-			"  " + envDiff + "='git diff --no-index' muster diff -f manifests/",
+		Use: "diff -f FILE|DIR|URL|-", Short: "Show what apply would change",
+		Long: `Compare the live objects with the result of applying the manifests.
+The exit status is 0 without differences, 1 with differences, and greater than 1 after an error.
+
+Set MUSTER_EXTERNAL_DIFF to use another diff command. The value is split at spaces. The command gets the directories
+of the live and the applied objects as arguments, and determines the exit status.`,
+		Example: `  muster diff -f web.yaml
+  MUSTER_EXTERNAL_DIFF='git diff --no-index' muster diff -f manifests/`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(d.files) == 0 {
@@ -59,16 +59,16 @@ func diffCommand(o *options) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringSliceVarP(&d.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
-	f.BoolVar(&d.replace, "replace", false, "where a field that cannot change has changed: show what apply --replace would do")
+	f.BoolVar(&d.replace, "replace", false, "if an immutable field has changed, show what apply --replace would do")
 	f.BoolVar(&d.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	return cmd
 }
 
-// compared is one object, as it is and as it would be; empty where there is none.
+// comparison is the YAML of an object before and after an apply. live is empty for a new object.
 type compared struct {
-	// name is "Pod.default.web".
+	// name has the form KIND.NAMESPACE.NAME.
 	name        string
 	live, would []byte
 }
@@ -101,7 +101,7 @@ func runDiff(ctx context.Context, o *options, d diffFlags) error {
 	})
 }
 
-// differ finds out what the object is and what it would be.
+// compare fills out with the live object and the result of a server dry run.
 func (x object) differ(ctx context.Context, c *client, replace bool, out *compared) outcome {
 	warnings, err := x.heed(ctx, c)
 	if err != nil {
@@ -113,7 +113,7 @@ func (x object) differ(ctx context.Context, c *client, replace bool, out *compar
 	}
 	r, would := x.tryOut(ctx, c, replace)
 	if _, pending := errors.AsType[*unplacedError](r.err); pending {
-		r.err = nil // it would be stored all the same
+		r.err = nil // apply would store an unschedulable pod too
 	}
 	r.warnings = append(warnings, r.warnings...)
 	if r.err != nil {
@@ -142,7 +142,7 @@ func (x object) differ(ctx context.Context, c *client, replace bool, out *compar
 	return r
 }
 
-// usersPart is an object as JSON shows it, without what is not a user's to set.
+// userFields returns an object as generic JSON without its server-set fields.
 func usersPart(value any) (any, error) {
 	object, err := plain(value)
 	if err != nil {
@@ -151,7 +151,7 @@ func usersPart(value any) (any, error) {
 	return manifest.WithoutClaims(object), nil
 }
 
-// mask puts stars in place of a Secret's values; those that differ are seen to differ.
+// mask replaces a Secret's values with asterisks. Changed values still show up as a difference.
 func mask(before, after any) {
 	data := func(object any) map[string]any {
 		fields, _ := object.(map[string]any)
@@ -173,7 +173,7 @@ func mask(before, after any) {
 	}
 }
 
-// showDiff shows the differences; exitDiffers if there are any.
+// showDiff prints the differences and returns the exit code exitDiffers if there are any.
 func (o *options) showDiff(ctx context.Context, all []compared) error {
 	if program := strings.Fields(o.world.Getenv(envDiff)); len(program) > 0 {
 		return o.externalDiff(ctx, program, all)
@@ -195,7 +195,7 @@ func (o *options) showDiff(ctx context.Context, all []compared) error {
 	return nil
 }
 
-// externalDiff has a program of the user's compare, which is shown only what differs.
+// externalDiff writes the changed objects to two temporary directories and runs the user's diff program on them.
 func (o *options) externalDiff(ctx context.Context, program []string, all []compared) error {
 	dir, err := os.MkdirTemp("", "muster-diff-")
 	if err != nil {

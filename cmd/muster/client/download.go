@@ -11,7 +11,7 @@ import (
 // downloadTimeout limits the download of one manifest, which has at most 16 MiB.
 const downloadTimeout = time.Minute
 
-// httpsOnly refuses plain HTTP, also after a redirect: a manifest is code that the cluster runs.
+// httpsOnly rejects plain HTTP, even after a redirect, because the cluster runs the commands in a manifest.
 type httpsOnly struct{ next http.RoundTripper }
 
 func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {

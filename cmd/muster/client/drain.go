@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// drainEvery is the pause between two looks at what is left on a node.
+// drainInterval is the time between eviction rounds. Tests shorten it.
 var drainEvery = time.Second
 
 type drainFlags struct {
@@ -32,16 +32,16 @@ type drainFlags struct {
 func drainCommand(o *options) *cobra.Command {
 	var f drainFlags
 	cmd := &cobra.Command{
-		Use: "drain NODE…", Short: "Move every pod off a node",
+		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
+		Long: `Cordon a node and evict its pods. Pods of a Deployment are deleted and replaced. Pods without an owner move to
+another node and keep their name and UID. Finished pods stay. "muster uncordon" makes the node schedulable again.
+
+Evictions that a disruption budget blocks are retried until --timeout. If pods remain, the command prints the reasons
+and exits with status 1.`,
 		Example: "  muster drain node-1\n  muster drain node-1 --timeout 5m",
-		Long: "Cordon a node, then evict its pods: those of workloads are deleted, and made anew elsewhere; bare pods move with\n" +
-			"their names and uids, once they fit elsewhere. Disruption budgets are kept: what they refuse is tried again until\n" +
-			"--timeout. What is left then is told with its reason, and the exit status is 1. Pods that have finished stay.\n\n" +
-			"\"muster uncordon\" lets pods be placed on the node again.",
-		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.grace < -1 {
-				return usagef("--grace-period %d: must be at least 0, or -1 for the pods' own", f.grace)
+				return usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
 			}
 			if f.dryRun != "none" && f.dryRun != "server" {
 				return usagef("--dry-run=%s: want server", f.dryRun)
@@ -50,15 +50,15 @@ func drainCommand(o *options) *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.StringVar(&f.dryRun, "dry-run", "none", "server: say what would be evicted, and what would not, and change nothing")
+	fl.StringVar(&f.dryRun, "dry-run", "none", "none, or server to show which pods would be evicted without changing anything")
 	fl.Lookup("dry-run").NoOptDefVal = "server"
-	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also pods with emptyDir volumes: what is in them is lost")
-	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for pods that are deleted; -1: their own, which those that move always have")
-	fl.StringVar(&f.selector, "pod-selector", "", "only the pods that this label selector matches")
-	fl.BoolVar(&f.force, "force", false, "taken for kubectl's sake: bare pods move anyhow")
-	fl.BoolVar(&f.daemonset, "ignore-daemonsets", false, "taken for kubectl's sake: there are none")
+	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
+	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
+	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
+	fl.BoolVar(&f.force, "force", false, "ignored; accepted for compatibility with kubectl")
+	fl.BoolVar(&f.daemonset, "ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
 	o.connectFlags(cmd)
-	fl.Lookup("timeout").Usage = "give up after this time; 0: never"
+	fl.Lookup("timeout").Usage = "maximum time to wait; 0 means no limit"
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
 	}
@@ -84,15 +84,15 @@ func runDrain(ctx context.Context, o *options, f drainFlags, args []string) erro
 	})
 }
 
-// drain is the drain of one node under way.
+// drain is the state of draining one node.
 type drain struct {
 	o     *options
 	c     *client
 	flags drainFlags
 	node  string
-	// evicted are the pods that are leaving, by uid.
+	// evicted has the pods whose eviction is in progress, by UID.
 	evicted map[string]evicted
-	// said is the last word on each pod that could not be evicted, by uid.
+	// lastError is the last eviction error printed for each pod, by UID. It suppresses repetitions.
 	said map[string]string
 }
 
@@ -117,9 +117,9 @@ func (d *drain) cordon(ctx context.Context) error {
 	return nil
 }
 
-// left is what a look finds on the node: a word on each pod that is still there, by namespace and name.
+// remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
 type left struct {
-	// Each word names its pod. leaving are on their way, refused may be allowed to go later, stuck need something else first.
+	// leaving pods are being evicted, refused pods wait for a disruption budget, and stuck pods need action from the user.
 	leaving, refused, stuck map[string]string
 }
 
@@ -139,7 +139,7 @@ func (d *drain) run(ctx context.Context) error {
 		now, err := d.look(ctx)
 		if err != nil {
 			if ctx.Err() == nil && retryable(err) {
-				now = last // the coordinator was away for a moment
+				now = last // the coordinator is temporarily unavailable
 			} else {
 				return d.timedOut(ctx, last, err)
 			}
@@ -156,7 +156,7 @@ func (d *drain) run(ctx context.Context) error {
 			fmt.Fprintf(d.o.world.Stdout, "node/%s drained\n", d.node)
 			return nil
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
-			return d.report(last, "and nothing will take them off it")
+			return d.report(last, "and cannot be evicted")
 		}
 		select {
 		case <-ctx.Done():
@@ -166,8 +166,8 @@ func (d *drain) run(ctx context.Context) error {
 	}
 }
 
-// timedOut reports what is left where --timeout is over, and passes on any other error. The API may find the deadline over a
-// moment before this process does.
+// timedOut reports the remaining pods if --timeout has expired, and otherwise returns err. It checks both ctx and err, because
+// the server may see the deadline slightly earlier.
 func (d *drain) timedOut(ctx context.Context, l left, err error) error {
 	if d.o.timeout > 0 && (isCode(err, codes.DeadlineExceeded) || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.timeout))
@@ -175,7 +175,7 @@ func (d *drain) timedOut(ctx context.Context, l left, err error) error {
 	return err
 }
 
-// report tells why each pod is still there.
+// report prints why each remaining pod is still on the node.
 func (d *drain) report(l left, why string) error {
 	all := l.all()
 	fmt.Fprintf(d.o.world.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
@@ -185,7 +185,7 @@ func (d *drain) report(l left, why string) error {
 	return errReported
 }
 
-// pods are those that are to leave the node: bare ones that have finished stay, also when they were asked to leave before.
+// pods returns the pods that must leave the node. Finished pods without an owner stay, even if their eviction has started.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := listPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
@@ -209,7 +209,7 @@ func fullName(p *musterv1.Pod) string {
 	return p.GetMeta().GetNamespace() + "/" + p.GetMeta().GetName()
 }
 
-// refuseVolumes names the pods whose emptyDir volumes would be lost, unless that is accepted.
+// checkEmptyDirs fails if a pod has an emptyDir volume, unless --delete-emptydir-data is set.
 func (d *drain) refuseVolumes(ctx context.Context) error {
 	if d.flags.emptyDir {
 		return nil
@@ -230,7 +230,7 @@ func (d *drain) refuseVolumes(ctx context.Context) error {
 	return fmt.Errorf("node/%s is not drained: cannot evict pods with local storage (use --delete-emptydir-data to override): %s", d.node, strings.Join(names, ", "))
 }
 
-// look evicts what it finds on the node and may go, and tells of what has gone since.
+// evictAll runs one round. It prints the pods that have left since the last round and tries to evict the others.
 func (d *drain) look(ctx context.Context) (left, error) {
 	l := left{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
 	pods, err := d.pods(ctx)
@@ -254,7 +254,7 @@ func (d *drain) look(ctx context.Context) (left, error) {
 	return l, nil
 }
 
-// gone tells of a pod that has left, if it was known to leave.
+// markGone prints that a pod has left the node, if its eviction was in progress.
 func (d *drain) gone(uid string) {
 	e, known := d.evicted[uid]
 	if !known {
@@ -280,12 +280,12 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l left) error {
 	case err == nil:
 		d.leaves(p, r.GetEviction(), l)
 		return nil
-	case isCode(err, codes.NotFound): // since it was listed
+	case isCode(err, codes.NotFound): // the pod left after it was listed
 		d.gone(m.GetUid())
 		return nil
-	case why == reason.Finished: // since it was listed, and stays
+	case why == reason.Finished: // the pod finished after it was listed, so it stays
 		return nil
-	case why == "REVISION_CONFLICT": // it has changed at the same moment: another look
+	case why == "REVISION_CONFLICT": // retry in the next round
 		l.leaving[name] = "pod " + name + " is changing"
 		return nil
 	case why == reason.DisruptionBudget:
@@ -306,7 +306,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l left) error {
 	return nil
 }
 
-// leaves notes a pod that is on its way.
+// markLeaving records an accepted eviction and prints it the first time.
 func (d *drain) leaves(p *musterv1.Pod, how musterv1.Eviction, l left) {
 	m, name := p.GetMeta(), fullName(p)
 	dry := ""
@@ -322,7 +322,7 @@ func (d *drain) leaves(p *musterv1.Pod, how musterv1.Eviction, l left) {
 		fmt.Fprintf(d.o.world.Stdout, "evicting pod %s%s\n", name, dry)
 	case how == musterv1.Eviction_EVICTION_MOVE:
 		fmt.Fprintf(d.o.world.Stdout, "moving pod %s%s\n", name, dry)
-	case m.GetOwner() == nil && m.GetDeleteTime() == nil: // somebody else moves it
+	case m.GetOwner() == nil && m.GetDeleteTime() == nil: // a move was already in progress
 		how = musterv1.Eviction_EVICTION_MOVE
 	}
 	d.evicted[m.GetUid()] = evicted{m.GetName(), how}

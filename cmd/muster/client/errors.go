@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// immutable tells whether a write was refused because it would change what cannot change, and for no other reason. Other
-// rules of a pod's spec forbid fields too: a replacement would break them just so.
+// isImmutableError reports whether a write was rejected only because it changes immutable fields. With any other field error,
+// recreating the object would fail too.
 func immutable(err error) bool {
 	s, ok := status.FromError(err)
 	if !ok || s.Code() != codes.InvalidArgument {
@@ -37,7 +37,7 @@ func immutable(err error) bool {
 	return found
 }
 
-// retryable tells whether a read may be tried again: the coordinator was away for a moment, or asked for it.
+// retryable reports whether err is a temporary failure of a read or watch.
 func retryable(err error) bool {
 	return errors.Is(err, io.EOF) || isCode(err, codes.Unavailable) || slices.Contains([]string{"WATCH_TOO_SLOW", "REVISION_COMPACTED"}, reason.Of(err))
 }

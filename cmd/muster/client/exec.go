@@ -17,27 +17,27 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// exitCannotStart is the exit status of a command that was found, or not, but can not be run.
+// exitCannotStart is the exit status if the command does not exist or cannot be executed.
 const exitCannotStart = 126
 
 func execCommand(o *options) *cobra.Command {
 	start := &musterv1.ExecStart{}
 	cmd := &cobra.Command{
 		Use: "exec POD [-c CONTAINER] [-it] -- COMMAND [ARGUMENT…]", Short: "Run a command in a container",
-		Long: "Run a command in a running container. The exit status is the command's, 128 + the signal's number for a death by\n" +
-			"signal, and 126 where it can not be started. Without -t, Ctrl-C ends the command with all that came from it.",
-		Example: "  muster exec web -- ls /tmp                    # the first container's files\n" +
-			"  muster exec web -c sidecar -it -- sh          # a shell, on a terminal\n" +
-			"  muster exec web -i -- sh -c 'cat > /tmp/x' < x   # a file into the container",
+		Long: `Run a command in a running container. muster exits with the command's status: 128+N if signal N killed it, and
+126 if it cannot start. Without -t, Ctrl-C kills the command and its child processes.`,
+		Example: `  muster exec web -- ls /tmp
+  muster exec web -c sidecar -it -- sh             # an interactive shell
+  muster exec web -i -- sh -c 'cat > /tmp/x' < x   # copy a file into the container`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			dash := cmd.ArgsLenAtDash()
 			switch {
 			case dash < 0:
-				return usagef("what is to be run comes after --: muster exec POD -- COMMAND")
+				return usagef("the command comes after --: muster exec POD -- COMMAND")
 			case dash != 1:
-				return usagef("one POD is wanted before --, not %d words", dash)
+				return usagef("want one POD before --, got %d arguments", dash)
 			case len(args) == 1:
-				return usagef("a command is wanted after --")
+				return usagef("a command is missing after --")
 			}
 			name, err := podName(args[0])
 			if err != nil {
@@ -51,9 +51,9 @@ func execCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&start.Container, "container", "c", "", "the container (default: the pod's first)")
-	f.BoolVarP(&start.Stdin, "stdin", "i", false, "hand stdin on to the command")
-	f.BoolVarP(&start.Tty, "tty", "t", false, "run it on a terminal")
+	f.StringVarP(&start.Container, "container", "c", "", "container name (default: the pod's first container)")
+	f.BoolVarP(&start.Stdin, "stdin", "i", false, "pass stdin to the command")
+	f.BoolVarP(&start.Tty, "tty", "t", false, "allocate a terminal for the command")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	cmd.ValidArgsFunction = completePod(o)
@@ -62,10 +62,10 @@ func execCommand(o *options) *cobra.Command {
 
 func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the command, should it still run
+	defer cancel() // kills the command if it is still running
 	terminal, _ := o.world.Stdin.(*os.File)
 	if start.GetTty() && (terminal == nil || !term.IsTerminal(int(terminal.Fd()))) {
-		fmt.Fprintln(o.world.Stderr, "stdin is no terminal: the command runs without one")
+		fmt.Fprintln(o.world.Stderr, "stdin is not a terminal: the command runs without one")
 		start.Tty = false
 	}
 	if start.GetTty() {
@@ -79,13 +79,13 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 	if err := in.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	first, err := stream.Recv() // says why there is no such command
+	first, err := stream.Recv() // fails if the command cannot start
 	if err != nil {
 		return o.execError(ctx, c, start, err)
 	}
 	if start.GetContainer() == "" {
 		if p, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()}); err == nil && len(p.GetPod().GetSpec().GetContainers()) > 1 {
-			fmt.Fprintf(o.world.Stderr, "runs in container %s: -c chooses another\n", first.GetContainer())
+			fmt.Fprintf(o.world.Stderr, "using container %s; select another with -c\n", first.GetContainer())
 		}
 	}
 	if start.GetTty() {
@@ -98,17 +98,17 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 		defer stop()
 	}
 	if start.GetStdin() {
-		go in.copy(o.world.Stdin) // its Read ends with the process
+		go in.copy(o.world.Stdin) // a read from stdin cannot be canceled, so this may block until the process exits
 	}
 	return o.execError(ctx, c, start, o.fromCommand(stream))
 }
 
-// fromCommand writes what the command writes, and returns its exit code as an error unless it is 0.
+// copyExecOutput copies the command's output. It returns a non-zero exit code as a [cli.ExitCode].
 func (o *options) fromCommand(stream musterv1.PodService_ExecPodClient) error {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return errors.New("the command's end was not told")
+			return errors.New("the connection closed without an exit code")
 		}
 		if err != nil {
 			return err
@@ -130,7 +130,7 @@ func (o *options) fromCommand(stream musterv1.PodService_ExecPodClient) error {
 	}
 }
 
-// execError says what is wrong in the words of whoever asks.
+// execError improves the message for a missing pod, and maps a failed start to exitCannotStart.
 func (o *options) execError(ctx context.Context, c *client, start *musterv1.ExecStart, err error) error {
 	switch reason.Of(err) {
 	case reason.NotFound:
@@ -144,7 +144,7 @@ func (o *options) execError(ctx context.Context, c *client, start *musterv1.Exec
 	return err
 }
 
-// toCommand says things to a command; its methods may be called from any goroutine.
+// execInput sends input to a running command. It is safe for concurrent use.
 type toCommand struct {
 	mu     sync.Mutex
 	stream musterv1.PodService_ExecPodClient
@@ -156,13 +156,13 @@ func (t *toCommand) send(m *musterv1.ExecPodRequest) error {
 	return t.stream.Send(m)
 }
 
-// copy sends what is read, and its end.
+// copy sends the data of from as the command's stdin, and then closes that stdin.
 func (t *toCommand) copy(from io.Reader) {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
 		if n > 0 && t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Stdin{Stdin: buf[:n]}}) != nil {
-			return // the command has ended
+			return // the command has exited
 		}
 		if err != nil {
 			_ = t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_StdinClosed{StdinClosed: true}})
@@ -171,7 +171,7 @@ func (t *toCommand) copy(from io.Reader) {
 	}
 }
 
-// follow tells the size of the terminal whenever it changes, until stop is called.
+// forwardResizes sends each change of the terminal size until ctx is canceled.
 func (t *toCommand) follow(terminal *os.File) (stop func()) {
 	changed := make(chan os.Signal, 1)
 	signal.Notify(changed, syscall.SIGWINCH)
@@ -194,7 +194,7 @@ func (t *toCommand) follow(terminal *os.File) (stop func()) {
 	}
 }
 
-// sizeOf is the terminal's size; nil where it does not say.
+// terminalSize returns nil if the size is unavailable.
 func sizeOf(terminal *os.File) *musterv1.TerminalSize {
 	columns, rows, err := term.GetSize(int(terminal.Fd()))
 	if err != nil {

@@ -36,7 +36,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// fake is a coordinator's API over an in-memory copy: it stores, marks and forgets, and decides nothing.
+// fake implements the coordinator's API on in-memory objects. It has no scheduler or controllers.
 type fake struct {
 	musterv1.UnimplementedNodeServiceServer
 	musterv1.UnimplementedDeploymentServiceServer
@@ -59,33 +59,33 @@ type fake struct {
 	failovers   []*musterv1.Failover
 	revisions   []*musterv1.DeploymentRevision
 	budgets     map[string]*musterv1.PodDisruptionBudget
-	// evict answers an eviction, and what it does happens deleteAfter later; nil deletes or moves.
+	// evict, if set, may reject an eviction. An accepted eviction deletes or moves the pod after deleteAfter.
 	evict func(*musterv1.Pod) error
-	// leaving are the pods of evictions under way.
+	// leaving has the pods whose eviction is in progress.
 	leaving     map[*musterv1.Pod]bool
 	podUsages   []*musterv1.PodUsage
 	nodeUsages  []*musterv1.NodeUsage
 	probeUsages []*musterv1.ProbeUsage
-	// synced happens each time a watcher of Deployments has been told what is there; nil: nothing does.
+	// synced, if set, is called after a Deployment watch has sent its initial list.
 	synced func()
-	// follow is what is told to whoever follows probes, and followEnd how that ends.
+	// follow has the responses of WatchProbeResults, and followEnd is its final error.
 	follow    []*musterv1.WatchProbeResultsResponse
 	followEnd error
 	status    *musterv1.GetStatusResponse
-	// deleteAfter is how long a deleted object stays.
+	// deleteAfter is the delay until a deleted object disappears. A negative value means never.
 	deleteAfter time.Duration
 	// changed is closed and replaced with every change.
 	changed chan struct{}
-	// calls has every request, for tests that look at them.
+	// calls records all requests.
 	calls []proto.Message
-	// cut makes the next watches end, as when a coordinator goes away.
+	// cut is the number of watches to break, as if the coordinator had restarted.
 	cut int
-	// conflicts is how many writes of pods lose a race.
+	// conflicts is the number of pod writes to fail with a revision conflict.
 	conflicts int
 	wg        sync.WaitGroup
 }
 
-// podServer is apart so that its embedded stub does not clash with the field pods.
+// podServer implements the pod service of the fake.
 type podServer struct {
 	musterv1.UnimplementedPodServiceServer
 	*fake
@@ -98,7 +98,7 @@ func newFake() *fake {
 	}
 }
 
-// start serves the fake on loopback over TLS and returns how a client reaches it.
+// start serves the fake over TLS on loopback and returns a client context for it.
 func (f *fake) start(t testing.TB) clientconfig.Context {
 	t.Helper()
 	ca, caKey := certificate(t, nil, nil)
@@ -129,7 +129,7 @@ func (f *fake) start(t testing.TB) clientconfig.Context {
 	musterv1.RegisterProbeServiceServer(s, f)
 	musterv1.RegisterClusterServiceServer(s, f)
 	musterv1.RegisterUsageServiceServer(s, f)
-	f.wg.Go(func() { _ = s.Serve(l) }) // ends with Stop
+	f.wg.Go(func() { _ = s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); f.wg.Wait() })
 	return clientconfig.Context{Name: "test", Server: l.Addr().String(), CA: string(caPEM), Certificate: string(certPEM), Key: string(keyPEM)}
 }
@@ -210,7 +210,7 @@ func (f *fake) changedLocked() {
 	f.changed = make(chan struct{})
 }
 
-// locked does what while no call is being answered.
+// locked calls a function while it holds the fake's mutex.
 func (f *fake) locked(what func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -224,7 +224,7 @@ func (f *fake) setPod(p *musterv1.Pod) {
 	f.changedLocked()
 }
 
-// matches understands k=v terms only.
+// matches reports whether labels match a selector. It supports only k=v terms.
 func matches(selector string, labels map[string]string) bool {
 	for term := range strings.SplitSeq(selector, ",") {
 		if k, v, ok := strings.Cut(term, "="); ok && labels[k] != v {
@@ -238,7 +238,7 @@ func chosen(m *musterv1.ObjectMeta, namespace, name, selector string) bool {
 	return (namespace == "" || namespace == m.GetNamespace()) && (name == "" || name == m.GetName()) && matches(selector, m.GetLabels())
 }
 
-// snapshotLocked copies what matches, by key.
+// podsLocked returns copies of the pods that match q, by key.
 func podsLocked(f *fake, q *musterv1.PodFilter) map[string]*musterv1.Pod {
 	found := map[string]*musterv1.Pod{}
 	for key, p := range f.pods {
@@ -272,7 +272,7 @@ func sorted[T any](m map[string]T) []T {
 	return all
 }
 
-// watched tells a watcher what there is and then what changes.
+// watched implements a watch: it sends the current objects and then each change.
 func watched[T proto.Message](f *fake, ctx context.Context, read func() map[string]T, send func(musterv1.ChangeType, T, int64) error) error {
 	var before map[string]T
 	for first := true; ; first = false {
@@ -338,7 +338,7 @@ func (s podServer) GetPod(_ context.Context, r *musterv1.GetPodRequest) (*muster
 	return &musterv1.GetPodResponse{Pod: proto.CloneOf(p)}, nil
 }
 
-// ListPods gives two pods a page, so that paging is seen to work.
+// ListPods returns two pods per page, to exercise paging.
 func (s podServer) ListPods(_ context.Context, r *musterv1.ListPodsRequest) (*musterv1.ListPodsResponse, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -362,7 +362,7 @@ func (s podServer) WatchPods(r *musterv1.WatchPodsRequest, stream grpc.ServerStr
 		})
 }
 
-// defaultedPod has what its spec leaves out filled in; nil of nil.
+// defaultedPod returns p with defaults applied, or nil if p is nil.
 func defaultedPod(p *musterv1.Pod) *musterv1.Pod {
 	if p == nil {
 		return nil
@@ -377,7 +377,7 @@ func defaultedPod(p *musterv1.Pod) *musterv1.Pod {
 	return p
 }
 
-// checkPod finds what the tests' bad pods have.
+// checkPod detects the mistakes in the invalid pods of these tests.
 func checkPod(p *musterv1.Pod) error {
 	for i, c := range p.GetSpec().GetContainers() {
 		if len(c.GetCommand()) == 0 {
@@ -475,9 +475,9 @@ func (s podServer) DeletePod(_ context.Context, r *musterv1.DeletePodRequest) (*
 	return &musterv1.DeletePodResponse{Pod: p}, nil
 }
 
-// later changes the copy in a while, unless that is never.
+// later applies change after deleteAfter, or never if that is negative.
 func (f *fake) later(change func()) {
-	after := f.deleteAfter // a test may set another meanwhile
+	after := f.deleteAfter // copied, because a test may change the field
 	if after < 0 {
 		return
 	}
@@ -739,7 +739,7 @@ func (f *fake) UpdateNode(_ context.Context, r *musterv1.UpdateNodeRequest) (*mu
 	for i, n := range f.nodes {
 		if n.GetMeta().GetName() == r.GetNode().GetMeta().GetName() {
 			f.nodes[i] = r.GetNode()
-			labels := maps.Clone(n.GetFacts().GetLabels()) // they stay the agent's
+			labels := maps.Clone(n.GetFacts().GetLabels()) // the API cannot change labels that the agent sets
 			if labels == nil {
 				labels = map[string]string{}
 			}
@@ -841,15 +841,13 @@ func (f *fake) RevokeToken(_ context.Context, r *musterv1.RevokeTokenRequest) (*
 	return &musterv1.RevokeTokenResponse{}, nil
 }
 
-// A few objects.
-
 func seconds(n float64) *durationpb.Duration {
 	return durationpb.New(time.Duration(n * float64(time.Second)))
 }
 
 func ago(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(time.Now().Add(-d)) }
 
-// minutesAgo is a time whose age tables show as that many minutes, at least 10, for most of a minute to come.
+// minutesAgo returns a time whose age prints as n minutes for most of the next minute. n must be at least 10.
 func minutesAgo(n int) *timestamppb.Timestamp {
 	return ago(time.Duration(n)*time.Minute + 5*time.Second)
 }

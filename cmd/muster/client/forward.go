@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// maxForwarded bounds the connections of one port-forward at any moment, and maxForwardedPorts its ports.
+	// maxForwarded limits the concurrent connections of one port-forward command, and maxForwardedPorts its ports.
 	maxForwarded      = 100
 	maxForwardedPorts = 100
-	// forwardPiece is what is sent in one message, in bytes.
+	// forwardChunk is the maximum number of data bytes per message.
 	forwardPiece = 32 << 10
 )
 
@@ -32,11 +32,11 @@ func forwardCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "port-forward POD|TYPE/NAME [LOCAL:]REMOTE…",
 		Short: "Forward local ports to a pod",
-		Long: "Listen on local ports, and connect whoever comes to a port of a pod: through the coordinator and the agent of the\n" +
-			"pod's node, inside the pod's network. REMOTE is a number or the name of a container's port; LOCAL is REMOTE unless\n" +
-			"it is given, and a free port where it is empty or 0. deployment/NAME and service/NAME mean one of their pods that is\n" +
-			"ready; REMOTE is then a Service's own port.\n\n" +
-			fmt.Sprintf("At most %d connections at a time. A connection that is refused is told of, and the others go on. Ctrl-C ends it.", maxForwarded),
+		Long: "Forward TCP connections from local ports to a pod, through the coordinator and the pod's agent.\n\n" +
+			"REMOTE is a port number or name. LOCAL defaults to REMOTE; an empty LOCAL or 0 picks a free port.\n" +
+			"deployment/NAME and service/NAME select one running pod, preferably a ready one.\n" +
+			"For a Service, REMOTE is a port of the Service.\n\n" +
+			fmt.Sprintf("The command runs until Ctrl-C, even if connections fail. It allows %d concurrent connections.", maxForwarded),
 		Example: "  muster port-forward web 8080:80\n  muster port-forward deployment/site :http      # any free local port\n" +
 			"  muster port-forward pod/web 8080 9090 --address 0.0.0.0",
 		Args: cobra.MinimumNArgs(2),
@@ -58,13 +58,13 @@ func forwardCommand(o *options) *cobra.Command {
 	}
 	cmd.Flags().StringSliceVar(&addresses, "address", addresses, "local addresses to listen on: localhost or IP addresses")
 	o.connectFlags(cmd)
-	cmd.Flags().Lookup("timeout").Usage = "end after this time; 0: at Ctrl-C"
+	cmd.Flags().Lookup("timeout").Usage = "stop after this time; 0 runs until Ctrl-C"
 	o.namespaceFlag(cmd)
 	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
-// forwardTarget understands POD, pod/NAME, deployment/NAME and service/NAME.
+// forwardTarget parses POD, pod/NAME, deployment/NAME or service/NAME.
 func forwardTarget(word string) (objectName, error) {
 	if !strings.Contains(word, "/") {
 		return objectName{podKind, word}, nil
@@ -79,9 +79,9 @@ func forwardTarget(word string) (objectName, error) {
 	return objects[0], nil
 }
 
-// portPair is one port to forward. remote is a number or a name.
+// portPair is a parsed [LOCAL:]REMOTE argument. remote is a number or a name. same is true if "LOCAL:" was omitted.
 type portPair struct {
-	local  int // 0: any that is free
+	local  int // 0 picks a free port
 	same   bool
 	remote string
 }
@@ -139,7 +139,7 @@ func parseAddresses(words []string) (hosts []string, err error) {
 	return slices.Compact(hosts), nil
 }
 
-// forwarded finds the pod that is meant, which must run, and the ports of it that are: those of a Service are its own.
+// resolveForward returns a running pod of the target t. For a Service, it also translates the ports into target ports.
 func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
 	switch t.kind {
 	case deploymentKind:
@@ -157,7 +157,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 		}
 		selector := r.GetService().GetSpec().GetSelector()
 		if len(selector) == 0 {
-			return nil, nil, fmt.Errorf("service/%s selects no pods: name a pod", t.name)
+			return nil, nil, fmt.Errorf("service/%s has no selector: specify a pod instead", t.name)
 		}
 		if ports, err = targetPorts(r.GetService(), ports); err != nil {
 			return nil, nil, err
@@ -172,7 +172,7 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 	return r.GetPod(), ports, running(r.GetPod())
 }
 
-// anyOf is one of the pods of a Deployment or Service that run, a ready one if there is one.
+// pickPod returns a running pod of a Deployment or Service. It prefers a ready pod.
 func (o *options) anyOf(ctx context.Context, c *client, t objectName, selector string, meant func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
 	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
 	if err != nil {
@@ -184,12 +184,12 @@ func (o *options) anyOf(ctx context.Context, c *client, t objectName, selector s
 		}
 	}
 	if best == nil {
-		return nil, fmt.Errorf(`%s/%s has no pod that runs: "muster get pods" shows where they stand`, t.kind.singular, t.name)
+		return nil, fmt.Errorf(`%s/%s has no running pod: "muster get pods" shows their status`, t.kind.singular, t.name)
 	}
 	return best, nil
 }
 
-// targetPorts are the pods' ports in place of a Service's.
+// targetPorts replaces each Service port with its target port.
 func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 	var out []portPair
 	for _, p := range ports {
@@ -222,16 +222,16 @@ func isReady(p *musterv1.Pod) bool {
 	return slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool { return c.GetType() == "Ready" && c.GetStatus() == "True" })
 }
 
-// running refuses a pod that cannot be connected to.
+// checkRunning returns an error unless the pod's phase is Running.
 func running(p *musterv1.Pod) error {
 	if phase := p.GetStatus().GetPhase(); phase != musterv1.PodPhase_POD_PHASE_RUNNING {
 		name := p.GetMeta().GetName()
-		return fmt.Errorf(`pod/%s is %s, not Running: "muster describe pod %s" says why`, name, display.PodPhase(phase), name)
+		return fmt.Errorf(`pod/%s is %s, not Running: "muster describe pod %s" shows why`, name, display.PodPhase(phase), name)
 	}
 	return nil
 }
 
-// remotePort is a port's number.
+// remotePort resolves a port number or the name of a container port.
 func remotePort(p *musterv1.Pod, remote string) (int, error) {
 	if n, err := strconv.Atoi(remote); err == nil {
 		return n, nil
@@ -249,10 +249,10 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 			}
 		}
 	}
-	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; a number does too", p.GetMeta().GetName(), remote, display.OrNone(strings.Join(names, ", ")))
+	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; you can also use a number", p.GetMeta().GetName(), remote, display.OrNone(strings.Join(names, ", ")))
 }
 
-// forward listens until the context ends, which is no failure, or the pod is no more.
+// forward serves the local ports. It returns nil when ctx is canceled, and an error when it finds that the pod is gone.
 func (o *options) forward(ctx context.Context, c *client, target objectName, ports []portPair, hosts []string) error {
 	pod, ports, err := o.forwarded(ctx, c, target, ports)
 	if err != nil {
@@ -289,8 +289,8 @@ func (o *options) forward(ctx context.Context, c *client, target objectName, por
 	return context.Cause(running)
 }
 
-// listenOn listens on every host that there is, on the same port. Many machines have no ::1, which is no failure beside
-// another.
+// listenOn listens on the same port of all hosts. It ignores a failure on ::1 if another address works, because many machines
+// have no IPv6.
 func listenOn(ctx context.Context, hosts []string, port int) (all []net.Listener, err error) {
 	var config net.ListenConfig
 	for _, h := range hosts {
@@ -309,16 +309,16 @@ func listenOn(ctx context.Context, hosts []string, port int) (all []net.Listener
 	return all, nil
 }
 
-// forwarder connects whoever comes to one pod.
+// forwarder forwards local connections to one pod.
 type forwarder struct {
 	world          World
 	client         *client
 	namespace, pod string
-	// room has a place for each connection.
+	// slots is a semaphore that limits concurrent connections.
 	room chan struct{}
 	stop context.CancelCauseFunc
 	wg   sync.WaitGroup
-	mu   sync.Mutex // held to write a line
+	mu   sync.Mutex // serializes output lines
 }
 
 func (f *forwarder) say(to io.Writer, format string, args ...any) {
@@ -342,7 +342,7 @@ func (f *forwarder) accept(ctx context.Context, l net.Listener, port int) {
 		select {
 		case f.room <- struct{}{}:
 		default:
-			f.say(f.world.Stderr, "connection from %s is turned away: there are %d already; end some of them", conn.RemoteAddr(), maxForwarded)
+			f.say(f.world.Stderr, "connection from %s rejected: the limit of %d connections is reached", conn.RemoteAddr(), maxForwarded)
 			conn.Close()
 			continue
 		}
@@ -354,7 +354,7 @@ func (f *forwarder) accept(ctx context.Context, l net.Listener, port int) {
 	}
 }
 
-// serve moves one connection's bytes until both sides have ended, one has failed, or ctx has ended.
+// serve forwards one connection until both directions are closed, one fails, or ctx is canceled.
 func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 	from := conn.RemoteAddr()
 	err := f.move(ctx, conn, port)
@@ -362,7 +362,7 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		conn.Close()
 		return
 	}
-	_ = conn.SetLinger(0) // it has failed, and the other side is to see that
+	_ = conn.SetLinger(0) // reset the connection, so that the local client sees the failure
 	conn.Close()
 	if ctx.Err() != nil {
 		return
@@ -385,7 +385,7 @@ func (f *forwarder) move(ctx context.Context, conn *net.TCPConn, port int) error
 	if err := stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	if _, err := stream.Recv(); err != nil { // says why there is no connection
+	if _, err := stream.Recv(); err != nil { // fails if the agent cannot connect to the pod
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -394,14 +394,14 @@ func (f *forwarder) move(ctx context.Context, conn *net.TCPConn, port int) error
 		err := toPod(conn, stream)
 		local <- err
 		if err != nil {
-			cancel() // nobody is there to read what comes
+			cancel() // the local client is gone
 		}
 	})
 	if err := fromPod(stream, conn); err != nil {
 		select {
 		case broken := <-local:
 			if broken != nil {
-				return nil // the local side has gone: nothing to tell
+				return nil // a local disconnect is not an error
 			}
 		default:
 		}
@@ -410,13 +410,13 @@ func (f *forwarder) move(ctx context.Context, conn *net.TCPConn, port int) error
 	return nil
 }
 
-// toPod sends what is read, and its end. An error is that of the local side.
+// toPod copies from conn to the stream and forwards EOF. It returns only errors of conn.
 func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) error {
 	buf := make([]byte, forwardPiece)
 	for {
 		n, err := conn.Read(buf)
 		if n > 0 && stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Data{Data: buf[:n]}}) != nil {
-			return nil // fromPod says why
+			return nil // fromPod reports stream errors
 		}
 		if errors.Is(err, io.EOF) {
 			_ = stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_DataClosed{DataClosed: true}})
@@ -428,7 +428,7 @@ func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) e
 	}
 }
 
-// fromPod writes what comes, and its end, until both directions have ended.
+// fromPod copies from the stream to conn and forwards EOF. It returns when the stream ends.
 func fromPod(stream musterv1.PodService_PortForwardPodClient, conn *net.TCPConn) error {
 	for {
 		m, err := stream.Recv()
@@ -441,10 +441,10 @@ func fromPod(stream musterv1.PodService_PortForwardPodClient, conn *net.TCPConn)
 		switch m.GetOutput().(type) {
 		case *musterv1.PortForwardPodResponse_Data:
 			if _, err := conn.Write(m.GetData()); err != nil {
-				return nil // the local side reads no more
+				return nil // the local client has closed the connection
 			}
 		case *musterv1.PortForwardPodResponse_DataClosed:
-			_ = conn.CloseWrite() // it may have gone already
+			_ = conn.CloseWrite()
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// PortForwardPod answers at port 80 what it has read to its end; every other port refuses.
+// PortForwardPod on port 80 reads until EOF and then echoes the data. It refuses all other ports.
 func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortForwardPodRequest, musterv1.PortForwardPodResponse]) error {
 	m, err := stream.Recv()
 	if err != nil {
@@ -57,7 +57,7 @@ func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortF
 	return stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_DataClosed{DataClosed: true}})
 }
 
-// paper can be read while it is written.
+// syncBuffer is a buffer that is safe for concurrent use.
 type paper struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -89,7 +89,7 @@ func (s *shell) background(args ...string) (stdout, stderr *paper, stop func() i
 	}
 }
 
-// eventually waits for a text to match, and returns what its groups did.
+// eventually waits until the buffer matches pattern and returns the submatches.
 func eventually(t *testing.T, p *paper, pattern string) []string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
@@ -102,7 +102,7 @@ func eventually(t *testing.T, p *paper, pattern string) []string {
 	return nil
 }
 
-// ask connects, says something to the end, and returns the answer.
+// roundTrip connects, sends text followed by EOF, and returns the response.
 func ask(address, text string) (string, error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -119,7 +119,7 @@ func ask(address, text string) (string, error) {
 	return string(answer), err
 }
 
-func TestPortsAreForwardedWhateverBecomesOfOneConnection(t *testing.T) {
+func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	f := aCluster()
 	p := webPod("web", "n1", true)
 	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "http", Number: 80}, {Name: "dns", Number: 53, Protocol: "UDP"}}
@@ -153,7 +153,7 @@ func TestPortsAreForwardedWhateverBecomesOfOneConnection(t *testing.T) {
 	}
 }
 
-func TestAForwardHasABoundAndGoesOnBelowIt(t *testing.T) {
+func TestPortForwardLimitsConnections(t *testing.T) {
 	s := newShell(t, aCluster())
 	stdout, stderr, stop := s.background("port-forward", "pod/web", ":80", "--address=127.0.0.1")
 	defer stop()
@@ -166,7 +166,7 @@ func TestAForwardHasABoundAndGoesOnBelowIt(t *testing.T) {
 		}
 		held = append(held, conn)
 	}
-	eventually(t, stderr, `is turned away: there are 100 already`)
+	eventually(t, stderr, `rejected: the limit of 100 connections`)
 	for _, c := range held {
 		c.Close()
 	}
@@ -180,7 +180,7 @@ func TestAForwardHasABoundAndGoesOnBelowIt(t *testing.T) {
 	}
 }
 
-func TestAForwardEndsWithItsPod(t *testing.T) {
+func TestPortForwardStopsWhenPodIsGone(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, stderr, stop := s.background("port-forward", "web", ":80", "--address=127.0.0.1")
@@ -197,7 +197,7 @@ func TestAForwardEndsWithItsPod(t *testing.T) {
 	}
 }
 
-func TestAServicesPortLeadsToOneOfItsReadyPods(t *testing.T) {
+func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 	f := aCluster()
 	p := webPod("web", "n1", true)
 	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "http", Number: 80}}
@@ -224,7 +224,7 @@ func TestAServicesPortLeadsToOneOfItsReadyPods(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeForwardedIsToldBeforeAnythingListens(t *testing.T) {
+func TestPortForwardValidatesBeforeListening(t *testing.T) {
 	f := aCluster()
 	pending := webPod("late", "", false)
 	pending.Status.Phase = musterv1.PodPhase_POD_PHASE_PENDING
@@ -244,10 +244,10 @@ func TestWhatCannotBeForwardedIsToldBeforeAnythingListens(t *testing.T) {
 		"port-forward web 80 --address nowhere": {2, `--address "nowhere": want localhost or an IP address`},
 		"port-forward node/n1 80":               {2, "want a pod, a deployment or a service"},
 		"port-forward nope 80":                  {1, `pod "nope" not found`},
-		"port-forward late 80":                  {1, `pod/late is Pending, not Running: "muster describe pod late" says why`},
+		"port-forward late 80":                  {1, `pod/late is Pending, not Running: "muster describe pod late" shows why`},
 		"port-forward dns :dns":                 {1, `port "dns" of pod/dns is UDP: only TCP is forwarded`},
-		"port-forward dns :http":                {1, `pod/dns has no port named "http": it has dns; a number does too`},
-		"port-forward deployment/site 80":       {1, "deployment/site has no pod that runs"},
+		"port-forward dns :http":                {1, `pod/dns has no port named "http": it has dns; you can also use a number`},
+		"port-forward deployment/site 80":       {1, "deployment/site has no running pod"},
 	} {
 		a := s.run(strings.Fields(line)...)
 		if a.status != want.status || !strings.Contains(a.stderr, want.text) || a.stdout != "" {

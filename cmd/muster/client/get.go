@@ -23,11 +23,11 @@ import (
 func getCommand(o *options) *cobra.Command {
 	var g getFlags
 	cmd := &cobra.Command{
-		Use:   "get TYPE [NAME…] | TYPE/NAME… | all",
-		Short: "Show objects",
-		Long: "Show objects of any type; \"all\" is what users run: pods, services and deployments.\n\n" +
-			"The name of a probe or failover is its pod's. --field-selector knows metadata.name and metadata.namespace, and of\n" +
-			"pods spec.nodeName and status.phase.",
+		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
+		Long: `List or show pods, deployments, services, endpoints, configmaps, secrets, poddisruptionbudgets, nodes, events,
+members, probes or failovers. "all" means pods, services and deployments. For probes and failovers, NAME is a pod.
+
+--field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,
 		Example: "  muster get pods -A -o wide\n  muster get probes --failing\n  muster get pod/web -o yaml\n" +
 			"  muster get pods -l app=web -o jsonpath='{.items[*].status.podIP}'\n" +
 			"  muster get pods --field-selector spec.nodeName=node-1 --sort-by .metadata.creationTimestamp\n" +
@@ -35,18 +35,18 @@ func getCommand(o *options) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error { return runGet(cmd.Context(), o, g, args) },
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&g.watch, "watch", "w", false, "go on with what changes")
-	f.BoolVar(&g.watchOnly, "watch-only", false, "only what changes from now on")
-	f.BoolVar(&g.noHeaders, "no-headers", false, "leave out the header of tables")
-	f.BoolVar(&g.showLabels, "show-labels", false, "a column with all labels")
-	f.StringSliceVarP(&g.labels, "label-columns", "L", nil, "a column for each of these labels")
-	f.StringVar(&g.sortBy, "sort-by", "", "in the order of a field, given as a JSONPath")
-	f.StringVar(&g.fields, "field-selector", "", "only objects with these fields: FIELD=VALUE or FIELD!=VALUE, a comma between")
-	f.BoolVar(&g.ignoreMissing, "ignore-not-found", false, "what is not there is no failure")
-	f.BoolVar(&g.failing, "failing", false, "only probes whose verdict is failure")
+	f.BoolVarP(&g.watch, "watch", "w", false, "watch for changes after listing")
+	f.BoolVar(&g.watchOnly, "watch-only", false, "watch for changes without listing first")
+	f.BoolVar(&g.noHeaders, "no-headers", false, "do not print table headers")
+	f.BoolVar(&g.showLabels, "show-labels", false, "show all labels in the last column")
+	f.StringSliceVarP(&g.labels, "label-columns", "L", nil, "show each of these labels as a column")
+	f.StringVar(&g.sortBy, "sort-by", "", "sort by a field, given as a JSONPath expression")
+	f.StringVar(&g.fields, "field-selector", "", "comma-separated field selector: FIELD=VALUE or FIELD!=VALUE")
+	f.BoolVar(&g.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
+	f.BoolVar(&g.failing, "failing", false, "show only failing probes")
 	f.StringVarP(&g.container, "container", "c", "", "only this container's probes")
 	f.StringVar(&g.kind, "kind", "", "only probes of this kind: liveness, readiness or startup")
-	f.StringVar(&g.involved, "for", "", "only events of this object, as TYPE/NAME")
+	f.StringVar(&g.involved, "for", "", "show only events of this object (TYPE/NAME)")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	o.allNamespacesFlag(cmd)
@@ -62,12 +62,12 @@ type getFlags struct {
 	labels                               []string
 	sortBy, fields                       string
 	container, kind, involved            string
-	// terms and order are fields and sortBy, understood.
+	// terms and order are the parsed forms of fields and sortBy.
 	terms []fieldTerm
 	order *manifest.JSONPath
 }
 
-// query is what the flags ask for of one kind.
+// query builds the query for kind k from the flags. It rejects flags that do not apply to k.
 func (o *options) query(k *objectType, g getFlags) (query, error) {
 	q := query{namespace: o.namespace, selector: o.selector, failing: g.failing, container: g.container}
 	if o.allNamespaces || !k.namespaced {
@@ -96,7 +96,7 @@ func (o *options) query(k *objectType, g getFlags) (query, error) {
 	return q, nil
 }
 
-// parseProbeKind understands --kind; empty is any.
+// parseProbeKind parses --kind. An empty value matches all kinds.
 func parseProbeKind(word string) (musterv1.ProbeKind, error) {
 	if word == "" {
 		return musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED, nil
@@ -125,10 +125,10 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 		}
 		p.withKind = p.withKind || obj.kind != objects[0].kind
 		if obj.name != "" && o.selector != "" {
-			return usagef("a name and -l together make no sense: leave one out")
+			return usagef("a name and -l cannot be used together")
 		}
 		if obj.name != "" && o.allNamespaces && obj.kind.namespaced {
-			return usagef("a name and -A together make no sense: pass -n NAMESPACE")
+			return usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 		}
 	}
 	p.options.WithNamespace = o.allNamespaces
@@ -140,7 +140,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 	})
 }
 
-// parse understands what the flags say, and tells the printer.
+// parse validates and parses the flags, and configures p with them.
 func (g *getFlags) parse(p *printer) (err error) {
 	p.options.NoHeaders, p.options.ShowLabels, p.options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
 	if len(g.labels) > maxColumns {
@@ -164,7 +164,7 @@ func (g *getFlags) parse(p *printer) (err error) {
 	return nil
 }
 
-// chosen leaves the items that are selected, in the order that is asked for.
+// filterAndSort applies --field-selector and --sort-by.
 func (g *getFlags) chosen(items []item) ([]item, error) {
 	var kept []item
 	for n := range items {
@@ -235,7 +235,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		}
 		return o.nothing(objects, g)
 	}
-	if len(items) == 0 && single { // an object that is not there is not a list of none
+	if len(items) == 0 && single { // do not print an empty list for a missing object
 		return nil
 	}
 	if err := p.list(items, revision, single); err != nil {
@@ -247,7 +247,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	return nil
 }
 
-// nothing says on stderr that there is nothing to show, which is no failure.
+// printNoObjects prints a message such as "no pods in namespace …" to stderr.
 func (o *options) nothing(objects []objectName, g getFlags) error {
 	k := objects[0].kind
 	what := k.plural
@@ -284,23 +284,23 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 		return usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
 	}
 	if g.order != nil {
-		fmt.Fprintln(o.world.Stderr, "--sort-by orders what there is; what changes comes as it changes")
+		fmt.Fprintln(o.world.Stderr, "--sort-by orders only the initial list, not later changes")
 	}
 	w := &watcher{flags: g, printer: p, known: map[string]bool{}}
 	err = follow(ctx, c, k, q, func(ch change) (bool, error) { return false, w.see(ch) })
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil // --timeout is how long to watch
+		return nil // --timeout is the normal end of a watch
 	}
 	return err
 }
 
-// watcher shows what there is, and then what changes.
+// watcher prints the output of "get --watch": the initial list, then each change.
 type watcher struct {
 	flags   getFlags
 	printer *printer
 	first   []item
 	synced  bool
-	// known are the objects that were chosen.
+	// known has the IDs of the objects that currently match --field-selector.
 	known map[string]bool
 }
 
@@ -321,7 +321,7 @@ func (w *watcher) see(ch change) error {
 		w.known[id] = true
 	}
 	switch {
-	case !ok && !had: // one that is not chosen any more is shown a last time
+	case !ok && !had: // an object that has just stopped matching is still printed once
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.item)
@@ -330,7 +330,7 @@ func (w *watcher) see(ch change) error {
 	return w.printer.one(ch.item)
 }
 
-// showFirst shows what there is; the widths of a table are those of that.
+// printInitial prints the initial list in one piece, which determines the column widths of a table.
 func (w *watcher) showFirst() error {
 	if len(w.first) == 0 || w.flags.watchOnly {
 		return nil
@@ -352,36 +352,36 @@ func (w *watcher) showFirst() error {
 }
 
 const (
-	// patience is how long a watch goes on while there is no coordinator.
+	// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
 	patience = time.Minute
-	// firstPause is the pause before a broken watch is begun again; it doubles up to lastPause.
+	// The delay before a watch reconnects starts at minBackoff and doubles up to maxBackoff.
 	firstPause, lastPause = 100 * time.Millisecond, 5 * time.Second
 )
 
-// follow watches until see says that it is done, the context ends, or the coordinator stays away for a minute. When the
-// watch is cut it goes on where it was, or begins anew where nobody remembers that; see may then be told again what it knows
-// already.
+// follow watches objects and calls handle for each change, until handle returns true or an error, ctx is canceled, or
+// reconnectTimeout expires. A broken watch resumes at its last revision. If that revision is compacted, the watch restarts with a
+// full list, so handle may get an unchanged object again.
 func follow(ctx context.Context, c *client, k *objectType, q query, see func(change) (done bool, err error)) error {
 	revision, synced := int64(0), false
-	heard := time.Now() // when there was a coordinator last
+	heard := time.Now()
 	known := map[string]item{}
 	gone := func(id string) (done bool, err error) {
 		was, ok := known[id]
-		if !ok { // a watch that goes on tells of everything that may have been there before
+		if !ok { // a resumed watch may report deletions of objects that it never listed
 			return false, nil
 		}
 		delete(known, id)
-		return see(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // it may tell no more than the name
+		return see(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may have only the name
 	}
 	for pause := firstPause; ; {
-		missing := maps.Clone(known) // what a watch that begins anew has not told of again
+		missing := maps.Clone(known) // objects that a restarted watch has not listed again
 		open, err := followOnce(ctx, c, k, q, revision, func(ch change) (bool, error) {
 			heard, pause = time.Now(), firstPause
 			revision = max(revision, ch.revision)
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 				if synced {
-					if k == probeKind { // a coordinator that has just started hears of them little by little
+					if k == probeKind { // a restarted coordinator learns about probes gradually
 						clear(missing)
 					}
 					for _, id := range slices.Sorted(maps.Keys(missing)) {
@@ -406,10 +406,10 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if isCode(err, codes.DeadlineExceeded) { // the call's clock was a moment faster than ours
+		if isCode(err, codes.DeadlineExceeded) { // the server saw the deadline first
 			return context.DeadlineExceeded
 		}
-		if open > lastPause { // there was nothing to say; one that refuses does so at once
+		if open > lastPause { // the watch was healthy but idle; a rejected watch fails immediately
 			heard, pause = time.Now(), firstPause
 		}
 		if !retryable(err) || time.Since(heard) > patience || !synced {
@@ -427,7 +427,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 	}
 }
 
-// followOnce is one watch, and how long it was open; nil when see is done.
+// followOnce runs one watch call and returns how long it was open. The error is nil if handle returned true.
 func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64, see func(change) (bool, error)) (open time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -447,7 +447,7 @@ func followOnce(ctx context.Context, c *client, k *objectType, q query, revision
 	}
 }
 
-// completeObjects completes types, then names.
+// completeObjects returns a shell completion for a type followed by object names.
 func completeObjects(o *options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) == 0 {
@@ -465,7 +465,7 @@ func completeObjects(o *options) cobra.CompletionFunc {
 	}
 }
 
-// completeNames asks the cluster for names; none when it does not answer quickly.
+// completeNames returns the object names of a kind for shell completion, or nil after an error or two seconds.
 func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -481,7 +481,7 @@ func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 		}
 		return err
 	}); err != nil {
-		return nil // a completion has nowhere to put an error
+		return nil
 	}
 	return names
 }

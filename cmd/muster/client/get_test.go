@@ -14,8 +14,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// streamed is a kind whose watches tell these changes, one stream after the other; each breaks when it has told them, and
-// after the last there is no coordinator. A change reads "ADDED web uid-1"; "QUIET 1h" is a time without any.
+// streamed returns a kind whose successive watches each send one of the streams and then break. Later watches fail. An entry is
+// an event such as "ADDED web uid-1", or a pause such as "QUIET 1h".
 func streamed(streams ...[]string) *objectType {
 	away := status.Error(codes.Unavailable, "the coordinator is away")
 	return &objectType{watchFunc: func(context.Context, *client, query, int64) (func() (change, error), error) {
@@ -43,7 +43,7 @@ func streamed(streams ...[]string) *objectType {
 	}}
 }
 
-// followed is what is told of a kind until it was told last.
+// followed returns the events that follow delivers, up to and including last.
 func followed(t *testing.T, k *objectType, last string) (told []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -59,28 +59,28 @@ func followed(t *testing.T, k *objectType, last string) (told []string) {
 	return told
 }
 
-func TestOnlyOfWhatWasThereIsItToldThatItIsGone(t *testing.T) {
+func TestFollowIgnoresDeletionOfUnknownObjects(t *testing.T) {
 	got := followed(t, streamed([]string{"ADDED web 1", "SYNCED"}, []string{"DELETED other", "DELETED web"}), "DELETED web 1")
 	if want := []string{"ADDED web 1", "SYNCED", "DELETED web 1"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-func TestWhatHasGoneWhileNobodyWatchedIsToldOnceAllIsListedAgain(t *testing.T) {
+func TestFollowReportsMissedDeletionsAfterRelist(t *testing.T) {
 	got := followed(t, streamed([]string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED"}, []string{"ADDED db 1"}, []string{"ADDED job 2", "SYNCED"}), "DELETED web 3")
 	if want := []string{"ADDED db 1", "ADDED job 2", "ADDED web 3", "SYNCED", "ADDED db 1", "ADDED job 2", "DELETED db 1", "DELETED web 3"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-func TestAWatchOutlastsARestartHoweverQuietItWasBefore(t *testing.T) {
+func TestIdleWatchSurvivesCoordinatorRestart(t *testing.T) {
 	got := followed(t, streamed([]string{"SYNCED", "QUIET 1h"}, []string{"QUIET 1h"}, []string{"ADDED web 1"}), "ADDED web 1")
 	if want := []string{"SYNCED", "ADDED web 1"}; !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-func TestAWatchEndsWhenItHasBeenRefusedForAMinute(t *testing.T) {
+func TestWatchGivesUpAfterOneMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused := make([][]string, 1000)
 		began := time.Now()

@@ -26,7 +26,7 @@ import (
 const (
 	// imageNodesAtOnce limits how many nodes work at a time, to protect the registry and the coordinator's network.
 	imageNodesAtOnce = 16
-	// archivePartBytes is the most that ImportImages accepts in one message.
+	// archivePartBytes is the maximum data size of one ImportImages message.
 	archivePartBytes = 32 << 10
 )
 
@@ -66,7 +66,7 @@ type imageRun struct {
 	images  musterv1.ImageServiceClient
 	printer *printer
 	nodes   []string
-	// results are printed at the end, unless the format is a table. failed is set once a node's error was printed.
+	// results are printed at the end, unless the format is a table. failed is true if an error has been printed.
 	results []nodeImage
 	failed  bool
 }
@@ -76,7 +76,7 @@ type nodeImage struct {
 	*musterv1.Image
 }
 
-// names returns the image's tags; without any its digests, or else its ID.
+// names returns the image's tags. It falls back to the digests, and then to the ID.
 func (i nodeImage) names() []string {
 	switch {
 	case len(i.GetTags()) > 0:
@@ -96,7 +96,7 @@ func (i nodeImage) value() any {
 
 func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) error, cmd *cobra.Command) *cobra.Command {
 	var nodes []string
-	cmd.Flags().StringSliceVar(&nodes, "node", nil, "the node; may be repeated (default: all Ready nodes that run images)")
+	cmd.Flags().StringSliceVar(&nodes, "node", nil, "node to act on; may be repeated (default: all Ready nodes that run images)")
 	o.connectFlags(cmd)
 	if cmd.Name() != "remove" {
 		o.outputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")

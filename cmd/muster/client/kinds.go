@@ -13,52 +13,51 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 )
 
-// item is one object as the command line handles it.
+// item is an object prepared for printing.
 type item struct {
 	kind            *objectType
 	namespace, name string
 	uid             string
 	// object is nil for members, probes and failovers.
 	object kind.Message
-	// cells are one for each column of the kind, wide ones included.
+	// cells has one entry per column of the kind, including wide columns.
 	cells []string
-	// value is what -o json shows.
+	// value returns the object as "-o json" prints it.
 	value func() any
 }
 
-// ref is "pod/web".
+// ref returns TYPE/NAME, such as "pod/web".
 func (i *item) ref() string { return i.kind.singular + "/" + i.name }
 
-// id tells an item from the others of its kind.
+// id returns a key that is unique among the items of one kind.
 func (i *item) id() string {
 	id := i.namespace + "/" + i.name
-	if i.kind == probeKind { // a pod has several
+	if i.kind == probeKind { // probes have their pod's name, so add the container and the probe kind
 		id += "/" + i.cells[1] + "/" + i.cells[2]
 	}
 	return id
 }
 
-// query says which objects of a kind are wanted.
+// query selects objects of one kind.
 type query struct {
-	// namespace is empty for all of them.
+	// An empty namespace, name or selector matches all objects.
 	namespace string
-	// name is empty for any.
-	name     string
-	selector string
-	// These narrow probes only.
+	name      string
+	selector  string
+	// These fields filter probes only.
 	failing   bool
 	container string
 	probe     musterv1.ProbeKind
-	// involved narrows events to those of one object: its kind and name.
+	// involved selects the events of one object.
 	involved objectName
 }
 
-// change is one message of a watch.
+// change is one event of a watch.
 type change struct {
 	what musterv1.ChangeType
-	// item is unset when what is SYNCED.
+	// item is empty for a SYNCED event.
 	item item
-	// revision is where to go on; 0 where a watch cannot.
+	// revision is the point from which the watch can resume, or 0 if it cannot.
 	revision int64
 }
 
@@ -163,17 +162,17 @@ func (k *objectType) watch(ctx context.Context, c *client, q query, revision int
 	}, err
 }
 
-// allKinds are what "all" stands for: what users run.
+// allKinds are the types of "muster get all".
 var allKinds = []*objectType{podKind, serviceKind, deploymentKind}
 
-// unbuiltKinds are refused by name.
+// unbuiltKinds maps the names of Kubernetes types that muster does not have yet to their plural.
 var unbuiltKinds = map[string]string{
 	"daemonsets": "daemonsets", "daemonset": "daemonsets", "ds": "daemonsets",
 	"statefulsets": "statefulsets", "statefulset": "statefulsets", "sts": "statefulsets",
 	"namespaces": "namespaces", "namespace": "namespaces", "ns": "namespaces",
 }
 
-// kindOf finds a type by any of its names, in any case, also with a group ("deployments.apps").
+// kindOf looks up a type by its singular, plural or short name. It ignores case and a group suffix, as in "deployments.apps".
 func kindOf(word string) (*objectType, error) {
 	name, _, _ := strings.Cut(strings.ToLower(word), ".")
 	for _, k := range kinds {
@@ -188,16 +187,16 @@ func kindOf(word string) (*objectType, error) {
 	for _, k := range kinds {
 		names = append(names, k.plural)
 	}
-	return nil, usagef("unknown type %q: there is %s", word, strings.Join(names, ", "))
+	return nil, usagef("unknown type %q: want one of %s", word, strings.Join(names, ", "))
 }
 
-// objectName names an object; name is empty for all of the kind.
+// objectName is a parsed TYPE or TYPE/NAME argument. An empty name means all objects of the type.
 type objectName struct {
 	kind *objectType
 	name string
 }
 
-// parseObjects understands TYPE, TYPE[,TYPE…] NAME…, TYPE/NAME…, and all.
+// parseObjects parses the argument forms "TYPE[,TYPE…] [NAME…]", "TYPE/NAME…" and "all".
 func parseObjects(args []string) ([]objectName, error) {
 	if len(args) == 0 {
 		return nil, usagef("a type is missing")
@@ -207,7 +206,7 @@ func parseObjects(args []string) ([]objectName, error) {
 		for _, a := range args {
 			word, name, ok := strings.Cut(a, "/")
 			if !ok || word == "" || name == "" {
-				return nil, usagef("%q: want TYPE/NAME, as in the others", a)
+				return nil, usagef("%q: want TYPE/NAME for every argument", a)
 			}
 			k, err := kindOf(word)
 			if err != nil {
@@ -220,7 +219,7 @@ func parseObjects(args []string) ([]objectName, error) {
 	for word := range strings.SplitSeq(args[0], ",") {
 		if strings.EqualFold(word, "all") {
 			if len(args) > 1 {
-				return nil, usagef("all, and a name: which type is it of? want TYPE NAME or TYPE/NAME")
+				return nil, usagef(`"all" cannot be used with a name: want TYPE NAME or TYPE/NAME`)
 			}
 			for _, k := range allKinds {
 				objects = append(objects, objectName{k, ""})
@@ -244,7 +243,7 @@ func parseObjects(args []string) ([]objectName, error) {
 	return objects, nil
 }
 
-// find returns one object; a missing one is an error that is NotFound.
+// find is like get, but returns a [notFoundError] for a missing object.
 func (k *objectType) find(ctx context.Context, c *client, namespace, name string) (item, error) {
 	if k.supports(kind.Get) {
 		i, err := k.get(ctx, c, namespace, name)
@@ -263,7 +262,7 @@ func (k *objectType) find(ctx context.Context, c *client, namespace, name string
 	return items[0], nil
 }
 
-// missingError says that there is no such object.
+// notFoundError is the error for a missing object. Its message suggests how to list the existing ones.
 type missingError struct {
 	kind            *objectType
 	namespace, name string
@@ -278,10 +277,10 @@ func (e *missingError) Error() string {
 	return fmt.Sprintf(`%s %q not found in namespace %q: "muster get %s -A" lists them`, e.kind.singular, e.name, e.namespace, e.kind.plural)
 }
 
-// GRPCStatus makes it NotFound like the coordinator's own.
+// GRPCStatus gives the error the code NotFound, like the API error that it replaces.
 func (e *missingError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
 
-// pages calls list until the last page.
+// pages calls list for each page and returns the objects of all pages.
 func pages[T any](list func(token string) (objects []T, next string, err error)) ([]T, error) {
 	var all []T
 	for token := ""; ; {

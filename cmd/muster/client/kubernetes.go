@@ -36,7 +36,7 @@ func terminatedValue(pb *musterv1.ContainerTerminated) any {
 	return manifest.EncodeTerminated(status.Containers[0].State.Terminated)
 }
 
-// each makes a list; nil of none.
+// each returns the result of calling of on each element of in, or nil if in is empty.
 func each[T, U any](in []T, of func(T) U) []U {
 	var out []U
 	for _, x := range in {
@@ -45,7 +45,7 @@ func each[T, U any](in []T, of func(T) U) []U {
 	return out
 }
 
-// portValue is a number or a name.
+// portValue returns the port's name if it has one, and otherwise its number.
 func portValue(p *musterv1.PortReference) any {
 	if p.GetName() != "" {
 		return p.GetName()

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// everything sets each field of a pod that manifests may set.
+// everything is a Pod manifest that sets all supported fields.
 const everything = `
 apiVersion: v1
 kind: Pod
@@ -51,7 +51,7 @@ spec:
     startupProbe: {tcpSocket: {port: 80}, initialDelaySeconds: 1, timeoutSeconds: 5, failureThreshold: 6}
 `
 
-// rolling sets each field of a Deployment that says how it rolls.
+// rolling is a manifest that sets all rollout fields of a Deployment.
 const rolling = `
 apiVersion: apps/v1
 kind: Deployment
@@ -85,7 +85,7 @@ metadata: {name: web, namespace: default}
 spec: {maxUnavailable: 20%}
 `
 
-func TestPrintedDeploymentsAndBudgetsAreThoseThatWereApplied(t *testing.T) {
+func TestDeploymentsAndBudgetsRoundTrip(t *testing.T) {
 	decode := func(text []byte) []manifest.Object {
 		t.Helper()
 		objects, err := manifest.Decode(text, "test", manifest.Options{})
@@ -122,8 +122,8 @@ func TestPrintedDeploymentsAndBudgetsAreThoseThatWereApplied(t *testing.T) {
 	}
 }
 
-// What "get -o yaml" prints can be applied again, and means the same.
-func TestPrintedManifestIsTheOneThatWasApplied(t *testing.T) {
+// The output of "get -o yaml" decodes to the object that was applied.
+func TestPodManifestRoundTrips(t *testing.T) {
 	decode := func(text []byte) *spec.Pod {
 		t.Helper()
 		objects, err := manifest.Decode(text, "test", manifest.Options{KeepClaims: true})

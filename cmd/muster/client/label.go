@@ -19,13 +19,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// marks are what label and annotate change: one of the two maps of an object's metadata.
+// metaField describes the metadata map that a command edits: the labels or the annotations.
 type marks struct {
 	verb, noun, plural string
-	// done is what is said of an object that was changed.
+	// done is the verb that is printed for a changed object.
 	done string
 	of   func(*musterv1.ObjectMeta) *map[string]string
-	// check says why a key and value are none; a removal has no value.
+	// check returns the reason why a key or value is invalid, or "". For a removal, value is empty.
 	check func(key, value string) string
 }
 
@@ -57,27 +57,27 @@ var annotationMarks = &marks{
 type markFlags struct {
 	files                []string
 	overwrite, all, list bool
-	// many is set when there is more than one object, once they are known.
+	// many is true if the arguments select more than one object.
 	many bool
 }
 
-// markCommand is label and annotate.
+// metaCommand returns "muster label" or "muster annotate".
 func markCommand(o *options, m *marks) *cobra.Command {
 	var f markFlags
 	cmd := &cobra.Command{
 		Use:   m.verb + " TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE  KEY=VALUE… KEY-…",
 		Short: "Change " + m.plural,
-		Long: fmt.Sprintf("Add, change or remove %s: KEY=VALUE sets one, KEY- takes it away. A %s that has another value is only\n"+
-			"changed with --overwrite. When somebody else changes the object at the same moment, it is read again and tried again.", m.plural, m.noun),
+		Long: fmt.Sprintf("Add, update or remove %s. KEY=VALUE sets a key, and KEY- removes it. Changing an existing %s\n"+
+			"requires --overwrite. The update is retried if the object is modified concurrently.", m.plural, m.noun),
 		Example: fmt.Sprintf("  muster %[1]s pod web team=blue\n  muster %[1]s pods -l app=web team- --overwrite\n"+
 			"  muster %[1]s node n1 topology.kubernetes.io/zone=a\n  muster %[1]s deployment/site --list", m.verb),
 		RunE: func(cmd *cobra.Command, args []string) error { return runMark(cmd.Context(), o, m, f, args) },
 	}
 	flags := cmd.Flags()
 	flags.StringSliceVarP(&f.files, "filename", "f", nil, "the objects of these manifests: a file, a directory, or - for stdin")
-	flags.BoolVar(&f.overwrite, "overwrite", false, "change what has another value")
-	flags.BoolVar(&f.all, "all", false, "every object of the type in the namespace")
-	flags.BoolVar(&f.list, "list", false, "show the "+m.plural+", after the change")
+	flags.BoolVar(&f.overwrite, "overwrite", false, "allow changing existing values")
+	flags.BoolVar(&f.all, "all", false, "select all objects of the type in the namespace")
+	flags.BoolVar(&f.list, "list", false, "show the "+m.plural+" after the change")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	o.allNamespacesFlag(cmd)
@@ -86,16 +86,16 @@ func markCommand(o *options, m *marks) *cobra.Command {
 	return cmd
 }
 
-// markChange sets or, with remove, takes away one key.
+// metaChange sets or removes one key.
 type markChange struct {
 	key, value string
 	remove     bool
 }
 
-// maxMarkChanges bounds what one call may change.
+// maxMetaChanges limits the keys that one command may change.
 const maxMarkChanges = 1000
 
-// parse parts objects from changes, which come after them.
+// parse splits args into the object arguments and the changes that follow them.
 func (m *marks) parse(args []string) (objects []string, changes []markChange, err error) {
 	for _, a := range args {
 		key, value, sets := strings.Cut(a, "=")
@@ -114,12 +114,12 @@ func (m *marks) parse(args []string) (objects []string, changes []markChange, er
 			return nil, nil, usagef("%s %q: %s", m.noun, a, why)
 		}
 		if slices.ContainsFunc(changes, func(d markChange) bool { return d.key == c.key }) {
-			return nil, nil, usagef("%s %s is named twice: leave one out", m.noun, c.key)
+			return nil, nil, usagef("%s %s is named twice", m.noun, c.key)
 		}
 		changes = append(changes, c)
 	}
 	if len(changes) > maxMarkChanges {
-		return nil, nil, usagef("%d changes, at most %d: part them", len(changes), maxMarkChanges)
+		return nil, nil, usagef("%d changes, at most %d: split them over several commands", len(changes), maxMarkChanges)
 	}
 	return objects, changes, nil
 }
@@ -130,10 +130,10 @@ func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []stri
 		return err
 	}
 	if len(changes) == 0 && !f.list {
-		return usagef("at least one KEY=VALUE or KEY- is wanted, or --list")
+		return usagef("at least one KEY=VALUE or KEY- is required, or --list")
 	}
 	if len(f.files) > 0 && (len(words) > 0 || o.selector != "" || f.all) {
-		return usagef("-f names the objects itself: leave out the rest")
+		return usagef("-f cannot be used together with names, -l or --all")
 	}
 	var objects []objectName
 	if len(f.files) == 0 {
@@ -171,24 +171,23 @@ func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []stri
 	})
 }
 
-// checkChoice finds objects that are named in too many ways, or in none.
+// checkSelection checks that objects are selected in exactly one way: by name, by -l or by --all.
 func (o *options) checkChoice(verb string, objects []objectName, all bool) error {
 	if all && o.selector != "" {
-		return usagef("--all and -l together make no sense: leave one out")
+		return usagef("--all and -l cannot be used together")
 	}
 	for _, obj := range objects {
 		switch {
 		case obj.name == "" && o.selector == "" && !all:
-			return usagef("%s which of the %s? want a name, -l SELECTOR or --all", verb, obj.kind.plural)
+			return usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.plural)
 		case obj.name != "" && (o.selector != "" || all || o.allNamespaces && obj.kind.namespaced):
-			return usagef("a name and -l, --all or -A together make no sense: leave one out")
+			return usagef("a name cannot be used together with -l, --all or -A")
 		}
 	}
 	return nil
 }
 
-// targets are the objects that are meant, by name, selector or file. bad is true when a file's object could not be
-// understood, which has been told.
+// targets returns the objects selected by name, selector or manifest. bad is true if it has printed an error about a manifest.
 func (o *options) targets(
 	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
 ) (targets []objectRef, bad bool, err error) {
@@ -229,10 +228,10 @@ func (e *hasOtherError) Error() string {
 	return fmt.Sprintf("%s: %s %s already has a value (%s): pass --overwrite to change it", e.ref, e.noun, e.key, e.value)
 }
 
-// errSame ends an edit that would change nothing.
+// errUnchanged aborts an edit that would change nothing.
 var errSame = errors.New("nothing to change")
 
-// mark changes one object, and says what that did.
+// editMeta applies the changes to one object and prints the result.
 func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, changes []markChange, t objectRef) error {
 	ref := t.kind.singular + "/" + t.name
 	var after map[string]string
@@ -289,7 +288,7 @@ func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, ch
 	if len(changes) > 0 {
 		done := m.done
 		switch {
-		case m == annotationMarks: // kubectl says so in any case
+		case m == annotationMarks: // kubectl always prints "annotated"
 		case same:
 			done = "not " + m.done
 		case !set:
@@ -310,11 +309,11 @@ func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, ch
 	return nil
 }
 
-// maxEdits is how often an edit is tried while others change the same object.
+// maxEdits limits the attempts of an edit that conflicts with concurrent writes.
 const maxEdits = 10
 
-// edit reads an object, has change make what it likes of its metadata, and stores it; where somebody else was faster, all
-// over again. An error of change ends it. stored is shown what has become of it.
+// edit reads an object, calls change on its metadata, writes it, and passes the stored metadata to stored. It retries after a
+// revision conflict. An error from change aborts the edit.
 func edit(ctx context.Context, c *client, t objectRef, change, stored func(*musterv1.ObjectMeta) error) error {
 	for try := 1; ; try++ {
 		m, err := editOnce(ctx, c, t, change)
@@ -324,7 +323,7 @@ func edit(ctx context.Context, c *client, t objectRef, change, stored func(*must
 		case try == maxEdits || !isCode(err, codes.Aborted) || reason.Of(err) != "REVISION_CONFLICT":
 			return err
 		}
-		select { // somebody else was faster
+		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(rand.N(time.Duration(try) * 20 * time.Millisecond)):

@@ -7,7 +7,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func TestLabelsAndAnnotationsAreSetChangedAndTakenAwayAsWithKubectl(t *testing.T) {
+func TestLabelAndAnnotateMatchKubectl(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	for _, step := range []struct{ line, stdout, stderr string }{
@@ -38,7 +38,7 @@ func TestLabelsAndAnnotationsAreSetChangedAndTakenAwayAsWithKubectl(t *testing.T
 	}
 }
 
-func TestAnEditThatLosesARaceIsTriedAgain(t *testing.T) {
+func TestEditRetriesAfterConflict(t *testing.T) {
 	f := aCluster()
 	f.conflicts = 3
 	s := newShell(t, f)
@@ -54,7 +54,7 @@ func TestAnEditThatLosesARaceIsTriedAgain(t *testing.T) {
 	}
 }
 
-func TestALabelOfTheAgentsOwnIsNotTakenAwayInSilence(t *testing.T) {
+func TestRemovingAgentLabelFails(t *testing.T) {
 	f := aCluster()
 	f.nodes[0].Facts.Labels = map[string]string{"disk": "ssd"}
 	f.nodes[0].Meta.Labels = map[string]string{"disk": "ssd"}

@@ -8,18 +8,18 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// placementOf reads what a pod says of its place.
+// placementOf returns a pod spec with only the affinity, tolerations and spread constraints of s.
 func placementOf(s *musterv1.PodSpec) *spec.PodSpec {
 	p, err := wire.PodFromProto(&musterv1.Pod{Spec: &musterv1.PodSpec{
 		Affinity: s.GetAffinity(), Tolerations: s.GetTolerations(), TopologySpreadConstraints: s.GetTopologySpreadConstraints(),
 	}})
 	if err != nil {
-		return &spec.PodSpec{} // of a coordinator that knows more
+		return &spec.PodSpec{} // a newer coordinator may use unknown values
 	}
 	return &p.Spec
 }
 
-// placement tells what a pod says of its place; the whole of its affinity is for "get -o yaml".
+// placement summarizes a pod's scheduling constraints.
 func (d *description) placement(pb *musterv1.PodSpec) {
 	s := placementOf(pb)
 	var tolerations, spread []string
@@ -57,7 +57,7 @@ func tolerationText(t *spec.Toleration) string {
 	return text
 }
 
-// affinityTexts are an affinity in short: what is required, and how much is preferred.
+// affinityTexts summarizes the required and preferred affinity terms, without their selectors.
 func affinityTexts(a *spec.Affinity) (lines []string) {
 	count := func(n int, what string) {
 		if n > 0 {
@@ -65,18 +65,18 @@ func affinityTexts(a *spec.Affinity) (lines []string) {
 		}
 	}
 	if a.Node.Required != nil {
-		count(len(a.Node.Required.Terms), "required of nodes, one of")
+		count(len(a.Node.Required.Terms), "required node terms")
 	}
-	count(len(a.Node.Preferred), "preferred of nodes")
+	count(len(a.Node.Preferred), "preferred node terms")
 	for _, x := range []struct {
 		what string
 		of   *spec.PodAffinity
-	}{{"near pods", &a.Pod}, {"apart from pods", &a.PodAnti}} {
+	}{{"pod affinity", &a.Pod}, {"pod anti-affinity", &a.PodAnti}} {
 		for _, t := range x.of.Required {
 			lines = append(lines, fmt.Sprintf("%s, by %s", x.what, t.TopologyKey))
 		}
 		for _, t := range x.of.Preferred {
-			lines = append(lines, fmt.Sprintf("rather %s, by %s, weight %d", x.what, t.Term.TopologyKey, t.Weight))
+			lines = append(lines, fmt.Sprintf("preferred %s, by %s, weight %d", x.what, t.Term.TopologyKey, t.Weight))
 		}
 	}
 	return lines

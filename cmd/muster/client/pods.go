@@ -18,7 +18,7 @@ func logsCommand(o *options) *cobra.Command {
 	req := &musterv1.ReadPodLogsRequest{}
 	tail, since := int32(-1), time.Duration(0)
 	cmd := &cobra.Command{
-		Use: "logs POD", Short: "Show what a container wrote", Args: cobra.ExactArgs(1),
+		Use: "logs POD", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
 		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var err error
@@ -31,7 +31,7 @@ func logsCommand(o *options) *cobra.Command {
 			case since < 0:
 				return usagef("--since %v: must not be negative", since)
 			case req.Follow && req.Previous:
-				return usagef("--previous is complete: -f makes no sense with it")
+				return usagef("--previous and -f cannot be used together")
 			}
 			if tail >= 0 {
 				req.Tail = &tail
@@ -46,12 +46,12 @@ func logsCommand(o *options) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVarP(&req.Container, "container", "c", "", "the container; needed where the pod has several")
-	f.BoolVarP(&req.Follow, "follow", "f", false, "go on with what comes")
-	f.BoolVarP(&req.Previous, "previous", "p", false, "of the instance before this one")
-	f.Int32Var(&tail, "tail", tail, "only the last lines; -1: all")
-	f.DurationVar(&since, "since", since, "only what is not older than this; 0: all")
-	f.BoolVar(&req.Timestamps, "timestamps", false, "put each line's time in front")
+	f.StringVarP(&req.Container, "container", "c", "", "container name; required if the pod has several containers")
+	f.BoolVarP(&req.Follow, "follow", "f", false, "stream new log lines")
+	f.BoolVarP(&req.Previous, "previous", "p", false, "show the logs of the previous container instance")
+	f.Int32Var(&tail, "tail", tail, "number of recent lines to show; -1 shows all")
+	f.DurationVar(&since, "since", since, "show only lines newer than this duration, such as 5m")
+	f.BoolVar(&req.Timestamps, "timestamps", false, "prefix each line with its timestamp")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	cmd.ValidArgsFunction = completePod(o)
@@ -86,7 +86,7 @@ func copyLogs(ctx context.Context, o *options, c *client, req *musterv1.ReadPodL
 func probeCommand(o *options) *cobra.Command {
 	container, kindWord, limit := "", "", int32(0)
 	history := &cobra.Command{
-		Use: "history POD", Short: "Show the newest results of a pod's probes, one line an attempt", Args: cobra.ExactArgs(1),
+		Use: "history POD", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts of a pod",
 		Example: "  muster probe history web\n  muster probe history web -c main --kind liveness -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := podName(args[0])
@@ -112,12 +112,12 @@ func probeCommand(o *options) *cobra.Command {
 	f := history.Flags()
 	f.StringVarP(&container, "container", "c", "", "only this container's probes")
 	f.StringVar(&kindWord, "kind", "", "only probes of this kind: liveness, readiness or startup")
-	f.Int32Var(&limit, "limit", 0, "the newest so many, at most 10000 (default 100)")
+	f.Int32Var(&limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
 	o.connectFlags(history)
 	o.namespaceFlag(history)
 	o.outputFlag(history, "table", "json")
 	history.ValidArgsFunction = completePod(o)
-	return parent("probe", "Look into probes",
+	return parent("probe", "Inspect, test and lint probes",
 		history,
 		probeTailCommand(o),
 		probeRunCommand(o),
@@ -138,7 +138,7 @@ func printHistory(out io.Writer, format string, results []*musterv1.ProbeAttempt
 
 var attemptHeader = []string{"TIME", "CONTAINER", "KIND", "OUTCOME", "RESULT", "DURATION", "CPU", "LAG", "OUTPUT"}
 
-// attemptCells are what is below attemptHeader.
+// attemptCells returns the table row of an attempt, in the order of attemptHeader.
 func attemptCells(a *musterv1.ProbeAttempt) []string {
 	return []string{
 		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), probeKindName(a.GetKind()), probeOutcome(a.GetOutcome()),
@@ -146,7 +146,7 @@ func attemptCells(a *musterv1.ProbeAttempt) []string {
 	}
 }
 
-// measured is "-" where nothing was.
+// durationCell formats d, or returns "-" if it was not measured.
 func measured(d *durationpb.Duration) string {
 	if d == nil {
 		return "-"

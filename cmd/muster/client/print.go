@@ -208,7 +208,7 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 	return printers.NewTablePrinter(options).PrintObj(&t, p.table)
 }
 
-// table shows rows under a header, for commands whose rows are no objects.
+// table prints a table whose rows are not API objects.
 func table(out io.Writer, header []string, rows [][]string) error {
 	lines := append([][]string{header}, rows...)
 	_, err := io.WriteString(out, align(lines, widthsOf(lines)))
@@ -225,7 +225,7 @@ func widthsOf(lines [][]string) []int {
 	return widths
 }
 
-// align pads all cells but a line's last to their widths, three blanks apart.
+// align pads the cells to the given widths and separates them by three spaces. The last cell of a line is not padded.
 func align(lines [][]string, widths []int) string {
 	var b strings.Builder
 	for _, l := range lines {

@@ -17,22 +17,19 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// errUnwise is the end of a lint that has found something.
-var errUnwise = errors.New("unwise probes")
-
 func probeLintCommand(o *options) *cobra.Command {
 	var files []string
 	ignoreUnsupported := false
 	cmd := &cobra.Command{
-		Use: "lint -f FILE|DIR|- | POD...", Short: "Tell what is unwise about the probes of manifests or pods",
+		Use: "lint -f FILE|DIR|- | POD...", Short: "Find risky probe settings in manifests or pods",
+		Long: `Find probe settings that are valid but likely to cause problems, and suggest fixes. Manifests need no cluster.
+For a running pod, the command also checks the CPU cost of its probes, and liveness responses with status 401 or 403.
+docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 		Example: "  muster probe lint -f web.yaml\n  muster probe lint web -o json",
-		Long: "Tell what is valid about probes and will hurt all the same, each finding with its rule, why, and what to do. Of manifests no\n" +
-			"cluster is needed. Of a pod that runs it also tells what was measured: what its probes take of its CPU limit, and a liveness\n" +
-			"that is answered 401 or 403. docs/probes.md has the rules. The exit status is 1 when something was found.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case len(files) == 0 && len(args) == 0:
-				return usagef("want -f with a file, a directory, or - for stdin; or names of pods")
+				return usagef("want -f FILE or names of pods")
 			case len(files) > 0 && len(args) > 0:
 				return usagef("want -f or names of pods, not both")
 			case len(files) > 0:
@@ -59,7 +56,7 @@ func probeLintCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// unwise is a finding, and the object that it is about.
+// lintWarning is one line of "probe lint -o json".
 type unwise struct {
 	Object    string `json:"object"`
 	Path      string `json:"path"`
@@ -76,11 +73,11 @@ func unwiseOf(ref string, found []probelint.Warning) (all []unwise) {
 	return all
 }
 
-// lint looks at the probes of an object of a manifest; one that makes no pods has none.
+// lint checks the probes of a Pod or Deployment. It returns nil for other kinds.
 func (x object) lint() []probelint.Warning {
 	pod, err := x.plainPod()
 	if err != nil {
-		return nil // which is told elsewhere
+		return nil // the caller reports invalid objects
 	}
 	at := "spec"
 	if _, ok := x.value.(*musterv1.Deployment); ok {
@@ -147,7 +144,7 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 	return o.tellUnwise(all)
 }
 
-// tellUnwise shows findings; any is an error.
+// printLint prints the warnings and returns an error if there are any.
 func (o *options) tellUnwise(all []unwise) error {
 	for _, u := range all {
 		if o.output == "json" {
@@ -158,22 +155,21 @@ func (o *options) tellUnwise(all []unwise) error {
 			fmt.Fprintf(o.world.Stdout, "%s\n", text)
 			continue
 		}
-		fmt.Fprintf(o.world.Stdout, "%s %s: %s\n  %s.\n  Better: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
+		fmt.Fprintf(o.world.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
 	}
 	switch len(all) {
 	case 0:
 		return nil
 	case 1:
-		return fmt.Errorf("1 finding: %w", errUnwise)
+		return errors.New("1 problem found")
 	}
-	return fmt.Errorf("%d findings: %w", len(all), errUnwise)
+	return fmt.Errorf("%d problems found", len(all))
 }
 
-// mostTold bounds what apply says of one object's probes.
+// maxProbeWarnings limits the lint warnings that apply prints per object.
 const mostTold = 5
 
-// warnOfProbes tells, after an apply, what is unwise about an object's probes. That there is no liveness is left to "probe lint":
-// most manifests begin without.
+// warnOfProbes prints lint warnings for an applied object. It omits the rule no-liveness, which most new manifests would trigger.
 func (o *options) warnOfProbes(x *object) {
 	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {

@@ -12,10 +12,10 @@ import (
 
 const badPractices = "../../../deploy/examples/bad-practices"
 
-// onlyLive are the rules that only a pod which runs can break.
+// onlyLive lists the rules that need a running pod.
 var onlyLive = map[string]bool{"needs-credentials": true, "dear": true}
 
-func TestEachBadExampleIsFoundByTheRuleItIsNamedAfter(t *testing.T) {
+func TestEachBadExampleTriggersItsRule(t *testing.T) {
 	s := newShell(t, nil)
 	files, err := filepath.Glob(badPractices + "/*.yaml")
 	if err != nil || len(files) < 13 {
@@ -41,7 +41,7 @@ func TestEachBadExampleIsFoundByTheRuleItIsNamedAfter(t *testing.T) {
 	}
 }
 
-func TestTheGoodExamplesAreFreeOfFindings(t *testing.T) {
+func TestGoodExamplesHaveNoWarnings(t *testing.T) {
 	s := newShell(t, nil)
 	files, err := filepath.Glob("../../../deploy/examples/*.yaml")
 	if err != nil || len(files) == 0 {
@@ -58,18 +58,18 @@ func TestTheGoodExamplesAreFreeOfFindings(t *testing.T) {
 	}
 }
 
-func TestWhatLintShowsIsForPeople(t *testing.T) {
+func TestLintTextOutput(t *testing.T) {
 	s := newShell(t, nil)
 	got := s.run("probe", "lint", "-f", badPractices+"/same-question.yaml")
 	readme, err := os.ReadFile(badPractices + "/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got.status != 1 || got.stderr != "1 finding: unwise probes\n" || !strings.Contains(string(readme), "same-question.yaml\n"+got.stdout+"```") {
+	if got.status != 1 || got.stderr != "1 problem found\n" || !strings.Contains(string(readme), "same-question.yaml\n"+got.stdout+"```") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
 	for args, want := range map[string]string{
-		"probe lint":             "want -f with a file",
+		"probe lint":             "want -f FILE",
 		"probe lint -f x.yaml y": "not both",
 	} {
 		if got := s.run(strings.Fields(args)...); got.status != 2 || !strings.Contains(got.stderr, want) {
@@ -78,7 +78,7 @@ func TestWhatLintShowsIsForPeople(t *testing.T) {
 	}
 }
 
-func TestApplyWarnsOfUnwiseProbesOnceAndStoresThePod(t *testing.T) {
+func TestApplyWarnsAboutProbesOnceAndStoresPod(t *testing.T) {
 	s := newShell(t, newFake())
 	manifest := badPractices + "/exec-of-a-client.yaml"
 	got := s.run("apply", "-f", manifest)
@@ -94,7 +94,7 @@ func TestApplyWarnsOfUnwiseProbesOnceAndStoresThePod(t *testing.T) {
 	}
 }
 
-func TestLintOfALivePodKnowsWhatWasMeasured(t *testing.T) {
+func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
 	f := newFake()
 	s := newShell(t, f)
 	if got := s.run("apply", "-f", badPractices+"/needs-credentials.yaml"); got.status != 0 {

@@ -29,17 +29,16 @@ type probeRunFlags struct {
 func probeRunCommand(o *options) *cobra.Command {
 	var r probeRunFlags
 	cmd := &cobra.Command{
-		Use: "run -f FILE|DIR|-", Short: "Try a manifest's probes once, from here and without a cluster", Args: cobra.NoArgs,
+		Use: "run -f FILE|DIR|-", Args: cobra.NoArgs, Short: "Run the probes of a manifest once, without a cluster",
+		Long: `Run each probe of the Pods and Deployments in the manifests once, from this machine. httpGet, tcpSocket and grpc probes
+connect to --address, unless they specify a host. exec probes run directly on this machine, and only if --address is
+a loopback address. The exit status is 1 if a probe fails.`,
 		Example: "  muster probe run -f web.yaml\n  muster probe run -f web.yaml --address 10.0.0.7 --kind readiness",
-		Long: "Try every probe of the manifests' pods and Deployments once, from where this runs, and show one line an attempt. No cluster\n" +
-			"is needed. httpGet, tcpSocket and grpc probes ask --address in place of the pod's own; a host that the probe names is asked\n" +
-			"itself. exec probes run on this machine, in no container, and only where --address is this machine. The exit status is 1\n" +
-			"when one fails.",
-		RunE: func(cmd *cobra.Command, _ []string) error { return runProbes(cmd.Context(), o, r) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return runProbes(cmd.Context(), o, r) },
 	}
 	f := cmd.Flags()
 	f.StringSliceVarP(&r.files, "filename", "f", nil, "a file, a directory, or - for stdin (required; may be repeated)")
-	f.StringVar(&r.address, "address", "127.0.0.1", "the host to ask, a name or an IP address")
+	f.StringVar(&r.address, "address", "127.0.0.1", "host name or IP address to probe")
 	f.StringVarP(&r.container, "container", "c", "", "only this container's probes")
 	f.StringVar(&r.kind, "kind", "", "only probes of this kind: liveness, readiness or startup")
 	f.BoolVar(&r.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
@@ -47,7 +46,7 @@ func probeRunCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// askedHost is the host of --address, and whether it is this machine.
+// parseProbeHost returns the host of --address and whether it is a loopback address.
 func askedHost(address string) (host string, here bool, err error) {
 	host = address
 	if bare, ok := strings.CutPrefix(address, "["); ok {
@@ -65,7 +64,7 @@ func askedHost(address string) (host string, here bool, err error) {
 	return host, strings.EqualFold(host, "localhost"), nil
 }
 
-// trial is one probe to try.
+// trial is one probe that "probe run" executes.
 type trial struct {
 	object    string
 	pod       *spec.Pod
@@ -114,15 +113,15 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	case bad:
 		return errReported
 	case tried == 0:
-		return errors.New("no probe to try")
+		return errors.New("no probes to run")
 	}
 	return nil
 }
 
-// anyHost lets probes name any address: it is this machine that asks, not an agent.
+// anyHost allows any host in a probe. The usual restriction protects agents, and these probes run on the user's machine.
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
-// plainPod is the pod, or the one that a Deployment's template makes, with its defaults; an object of another type has none.
+// podWithDefaults returns the validated pod or Deployment template with defaults. For other kinds, it returns an empty pod.
 func (x object) plainPod() (*spec.Pod, error) {
 	var pod *spec.Pod
 	var findings []spec.FieldError
@@ -157,13 +156,13 @@ func (x object) plainPod() (*spec.Pod, error) {
 	return pod, nil
 }
 
-// try makes one attempt of each probe, one after the other, and shows it.
+// runTrials runs each probe once, in sequence, and prints the results.
 func (o *options) try(ctx context.Context, trials []trial, host string, here bool) (tried, failed int, err error) {
 	show := o.trialLines(trials)
 	told := false
 	for _, t := range trials {
 		if t.probe.Exec != nil && !here {
-			fmt.Fprintf(o.world.Stderr, "%s %s %s: not tried: an exec probe runs here, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
+			fmt.Fprintf(o.world.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
 			continue
 		}
 		local := probe.Local{Dir: "/"}
@@ -188,7 +187,7 @@ func (o *options) try(ctx context.Context, trials []trial, host string, here boo
 			a.Result = spec.ResultFailure
 			failed++
 		default:
-			failed++ // that it can't be tried is no good answer here
+			failed++ // a probe that cannot run counts as failed
 		}
 		if err := show(t, &a); err != nil {
 			return tried, failed, err
@@ -197,7 +196,7 @@ func (o *options) try(ctx context.Context, trials []trial, host string, here boo
 	return tried, failed, nil
 }
 
-// local is where the command of a probe runs; it tells which of the container's variables have no value here.
+// local returns the environment and directory for an exec probe. It warns about variables that only a node can resolve.
 func (o *options) local(t trial, host string) probe.Local {
 	env, missing := runner.LocalEnvironment(t.container, o.world.Environ(), func(path string) (string, bool) {
 		value, ok := map[string]string{"metadata.name": t.pod.Name, "metadata.namespace": t.pod.Namespace, "status.podIP": host}[path]
@@ -213,14 +212,14 @@ func (o *options) local(t trial, host string) probe.Local {
 	return probe.Local{Env: env, Dir: dir}
 }
 
-// trialJSON is a line of "probe run": one of "probe history", and whose it is.
+// trialJSON is one line of "probe run -o json".
 type trialJSON struct {
 	Object  string `json:"object"`
 	Handler string `json:"handler"`
 	*attemptJSON
 }
 
-// trialLines returns what shows an attempt, a line each. The first line of a table comes with the first attempt.
+// trialLines returns a function that prints one attempt. For a table, its first call also prints the header.
 func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	if o.output == "json" {
 		enc := json.NewEncoder(o.world.Stdout)

@@ -16,7 +16,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// servers answer on loopback: HTTP's /ok with 200 and anything else with 500, gRPC's service "up" with SERVING.
+// probedServers starts probe targets on loopback. HTTP returns 200 for /ok and otherwise 500. gRPC reports the service "up" as SERVING.
 func probedServers(t *testing.T) (httpPort, grpcPort int) {
 	t.Helper()
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -33,7 +33,7 @@ func probedServers(t *testing.T) (httpPort, grpcPort int) {
 	server, state := grpc.NewServer(), health.NewServer()
 	state.SetServingStatus("up", healthpb.HealthCheckResponse_SERVING)
 	healthpb.RegisterHealthServer(server, state)
-	go func() { _ = server.Serve(l) }() // ends with Stop
+	go func() { _ = server.Serve(l) }()
 	t.Cleanup(server.Stop)
 	return web.Listener.Addr().(*net.TCPAddr).Port, l.Addr().(*net.TCPAddr).Port
 }
@@ -76,7 +76,7 @@ spec:
         readinessProbe: {tcpSocket: {port: HTTP}}
 `
 
-func TestEveryProbeOfAManifestIsTriedOnceWithoutACluster(t *testing.T) {
+func TestProbeRunRunsEachProbeOnce(t *testing.T) {
 	httpPort, grpcPort := probedServers(t)
 	name := file(t, strings.NewReplacer("HTTP", fmt.Sprint(httpPort), "GRPC", fmt.Sprint(grpcPort)).Replace(probedManifest))
 	s := newShell(t, nil)
@@ -124,7 +124,7 @@ func TestEveryProbeOfAManifestIsTriedOnceWithoutACluster(t *testing.T) {
 	}
 }
 
-func TestAProbeThatFailsOrCannotBeTriedMakesTheExitStatus1(t *testing.T) {
+func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 	httpPort, _ := probedServers(t)
 	s := newShell(t, nil)
 	s.env["PATH"] = os.Getenv("PATH")
@@ -139,8 +139,8 @@ func TestAProbeThatFailsOrCannotBeTriedMakesTheExitStatus1(t *testing.T) {
 		"a command fails":      {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
 		"it cannot be tried":   {`{"exec":{"command":["no-such-program"]}}`, "", "errored", "1 of 1 probes failed\n"},
 		"a port's name":        {`{"httpGet":{"port":"nope"}}`, "", `port "nope" not found`, "1 of 1 probes failed\n"},
-		"another machine":      {`{"exec":{"command":["true"]}}`, "--address 192.0.2.1", "", "not tried: an exec probe runs here, and 192.0.2.1 is another machine\nno probe to try\n"},
-		"no such container":    {`{"exec":{"command":["true"]}}`, "-c other", "", "no probe to try\n"},
+		"another machine":      {`{"exec":{"command":["true"]}}`, "--address 192.0.2.1", "", "skipped: exec probes run locally, and 192.0.2.1 is another machine\nno probes to run\n"},
+		"no such container":    {`{"exec":{"command":["true"]}}`, "-c other", "", "no probes to run\n"},
 		"what is wrong in it":  {`{"httpGet":{"port":0}}`, "", "", "livenessProbe.httpGet.port: Invalid value: 0"},
 		"what nobody has":      {`{"grpc":{"port":1,"host":"x"}}`, "", "", "livenessProbe.grpc.host: Invalid value: unknown field"},
 		"a probe's other host": {`{"tcpSocket":{"port":1,"host":"127.0.0.9"}}`, "--address 192.0.2.1", "dial tcp 127.0.0.9:1: connect: connection refused", "1 of 1 probes failed\n"},
@@ -163,7 +163,7 @@ func TestAProbeThatFailsOrCannotBeTriedMakesTheExitStatus1(t *testing.T) {
 	}
 }
 
-func TestTheHostThatIsAskedMayBeThisMachineOrAnother(t *testing.T) {
+func TestParseProbeHost(t *testing.T) {
 	for address, want := range map[string]struct {
 		host string
 		here bool

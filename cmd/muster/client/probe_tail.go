@@ -15,11 +15,10 @@ import (
 func probeTailCommand(o *options) *cobra.Command {
 	req, kindWord := &musterv1.WatchProbeResultsRequest{}, ""
 	cmd := &cobra.Command{
-		Use: "tail POD", Short: "Follow the results of a pod's probes, one line an attempt", Args: cobra.ExactArgs(1),
+		Use: "tail POD", Args: cobra.ExactArgs(1), Short: "Stream the probe attempts of a pod",
+		Long: `Print each new probe attempt of a pod until Ctrl-C, or until the pod stops or moves. Container restarts do not end
+the stream. If the output is read too slowly, attempts are dropped and their number is printed to stderr.`,
 		Example: "  muster probe tail web\n  muster probe tail web -c main --kind liveness",
-		Long: "Follow what a pod's probes answer from now on, one line an attempt, until Ctrl-C. It goes on when a container is\n" +
-			"started anew, and ends when the pod does, or moves to another node. A reader that is too slow misses attempts: stderr\n" +
-			"says how many.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var err error
 			if req.Pod, err = podName(args[0]); err != nil {
@@ -59,7 +58,7 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 			return objectRef{podKind, req.GetNamespace(), req.GetPod()}.named(err)
 		}
 		if n := m.GetDropped(); n > 0 {
-			fmt.Fprintf(o.world.Stderr, "%d attempts dropped: what reads this is too slow\n", n)
+			fmt.Fprintf(o.world.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
 		}
 		if err := show(m.GetResults()); err != nil {
 			return err
@@ -70,10 +69,10 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 	}
 }
 
-// attemptWidths leave room for what is usual in each column of attempts but the last: widths can't wait for what comes.
+// attemptWidths are fixed column widths for typical values, because a stream cannot be measured in advance.
 var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
 
-// attemptLines returns what shows attempts as they come, a line each: JSON, or a table whose header the first call shows.
+// attemptLines returns a function that prints one line per attempt. For a table, its first call also prints the header.
 func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) error {
 	if format == "json" {
 		enc := json.NewEncoder(out)

@@ -9,7 +9,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func TestAttemptsAreShownAsTheyComeUntilThePodHasGone(t *testing.T) {
+func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	a := f.results[0]
@@ -17,7 +17,7 @@ func TestAttemptsAreShownAsTheyComeUntilThePodHasGone(t *testing.T) {
 		{}, {Results: []*musterv1.ProbeAttempt{a}}, {Results: []*musterv1.ProbeAttempt{a, a}, Dropped: 12},
 		{Ended: "pod default/web has moved from node n1 to n2"},
 	}
-	const said = "12 attempts dropped: what reads this is too slow\npod default/web has moved from node n1 to n2\n"
+	const said = "12 attempts dropped: the output is read too slowly\npod default/web has moved from node n1 to n2\n"
 	got := s.run("probe", "tail", "web")
 	if got.status != 0 || got.stderr != said {
 		t.Errorf("exit %d, %q, want 0 and %q", got.status, got.stderr, said)
@@ -42,7 +42,7 @@ func TestAttemptsAreShownAsTheyComeUntilThePodHasGone(t *testing.T) {
 	}
 }
 
-func TestFollowingThatBreaksOffSaysWhy(t *testing.T) {
+func TestProbeTailReportsBrokenStream(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	f.follow = []*musterv1.WatchProbeResultsResponse{{}}

@@ -39,7 +39,7 @@ func rolloutCommand(o *options) *cobra.Command {
 		cmd.ValidArgsFunction = completeObjects(o)
 		return cmd
 	}
-	// simple is a verb that changes one thing of a Deployment.
+	// simple returns a subcommand that applies one change to a Deployment.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
 		return verb(use, short, func(cmd *cobra.Command, name string) error {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
@@ -48,7 +48,7 @@ func rolloutCommand(o *options) *cobra.Command {
 					return err
 				}
 				if !changed {
-					return fmt.Errorf("deployment/%s was changed so within this second already: wait before trying again", name)
+					return fmt.Errorf("deployment/%s already had this change within the last second: wait before trying again", name)
 				}
 				fmt.Fprintf(o.world.Stdout, "deployment/%s %s\n", name, done)
 				return nil
@@ -56,22 +56,22 @@ func rolloutCommand(o *options) *cobra.Command {
 		})
 	}
 	watch, pinned, shown, to := true, int64(0), int64(0), int64(0)
-	status := verb("status", "Follow a rollout to its end; exit 1 when its deadline is exceeded", func(cmd *cobra.Command, name string) error {
+	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline", func(cmd *cobra.Command, name string) error {
 		return rolloutStatus(cmd.Context(), o, name, watch, pinned)
 	})
-	status.Flags().BoolVarP(&watch, "watch", "w", true, "follow it to its end; false: say how it stands")
-	status.Flags().Int64Var(&pinned, "revision", 0, "fail when another revision than this one rolls; 0: follow whichever is newest")
+	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
+	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
 	history := verb("history", "List the revisions of a Deployment's template", func(cmd *cobra.Command, name string) error {
 		return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutHistory(ctx, o, c, name, shown) })
 	})
 	history.Flags().Int64Var(&shown, "revision", 0, "show the template of this revision")
-	undo := verb("undo", "Go back to an earlier template", func(cmd *cobra.Command, name string) error {
+	undo := verb("undo", "Roll back to an earlier revision", func(cmd *cobra.Command, name string) error {
 		return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutUndo(ctx, o, c, name, to) })
 	})
-	undo.Flags().Int64Var(&to, "to-revision", 0, "the revision to go back to; 0: the one before")
-	return parent("rollout", "Follow and undo changes of a Deployment",
+	undo.Flags().Int64Var(&to, "to-revision", 0, "revision to roll back to; 0 means the previous revision")
+	return parent("rollout", "Manage the rollout of a Deployment",
 		status, history, undo,
-		simple("restart", "Replace every pod by a new one, step by step", "restarted", func(d *musterv1.Deployment) error {
+		simple("restart", "Replace all pods of a Deployment", "restarted", func(d *musterv1.Deployment) error {
 			if d.GetSpec().GetPaused() {
 				return fmt.Errorf(`can't restart paused deployment/%s: "muster rollout resume" first`, d.GetMeta().GetName())
 			}
@@ -82,8 +82,8 @@ func rolloutCommand(o *options) *cobra.Command {
 			t.Annotations[spec.AnnotationRestartedAt] = time.Now().Format(time.RFC3339)
 			return nil
 		}),
-		simple("pause", "Let a new template wait", "paused", setPaused(true)),
-		simple("resume", "Let a new template roll again", "resumed", setPaused(false)),
+		simple("pause", "Pause the rollout of template changes", "paused", setPaused(true)),
+		simple("resume", "Resume a paused rollout", "resumed", setPaused(false)),
 	)
 }
 
@@ -101,7 +101,7 @@ func setPaused(paused bool) func(*musterv1.Deployment) error {
 	}
 }
 
-// rolloutStanding is how a rollout stands, in kubectl's words, and whether it is over.
+// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished.
 func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error) {
 	name, s, want := d.GetMeta().GetName(), d.GetStatus(), display.Replicas(d)
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
@@ -109,7 +109,7 @@ func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error)
 	}
 	for _, c := range s.GetConditions() {
 		if c.GetType() == "Progressing" && c.GetReason() == "ProgressDeadlineExceeded" {
-			return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: "muster describe deployment %s" and its pods say more`, name, name)
+			return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: see "muster describe deployment %s" and its pods`, name, name)
 		}
 	}
 	const waiting = "Waiting for deployment %q rollout to finish: "
@@ -124,7 +124,7 @@ func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error)
 	return fmt.Sprintf("deployment %q successfully rolled out", name), true, nil
 }
 
-// rolloutStatus says how a rollout stands, and with watch each change until it is over.
+// rolloutStatus prints the status of a rollout. With watch, it prints each change until the rollout finishes.
 func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
 	said := ""
@@ -132,7 +132,7 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 		err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_DELETED:
-				return false, fmt.Errorf("deployment/%s was deleted meanwhile", name)
+				return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 				if latest == nil {
 					return false, deploymentKind.missing(o.namespace, name)
@@ -154,7 +154,7 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 			return done || !watch, nil
 		})
 		if errors.Is(err, context.DeadlineExceeded) && o.timeout > 0 {
-			return fmt.Errorf("timed out after %v waiting for deployment %q; its rollout goes on", o.timeout, name)
+			return fmt.Errorf("timed out after %v waiting for deployment %q; its rollout continues", o.timeout, name)
 		}
 		return err
 	})
@@ -171,7 +171,7 @@ func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*mu
 	return r.GetRevisions(), nil
 }
 
-// revision finds one by its number.
+// findRevision returns the revision with the given number.
 func revision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {
 	i := slices.IndexFunc(all, func(r *musterv1.DeploymentRevision) bool { return r.GetRevision() == number })
 	if i < 0 {
@@ -204,7 +204,7 @@ func rolloutHistory(ctx context.Context, o *options, c *client, name string, num
 	return table(o.world.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
 }
 
-// setAnnotation sets an annotation, or takes it away where it is empty.
+// setAnnotation sets an annotation, or removes it if value is empty.
 func setAnnotation(m *musterv1.ObjectMeta, key, value string) {
 	if value == "" {
 		delete(m.GetAnnotations(), key)

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// site changes the Deployment of aCluster.
+// site modifies the Deployment "site" that aCluster creates.
 func (f *fake) site(change func(*musterv1.Deployment)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -23,13 +23,13 @@ func (f *fake) site(change func(*musterv1.Deployment)) {
 	f.changedLocked()
 }
 
-func TestRolloutStatusFollowsItInKubectlsWords(t *testing.T) {
+func TestRolloutStatusMatchesKubectl(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	f.site(func(d *musterv1.Deployment) {
 		d.Meta.Generation, d.Status = 2, &musterv1.DeploymentStatus{ObservedGeneration: 1}
 	})
-	// One that is not followed says how it stands.
+	// With --watch=false, the command prints only the current status.
 	say := func(st *musterv1.DeploymentStatus) string {
 		t.Helper()
 		f.site(func(d *musterv1.Deployment) { d.Status = st })
@@ -76,7 +76,7 @@ func TestRolloutStatusFollowsItInKubectlsWords(t *testing.T) {
 	}
 }
 
-func TestARolloutIsPausedResumedRestartedAndScaledUnderAPrecondition(t *testing.T) {
+func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	refuse := func(want string, args ...string) {
@@ -112,7 +112,7 @@ func revisionOf(n int64, command, cause string) *musterv1.DeploymentRevision {
 	}}
 }
 
-func TestRolloutHistoryAndUndoGoByRevisions(t *testing.T) {
+func TestRolloutHistoryAndUndo(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	if a := s.run("rollout", "undo", "deployment/site"); a.status != 1 || !strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
@@ -147,7 +147,7 @@ func TestRolloutHistoryAndUndoGoByRevisions(t *testing.T) {
 	}
 }
 
-// drainFast makes drains look often.
+// drainFast shortens drainInterval for one test.
 func drainFast(t *testing.T) {
 	every := drainEvery
 	drainEvery = 20 * time.Millisecond
@@ -192,7 +192,7 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 	}
 }
 
-func TestADrainRetriesWhatABudgetRefusesAndTellsWhatIsLeft(t *testing.T) {
+func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 	drainFast(t)
 	f := aCluster()
 	s := newShell(t, f)
@@ -216,19 +216,19 @@ func TestADrainRetriesWhatABudgetRefusesAndTellsWhatIsLeft(t *testing.T) {
 		!strings.Contains(a.stderr, "1 of 2 expected pods are healthy, 1 must be") {
 		t.Errorf("at the timeout: %d\n%s", a.status, a.stderr)
 	}
-	// What fits nowhere else is not waited for.
-	f.locked(func() { // an eviction that nobody waits for any more may still be asked for
+	// Drain does not wait for a pod that fits on no other node.
+	f.locked(func() { // a request of the previous drain may still be in flight
 		f.evict = func(*musterv1.Pod) error {
 			return withReason(codes.FailedPrecondition, "pod default/web fits on no other node: 0/2 nodes fit: 2 cordoned", "NO_OTHER_NODE")
 		}
 	})
 	a = s.run("drain", "n1")
-	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and nothing will take them off it\npod default/web fits on no other node") {
+	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and cannot be evicted\npod default/web fits on no other node") {
 		t.Errorf("without a place: %d\n%s", a.status, a.stderr)
 	}
 }
 
-func TestADrainIsNotStuckOnAPodThatFinishesMeanwhile(t *testing.T) {
+func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 	drainFast(t)
 	f := aCluster()
 	s := newShell(t, f)
@@ -239,7 +239,7 @@ func TestADrainIsNotStuckOnAPodThatFinishesMeanwhile(t *testing.T) {
 		t.Errorf("before it is asked to leave: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.locked(func() {
-		f.deleteAfter = -1 // it does not leave
+		f.deleteAfter = -1 // the pod never leaves
 		f.evict = func(p *musterv1.Pod) error {
 			over := proto.CloneOf(p)
 			over.Status.Phase = musterv1.PodPhase_POD_PHASE_SUCCEEDED
@@ -252,7 +252,7 @@ func TestADrainIsNotStuckOnAPodThatFinishesMeanwhile(t *testing.T) {
 	}
 }
 
-func TestADrainLeavesPodsWithLocalStorageUnlessToldTo(t *testing.T) {
+func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 	drainFast(t)
 	f := aCluster()
 	p := webPod("web", "n1", true)

@@ -15,7 +15,7 @@ import (
 func scaleCommand(o *options) *cobra.Command {
 	wanted, current := int32(0), int32(-1)
 	cmd := &cobra.Command{
-		Use: "scale deployment/NAME… --replicas N", Short: "Change how many pods a Deployment has",
+		Use: "scale deployment/NAME… --replicas N", Short: "Set the number of replicas of a Deployment",
 		Example: "  muster scale deployment/site --replicas 5\n  muster scale deployment/site --replicas 5 --current-replicas 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
@@ -34,7 +34,7 @@ func scaleCommand(o *options) *cobra.Command {
 				for _, name := range names {
 					_, err := changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
 						if is := display.Replicas(d); current >= 0 && is != current {
-							return fmt.Errorf("deployment/%s: expected replicas to be %d, was %d: look again, or leave out --current-replicas", name, current, is)
+							return fmt.Errorf("deployment/%s: expected replicas to be %d, was %d: correct or omit --current-replicas", name, current, is)
 						}
 						d.Spec.Replicas = &wanted
 						return nil
@@ -48,15 +48,15 @@ func scaleCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().Int32Var(&wanted, "replicas", 0, "how many pods, 0 to 10,000 (required)")
-	cmd.Flags().Int32Var(&current, "current-replicas", -1, "change it only if it is this now; -1: whatever it is")
+	cmd.Flags().Int32Var(&wanted, "replicas", 0, "desired number of pods, 0 to 10000 (required)")
+	cmd.Flags().Int32Var(&current, "current-replicas", -1, "scale only if the current number matches; -1 skips the check")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	cmd.ValidArgsFunction = completeObjects(o)
 	return cmd
 }
 
-// deploymentNames are the Deployments that arguments name.
+// deploymentNames parses arguments that must all name Deployments.
 func deploymentNames(verb string, args []string) ([]string, error) {
 	objects, err := parseObjects(args)
 	if err != nil {
@@ -72,11 +72,11 @@ func deploymentNames(verb string, args []string) ([]string, error) {
 	return names, nil
 }
 
-// changeTries is how often a change is made anew when somebody else's came in between.
+// changeTries limits the attempts of a change that conflicts with concurrent writes.
 const changeTries = 5
 
-// changeDeployment reads a Deployment, changes it and stores it, unless somebody else has changed it meanwhile: then all of that
-// again. changed is false where the change comes to nothing.
+// changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
+// if the stored Deployment stays the same.
 func changeDeployment(ctx context.Context, o *options, c *client, name string, change func(*musterv1.Deployment) error) (changed bool, err error) {
 	for tries := 1; ; tries++ {
 		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: name})

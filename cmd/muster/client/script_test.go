@@ -14,13 +14,13 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	time.Local = time.UTC // what is compared with files does not depend on where it runs
+	time.Local = time.UTC // makes golden files independent of the time zone
 	testscript.Main(m, map[string]func(){
 		"muster": func() { os.Exit(Main(context.Background(), os.Args[1:], cli.ProcessEnv())) },
 	})
 }
 
-// TestScripts runs the program itself, as a process, against a fake coordinator of each script's own.
+// TestScripts runs the client commands as processes. Each script has a separate fake coordinator.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: filepath.Join("testdata", "script"),

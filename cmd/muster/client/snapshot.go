@@ -19,19 +19,21 @@ import (
 )
 
 func snapshotCommand(o *options) *cobra.Command {
-	return parent("snapshot", "Save the cluster's state to a file, check such a file, make a coordinator's directory of it",
+	return parent("snapshot", "Back up and restore the cluster's state",
 		snapshotSaveCommand(o), snapshotVerifyCommand(o), snapshotRestoreCommand(o))
 }
 
 func snapshotSaveCommand(o *options) *cobra.Command {
 	force := false
 	cmd := &cobra.Command{
-		Use: "save FILE", Short: "Save a copy of the whole state, of one moment, to a file", Args: cobra.ExactArgs(1),
-		Example: "  muster snapshot save muster-$(date +%F).snapshot\n  muster snapshot save --force latest.snapshot      # takes the place of the last one",
-		Long: "Save a copy of the whole state to a file: all objects, where pods are bound, tokens, and the cluster's CA with its key. It is of one\n" +
-			"moment, and the cluster goes on meanwhile. It takes the role admin, on an embedded store as on an etcd of your own.\n\n" +
-			"The file appears under its name only when it is whole and has been checked, and is for its owner only (0600): whoever has it can\n" +
-			"make certificates that the cluster trusts. Secrets in it are encrypted; their key, DIR/secrets.key, is not in it: keep that elsewhere.",
+		Use: "save FILE", Args: cobra.ExactArgs(1), Short: "Save the cluster's state to a file",
+		Long: `Save a consistent snapshot of all objects, bindings, tokens and the cluster's CA while the cluster keeps running.
+This needs the admin role and works with an embedded or external etcd. The file appears only after it is verified.
+
+Protect the file (mode 0600): it contains the CA key, which can issue certificates that the cluster trusts.
+Secrets are encrypted with the coordinator's DIR/secrets.key, which you must back up separately.`,
+		Example: `  muster snapshot save muster-$(date +%F).snapshot
+  muster snapshot save --force latest.snapshot`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
 				s, err := saveSnapshot(ctx, c, args[0], force)
@@ -43,18 +45,17 @@ func snapshotSaveCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "replace the file if there is one")
+	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file if it exists")
 	o.connectFlags(cmd)
 	return cmd
 }
 
-// saveSnapshot writes the file beside its place first. What is there is neither touched before the new one is whole nor, without
-// force, at all.
+// saveSnapshot downloads a snapshot to a temporary file, verifies it, and renames it to path. Only force replaces an existing file.
 func saveSnapshot(ctx context.Context, c *client, path string, force bool) (s *snapshot.Summary, err error) {
 	exists := fmt.Errorf("%s exists: choose another name, or pass --force to replace it", path)
 	if info, err := os.Lstat(path); err == nil && (!force || !info.Mode().IsRegular()) {
 		if !info.Mode().IsRegular() {
-			exists = fmt.Errorf("%s is no file: choose another name", path)
+			exists = fmt.Errorf("%s is not a regular file: choose another name", path)
 		}
 		return nil, exists
 	}
@@ -88,10 +89,10 @@ func receiveSnapshot(ctx context.Context, c *client, out io.Writer) error {
 
 func snapshotVerifyCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "verify FILE", Short: "Check a snapshot and say what is in it", Args: cobra.ExactArgs(1),
+		Use: "verify FILE", Args: cobra.ExactArgs(1), Short: "Verify a snapshot and show a summary",
+		Long: `Verify the checksum of a snapshot and show a summary, without a cluster. The exit status is 1 if the file is damaged
+or incomplete. The checksum is not a signature, so it does not detect deliberate tampering.`,
 		Example: "  muster snapshot verify muster-2026-11-27.snapshot\n  muster snapshot verify latest.snapshot -o json",
-		Long: "Check a snapshot and say what is in it. No cluster is needed. The checksum finds every change of the file and every missing part; the\n" +
-			"exit status is 0 for a whole snapshot and 1 for everything else. It is no signature: it tells accidents, not forgeries.",
 		RunE: func(_ *cobra.Command, args []string) error {
 			p, err := newPrinter(o.world.Stdout, o.output)
 			if err != nil {
@@ -114,37 +115,37 @@ func snapshotVerifyCommand(o *options) *cobra.Command {
 func snapshotRestoreCommand(o *options) *cobra.Command {
 	dir, opts := "", restored.Options{}
 	cmd := &cobra.Command{
-		Use: "restore FILE --data-dir DIR", Short: "Make a new coordinator's data directory of a snapshot", Args: cobra.ExactArgs(1),
-		Example: "  muster snapshot restore muster-2026-11-27.snapshot --data-dir /var/lib/muster/coordinator-2 \\\n" +
-			"      --secrets-key /var/lib/muster/coordinator/secrets.key\n" +
-			"  muster coordinator --data-dir /var/lib/muster/coordinator-2 --listen HOST:PORT       # where agents look for it",
-		Long: "Make a new data directory of a snapshot, with an embedded store; no cluster is needed. The coordinator that the snapshot is of, and every\n" +
-			"other one of that cluster, must have ended for good before one starts on the new directory. Start it at the old address: agents come back\n" +
-			"by themselves, with the certificates they have.\n\n" +
-			"Containers that run and are in the snapshot, on the node where they are, run on; fenced ones if the new coordinator is up before their\n" +
-			"lease ends, about 100 s after an orderly stop of the old one. Other pods of the classes fenced and stay wait for 2 min 24 s, or longer with\n" +
-			"a lease above 2 min: \"muster status\" says for how long. Pods of the class fast start at once. Pods that are not in the snapshot are stopped.",
+		Use: "restore FILE --data-dir DIR", Args: cobra.ExactArgs(1), Short: "Create a coordinator's data directory from a snapshot",
+		Long: `Create a data directory with an embedded store from a snapshot. Stop all old coordinators permanently before you start
+a coordinator on it. Use the old address, so that agents reconnect automatically with their certificates.
+
+Pods that still run on the node recorded in the snapshot keep running. For fenced pods, the new coordinator must be up
+before their lease expires, about 100s after a graceful stop of the old one. Other pods of the classes fenced and stay
+wait 2m24s, or longer with a lease above 2m; "muster status" shows the time. Pods of the class fast start immediately.
+Pods that are not in the snapshot are stopped.`,
+		Example: `  muster snapshot restore latest.snapshot --data-dir /var/lib/muster/restored --secrets-key secrets.key
+  muster coordinator --data-dir /var/lib/muster/restored --listen HOST:PORT   # the old address`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if dir == "" {
 				return usagef("--data-dir is required: the new directory")
 			}
 			if opts.SecretsKey != "" && opts.WithoutSecrets {
-				return usagef("--secrets-key and --without-secrets do not go together")
+				return usagef("--secrets-key and --without-secrets cannot be used together")
 			}
 			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.world.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			s, state, err := restored.Make(cmd.Context(), args[0], dir, opts)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(o.world.Stdout, "%s made of %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0], s.Records, s.Revision,
+			fmt.Fprintf(o.world.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0], s.Records, s.Revision,
 				s.Time.Format(time.RFC3339), state.Generation)
-			fmt.Fprintf(o.world.Stderr, "next: muster coordinator --data-dir %s, with the old one's --listen; the old one must not run any more\n", dir)
+			fmt.Fprintf(o.world.Stderr, "next: stop the old coordinator, then run \"muster coordinator --data-dir %s\" with the same --listen\n", dir)
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&dir, "data-dir", "", "the directory to make; it must be new or empty")
-	cmd.Flags().StringVar(&opts.SecretsKey, "secrets-key", "", "the old coordinator's file secrets.key; needed where the snapshot has Secrets")
-	cmd.Flags().BoolVar(&opts.WithoutSecrets, "without-secrets", false, "go on without the key: Secrets stay unreadable until they are applied anew")
+	cmd.Flags().StringVar(&dir, "data-dir", "", "data directory to create; must be new or empty (required)")
+	cmd.Flags().StringVar(&opts.SecretsKey, "secrets-key", "", "secrets.key file of the old coordinator; required if the snapshot has Secrets")
+	cmd.Flags().BoolVar(&opts.WithoutSecrets, "without-secrets", false, "restore without the key; Secrets are unreadable until applied again")
 	return cmd
 }
 
@@ -157,7 +158,7 @@ func snapshotValue(s *snapshot.Summary) any {
 
 func printSnapshot(out io.Writer, s *snapshot.Summary) error {
 	rows := [][2]string{
-		{"snapshot", fmt.Sprintf("whole, format %d, written by muster %s", s.Format, s.Muster)},
+		{"snapshot", fmt.Sprintf("intact, format %d, written by muster %s", s.Format, s.Muster)},
 		{"time", s.Time.Format(time.RFC3339)},
 		{"cluster", fmt.Sprintf("%s, generation %d", s.Cluster, s.Generation)},
 		{"revision", fmt.Sprint(s.Revision)},

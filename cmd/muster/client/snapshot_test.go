@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAWrongSnapshotIsRefusedByWhatIsWrong(t *testing.T) {
+func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 	s, dir := newShell(t, nil), t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)

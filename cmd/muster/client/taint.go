@@ -17,10 +17,11 @@ import (
 func taintCommand(o *options) *cobra.Command {
 	overwrite := false
 	cmd := &cobra.Command{
-		Use: "taint nodes NODE… KEY=VALUE:EFFECT… | KEY[:EFFECT]-…", Short: "Keep pods off a node that do not tolerate it",
-		Long: "Give nodes taints, or with a \"-\" at the end take them away. The value may be left out: KEY:EFFECT.\n\n" +
-			"NoSchedule places no new pods on the node that do not tolerate the taint, PreferNoSchedule only where no other node takes\n" +
-			"them. NoExecute also stops those that are there, and moves them: after their tolerationSeconds, where they have some.",
+		Use: "taint nodes NODE… KEY=VALUE:EFFECT… | KEY[:EFFECT]-…", Short: "Update the taints of nodes",
+		Long: `Add taints to nodes, or remove them with a trailing "-". The value is optional.
+
+For pods that do not tolerate the taint, NoSchedule excludes the node and PreferNoSchedule makes it the last choice.
+NoExecute also moves running pods away, after their tolerationSeconds if set.`,
 		Example: "  muster taint nodes n1 gpu=yes:NoSchedule\n  muster taint node/n1 gpu-",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			nodes, changes, err := parseTaints(args)
@@ -37,24 +38,24 @@ func taintCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&overwrite, "overwrite", false, "give taints another value that the node has with the same key and effect")
+	cmd.Flags().BoolVar(&overwrite, "overwrite", false, "replace the value of a taint with the same key and effect")
 	o.connectFlags(cmd)
 	cmd.ValidArgsFunction = completeObjects(o)
 	return cmd
 }
 
-// taintChange is one taint to give, or to take away: then an empty effect means every one of the key.
+// taintChange adds or removes one taint. A removal without an effect matches all taints with the key.
 type taintChange struct {
 	spec.Taint
 	remove bool
 }
 
-// parseTaints reads the nodes and what to change of their taints.
+// parseTaints splits args into node names and taint changes.
 func parseTaints(args []string) (nodes []string, changes []taintChange, err error) {
-	// No name of a node has one of these signs.
+	// A node name cannot contain "=" or ":", or end in "-".
 	first := slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "=:") || strings.HasSuffix(a, "-") })
 	if first < 0 {
-		return nil, nil, usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to take it away")
+		return nil, nil, usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")
 	}
 	objects, err := parseObjects(args[:first])
 	if err != nil {
@@ -73,7 +74,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 		}
 		for _, other := range changes {
 			if other.Key == change.Key && (other.Effect == change.Effect || other.remove && other.Effect == "" || change.remove && change.Effect == "") {
-				return nil, nil, usagef("%s: there is another word on this taint", a)
+				return nil, nil, usagef("%s: conflicts with another argument for the same taint", a)
 			}
 		}
 		changes = append(changes, change)
@@ -115,7 +116,7 @@ func setTaints(ctx context.Context, o *options, c *client, name string, changes 
 	if err != nil {
 		return fmt.Errorf("node/%s: %w", name, err)
 	}
-	// The whole of what a user may set is sent back; a change by somebody else in between is refused.
+	// The update carries the node's revision, so it fails if the node was modified concurrently.
 	n.Taints = wire.TaintsToProto(taints)
 	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
@@ -124,7 +125,7 @@ func setTaints(ctx context.Context, o *options, c *client, name string, changes 
 	return nil
 }
 
-// changeTaints makes the changes, all or none, and says what has been done in a word.
+// changeTaints returns a changed copy of taints and the verb to print. After an error, the copy must not be used.
 func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (out []spec.Taint, done string, err error) {
 	out = slices.Clone(taints)
 	given, taken := false, false
@@ -146,7 +147,7 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 		case out[at] == c.Taint:
 			given = true
 		case !overwrite:
-			wrong = append(wrong, fmt.Errorf("has the taint %s already: --overwrite gives it another value", out[at]))
+			wrong = append(wrong, fmt.Errorf("has the taint %s already: pass --overwrite to change its value", out[at]))
 		default:
 			out[at], given = c.Taint, true
 		}
@@ -162,7 +163,7 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 	return out, done, errors.Join(wrong...)
 }
 
-// taintTexts are a node's taints as people write them.
+// taintTexts formats taints as KEY=VALUE:EFFECT.
 func taintTexts(pb []*musterv1.Taint) (texts []string) {
 	taints, err := wire.TaintsFromProto(pb)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-func TestTaintsAreGivenAndTakenAway(t *testing.T) {
+func TestTaintsAreAddedAndRemoved(t *testing.T) {
 	f := aCluster()
 	f.nodes[0].Meta.Labels, f.nodes[0].Meta.Revision = map[string]string{"zone": "a"}, 9
 	s := newShell(t, f)
@@ -36,7 +36,7 @@ func TestTaintsAreGivenAndTakenAway(t *testing.T) {
 		t.Errorf("the node is written as %v: labels and revision must stay", n)
 	}
 	for line, want := range map[string]string{
-		"taint nodes n1 a=b:NoExecute": `node/n1: has the taint a:NoExecute already: --overwrite gives it another value`,
+		"taint nodes n1 a=b:NoExecute": `node/n1: has the taint a:NoExecute already: pass --overwrite to change its value`,
 		"taint nodes n1 x-":            `node/n1: taint "x" not found`,
 		"taint nodes n1 a:NoSchedule-": `node/n1: taint "a:NoSchedule" not found`,
 		"taint nodes n9 a:NoExecute":   `node "n9" not found`,
@@ -49,7 +49,7 @@ func TestTaintsAreGivenAndTakenAway(t *testing.T) {
 		"taint": "a taint is missing", "taint nodes n1": "a taint is missing", "taint a:NoSchedule": "a type is missing",
 		"taint nodes a:NoSchedule": "want nodes NAME or node/NAME", "taint pod/web a:NoSchedule": "want nodes NAME or node/NAME",
 		"taint nodes n1 a=b": "an effect is missing", "taint nodes n1 a=b:Never": "want the effect NoSchedule, PreferNoSchedule or NoExecute",
-		"taint nodes n1 a:-": "an effect is missing", "taint nodes n1 =b:NoSchedule": "a key is missing", "taint nodes n1 a:NoSchedule a-": "another word on this taint",
+		"taint nodes n1 a:-": "an effect is missing", "taint nodes n1 =b:NoSchedule": "a key is missing", "taint nodes n1 a:NoSchedule a-": "another argument for the same taint",
 	} {
 		if a := s.run(strings.Fields(line)...); a.status != 2 || !strings.Contains(a.stderr, want) {
 			t.Errorf("%s: exit %d, %q, want 2 and %q", line, a.status, a.stderr, want)
@@ -91,7 +91,7 @@ spec:
      nodeAffinityPolicy: Ignore, nodeTaintsPolicy: Honor}
 `
 
-func TestWhereAPodWantsToBeIsShownAsItWasApplied(t *testing.T) {
+func TestSchedulingConstraintsAreShownAsApplied(t *testing.T) {
 	read := func(text string) *manifest.Object {
 		objects, err := manifest.Decode([]byte(text), "f", manifest.Options{})
 		if err != nil || len(objects) != 1 || objects[0].Failed() {
@@ -119,7 +119,7 @@ func TestWhereAPodWantsToBeIsShownAsItWasApplied(t *testing.T) {
 	out := strings.Join(strings.Fields(s.ok("describe", "pod", "web")), " ")
 	for _, want := range []string{
 		"Tolerations: gpu=yes:NoSchedule every taint:NoExecute for 30s", "Spread Over: zone by at most 2, DoNotSchedule",
-		"Affinity: required of nodes, one of: 1 preferred of nodes: 1 near pods, by zone rather apart from pods, by host, weight 100",
+		"Affinity: required node terms: 1 preferred node terms: 1 pod affinity, by zone preferred pod anti-affinity, by host, weight 100",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("describe pod lacks %q:\n%s", want, out)

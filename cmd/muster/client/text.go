@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/display"
 )
 
-// shortDuration has about three digits.
+// shortDuration rounds d to about three significant digits.
 func shortDuration(d time.Duration) time.Duration {
 	switch {
 	case d > time.Second:
@@ -19,7 +19,7 @@ func shortDuration(d time.Duration) time.Duration {
 	return d.Round(time.Microsecond)
 }
 
-// oneLine keeps a text from breaking a table or a terminal.
+// oneLine replaces control characters with spaces, so that untrusted text cannot break a table or send escape sequences.
 func oneLine(s string) string {
 	return strings.TrimSpace(strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
@@ -35,7 +35,7 @@ func probeOutcome(o musterv1.ProbeOutcome) string {
 	return display.EnumWord(o.String(), "PROBE_OUTCOME_")
 }
 
-// probeResult is success, failure or unknown.
+// probeResult returns "success", "failure" or "unknown".
 func probeResult(r musterv1.ProbeResult) string {
 	if w := display.EnumWord(r.String(), "PROBE_RESULT_"); w != "" {
 		return w

@@ -13,17 +13,17 @@ import (
 )
 
 func topCommand(o *options) *cobra.Command {
-	return parent("top", "Show what uses most", topPodsCommand(o), topNodesCommand(o), topProbesCommand(o))
+	return parent("top", "Show CPU and memory usage", topPodsCommand(o), topNodesCommand(o), topProbesCommand(o))
 }
 
-// topFlags are those of "top pods" and "top nodes".
+// topFlags are the flags of "top pods" and "top nodes".
 type topFlags struct {
 	containers bool
 	sortBy     string
 }
 
 func (t *topFlags) sortFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&t.sortBy, "sort-by", "", "what uses most first: cpu or memory (default: by name)")
+	cmd.Flags().StringVar(&t.sortBy, "sort-by", "", "sort by highest cpu or memory usage (default: by name)")
 }
 
 func (t *topFlags) check() error {
@@ -33,7 +33,7 @@ func (t *topFlags) check() error {
 	return nil
 }
 
-// sortUsages puts what uses most first, if that was asked for, and last what is not known.
+// sortUsages applies --sort-by: highest usage first, unknown usage last.
 func sortUsages[T any](t *topFlags, all []T, usage func(T) *musterv1.Usage) {
 	figure := microCPU
 	switch t.sortBy {
@@ -45,10 +45,10 @@ func sortUsages[T any](t *topFlags, all []T, usage func(T) *musterv1.Usage) {
 	slices.SortStableFunc(all, func(a, b T) int { return cmp.Compare(figure(usage(b)), figure(usage(a))) })
 }
 
-// microCPU is -1 where it is not known.
+// microCPU returns the CPU usage in millionths of a core, or -1 if it is unknown.
 func microCPU(u *musterv1.Usage) int64 { return known(u.GetMicroCpu(), u != nil && u.MicroCpu != nil) }
 
-// memoryBytes is -1 where it is not known.
+// memoryBytes returns the memory usage, or -1 if it is unknown.
 func memoryBytes(u *musterv1.Usage) int64 {
 	return known(u.GetMemoryBytes(), u != nil && u.MemoryBytes != nil)
 }
@@ -60,7 +60,7 @@ func known(v int64, ok bool) int64 {
 	return v
 }
 
-// topArgs are what the commands with a name and namespaces have in common.
+// topArgs parses the optional NAME argument of a top subcommand.
 func (o *options) topArgs(args []string, namespaced bool) (name string, err error) {
 	if len(args) == 0 {
 		return "", nil
@@ -73,14 +73,14 @@ func (o *options) topArgs(args []string, namespaced bool) (name string, err erro
 	}
 	switch {
 	case o.selector != "":
-		return "", usagef("a name and -l together make no sense: leave one out")
+		return "", usagef("a name and -l cannot be used together")
 	case o.allNamespaces:
-		return "", usagef("a name and -A together make no sense: pass -n NAMESPACE")
+		return "", usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 	}
 	return name, nil
 }
 
-// topNamespace is the one that is meant; empty for all.
+// topNamespace returns the selected namespace, or "" with -A.
 func (o *options) topNamespace() string {
 	if o.allNamespaces {
 		return ""
@@ -91,10 +91,10 @@ func (o *options) topNamespace() string {
 func topPodsCommand(o *options) *cobra.Command {
 	t := &topFlags{}
 	cmd := &cobra.Command{
-		Use: "pods [NAME]", Aliases: []string{"pod", "po"}, Short: "Show what pods use", Args: cobra.MaximumNArgs(1),
+		Use: "pods [NAME]", Aliases: []string{"pod", "po"}, Args: cobra.MaximumNArgs(1), Short: "Show the CPU and memory usage of pods",
+		Long: `Show the average CPU usage of pods over the last 15 seconds, and their working set (memory without inactive file cache).
+<unknown> means that there is no recent measurement.`,
 		Example: "  muster top pods\n  muster top pods -A -l app=web",
-		Long: "Show what pods use: processor time on average over the last 15 seconds, and the working set, which is all memory but\n" +
-			"the file cache that was not lately used. What nobody has measured lately is <unknown>.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := o.topArgs(args, true)
 			if err == nil {
@@ -178,11 +178,11 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 func topNodesCommand(o *options) *cobra.Command {
 	t := &topFlags{}
 	cmd := &cobra.Command{
-		Use: "nodes [NAME]", Aliases: []string{"node", "no"}, Short: "Show what nodes use, and what muster takes of it", Args: cobra.MaximumNArgs(1),
+		Use: "nodes [NAME]", Aliases: []string{"node", "no"}, Args: cobra.MaximumNArgs(1), Short: "Show the CPU and memory usage of nodes",
+		Long: `Show the CPU and memory usage of whole machines, also as a percentage of their allocatable resources. AGENT and
+SUPERVISORS are muster's share. PROBES counts the attempts of the last 15 seconds that started late by more than
+500ms and a tenth of their period. <unknown> means that there is no recent measurement.`,
 		Example: "  muster top nodes\n  muster top nodes node-1 -o json",
-		Long: "Show what nodes use: CPU and memory are the whole machine's, whatever runs there, and their share of what pods may\n" +
-			"request. AGENT and SUPERVISORS are what muster itself needs of it. PROBES is how many of the last 15 s were asked late, by more\n" +
-			"than a tenth of their period and 500 ms. What nobody has measured lately is <unknown>.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := o.topArgs(args, false)
 			if err == nil {
@@ -233,7 +233,7 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 	}, rows)
 }
 
-// lateProbes is how many of the probes were asked late, and whether that is too many.
+// lateProbes formats how many probe attempts of a node started late, and whether the node is overloaded.
 func lateProbes(l *musterv1.ProbeLateness) string {
 	switch {
 	case l == nil:
@@ -246,11 +246,10 @@ func lateProbes(l *musterv1.ProbeLateness) string {
 
 func topProbesCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "probes [POD]", Aliases: []string{"probe"}, Short: "Show what probes cost, the dearest first", Args: cobra.MaximumNArgs(1),
+		Use: "probes [POD]", Aliases: []string{"probe"}, Args: cobra.MaximumNArgs(1), Short: "Show the CPU cost of probes, highest first",
+		Long: `Show the rate and CPU time of recent probe attempts, and their share of the container's CPU limit. exec probes are
+charged to their container. Network probes run in the agent and are not measured individually, so they show <unknown>.`,
 		Example: "  muster top probes -A\n  muster top probes web",
-		Long: "Show what probes cost, the dearest first: how often they are asked, the processor time of an attempt and of a minute, and\n" +
-			"which part of the container's CPU limit that is. The time of commands is measured, and charged to their container; what\n" +
-			"an httpGet or tcpSocket probe takes of the agent is not told apart and <unknown>. Figures are those of the last attempts.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := o.topArgs(args, true)
 			if err != nil {
@@ -323,7 +322,7 @@ func topProbes(ctx context.Context, o *options, c *client, name string) error {
 	return table(o.world.Stdout, header, rows)
 }
 
-// topList prints values as get does. There is no revision: nothing of it is stored.
+// topList prints values as a JSON List. The list has no revision, because usage is not stored.
 func (o *options) topList(values []any) error {
 	return (&printer{out: o.world.Stdout, format: "json"}).value(listValue(values, 0))
 }
@@ -336,10 +335,10 @@ func valuesOf[T, V any](all []T, value func(T) V) []any {
 	return values
 }
 
-// unknown is what tables show of what is not known.
+// unknown is the table cell for a missing measurement.
 const unknown = "<unknown>"
 
-// cores are thousandths of a core, rounded up as kubectl does.
+// cores formats CPU usage in millicores, rounded up as in kubectl.
 func cores(u *musterv1.Usage) string {
 	if microCPU(u) < 0 {
 		return unknown
@@ -354,7 +353,7 @@ func mebibytes(u *musterv1.Usage) string {
 	return fmt.Sprintf("%dMi", memoryBytes(u)>>20)
 }
 
-// percent is v of whole; a negative v is not known, nor a whole of 0.
+// percent formats v as a percentage of whole. The result is unknown if v is negative or whole is 0.
 func percent(v, whole int64) string {
 	if v < 0 || whole <= 0 {
 		return unknown
@@ -362,7 +361,7 @@ func percent(v, whole int64) string {
 	return fmt.Sprintf("%d%%", int64(float64(v)/float64(whole)*100))
 }
 
-// The JSON of top: cores are fractions, and what is not known is null.
+// usageJSON is a measurement in the output of "top -o json". Unknown values are null.
 
 type usageJSON struct {
 	CPUCores    *float64 `json:"cpu_cores"`
@@ -416,7 +415,7 @@ type nodeUsageJSON struct {
 	Pods                   int32     `json:"pods"`
 	Agent                  usageJSON `json:"agent"`
 	Supervisors            usageJSON `json:"supervisors"`
-	// Probes is nil while nothing is known.
+	// Probes is nil until the node has reported its usage.
 	Probes *latenessJSON `json:"probes"`
 }
 
@@ -451,7 +450,7 @@ type probeUsageJSON struct {
 	AttemptsPerMinute *float64   `json:"attempts_per_minute"`
 	CPUPerAttemptUS   *float64   `json:"cpu_per_attempt_us"`
 	CPUPerMinuteMS    *float64   `json:"cpu_per_minute_ms"`
-	// LimitCPUCores is null where there is no limit.
+	// LimitCPUCores is nil if the container has no CPU limit.
 	LimitCPUCores *float64 `json:"limit_cpu_cores"`
 	LimitShare    *float64 `json:"limit_share"`
 }

@@ -71,7 +71,7 @@ func aBusyCluster() *fake {
 	return f
 }
 
-func TestTopShowsWhatIsUsedInKubectlsManner(t *testing.T) {
+func TestTopTablesMatchKubectl(t *testing.T) {
 	s := newShell(t, aBusyCluster())
 	sameWords(t, "top pods", s.ok("top", "pods"), "NAME CPU(cores) MEMORY(bytes)", "web 12m 30Mi", "web2 <unknown> 100Mi")
 	sameWords(t, "top pod -A --sort-by cpu", s.ok("top", "pod", "-A", "--sort-by", "cpu"),
@@ -105,7 +105,7 @@ func TestTopShowsWhatIsUsedInKubectlsManner(t *testing.T) {
 	}
 }
 
-func TestJSONOfTopIsAListInWhichNothingUnknownIsZero(t *testing.T) {
+func TestTopJSONUsesNullForUnknownValues(t *testing.T) {
 	s := newShell(t, aBusyCluster())
 	list := func(args ...string) []map[string]any {
 		t.Helper()

@@ -10,9 +10,9 @@ import (
 	"github.com/musterhq/muster/internal/display"
 )
 
-// This file has muster's own JSON: what has no Kubernetes shape.
+// This file defines the JSON output for data that has no Kubernetes equivalent.
 
-// timeText is RFC 3339 with fractions; null without a time.
+// timeText formats t as RFC 3339 with fractional seconds. It returns nil if t is nil.
 func timeText(t *timestamppb.Timestamp) *string {
 	if t == nil {
 		return nil
@@ -21,7 +21,7 @@ func timeText(t *timestamppb.Timestamp) *string {
 	return &s
 }
 
-// micros is null where nothing was measured, never 0.
+// micros converts d to microseconds. It returns nil if d is nil, so that a missing measurement is null and not 0.
 func micros(d *durationpb.Duration) *float64 {
 	if d == nil {
 		return nil
@@ -38,7 +38,7 @@ func millis(d *durationpb.Duration) *float64 {
 	return &ms
 }
 
-// attemptJSON is a line of "probe history".
+// attemptJSON is one line of "probe history -o json".
 type attemptJSON struct {
 	Time       *string  `json:"time"`
 	Container  string   `json:"container"`
@@ -93,7 +93,7 @@ func probeValue(p *musterv1.ProbeState) probeJSON {
 	return v
 }
 
-// phase is one phase of a failover; took is nil where it was not reached.
+// phase is one phase of a failover. took is nil if the phase was not reached.
 type phase struct {
 	name string
 	took *durationpb.Duration
@@ -108,7 +108,7 @@ func phasesOf(f *musterv1.Failover) []phase {
 	}
 }
 
-// totalOf is the time of all phases that were reached; false where none was.
+// totalOf returns the total duration of the completed phases. ok is false if there are none.
 func totalOf(f *musterv1.Failover) (total time.Duration, ok bool) {
 	for _, p := range phasesOf(f) {
 		if p.took != nil {
@@ -119,11 +119,10 @@ func totalOf(f *musterv1.Failover) (total time.Duration, ok bool) {
 }
 
 type failoverJSON struct {
-	ID    string `json:"id"`
-	Node  string `json:"node"`
-	Cause string `json:"cause"`
-	Class string `json:"class"`
-	// Pod is the name alone.
+	ID        string              `json:"id"`
+	Node      string              `json:"node"`
+	Cause     string              `json:"cause"`
+	Class     string              `json:"class"`
 	Namespace string              `json:"namespace"`
 	Pod       string              `json:"pod"`
 	UID       string              `json:"uid"`

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fields are the words of a table's lines.
+// lines splits a table into rows of words.
 func lines(s string) [][]string {
 	var all [][]string
 	for line := range strings.Lines(s) {
@@ -141,7 +141,7 @@ func decode[T any](t *testing.T, text string) T {
 	return v
 }
 
-func TestJSONOfProbesHistoryAndFailoversIsAsPromised(t *testing.T) {
+func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	list := decode[map[string]any](t, s.ok("get", "probes", "-o", "json"))
@@ -188,10 +188,10 @@ func TestJSONOfProbesHistoryAndFailoversIsAsPromised(t *testing.T) {
 	}
 }
 
-func TestStatusIsForPeopleAndForPrograms(t *testing.T) {
+func TestStatusAsTextAndJSON(t *testing.T) {
 	s := newShell(t, aCluster())
 	out := s.ok("status")
-	for _, want := range []string{"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready", `FROZEN: 2 of 2 nodes are silent ("muster resume" lets it go on)`, "writable, revision 42", "warning:  the disk is nearly full"} {
+	for _, want := range []string{"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready", `FROZEN: 2 of 2 nodes are silent (run "muster resume" to continue)`, "writable, revision 42", "warning:  the disk is nearly full"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("status lacks %q:\n%s", want, out)
 		}
@@ -205,7 +205,7 @@ func TestStatusIsForPeopleAndForPrograms(t *testing.T) {
 	}
 }
 
-func TestDeleteReturnsWhenItIsGone(t *testing.T) {
+func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	there := func(key string) bool {
@@ -237,10 +237,10 @@ func TestDeleteReturnsWhenItIsGone(t *testing.T) {
 	}
 	f.locked(func() { f.deleteAfter = -1 })
 	f.setPod(webPod("stuck", "n2", true))
-	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 || !strings.Contains(a.stderr, "pod/stuck is still there after --timeout 2s; its deletion goes on") {
+	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 || !strings.Contains(a.stderr, "pod/stuck is still being deleted after --timeout 2s") {
 		t.Errorf("delete that does not end: %+v", a)
 	}
-	if a := s.run("delete", "pod", "stuck", "--wait=false", "--allow-second-copy"); a.status != 0 || !strings.Contains(a.stderr, "both may write to the same data") {
+	if a := s.run("delete", "pod", "stuck", "--wait=false", "--allow-second-copy"); a.status != 0 || !strings.Contains(a.stderr, "may write to the same data") {
 		t.Errorf("--allow-second-copy: %+v", a)
 	}
 	if a := s.run("delete", "pod", "stuck", "--wait=false", "--force"); a.status != 0 || !strings.Contains(a.stderr, "--force changes nothing") {
@@ -248,7 +248,7 @@ func TestDeleteReturnsWhenItIsGone(t *testing.T) {
 	}
 }
 
-func TestDeletingADeploymentHandsTheGraceToItsPods(t *testing.T) {
+func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
 	f := aCluster()
 	mine := webPod("site-1", "n1", true)
 	mine.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "uid-site"}
@@ -262,7 +262,7 @@ func TestDeletingADeploymentHandsTheGraceToItsPods(t *testing.T) {
 	}
 }
 
-func TestWhatGetPrintsNamesObjectsForOtherCommands(t *testing.T) {
+func TestOutputOfGetSelectsObjectsForOtherCommands(t *testing.T) {
 	s := newShell(t, aCluster())
 	text := s.ok("get", "pods", "-o", "yaml")
 	if a := s.runWith(text, "label", "-f", "-", "x=1"); a != (answer{stdout: "pod/web labeled\npod/web2 labeled\n"}) {
@@ -273,7 +273,7 @@ func TestWhatGetPrintsNamesObjectsForOtherCommands(t *testing.T) {
 	}
 }
 
-func TestWaitReturnsWhenItIsSo(t *testing.T) {
+func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	done := make(chan answer, 1)
@@ -309,7 +309,7 @@ func TestWaitReturnsWhenItIsSo(t *testing.T) {
 	}
 }
 
-func TestAWatchGoesOnAfterItsCoordinatorWasAway(t *testing.T) {
+func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	f := aCluster()
 	f.cut = 2
 	s := newShell(t, f)
@@ -318,7 +318,7 @@ func TestAWatchGoesOnAfterItsCoordinatorWasAway(t *testing.T) {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for cuts := 2; cuts > 0; <-tick.C {
-		f.setPod(webPod("unrelated", "n1", true)) // wakes the watch, which is then cut
+		f.setPod(webPod("unrelated", "n1", true)) // wakes the watch, so that the fake breaks it
 		f.mu.Lock()
 		cuts = f.cut
 		f.mu.Unlock()
@@ -329,7 +329,7 @@ func TestAWatchGoesOnAfterItsCoordinatorWasAway(t *testing.T) {
 	}
 }
 
-func TestGetWatchShowsWhatIsThereAndThenEachChange(t *testing.T) {
+func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "web2", "-w")
@@ -343,7 +343,7 @@ func TestGetWatchShowsWhatIsThereAndThenEachChange(t *testing.T) {
 	}
 }
 
-func TestLogsAskForWhatTheFlagsSay(t *testing.T) {
+func TestLogsPassesFlagsToAPI(t *testing.T) {
 	s := newShell(t, aCluster())
 	if got := s.ok("logs", "web"); got != "container= previous=false follow=false tail=0 since=0s\n" {
 		t.Errorf("logs: %q", got)
@@ -353,7 +353,7 @@ func TestLogsAskForWhatTheFlagsSay(t *testing.T) {
 	}
 }
 
-func TestTokensArePrintedAlone(t *testing.T) {
+func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	if got := s.ok("token", "create"); got != "muster:v1:hash:id:secret\n" {
@@ -372,7 +372,7 @@ func TestTokensArePrintedAlone(t *testing.T) {
 	}
 }
 
-func TestCordonAndScaleChangeOneThing(t *testing.T) {
+func TestCordonAndScaleKeepOtherFields(t *testing.T) {
 	f := aCluster()
 	f.nodes[0].Meta.Labels, f.nodes[0].Meta.Revision = map[string]string{"zone": "a"}, 9
 	s := newShell(t, f)
@@ -394,7 +394,7 @@ func TestCordonAndScaleChangeOneThing(t *testing.T) {
 	}
 }
 
-func TestDescribeTellsProbesConditionsAndEvents(t *testing.T) {
+func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 	f := aCluster()
 	f.pods["default/web"].Spec.Containers[0].Liveness = &musterv1.Probe{
 		Handler: &musterv1.Probe_HttpGet{HttpGet: &musterv1.HttpGetAction{Path: "/healthz", Port: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}}},
@@ -417,7 +417,7 @@ func TestDescribeTellsProbesConditionsAndEvents(t *testing.T) {
 		}
 	}
 	out = s.ok("describe", "deploy", "site")
-	for _, want := range []string{"Replicas: 3 wanted, 3 there, 3 up to date, 2 ready", "Available False", "Events: <none>"} {
+	for _, want := range []string{"Replicas: 3 desired, 3 total, 3 updated, 2 ready", "Available False", "Events: <none>"} {
 		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 			t.Errorf("describe deployment lacks %q:\n%s", want, out)
 		}
@@ -504,7 +504,7 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 func TestHeldRestartsAreShownAndResumed(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
-	if got := s.ok("resume", "deployment/site"); got != "deployment/site: restarts go on, one at a time\n" {
+	if got := s.ok("resume", "deployment/site"); got != "deployment/site: restarts resumed, one at a time\n" {
 		t.Errorf("resume: %q", got)
 	}
 	d := f.deployments["default/site"]

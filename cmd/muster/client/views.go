@@ -68,7 +68,7 @@ func probeItem(p *musterv1.ProbeState) item {
 	}
 }
 
-// probeLast is the newest attempt in a few words.
+// probeLast summarizes the last attempt of a probe.
 func probeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
 		return "errored: " + oneLine(p.GetErroredReason())

@@ -18,16 +18,16 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 )
 
-// week is how long a negative --timeout waits.
+// week replaces a negative --timeout, as in kubectl.
 const week = 7 * 24 * time.Hour
 
 func waitCommand(o *options) *cobra.Command {
 	forWhat, all := "", false
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
-		Short: "Wait until objects are as they should be",
-		Long: "Wait until a condition of every object named is True, or V; until it is gone; until it is there; or until a field\n" +
-			"has a value, or V. With -l or --all the objects are those that there are at first; for create, one is enough.",
+		Short: "Wait for a condition on objects",
+		Long: `Wait until all given objects have a condition (with status V, default True), are deleted, exist, or have a field (with
+value V, default any). -l and --all select the objects that exist at the start. With --for=create, one match is enough.`,
 		Example: "  muster wait --for=condition=Ready pod/web --timeout=30s\n  muster wait --for=delete pods -l app=web\n" +
 			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n  muster wait --for=condition=Ready=Unknown node/n1 --timeout=-1s\n" +
 			"  muster wait --for=create pod/web",
@@ -44,10 +44,10 @@ func waitCommand(o *options) *cobra.Command {
 			return runWait(cmd.Context(), o, &w, all, args)
 		},
 	}
-	cmd.Flags().StringVar(&forWhat, "for", "", "what to wait for (required)")
-	cmd.Flags().BoolVar(&all, "all", false, "every object of the type in the namespace")
+	cmd.Flags().StringVar(&forWhat, "for", "", "condition to wait for (required)")
+	cmd.Flags().BoolVar(&all, "all", false, "select all objects of the type in the namespace")
 	o.connectFlags(cmd)
-	cmd.Flags().Lookup("timeout").Usage = "give up after this time; default 30s; 0: look once; negative: after a week"
+	cmd.Flags().Lookup("timeout").Usage = "maximum time to wait; 0 checks once, negative waits a week (default 30s)"
 	o.namespaceFlag(cmd)
 	o.allNamespacesFlag(cmd)
 	o.selectorFlag(cmd)
@@ -55,20 +55,20 @@ func waitCommand(o *options) *cobra.Command {
 	return cmd
 }
 
-// condition says whether an object, as JSON shows it, is as it should be.
+// condition reports whether an object, given as generic JSON, is in the desired state.
 type condition func(object any) (bool, error)
 
-// waiting is what is waited for.
+// waitSpec is the parsed form of --for.
 type waiting struct {
 	forWhat string
-	// once is set to look and not to wait.
+	// once is true with --timeout=0, which checks without waiting.
 	once bool
-	// gone and created are set for delete and create; met says the rest.
+	// gone and created are true for --for=delete and --for=create. met evaluates all other conditions.
 	gone, created bool
 	met           condition
 }
 
-// parse understands --for.
+// parse fills in w from forWhat.
 func (w *waiting) parse() error {
 	what, rest, _ := strings.Cut(w.forWhat, "=")
 	switch what {
@@ -107,7 +107,7 @@ func (w *waiting) parse() error {
 	return usagef("--for=%q: want condition=…, delete, create or jsonpath=…", w.forWhat)
 }
 
-// cutJSONPath parts "{.a}=v" into path and value; without a value any will do. An = inside braces is the path's.
+// cutJSONPath splits "{.a}=v" at the first "=" outside braces and brackets. anyValue is true if there is no such "=".
 func cutJSONPath(s string) (expr, want string, anyValue bool) {
 	depth := 0
 	for i, r := range s {
@@ -123,8 +123,8 @@ func cutJSONPath(s string) (expr, want string, anyValue bool) {
 	return s, "", true
 }
 
-// hasCondition looks into status.conditions, names in any case. A status that was seen of an older spec says nothing of
-// this one.
+// hasCondition reports whether status.conditions has the named condition with the wanted status, ignoring case. It returns false
+// if the status is from an older generation.
 func hasCondition(object any, name, want string) bool {
 	top, _ := object.(map[string]any)
 	st, _ := top["status"].(map[string]any)
@@ -193,20 +193,20 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 	})
 }
 
-// waitGroup is what is waited for through one watch: objects of one kind, in one namespace unless each says its own.
+// waitGroup tracks the awaited objects of one kind with a single watch.
 type waitGroup struct {
 	kind  *objectType
 	query query
-	// any is set where the first object that comes is enough.
+	// any is true while --for=create waits for the first object that matches a selector.
 	any bool
-	// pending are those that are not as they should be, with the uid that was seen; lost are those that cannot be any more,
-	// and why.
+	// pending maps the objects that do not meet the condition yet to their last UID. failed has the objects that can no longer
+	// meet it. seen has the objects that the watch has reported.
 	pending map[objectRef]string
 	lost    map[objectRef]error
 	there   map[objectRef]bool
 }
 
-// waitGroups names every object that is meant, and the watches that show them.
+// waitGroups resolves the arguments into one group per kind. order lists the objects in argument order.
 func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
 	byKind := map[*objectType]*waitGroup{}
 	for _, obj := range objects {
@@ -247,7 +247,7 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects
 		}
 	}
 	for _, g := range groups {
-		g.query.selector = "" // an object stays meant when its labels change
+		g.query.selector = "" // keep waiting for an object even if its labels change
 		if g.any {
 			g.query.selector = o.selector
 		} else if len(g.pending) == 1 {
@@ -259,7 +259,7 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects
 	return groups, order, nil
 }
 
-// run watches until nothing is pending, or the context has ended; that is no error.
+// run watches until no object is pending. It returns nil after a timeout, which problems reports.
 func (g *waitGroup) run(ctx context.Context, c *client, w *waiting, tell *teller) error {
 	if len(g.pending) == 0 && !g.any {
 		return nil
@@ -280,7 +280,7 @@ func (g *waitGroup) run(ctx context.Context, c *client, w *waiting, tell *teller
 
 func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 
-// see looks at one object that has changed.
+// handle processes one watch event.
 func (g *waitGroup) see(w *waiting, ch change, tell *teller) error {
 	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
 	uid, meant := g.pending[t]
@@ -294,12 +294,12 @@ func (g *waitGroup) see(w *waiting, ch change, tell *teller) error {
 		return nil
 	}
 	switch {
-	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // or there is another of that name already
+	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // deleted, or already recreated
 		g.done(t, "deleted", tell)
 		return nil
 	case deleted && !w.created:
 		delete(g.pending, t)
-		g.lost[t] = fmt.Errorf("%s/%s was deleted meanwhile: wait for the next one with --for=create", t.kind.singular, t.name)
+		g.lost[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.singular, t.name)
 		tell.say(t, "")
 		return nil
 	case deleted:
@@ -317,7 +317,7 @@ func (g *waitGroup) see(w *waiting, ch change, tell *teller) error {
 	return nil
 }
 
-// synced is told once all that there is has been seen.
+// synced is called after the initial list. It resolves the pending objects that do not exist.
 func (g *waitGroup) synced(w *waiting, tell *teller) {
 	if w.created {
 		return
@@ -340,21 +340,21 @@ func (g *waitGroup) done(t objectRef, word string, tell *teller) {
 	tell.say(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
 }
 
-// problems are what is left, by name.
+// problems returns a sorted error message for each object that has not met the condition.
 func (g *waitGroup) problems(w *waiting, timeout time.Duration) (lines []string) {
 	for _, err := range g.lost {
 		lines = append(lines, err.Error())
 	}
 	for t := range g.pending {
-		more := fmt.Sprintf(`"muster get %s %s -o yaml" says more`, t.kind.singular, t.name)
+		more := fmt.Sprintf(`see "muster get %s %s -o yaml"`, t.kind.singular, t.name)
 		switch {
 		case w.created:
 			more = "create it, or wait longer"
 		case t.kind == podKind || t.kind == nodeKind || t.kind == deploymentKind:
-			more = fmt.Sprintf(`"muster describe %s %s" says more`, t.kind.singular, t.name)
+			more = fmt.Sprintf(`see "muster describe %s %s"`, t.kind.singular, t.name)
 		}
 		if w.once {
-			lines = append(lines, fmt.Sprintf("%s of %s/%s is not so now: %s", w.forWhat, t.kind.singular, t.name, more))
+			lines = append(lines, fmt.Sprintf("%s of %s/%s is not met: %s", w.forWhat, t.kind.singular, t.name, more))
 		} else {
 			lines = append(lines, fmt.Sprintf("timed out after %v waiting for %s of %s/%s: %s", timeout, w.forWhat, t.kind.singular, t.name, more))
 		}
@@ -366,16 +366,17 @@ func (g *waitGroup) problems(w *waiting, timeout time.Duration) (lines []string)
 	return lines
 }
 
-// teller says what has become of objects in the order in which they were named, each as soon as those before it are told.
+// orderedOutput prints one line per object in argument order, as soon as all earlier objects have finished. It is safe for
+// concurrent use.
 type teller struct {
 	o     *options
 	mu    sync.Mutex
 	order []objectRef
-	// said is what is to be said of an object, which may be nothing.
+	// lines has the output of each finished object, which may be empty.
 	said map[objectRef]string
 }
 
-// add names one more.
+// add appends an object to the order.
 func (l *teller) add(t objectRef) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -396,7 +397,7 @@ func (l *teller) say(t objectRef, line string) {
 	}
 }
 
-// rest says what is known of those that come after one of whom nothing is.
+// flush prints the lines that are still waiting for an unfinished object.
 func (l *teller) rest() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

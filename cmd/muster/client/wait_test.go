@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestWaitTellsOfEveryObjectInTheOrderInWhichTheyWereNamed(t *testing.T) {
+func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
 	f := aCluster()
 	f.setPod(webPod("web3", "n1", true))
 	s := newShell(t, f)
@@ -14,22 +14,22 @@ func TestWaitTellsOfEveryObjectInTheOrderInWhichTheyWereNamed(t *testing.T) {
 		t.Errorf("exit %d, %q", a.status, a.stdout)
 	}
 	want := `pod "nope" not found in namespace "default": "muster get pods -A" lists them` + "\n" +
-		`timed out after 2s waiting for condition=Ready of pod/web2: "muster describe pod web2" says more` + "\n"
+		`timed out after 2s waiting for condition=Ready of pod/web2: see "muster describe pod web2"` + "\n"
 	if a.stderr != want {
 		t.Errorf("%q, want %q", a.stderr, want)
 	}
 }
 
-func TestATimeoutOf0LooksOnceAndANegativeOneWaits(t *testing.T) {
+func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	if a := s.run("wait", "--for=condition=Ready", "pod/web", "--timeout=0"); a.status != 0 || a.stdout != "pod/web condition met\n" {
 		t.Errorf("it is so: %+v", a)
 	}
 	for line, want := range map[string]string{
-		"wait --for=condition=Ready pod/web2 --timeout=0": `condition=Ready of pod/web2 is not so now: "muster describe pod web2" says more`,
-		"wait --for=delete pod/web --timeout=0":           "delete of pod/web is not so now",
-		"wait --for=create pod/late --timeout=0":          "create of pod/late is not so now",
+		"wait --for=condition=Ready pod/web2 --timeout=0": `condition=Ready of pod/web2 is not met: see "muster describe pod web2"`,
+		"wait --for=delete pod/web --timeout=0":           "delete of pod/web is not met",
+		"wait --for=create pod/late --timeout=0":          "create of pod/late is not met",
 	} {
 		if a := s.run(strings.Fields(line)...); a.status != 1 || !strings.HasPrefix(a.stderr, want) || a.stdout != "" {
 			t.Errorf("%s: %+v", line, a)
@@ -43,14 +43,14 @@ func TestATimeoutOf0LooksOnceAndANegativeOneWaits(t *testing.T) {
 	}
 }
 
-func TestDeletionIsThatOfTheObjectThatWasThere(t *testing.T) {
+func TestWaitForDeleteTreatsRecreatedObjectAsDeleted(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("wait", "--for=delete", "pods", "-l", "app=web", "--timeout=20s")
 	defer stop()
 	again := webPod("web", "n1", true)
 	again.Meta.Uid = "another"
-	for !strings.Contains(stdout.String(), "pod/web deleted\n") { // the watch may not have begun
+	for !strings.Contains(stdout.String(), "pod/web deleted\n") { // repeat, because the watch may not have started yet
 		f.setPod(webPod("web", "n1", true))
 		f.setPod(again)
 		eventually(t, stdout, "")
@@ -62,7 +62,7 @@ func TestDeletionIsThatOfTheObjectThatWasThere(t *testing.T) {
 	eventually(t, stdout, `^pod/web deleted\npod/web2 deleted\n$`)
 }
 
-func TestOneOfThoseToComeIsEnoughForCreate(t *testing.T) {
+func TestWaitForCreateNeedsOneMatch(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, _, stop := s.background("wait", "--for=create", "pods", "-l", "app=late", "--timeout=20s")
@@ -76,7 +76,7 @@ func TestOneOfThoseToComeIsEnoughForCreate(t *testing.T) {
 	}
 }
 
-func TestAConditionThatWasSeenOfAnOlderSpecIsNotMet(t *testing.T) {
+func TestWaitIgnoresConditionOfOlderGeneration(t *testing.T) {
 	object := func(observed, generation float64) any {
 		return map[string]any{
 			"metadata": map[string]any{"generation": generation},
@@ -88,7 +88,7 @@ func TestAConditionThatWasSeenOfAnOlderSpecIsNotMet(t *testing.T) {
 	}
 }
 
-func TestANumberIsComparedAsItIsWritten(t *testing.T) {
+func TestWaitComparesNumbersAsText(t *testing.T) {
 	w := waiting{forWhat: "jsonpath={.n}=1000000"}
 	if err := w.parse(); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestANumberIsComparedAsItIsWritten(t *testing.T) {
 	}
 }
 
-func TestWhatGoesWhileItsConditionIsWaitedForIsAFailure(t *testing.T) {
+func TestWaitFailsIfObjectIsDeleted(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
 	stdout, stderr, stop := s.background("wait", "--for=condition=Ready", "pod/web2", "pod/web", "--timeout=20s")
@@ -113,8 +113,8 @@ func TestWhatGoesWhileItsConditionIsWaitedForIsAFailure(t *testing.T) {
 		f.changedLocked()
 		f.mu.Unlock()
 		if strings.Contains(stderr.String(), "not found") {
-			return // it had gone before the watch began
+			return // the pod was deleted before the watch started
 		}
 	}
-	eventually(t, stderr, `^pod/web2 was deleted meanwhile`)
+	eventually(t, stderr, `^pod/web2 was deleted`)
 }

@@ -20,11 +20,10 @@ import (
 func whyCommand(o *options) *cobra.Command {
 	container := ""
 	cmd := &cobra.Command{
-		Use: "why POD", Short: "Tell what led to a pod's last restart, unreadiness or move", Args: cobra.ExactArgs(1),
+		Use: "why POD", Args: cobra.ExactArgs(1), Short: "Explain a pod's last restart, unreadiness or move",
+		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
+pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.`,
 		Example: "  muster why web\n  muster why web -c main -o json",
-		Long: "Tell what led to a pod's last restart, unreadiness or move, step by step: what its probes answered, what was done about\n" +
-			"that, how its containers ended and what comes next; of a pending pod, why it fits nowhere. The agent of its node is\n" +
-			"asked; where it can't be, the story is told from what the coordinator last had, and says so.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := podName(args[0])
 			if err != nil {
@@ -39,7 +38,7 @@ func whyCommand(o *options) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().StringVarP(&container, "container", "c", "", "only what is about this container")
+	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	o.outputFlag(cmd, "table", "json", "yaml")
@@ -81,7 +80,7 @@ func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
 	return nil
 }
 
-// storyTime is a time of day, with its day where that is not the story's.
+// stepTime formats t as a time of day. It adds the date if t is not on the day of the diagnosis.
 func storyTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
 	at, told := t.AsTime().Local(), s.GetTime().AsTime().Local()
 	if at.Format(time.DateOnly) == told.Format(time.DateOnly) {
@@ -97,7 +96,7 @@ func agoText(d time.Duration) string {
 	return display.Duration(d) + " ago"
 }
 
-// storyValue is a story as JSON shows it; an absent figure or time is null.
+// diagnosisValue returns the output of "why -o json". Unknown times are null.
 func storyValue(s *musterv1.PodStory) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {

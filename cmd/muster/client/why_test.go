@@ -12,10 +12,10 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// told is when the stories of these tests are told.
+// diagnosedAt is the current time in these tests.
 var told = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
-// before is so long before that.
+// before returns the time d before diagnosedAt.
 func before(d time.Duration) time.Time { return told.Add(-d) }
 
 func storyPod() *spec.Pod {
@@ -32,7 +32,7 @@ func storyPod() *spec.Pod {
 	}
 }
 
-// storyStatus is a pod that runs since then, with one container.
+// runningStatus returns the status of a pod whose only container has been running since the given time.
 func storyStatus(since time.Time, ready bool, restarts int32) spec.PodStatus {
 	truth := spec.ConditionFalse
 	if ready {
@@ -57,14 +57,14 @@ func storyEnd(code, signal int32, reason string, started, finished time.Duration
 		StartedAt: before(started), FinishedAt: before(finished)}}
 }
 
-// storyFacts are the facts of a pod that is ready on node-1 and whose agent has answered.
+// diagnosisInput returns the input for a ready pod on node-1 whose agent has responded with e.
 func storyFacts(e spec.ContainerHistory) *diagnosis.Input {
 	e.Container = "main"
 	return &diagnosis.Input{Now: told, Pod: storyPod(), Node: "node-1", Status: storyStatus(before(2*time.Minute), true, 2), FromAgent: true,
 		NodeStatus: &spec.NodeStatus{Verdict: spec.VerdictReady}, Histories: []spec.ContainerHistory{e}}
 }
 
-func TestStoriesAreToldAsTheyWere(t *testing.T) {
+func TestWhyMatchesGoldenFiles(t *testing.T) {
 	liveness := storyEnd(137, 9, "Error", 10*time.Minute, 2*time.Minute+10*time.Second)
 	liveness.Probe, liveness.Why = spec.Liveness, "Container main failed liveness probe, will be restarted"
 	liveness.StopTime, liveness.Grace = before(2*time.Minute+40*time.Second), 30*time.Second

@@ -39,8 +39,8 @@ import (
 
 var update = flag.Bool("update", false, "write what is answered into testdata/wrong.golden, and deploy/agent.yaml and coordinator.yaml")
 
-// real is the coordinator's own API on a store in memory; it stands for the leader, the sessions and the tokens of a
-// cluster in which no node is connected and a pod with the selector nowhere fits none.
+// apiStubs replaces the leader, sessions and tokens behind the real API. No node is connected, and pods with the node selector
+// "nowhere" are unschedulable.
 type real struct{}
 
 func (real) Connected(string) bool { return false }
@@ -85,7 +85,7 @@ func (real) Login(context.Context, string, string, []byte) (cert, ca []byte, err
 	return nil, nil, store.ErrNotFound
 }
 
-// startReal serves it on loopback over TLS, and returns how a client reaches it.
+// startReal serves the real API with an in-memory store on loopback, and returns a client context for it.
 func startReal(t *testing.T) clientconfig.Context {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -116,7 +116,7 @@ func startReal(t *testing.T) clientconfig.Context {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wg.Go(func() { _ = server.Serve(l) }) // ends with Stop
+	wg.Go(func() { _ = server.Serve(l) })
 	t.Cleanup(func() {
 		server.Stop()
 		cancel()
@@ -129,7 +129,7 @@ func startReal(t *testing.T) clientconfig.Context {
 	return clientconfig.Context{Name: "test", Server: l.Addr().String(), CA: block("CERTIFICATE", ca.Raw), Certificate: block("CERTIFICATE", cert.Raw), Key: block("PRIVATE KEY", der)}
 }
 
-// wrong are inputs as people get them wrong. What follows a line feed is stdin.
+// wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is stdin.
 var wrong = []string{
 	// The command line.
 	"",
@@ -225,7 +225,7 @@ var wrong = []string{
 	"diff -f -\napiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: main, command: [other]}]}\n",
 }
 
-// stored is what there is before.
+// stored has the objects that exist before the test.
 const stored = `
 apiVersion: v1
 kind: Pod
@@ -238,8 +238,8 @@ metadata: {name: site}
 spec: {selector: {matchLabels: {app: site}}, template: {metadata: {labels: {app: site}}, spec: {containers: [{name: c, command: [x]}]}}}
 `
 
-// TestWhatIsAnsweredToWrongInput holds the words: go test -run WrongInput -update writes them.
-func TestWhatIsAnsweredToWrongInput(t *testing.T) {
+// To update the golden file, run: go test -run WrongInput -update.
+func TestMessagesForWrongInput(t *testing.T) {
 	golden, err := filepath.Abs(filepath.Join("testdata", "wrong.golden"))
 	if err != nil {
 		t.Fatal(err)
@@ -251,7 +251,7 @@ func TestWhatIsAnsweredToWrongInput(t *testing.T) {
 	if err := conf.Save("client.yaml"); err != nil {
 		t.Fatal(err)
 	}
-	target.Server = "127.0.0.1:1" // nobody has it
+	target.Server = "127.0.0.1:1" // a closed port
 	if err := (&clientconfig.Config{Contexts: []clientconfig.Context{target}}).Save("gone.yaml"); err != nil {
 		t.Fatal(err)
 	}
@@ -277,7 +277,7 @@ func TestWhatIsAnsweredToWrongInput(t *testing.T) {
 			fmt.Fprintf(&got, "< %s", l)
 		}
 		if line == "" {
-			a.stderr = a.stderr[strings.LastIndex(strings.TrimSpace(a.stderr), "\n")+1:] // after the help
+			a.stderr = a.stderr[strings.LastIndex(strings.TrimSpace(a.stderr), "\n")+1:] // drop the help text
 		}
 		fmt.Fprintf(&got, "%s%sexit %d\n\n", a.stdout, address.ReplaceAllString(a.stderr, "ADDRESS"), a.status)
 	}
@@ -298,9 +298,9 @@ func TestWhatIsAnsweredToWrongInput(t *testing.T) {
 	}
 }
 
-// nextStep are the words that say what to do, what is wanted, or which field is meant.
+// nextStep matches messages that suggest an action, list valid values or name a field.
 var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported value|supported values|not built yet|Not built yet|a manifest is|` +
-	`Required value|unknown field|Duplicate value|there is |want one of |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
+	`Required value|unknown field|Duplicate value|there is |directory has no|want one of |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
 
 func tellsMore(text string) bool {
 	for line := range strings.Lines(text) {
@@ -311,7 +311,7 @@ func tellsMore(text string) bool {
 	return true
 }
 
-// everyKind has one object of each kind that manifests make.
+// everyKind has one object of each kind that can be applied.
 const everyKind = stored + `---
 apiVersion: v1
 kind: Service
