@@ -33,12 +33,12 @@ func (s *shell) environ() []string {
 	return all
 }
 
-type answer struct {
+type result struct {
 	status         int
 	stdout, stderr string
 }
 
-func (s *shell) run(args ...string) answer {
+func (s *shell) run(args ...string) result {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -49,7 +49,7 @@ func (s *shell) run(args ...string) answer {
 	if ctx.Err() != nil {
 		s.t.Fatalf("muster %s did not return", strings.Join(args, " "))
 	}
-	return answer{status, stdout.String(), stderr.String()}
+	return result{status, stdout.String(), stderr.String()}
 }
 
 // ok runs a command that must succeed.

@@ -33,8 +33,8 @@ func (f ConfigFlags) ContextName(env Env) string {
 	return cmp.Or(f.Context, env.Getenv("MUSTER_CONTEXT"))
 }
 
-// ErrNoCluster means that the user has not configured any cluster.
-var ErrNoCluster = errors.New(`no cluster: start one with "muster dev", or pass --context`)
+// errNoCluster means that the user has not configured any cluster.
+var errNoCluster = errors.New(`no cluster: start one with "muster dev", or pass --context`)
 
 // Target loads the client config and returns the selected context.
 func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
@@ -42,13 +42,13 @@ func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !named:
-		return clientconfig.Context{}, ErrNoCluster
+		return clientconfig.Context{}, errNoCluster
 	case errors.Is(err, fs.ErrNotExist):
 		return clientconfig.Context{}, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
 	case err != nil:
 		return clientconfig.Context{}, err
 	case len(conf.Contexts) == 0 && f.ContextName(env) == "":
-		return clientconfig.Context{}, ErrNoCluster
+		return clientconfig.Context{}, errNoCluster
 	}
 	target, err := conf.Context(f.ContextName(env))
 	if err != nil {

@@ -98,8 +98,8 @@ var hints = map[string]string{
 	"TOO_LARGE":            "make the object smaller",
 }
 
-// FieldErrors returns the field violations of a rejected request, one line each.
-func FieldErrors(err error) []string {
+// fieldErrors returns the field violations of a rejected request, one line each.
+func fieldErrors(err error) []string {
 	s, ok := status.FromError(err)
 	if !ok {
 		return nil
@@ -132,7 +132,7 @@ func Explain(err error) string {
 		return err.Error()
 	}
 	msg := err.Error()
-	if lines := FieldErrors(err); len(lines) > 0 {
+	if lines := fieldErrors(err); len(lines) > 0 {
 		return strings.Join(lines, "\n")
 	}
 	if r := reason.Of(err); r != "" {

@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
@@ -66,7 +67,7 @@ func (o *options) readSources(ctx context.Context, files []string) ([]source, er
 	var sources []source
 	for _, f := range files {
 		if f == "-" {
-			text, err := readAll("stdin", o.world.Stdin)
+			text, err := readAll("stdin", o.env.Stdin)
 			if err != nil {
 				return nil, err
 			}
@@ -137,26 +138,26 @@ func readAll(name string, r io.Reader) ([]byte, error) {
 
 func runApply(ctx context.Context, o *options, a applyFlags) error {
 	if len(a.files) == 0 {
-		return usagef("-f is required: a file, a directory, or - for stdin")
+		return cli.Usagef("-f is required: a file, a directory, or - for stdin")
 	}
 	if !slices.Contains([]string{"none", "server", "client"}, a.dryRun) {
-		return usagef("--dry-run=%s: want none, server or client", a.dryRun)
+		return cli.Usagef("--dry-run=%s: want none, server or client", a.dryRun)
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		objects, failed, err := o.readManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepClaims: true})
 		if err != nil {
 			return err
 		}
 		for len(objects) > 0 && ctx.Err() == nil {
-			n := apart(objects)
-			inOrder(n, inFlight, func(i int) outcome { return objects[i].apply(ctx, c, a) }, func(i int, r outcome) bool {
-				failed = o.tellApplied(&objects[i], a, r) || failed
+			n := batchSize(objects)
+			inOrder(n, maxConcurrentWrites, func(i int) outcome { return objects[i].apply(ctx, c, a) }, func(i int, r outcome) bool {
+				failed = o.printOutcome(&objects[i], a, r) || failed
 				return ctx.Err() == nil
 			})
 			objects = objects[n:]
 		}
 		if failed || ctx.Err() != nil {
-			return errReported
+			return cli.ErrReported
 		}
 		return nil
 	})
@@ -173,9 +174,9 @@ type outcome struct {
 }
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
-func (o *options) tellApplied(x *object, a applyFlags, r outcome) (failed bool) {
+func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool) {
 	for _, w := range r.warnings {
-		fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
+		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
 	}
 	if r.err != nil {
 		o.report(*x, r.err)
@@ -191,26 +192,26 @@ func (o *options) tellApplied(x *object, a applyFlags, r outcome) (failed bool) 
 		r.done += " (dry run)"
 	}
 	if r.node != "" {
-		fmt.Fprintf(o.world.Stderr, "%s: %s: would go to node %s\n", x.source, x.ref(), r.node)
+		fmt.Fprintf(o.env.Stderr, "%s: %s: would go to node %s\n", x.source, x.ref(), r.node)
 	}
-	fmt.Fprintf(o.world.Stdout, "%s %s\n", x.ref(), r.done)
+	fmt.Fprintf(o.env.Stdout, "%s %s\n", x.ref(), r.done)
 	return false
 }
 
 // report prints the error for an object, with one line per field error.
 func (o *options) report(obj object, err error) {
-	for line := range strings.SplitSeq(explain(err), "\n") {
-		fmt.Fprintf(o.world.Stderr, "%s: %s: %s\n", obj.source, obj.ref(), line)
+	for line := range strings.SplitSeq(cli.Explain(err), "\n") {
+		fmt.Fprintf(o.env.Stderr, "%s: %s: %s\n", obj.source, obj.ref(), line)
 	}
 }
 
 // maxConcurrentWrites limits the objects that are written in parallel. It is high because the store commits many writes with one
 // disk sync, and commits are slow while the first pods start on the same machine.
-const inFlight = 256
+const maxConcurrentWrites = 256
 
 // batchSize returns how many objects at the start of the list can be written concurrently. They have the same kind and distinct
 // names. A new kind ends the batch, because it may depend on the earlier objects.
-func apart(objects []object) int {
+func batchSize(objects []object) int {
 	seen := map[string]bool{}
 	for i := range objects {
 		name := objects[i].namespace + "/" + objects[i].name
@@ -224,7 +225,7 @@ func apart(objects []object) int {
 
 // inOrder calls do for 0 to n-1 with at most limit concurrent calls, and passes the results to take in index order. If take
 // returns false, no further calls start. inOrder returns when all started calls have finished.
-func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
+func inOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {
 		results[i] = make(chan T, 1)
@@ -233,7 +234,7 @@ func inOrder[T any](n, most int, do func(int) T, take func(int, T) bool) {
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer next.Store(int64(n)) // start no further calls
-	for range min(n, most) {
+	for range min(n, limit) {
 		working.Go(func() {
 			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {
 				results[i] <- do(int(i))
@@ -254,24 +255,24 @@ type object struct {
 	namespace, name string
 	value           kind.Message
 	// serverFields are the manifest's values for server-set fields. lenient is true with --ignore-unsupported.
-	claims  []manifest.Claim
-	lenient bool
+	serverFields []manifest.Claim
+	lenient      bool
 }
 
 func (x object) ref() string { return x.kind.singular + "/" + x.name }
 
 // apply stores the object, or performs the requested dry run.
 func (x object) apply(ctx context.Context, c *client, a applyFlags) outcome {
-	warnings, err := x.heed(ctx, c)
+	warnings, err := x.checkServerFields(ctx, c)
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
 	var r outcome
 	switch {
 	case a.dryRun == "client":
-		r = x.guess(ctx, c)
+		r = x.clientDryRun(ctx, c)
 	case a.dryRun == "server":
-		if r, _ = x.tryOut(ctx, c, a.replace); r.err == nil && r.node == "" {
+		if r, _ = x.serverDryRun(ctx, c, a.replace); r.err == nil && r.node == "" {
 			r.node, r.err = x.place(ctx, c)
 		}
 	default:
@@ -291,10 +292,10 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 			break
 		}
 	}
-	if !replace || !immutable(r.err) {
+	if !replace || !isImmutableError(r.err) {
 		return r
 	}
-	if err := x.replaceable(ctx, c); err != nil {
+	if err := x.checkReplaceable(ctx, c); err != nil {
 		return outcome{err: err}
 	}
 	t := objectRef{x.kind, x.namespace, x.name}
@@ -302,7 +303,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 	if err != nil && !isCode(err, codes.NotFound) {
 		return outcome{err: err}
 	}
-	if err := untilGone(ctx, c, t, uid); err != nil {
+	if err := waitForDeletion(ctx, c, t, uid); err != nil {
 		return outcome{err: fmt.Errorf("it is being deleted and was not recreated: %w: apply it again once it is gone", err)}
 	}
 	r, _ = x.update(ctx, c, false)
@@ -311,7 +312,7 @@ func (x object) write(ctx context.Context, c *client, replace bool) outcome {
 }
 
 // checkReplaceable rejects --replace for a pod that has an owner, because the owner would create its own replacement.
-func (x object) replaceable(ctx context.Context, c *client) error {
+func (x object) checkReplaceable(ctx context.Context, c *client) error {
 	if x.kind != podKind {
 		return nil
 	}
@@ -323,42 +324,42 @@ func (x object) replaceable(ctx context.Context, c *client) error {
 }
 
 // serverDryRun returns the outcome of a write and the object that it would store. For a new pod, it also finds a node.
-func (x object) tryOut(ctx context.Context, c *client, replace bool) (outcome, item) {
+func (x object) serverDryRun(ctx context.Context, c *client, replace bool) (outcome, item) {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
 	case err == nil:
-		r, would := x.update(ctx, c, true)
-		if !replace || !immutable(r.err) {
-			return r, would
+		r, applied := x.update(ctx, c, true)
+		if !replace || !isImmutableError(r.err) {
+			return r, applied
 		}
-		if err := x.replaceable(ctx, c); err != nil {
-			return outcome{err: err}, would
+		if err := x.checkReplaceable(ctx, c); err != nil {
+			return outcome{err: err}, applied
 		}
-		r, would = x.create(ctx, c)
+		r, applied = x.dryRunCreate(ctx, c)
 		r.done = "replaced"
-		return r, would
+		return r, applied
 	case isCode(err, codes.NotFound):
-		return x.create(ctx, c)
+		return x.dryRunCreate(ctx, c)
 	}
 	return outcome{err: err}, item{}
 }
 
 // dryRunCreate is serverDryRun for an object that does not exist yet or is being replaced.
-func (x object) create(ctx context.Context, c *client) (outcome, item) {
+func (x object) dryRunCreate(ctx context.Context, c *client) (outcome, item) {
 	if !x.kind.supports(kind.Create) {
 		return x.update(ctx, c, true)
 	}
 	r, err := x.kind.call(ctx, c, kind.Create, kind.Request{Object: x.value, ValidateOnly: true})
-	would, warnings := x.kind.item(r.Object), r.Warnings
+	applied, warnings := x.kind.item(r.Object), r.Warnings
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.kind != podKind {
-		return out, would
+		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
 	if n := len(warnings); out.node == "" && n > 0 { // the last warning is the scheduler's reason
-		out.err, out.warnings = &unplacedError{warnings[n-1]}, warnings[:n-1]
+		out.err, out.warnings = &unschedulableError{warnings[n-1]}, warnings[:n-1]
 	}
-	return out, would
+	return out, applied
 }
 
 // place returns the node that the scheduler would choose for a replica of a Deployment or for an unscheduled stored pod. It
@@ -392,14 +393,14 @@ func (x object) place(ctx context.Context, c *client) (node string, err error) {
 	default:
 		return "", nil
 	}
-	r, _ := trial.create(ctx, c)
+	r, _ := trial.dryRunCreate(ctx, c)
 	return r.node, r.err
 }
 
 // unschedulableError is the reason why a pod would stay pending.
-type unplacedError struct{ why string }
+type unschedulableError struct{ why string }
 
-func (e *unplacedError) Error() string {
+func (e *unschedulableError) Error() string {
 	return fmt.Sprintf(`it would fit no node now: %s: "muster describe nodes" shows the nodes`, e.why)
 }
 
@@ -410,7 +411,7 @@ func (x object) update(ctx context.Context, c *client, validateOnly bool) (outco
 }
 
 // clientDryRun returns the outcome of a write. It sends the object to the coordinator only to compare it with an existing one.
-func (x object) guess(ctx context.Context, c *client) outcome {
+func (x object) clientDryRun(ctx context.Context, c *client) outcome {
 	_, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
 	case err == nil:
@@ -424,30 +425,30 @@ func (x object) guess(ctx context.Context, c *client) outcome {
 
 // checkServerFields compares the manifest's server-set fields with the live object. Equal values are accepted silently, and other
 // values are ignored with a warning. A different node name or owner is an error, because the user expects it to have an effect.
-func (x object) heed(ctx context.Context, c *client) (warnings []string, err error) {
-	if len(x.claims) == 0 {
+func (x object) checkServerFields(ctx context.Context, c *client) (warnings []string, err error) {
+	if len(x.serverFields) == 0 {
 		return nil, nil
 	}
 	var live any
 	i, err := x.kind.get(ctx, c, x.namespace, x.name)
 	switch {
 	case err == nil:
-		if live, err = plain(i.value()); err != nil {
+		if live, err = genericJSON(i.value()); err != nil {
 			return nil, err
 		}
 	case !isCode(err, codes.NotFound):
 		return nil, err
 	}
-	var wishes []string
-	for _, claim := range x.claims {
+	var rejected []string
+	for _, claim := range x.serverFields {
 		is := manifest.Lookup(live, claim.Path)
-		wish := claim.Path == "spec.nodeName" || claim.Path == "metadata.ownerReferences"
+		isRequest := claim.Path == "spec.nodeName" || claim.Path == "metadata.ownerReferences"
 		switch {
 		case reflect.DeepEqual(is, claim.Value):
-		case wish && !x.lenient:
+		case isRequest && !x.lenient:
 			f := spec.FieldError{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
-			wishes = append(wishes, f.String())
-		case wish:
+			rejected = append(rejected, f.String())
+		case isRequest:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")
 		case is == nil:
 			warnings = append(warnings, claim.Path+": ignored: the server sets this field")
@@ -455,8 +456,8 @@ func (x object) heed(ctx context.Context, c *client) (warnings []string, err err
 			warnings = append(warnings, claim.Path+": ignored: the live object has a different value")
 		}
 	}
-	if len(wishes) > 0 {
-		return warnings, errors.New(strings.Join(wishes, "\n"))
+	if len(rejected) > 0 {
+		return warnings, errors.New(strings.Join(rejected, "\n"))
 	}
 	return warnings, nil
 }

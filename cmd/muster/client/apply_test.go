@@ -26,7 +26,7 @@ func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
 	pod := func(name string, size int) string {
 		return fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec: {containers: [{name: c, command: [x]}]}\n# %s\n", name, strings.Repeat("x", size))
 	}
-	apply := func(text string) answer {
+	apply := func(text string) result {
 		file := filepath.Join(t.TempDir(), "f.yaml")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -67,7 +67,7 @@ func TestOnlyImmutableFieldErrorsTriggerReplace(t *testing.T) {
 		{[]*errdetails.BadRequest_FieldViolation{host}, false},
 		{[]*errdetails.BadRequest_FieldViolation{image, host}, false},
 	} {
-		if got := immutable(withReason(codes.InvalidArgument, "invalid", "INVALID", c.found...)); got != c.want {
+		if got := isImmutableError(withReason(codes.InvalidArgument, "invalid", "INVALID", c.found...)); got != c.want {
 			t.Errorf("%v: %v", c.found, got)
 		}
 	}
@@ -111,7 +111,7 @@ func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
 		{[]object{x(podKind, "a"), x(podKind, "b"), x(podKind, "a")}, 2},
 		{[]object{x(deploymentKind, "a"), x(podKind, "a")}, 1},
 	} {
-		if got := apart(c.objects); got != c.want {
+		if got := batchSize(c.objects); got != c.want {
 			t.Errorf("%v: %d, want %d", c.objects, got, c.want)
 		}
 	}

@@ -50,24 +50,24 @@ func (s *shell) environ() []string {
 	return all
 }
 
-type answer struct {
+type result struct {
 	status         int
 	stdout, stderr string
 }
 
-func (s *shell) run(args ...string) answer { return s.runWith("", args...) }
+func (s *shell) run(args ...string) result { return s.runWith("", args...) }
 
-func (s *shell) runWith(stdin string, args ...string) answer {
+func (s *shell) runWith(stdin string, args ...string) result {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	status := Main(ctx, args, World{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr,
+	status := Main(ctx, args, cli.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr,
 		Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
 	if ctx.Err() != nil {
 		s.t.Fatalf("muster %s did not return", strings.Join(args, " "))
 	}
-	return answer{status, stdout.String(), stderr.String()}
+	return result{status, stdout.String(), stderr.String()}
 }
 
 // ok runs a command that must succeed.

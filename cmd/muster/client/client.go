@@ -17,10 +17,10 @@ import (
 
 // Commands returns all client commands.
 func Commands(env cli.Env) []*cobra.Command {
-	o := &options{world: env}
+	o := &options{env: env}
 	return slices.Concat(
 		cli.InGroup(cli.GroupObjects, applyCommand(o), diffCommand(o), getCommand(o), describeCommand(o), deleteCommand(o), waitCommand(o),
-			scaleCommand(o), rolloutCommand(o), markCommand(o, labelMarks), markCommand(o, annotationMarks)),
+			scaleCommand(o), rolloutCommand(o), metaCommand(o, labelsField), metaCommand(o, annotationsField)),
 		cli.InGroup(cli.GroupPods, logsCommand(o), execCommand(o), forwardCommand(o), probeCommand(o), whyCommand(o), topCommand(o)),
 		cli.InGroup(cli.GroupCluster, statusCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
 			moveCommand(o), taintCommand(o), tokenCommand(o), imageCommand(o), configCommand(o), snapshotCommand(o), versionCommand(o)),
@@ -29,7 +29,7 @@ func Commands(env cli.Env) []*cobra.Command {
 
 // Apply runs "muster apply" for the given manifest files with the given client config.
 func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
-	return runApply(ctx, &options{world: env, config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
+	return runApply(ctx, &options{env: env, config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
 }
 
 func versionCommand(o *options) *cobra.Command {

@@ -13,9 +13,11 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/version"
 )
 
 func statusCommand(o *options) *cobra.Command {
@@ -23,11 +25,11 @@ func statusCommand(o *options) *cobra.Command {
 		Use: "status", Args: cobra.NoArgs, Short: "Show the health of the cluster",
 		Example: "  muster status\n  muster status -o jsonpath='{.nodes}'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			p, err := newPrinter(o.world.Stdout, o.output)
+			p, err := newPrinter(o.env.Stdout, o.output)
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 				if err != nil {
 					return err
@@ -35,7 +37,7 @@ func statusCommand(o *options) *cobra.Command {
 				if p.format != "table" {
 					return p.value(statusValue(s))
 				}
-				return printStatus(o.world.Stdout, c.target.Server, s)
+				return printStatus(o.env.Stdout, c.target.Server, s)
 			})
 		},
 	}
@@ -110,11 +112,11 @@ one at a time, each after the previous one is live or the restart window has pas
 			if len(args) > 0 {
 				return resumeRestarts(cmd.Context(), o, args)
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
 					return err
 				}
-				fmt.Fprintln(o.world.Stdout, "failover resumed")
+				fmt.Fprintln(o.env.Stdout, "failover resumed")
 				return nil
 			})
 		},
@@ -131,12 +133,12 @@ func resumeRestarts(ctx context.Context, o *options, args []string) error {
 	if err != nil {
 		return err
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		for _, name := range names {
 			if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
-				return objectRef{deploymentKind, o.namespace, name}.named(err)
+				return objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 			}
-			fmt.Fprintf(o.world.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)
+			fmt.Fprintf(o.env.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)
 		}
 		return nil
 	})
@@ -159,15 +161,15 @@ A pod with restartPolicy Never that may have started does not move. On a lost no
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
-					return objectRef{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 				}
 				result := "moving"
 				if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
 					result = "has restartPolicy Never: it moves only if it has certainly not started, and fails otherwise"
 				}
-				fmt.Fprintf(o.world.Stdout, "pod/%s %s\n", name, result)
+				fmt.Fprintf(o.env.Stdout, "pod/%s %s\n", name, result)
 				return nil
 			})
 		},
@@ -189,7 +191,7 @@ func podName(word string) (string, error) {
 		return "", err
 	}
 	if objects[0].kind != podKind {
-		return "", usagef("%s: want a pod", word)
+		return "", cli.Usagef("%s: want a pod", word)
 	}
 	return objects[0].name, nil
 }
@@ -204,18 +206,18 @@ func completePod(o *options) cobra.CompletionFunc {
 }
 
 // cordonCommand returns "muster cordon" or, if unschedulable is false, "muster uncordon".
-func cordonCommand(o *options, off bool) *cobra.Command {
+func cordonCommand(o *options, unschedulable bool) *cobra.Command {
 	verb, short := "uncordon", "Mark nodes as schedulable"
-	if off {
+	if unschedulable {
 		verb, short = "cordon", "Mark nodes as unschedulable"
 	}
 	cmd := &cobra.Command{
 		Use: verb + " NODE…", Short: short, Args: cobra.MinimumNArgs(1),
 		Example: "  muster " + verb + " node-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, arg := range args {
-					if err := setCordon(ctx, o, c, strings.TrimPrefix(arg, "node/"), verb, off); err != nil {
+					if err := setCordon(ctx, o, c, strings.TrimPrefix(arg, "node/"), verb, unschedulable); err != nil {
 						return err
 					}
 				}
@@ -230,22 +232,22 @@ func cordonCommand(o *options, off bool) *cobra.Command {
 	return cmd
 }
 
-func setCordon(ctx context.Context, o *options, c *client, name, verb string, off bool) error {
+func setCordon(ctx context.Context, o *options, c *client, name, verb string, unschedulable bool) error {
 	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
-		return objectRef{nodeKind, "", name}.named(err)
+		return objectRef{nodeKind, "", name}.wrapNotFound(err)
 	}
 	n := r.GetNode()
-	if n.GetUnschedulable() == off {
-		fmt.Fprintf(o.world.Stdout, "node/%s already %sed\n", name, verb)
+	if n.GetUnschedulable() == unschedulable {
+		fmt.Fprintf(o.env.Stdout, "node/%s already %sed\n", name, verb)
 		return nil
 	}
 	// The update carries the node's revision, so it fails if the node was modified concurrently.
-	n.Unschedulable = off
+	n.Unschedulable = unschedulable
 	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
 	}
-	fmt.Fprintf(o.world.Stdout, "node/%s %sed\n", name, verb)
+	fmt.Fprintf(o.env.Stdout, "node/%s %sed\n", name, verb)
 	return nil
 }
 
@@ -258,17 +260,17 @@ func tokenCommand(o *options) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n, ok := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 			if !ok || n == 0 {
-				return usagef("--role %s: want node, viewer, editor or admin", role)
+				return cli.Usagef("--role %s: want node, viewer, editor or admin", role)
 			}
 			if uses < 1 || uses > 1000 {
-				return usagef("--uses %d: want 1 to 1000", uses)
+				return cli.Usagef("--uses %d: want 1 to 1000", uses)
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(ttl), Uses: uses})
 				if err != nil {
 					return err
 				}
-				fmt.Fprintln(o.world.Stdout, r.GetToken())
+				fmt.Fprintln(o.env.Stdout, r.GetToken())
 				return nil
 			})
 		},
@@ -280,11 +282,11 @@ func tokenCommand(o *options) *cobra.Command {
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
 		Example: "  muster token list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			p, err := newPrinter(o.world.Stdout, o.output)
+			p, err := newPrinter(o.env.Stdout, o.output)
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return listTokens(ctx, c, p) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return listTokens(ctx, c, p) })
 		},
 	}
 	o.outputFlag(list, "table", "json", "yaml", "jsonpath=…")
@@ -292,13 +294,13 @@ func tokenCommand(o *options) *cobra.Command {
 		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
 		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				_, err := c.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
 				if reason.Of(err) == reason.NotFound {
 					return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
 				}
 				if err == nil {
-					fmt.Fprintf(o.world.Stdout, "token %s revoked\n", args[0])
+					fmt.Fprintf(o.env.Stdout, "token %s revoked\n", args[0])
 				}
 				return err
 			})
@@ -307,7 +309,7 @@ func tokenCommand(o *options) *cobra.Command {
 	for _, c := range []*cobra.Command{create, list, revoke} {
 		o.connectFlags(c)
 	}
-	return parent("token", "Manage join and access tokens", create, list, revoke)
+	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
 }
 
 func listTokens(ctx context.Context, c *client, p *printer) error {
@@ -334,7 +336,7 @@ func listTokens(ctx context.Context, c *client, p *printer) error {
 }
 
 func runVersion(ctx context.Context, o *options, clientOnly bool) error {
-	p, err := newPrinter(o.world.Stdout, o.output)
+	p, err := newPrinter(o.env.Stdout, o.output)
 	if err != nil {
 		return err
 	}
@@ -343,14 +345,14 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) error {
 		if o.timeout == 0 {
 			o.timeout = 5 * time.Second
 		}
-		err = o.with(ctx, func(ctx context.Context, c *client) error {
+		err = o.withClient(ctx, func(ctx context.Context, c *client) error {
 			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 			server = s.GetVersion()
 			return err
 		})
 	}
 	if p.format != "table" {
-		v := map[string]any{"client": map[string]string{"version": binaryVersion(), "go": runtime.Version(), "platform": runtime.GOOS + "/" + runtime.GOARCH}}
+		v := map[string]any{"client": map[string]string{"version": version.Version, "go": runtime.Version(), "platform": runtime.GOOS + "/" + runtime.GOARCH}}
 		if server != "" {
 			v["server"] = map[string]string{"version": server}
 		}
@@ -358,14 +360,14 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) error {
 			return perr
 		}
 	} else {
-		fmt.Fprintf(o.world.Stdout, "client %s (%s, %s/%s)\n", binaryVersion(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
+		fmt.Fprintf(o.env.Stdout, "client %s (%s, %s/%s)\n", version.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 		if server != "" {
-			fmt.Fprintf(o.world.Stdout, "server %s\n", server)
+			fmt.Fprintf(o.env.Stdout, "server %s\n", server)
 		}
 	}
 	if err != nil {
 		// An unreachable server is not a failure, because the client version was printed.
-		fmt.Fprintln(o.world.Stderr, "server: "+explain(err))
+		fmt.Fprintln(o.env.Stderr, "server: "+cli.Explain(err))
 	}
 	return nil
 }

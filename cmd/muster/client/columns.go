@@ -11,6 +11,7 @@ import (
 
 	"k8s.io/cli-runtime/pkg/printers"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/manifest"
 )
@@ -33,7 +34,7 @@ func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 		header, rest, _ := strings.Cut(text, "\n")
 		paths := strings.Fields(rest)
 		if parts = strings.Fields(header); len(parts) == 0 || len(parts) != len(paths) {
-			return nil, usagef("-o custom-columns-file: want a line of column names and a line with one JSONPath for each name")
+			return nil, cli.Usagef("-o custom-columns-file: want a line of column names and a line with one JSONPath for each name")
 		}
 		for n := range parts {
 			parts[n] += ":" + paths[n]
@@ -43,16 +44,16 @@ func parseColumns(text string, fromFile bool) ([]customColumn, error) {
 	for _, part := range parts {
 		name, expr, ok := strings.Cut(part, ":")
 		if !ok || name == "" || expr == "" {
-			return nil, usagef("-o custom-columns: %q: want NAME:JSONPATH, such as NAME:.metadata.name,NODE:.spec.nodeName", part)
+			return nil, cli.Usagef("-o custom-columns: %q: want NAME:JSONPATH, such as NAME:.metadata.name,NODE:.spec.nodeName", part)
 		}
 		path, err := manifest.ParseJSONPath(expr)
 		if err != nil {
-			return nil, usagef("-o custom-columns: %q: %w", part, err)
+			return nil, cli.Usagef("-o custom-columns: %q: %w", part, err)
 		}
 		columns = append(columns, customColumn{name, path})
 	}
 	if len(columns) > maxColumns {
-		return nil, usagef("-o custom-columns: %d columns, at most %d", len(columns), maxColumns)
+		return nil, cli.Usagef("-o custom-columns: %d columns, at most %d", len(columns), maxColumns)
 	}
 	return columns, nil
 }
@@ -63,7 +64,7 @@ func (p *printer) customRows(items []item, options printers.PrintOptions) error 
 		fmt.Fprintln(p.table, strings.Join(each(p.custom, func(c customColumn) string { return c.name }), "\t"))
 	}
 	for _, i := range items {
-		object, err := plain(i.value())
+		object, err := genericJSON(i.value())
 		if err != nil {
 			return err
 		}
@@ -102,7 +103,7 @@ func scalarText(v any) string {
 func sortItems(items []item, path *manifest.JSONPath) error {
 	keys := make([]any, len(items))
 	for n := range items {
-		object, err := plain(items[n].value())
+		object, err := genericJSON(items[n].value())
 		if err != nil {
 			return err
 		}
@@ -170,7 +171,7 @@ func parseFields(text string) ([]fieldTerm, error) {
 			t.path, t.value, ok = strings.Cut(part, "=")
 		}
 		if !ok || t.path == "" {
-			return nil, usagef("--field-selector %q: want FIELD=VALUE or FIELD!=VALUE", part)
+			return nil, cli.Usagef("--field-selector %q: want FIELD=VALUE or FIELD!=VALUE", part)
 		}
 		terms = append(terms, t)
 	}
@@ -179,16 +180,16 @@ func parseFields(text string) ([]fieldTerm, error) {
 
 // checkFields returns an error if a term uses a field that the kind does not support.
 func checkFields(k *objectType, terms []fieldTerm) error {
-	there := fieldsToSelect
+	supported := fieldsToSelect
 	if k == podKind {
-		there = slices.Concat(fieldsToSelect, podFieldsToSelect)
+		supported = slices.Concat(fieldsToSelect, podFieldsToSelect)
 	}
 	if len(terms) > 0 && (k == memberKind || k == probeKind || k == failoverKind) {
-		return usagef("--field-selector: %s have no such fields", k.plural)
+		return cli.Usagef("--field-selector: %s have no such fields", k.plural)
 	}
 	for _, t := range terms {
-		if !slices.Contains(there, t.path) {
-			return usagef("--field-selector: %s are not selected by %s: want one of %s", k.plural, t.path, strings.Join(there, ", "))
+		if !slices.Contains(supported, t.path) {
+			return cli.Usagef("--field-selector: %s are not selected by %s: want one of %s", k.plural, t.path, strings.Join(supported, ", "))
 		}
 	}
 	return nil
@@ -199,7 +200,7 @@ func matchFields(i *item, terms []fieldTerm) (bool, error) {
 	if len(terms) == 0 {
 		return true, nil
 	}
-	object, err := plain(i.value())
+	object, err := genericJSON(i.value())
 	if err != nil {
 		return false, err
 	}

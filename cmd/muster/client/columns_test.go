@@ -52,7 +52,7 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 	if got := s.ok("get", "pods", "-o", "jsonpath-file="+file); got != "a-late web web2" {
 		t.Errorf("jsonpath-file: %q", got)
 	}
-	if a := s.run("get", "pod", "nope", "--ignore-not-found"); a != (answer{}) {
+	if a := s.run("get", "pod", "nope", "--ignore-not-found"); a != (result{}) {
 		t.Errorf("--ignore-not-found: %+v", a)
 	}
 	if a := s.run("get", "pod", "nope", "web", "--ignore-not-found", "-o", "name"); a.status != 0 || a.stdout != "pod/web\n" || a.stderr != "" {

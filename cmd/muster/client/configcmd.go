@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
@@ -33,7 +34,7 @@ func configCommand(o *options) *cobra.Command {
 			}
 			b, err := yaml.Marshal(conf)
 			if err == nil {
-				_, err = o.world.Stdout.Write(b)
+				_, err = o.env.Stdout.Write(b)
 			}
 			return err
 		},
@@ -46,7 +47,7 @@ func configCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			current, err := conf.Context(o.contextName())
+			current, err := conf.Context(o.config.ContextName(o.env))
 			if err != nil {
 				current = clientconfig.Context{} // list the contexts even if none is current
 			}
@@ -58,7 +59,7 @@ func configCommand(o *options) *cobra.Command {
 				}
 				rows = append(rows, []string{mark, c.Name, c.Server, orDefault(c.Namespace)})
 			}
-			return table(o.world.Stdout, []string{"CURRENT", "NAME", "SERVER", "NAMESPACE"}, rows)
+			return table(o.env.Stdout, []string{"CURRENT", "NAME", "SERVER", "NAMESPACE"}, rows)
 		},
 	}
 	use := &cobra.Command{
@@ -76,7 +77,7 @@ func configCommand(o *options) *cobra.Command {
 			if err := conf.Save(path); err != nil {
 				return err
 			}
-			fmt.Fprintf(o.world.Stdout, "current context is now %q\n", args[0])
+			fmt.Fprintf(o.env.Stdout, "current context is now %q\n", args[0])
 			return nil
 		},
 	}
@@ -86,7 +87,7 @@ func configCommand(o *options) *cobra.Command {
 		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
 			"  muster config export --role viewer /etc/prometheus/muster     # a new certificate, which may only read",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			target, err := o.target()
+			target, err := o.config.Target(o.env)
 			if err == nil && role != "" {
 				target, err = o.issue(cmd.Context(), target, role)
 			}
@@ -101,7 +102,7 @@ func configCommand(o *options) *cobra.Command {
 		c.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
 		c.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
 	}
-	return parent("config", "View and modify the client config", view, contexts, use, export)
+	return cli.Parent("config", "View and modify the client config", view, contexts, use, export)
 }
 
 func orDefault(namespace string) string {
@@ -112,7 +113,7 @@ func orDefault(namespace string) string {
 }
 
 func (o *options) loadConfig() (*clientconfig.Config, string, error) {
-	path, _ := o.configPath()
+	path, _ := o.config.Path(o.env)
 	conf, err := clientconfig.Load(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, path, fmt.Errorf(`no client config %s: start a cluster with "muster dev", or pass --config FILE`, path)
@@ -124,7 +125,7 @@ func (o *options) loadConfig() (*clientconfig.Config, string, error) {
 func (o *options) issue(ctx context.Context, target clientconfig.Context, role string) (clientconfig.Context, error) {
 	n := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
 	if n == 0 || n == int32(musterv1.Role_ROLE_NODE) {
-		return target, usagef("--role %s: want viewer, editor or admin", role)
+		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
 	}
 	key, err := identity.NewKey()
 	if err != nil {
@@ -134,7 +135,7 @@ func (o *options) issue(ctx context.Context, target clientconfig.Context, role s
 	if err != nil {
 		return target, err
 	}
-	err = o.with(ctx, func(ctx context.Context, c *client) error {
+	err = o.withClient(ctx, func(ctx context.Context, c *client) error {
 		r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(time.Minute), Uses: 1})
 		if err != nil {
 			return err
@@ -171,7 +172,7 @@ func (o *options) export(target clientconfig.Context, dir string) error {
 			return err
 		}
 	}
-	fmt.Fprintf(o.world.Stdout, "grpcurl -cacert %s -cert %s -key %s %s list\n",
+	fmt.Fprintf(o.env.Stdout, "grpcurl -cacert %s -cert %s -key %s %s list\n",
 		filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"), target.Server)
 	return nil
 }

@@ -16,11 +16,11 @@ import (
 )
 
 // callTimeout limits each unary call, regardless of --timeout.
-const callLimit = 30 * time.Second
+const callTimeout = 30 * time.Second
 
 // options are the environment and the flag values that most commands share.
 type options struct {
-	world World
+	env cli.Env
 
 	config    cli.ConfigFlags
 	namespace string
@@ -65,7 +65,7 @@ func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 				return nil
 			}
 		}
-		return usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
+		return cli.Usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
 	}
 }
 
@@ -89,7 +89,7 @@ func (c *client) Close() { _ = c.conn.Close() }
 
 // connect returns a client for the selected context and sets the default namespace. It does not send a request.
 func (o *options) connect() (*client, error) {
-	target, err := o.target()
+	target, err := o.config.Target(o.env)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (o *options) connect() (*client, error) {
 	if o.namespace == "" {
 		o.namespace = "default"
 	}
-	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(bounded(target)), grpc.WithChainStreamInterceptor(streams(target)))
+	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
 	if err != nil {
 		return nil, err
 	}
@@ -119,9 +119,9 @@ func (o *options) connect() (*client, error) {
 }
 
 // withClient calls f with a client and a context that expires after --timeout. It closes the client afterwards.
-func (o *options) with(ctx context.Context, f func(context.Context, *client) error) error {
+func (o *options) withClient(ctx context.Context, f func(context.Context, *client) error) error {
 	if o.timeout < 0 {
-		return usagef("--timeout %v: must not be negative", o.timeout)
+		return cli.Usagef("--timeout %v: must not be negative", o.timeout)
 	}
 	c, err := o.connect()
 	if err != nil {
@@ -136,11 +136,11 @@ func (o *options) with(ctx context.Context, f func(context.Context, *client) err
 	return f(ctx, c)
 }
 
-func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
+func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if method != musterv1.ImageService_PullImage_FullMethodName { // pulls can take long, and the agent cancels stalled ones
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithTimeout(ctx, callLimit)
+			ctx, cancel = context.WithTimeout(ctx, callTimeout)
 			defer cancel()
 		}
 		if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
@@ -150,7 +150,7 @@ func bounded(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	}
 }
 
-func streams(target clientconfig.Context) grpc.StreamClientInterceptor {
+func streamInterceptor(target clientconfig.Context) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {

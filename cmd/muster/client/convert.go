@@ -18,7 +18,7 @@ func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest
 	for _, s := range sources {
 		objects, err := manifest.Decode(s.text, s.name, opts)
 		if err != nil {
-			fmt.Fprintln(o.world.Stderr, err)
+			fmt.Fprintln(o.env.Stderr, err)
 			bad = true
 			continue
 		}
@@ -43,17 +43,17 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			if f.Findings[i].Warning {
 				line = "warning: " + strings.TrimPrefix(f.Findings[i].Path+": ", ": ") + f.Findings[i].Message
 			}
-			fmt.Fprintf(o.world.Stderr, "%s: %s\n", ref, oneLine(line))
+			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, oneLine(line))
 		}
 		namespace, err := o.inNamespace(f.Namespace)
 		if err != nil {
-			fmt.Fprintf(o.world.Stderr, "%s: %v\n", ref, err)
+			fmt.Fprintf(o.env.Stderr, "%s: %v\n", ref, err)
 		}
 		if f.Failed() || err != nil {
 			bad = true
 			continue
 		}
-		x := object{source: f.Source, namespace: namespace, name: f.Name, claims: f.Claims, lenient: opts.IgnoreUnsupported}
+		x := object{source: f.Source, namespace: namespace, name: f.Name, serverFields: f.Claims, lenient: opts.IgnoreUnsupported}
 		if f.Value == nil {
 			continue // the kind is ignored, with a warning
 		}
@@ -86,13 +86,13 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 			continue // only carries a warning; the List's items are separate entries
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
 			ref := oneLine(strings.ToLower(f.Kind) + "/" + f.Name)
-			fmt.Fprintf(o.world.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
+			fmt.Fprintf(o.env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
 			bad = bad || f.Failed() && !ignoreMissing
 		case f.Name == "" || kerr != nil:
-			fmt.Fprintf(o.world.Stderr, "%s: the document needs a known kind and a name", f.Source)
+			fmt.Fprintf(o.env.Stderr, "%s: the document needs a known kind and a name", f.Source)
 			bad = true
 		case nerr != nil:
-			fmt.Fprintf(o.world.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)
+			fmt.Fprintf(o.env.Stderr, "%s: %s/%s: %v\n", f.Source, k.singular, f.Name, nerr)
 			bad = true
 		default:
 			targets = append(targets, objectRef{k, namespace, f.Name})

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
@@ -67,13 +68,13 @@ type objectRef struct {
 func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) error {
 	switch {
 	case d.graceSet && d.now:
-		return usagef("--grace-period and --now cannot be used together")
+		return cli.Usagef("--grace-period and --now cannot be used together")
 	case d.graceSet && d.grace < 0:
-		return usagef("--grace-period %d: must be at least 0", d.grace)
+		return cli.Usagef("--grace-period %d: must be at least 0", d.grace)
 	case len(d.files) > 0 && (len(args) > 0 || o.selector != "" || d.all):
-		return usagef("-f cannot be used together with names, -l or --all")
+		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	case d.all && o.selector != "":
-		return usagef("--all and -l cannot be used together")
+		return cli.Usagef("--all and -l cannot be used together")
 	}
 	if d.now {
 		d.grace, d.graceSet = 1, true
@@ -87,22 +88,22 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		for _, n := range named {
 			switch {
 			case !n.kind.supports(kind.Delete):
-				return usagef("%s cannot be deleted", n.kind.plural)
+				return cli.Usagef("%s cannot be deleted", n.kind.plural)
 			case n.name == "" && !d.all && o.selector == "":
-				return usagef("delete %s: want a name, -l SELECTOR or --all", n.kind.plural)
+				return cli.Usagef("delete %s: want a name, -l SELECTOR or --all", n.kind.plural)
 			case n.name != "" && (d.all || o.selector != ""):
-				return usagef("a name and -l or --all cannot be used together")
+				return cli.Usagef("a name and -l or --all cannot be used together")
 			case d.secondCopy && (n.kind != podKind || n.name == ""):
-				return usagef("--allow-second-copy requires pod names")
+				return cli.Usagef("--allow-second-copy requires pod names")
 			}
 		}
 	} else if d.secondCopy {
-		return usagef("--allow-second-copy requires pod names")
+		return cli.Usagef("--allow-second-copy requires pod names")
 	}
 	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind }) {
-		fmt.Fprintln(o.world.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
+		fmt.Fprintln(o.env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		targets, bad, err := o.targets(ctx, c, named, d.files, d.ignoreMissing)
 		if err != nil {
 			return err
@@ -110,12 +111,12 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		if err := deleteAll(ctx, o, c, d, targets); err != nil || !bad {
 			return err
 		}
-		return errReported
+		return cli.ErrReported
 	})
 }
 
 // maxConcurrentDeletes limits the delete requests in flight.
-const deletesAtOnce = 16
+const maxConcurrentDeletes = 16
 
 // deleteAll requests all deletions first and then waits for them, so that their grace periods overlap.
 func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []objectRef) error {
@@ -126,7 +127,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 	}
 	uids, errs := make([]string, len(targets)), make([]error, len(targets))
 	var g errgroup.Group
-	g.SetLimit(deletesAtOnce)
+	g.SetLimit(maxConcurrentDeletes)
 	for i, t := range targets {
 		g.Go(func() error {
 			uids[i], errs[i] = deleteOne(ctx, o, c, d, t)
@@ -140,7 +141,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		switch {
 		case isCode(err, codes.NotFound) && d.ignoreMissing:
 		case err != nil:
-			fmt.Fprintln(o.world.Stderr, explain(t.named(err)))
+			fmt.Fprintln(o.env.Stderr, cli.Explain(t.wrapNotFound(err)))
 			failed = true
 		default:
 			waiting = append(waiting, going{t, uid})
@@ -148,7 +149,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 	}
 	for _, w := range waiting {
 		if d.wait {
-			if err := untilGone(ctx, c, w.objectRef, w.uid); err != nil {
+			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",
 						w.kind.singular, w.name, o.timeout, w.kind.singular, w.name)
@@ -156,18 +157,18 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 				return err
 			}
 		}
-		fmt.Fprintf(o.world.Stdout, "%s/%s deleted\n", w.kind.singular, w.name)
+		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.singular, w.name)
 	}
 	if failed {
-		return errReported
+		return cli.ErrReported
 	}
 	return nil
 }
 
 // wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
-func (t objectRef) named(err error) error {
+func (t objectRef) wrapNotFound(err error) error {
 	if isCode(err, codes.NotFound) {
-		return t.kind.missing(t.namespace, t.name)
+		return t.kind.notFound(t.namespace, t.name)
 	}
 	return err
 }
@@ -180,7 +181,7 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	switch t.kind {
 	case podKind:
 		if d.secondCopy {
-			fmt.Fprintf(o.world.Stderr, "--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n", t.namespace, t.name)
+			fmt.Fprintf(o.env.Stderr, "--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n", t.namespace, t.name)
 		}
 		r, err := c.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
@@ -222,7 +223,7 @@ func selectorOf(d *musterv1.Deployment) string {
 }
 
 // waitForDeletion blocks until the object no longer exists. If uid is set, an object with another UID does not count.
-func untilGone(ctx context.Context, c *client, t objectRef, uid string) error {
+func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) error {
 	q := query{namespace: t.namespace, name: t.name}
 	if !t.kind.namespaced {
 		q.namespace = ""

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
@@ -41,10 +42,10 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 	}
 	for _, obj := range objects {
 		if obj.kind.declared == nil || obj.kind == eventKind {
-			return usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
+			return cli.Usagef(`describe does not support %s: use "muster get %s -o yaml"`, obj.kind.plural, obj.kind.plural)
 		}
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		first := true
 		for _, obj := range objects {
 			names := []item{{namespace: o.namespace, name: obj.name}}
@@ -57,7 +58,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 					return err
 				}
 				if len(names) == 0 {
-					if err := o.nothing([]objectName{obj}, getFlags{}); err != nil {
+					if err := o.printNoObjects([]objectName{obj}, getFlags{}); err != nil {
 						return err
 					}
 				}
@@ -71,7 +72,7 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 					text = "\n\n" + text
 				}
 				first = false
-				if _, err := io.WriteString(o.world.Stdout, text); err != nil {
+				if _, err := io.WriteString(o.env.Stdout, text); err != nil {
 					return err
 				}
 			}
@@ -84,7 +85,7 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 	var d description
 	i, err := t.kind.get(ctx, c, t.namespace, t.name)
 	if err != nil {
-		return "", t.named(err)
+		return "", t.wrapNotFound(err)
 	}
 	switch object := i.object.(type) {
 	case *musterv1.Pod:
@@ -198,9 +199,9 @@ func (d *description) meta(m *musterv1.ObjectMeta) {
 		d.line(0, "Namespace", m.GetNamespace())
 	}
 	d.line(0, "UID", display.OrNone(m.GetUid()))
-	d.line(0, "Created", when(m.GetCreateTime()))
+	d.line(0, "Created", timeAndAge(m.GetCreateTime()))
 	if m.GetDeleteTime() != nil {
-		d.line(0, "Deleting", fmt.Sprintf("since %s, grace %v", when(m.GetDeleteTime()), m.GetDeleteGrace().AsDuration()))
+		d.line(0, "Deleting", fmt.Sprintf("since %s, grace %v", timeAndAge(m.GetDeleteTime()), m.GetDeleteGrace().AsDuration()))
 	}
 	d.line(0, "Labels", display.Labels(m.GetLabels())...)
 	d.line(0, "Annotations", display.Labels(m.GetAnnotations())...)
@@ -218,7 +219,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		d.line(0, "Message", s.GetMessage())
 	}
 	d.line(0, "Pod IP", display.OrNone(s.GetPodIp()))
-	d.line(0, "Started", when(s.GetStartTime()))
+	d.line(0, "Started", timeAndAge(s.GetStartTime()))
 	failover := display.FailoverClass(p.GetFailoverClass())
 	if s.GetFence() != "" {
 		failover += ", fenced by " + s.GetFence()
@@ -366,7 +367,7 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
 	f, s, l := n.GetFacts(), n.GetStatus(), n.GetLease()
 	d.meta(n.GetMeta())
-	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), when(s.GetSince())))
+	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
 	if s.GetCause() != "" {
 		d.line(0, "Cause", s.GetCause())
 	}
@@ -509,7 +510,7 @@ func trimLines(s string) string {
 }
 
 // timeAndAge formats t as local time followed by its age.
-func when(t *timestamppb.Timestamp) string {
+func timeAndAge(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return "<none>"
 	}
@@ -533,14 +534,14 @@ func quoteArgs(args []string) string {
 func containerState(s *musterv1.ContainerState) []string {
 	switch {
 	case s.GetRunning() != nil:
-		return []string{"Running since " + when(s.GetRunning().GetStartedAt())}
+		return []string{"Running since " + timeAndAge(s.GetRunning().GetStartedAt())}
 	case s.GetTerminated() != nil:
 		t := s.GetTerminated()
 		how := fmt.Sprintf("exit code %d", t.GetExitCode())
 		if t.GetSignal() != 0 {
 			how = fmt.Sprintf("signal %d", t.GetSignal())
 		}
-		lines := []string{fmt.Sprintf("Terminated: %s, %s, %s", t.GetReason(), how, when(t.GetFinishedAt()))}
+		lines := []string{fmt.Sprintf("Terminated: %s, %s, %s", t.GetReason(), how, timeAndAge(t.GetFinishedAt()))}
 		if t.GetMessage() != "" {
 			lines = append(lines, strings.Split(strings.TrimSpace(t.GetMessage()), "\n")...)
 		}
@@ -566,22 +567,22 @@ func probeText(p *musterv1.Probe) string {
 		}
 		return fmt.Sprint(r.GetNumber())
 	}
-	question := ""
+	handler := ""
 	switch h := p.GetHandler().(type) {
 	case *musterv1.Probe_Exec:
-		question = "exec " + quoteArgs(h.Exec.GetCommand())
+		handler = "exec " + quoteArgs(h.Exec.GetCommand())
 	case *musterv1.Probe_HttpGet:
 		scheme := h.HttpGet.GetScheme()
 		if scheme == "" {
 			scheme = "HTTP"
 		}
-		question = fmt.Sprintf("%s GET %s:%s%s", scheme, h.HttpGet.GetHost(), port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
+		handler = fmt.Sprintf("%s GET %s:%s%s", scheme, h.HttpGet.GetHost(), port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
 	case *musterv1.Probe_TcpSocket:
-		question = fmt.Sprintf("TCP %s:%s", h.TcpSocket.GetHost(), port(h.TcpSocket.GetPort()))
+		handler = fmt.Sprintf("TCP %s:%s", h.TcpSocket.GetHost(), port(h.TcpSocket.GetPort()))
 	case *musterv1.Probe_Grpc:
-		question = fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
+		handler = fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
 	}
-	return fmt.Sprintf("%s delay=%v timeout=%v period=%v success=%d failure=%d", question, p.GetInitialDelay().AsDuration(),
+	return fmt.Sprintf("%s delay=%v timeout=%v period=%v success=%d failure=%d", handler, p.GetInitialDelay().AsDuration(),
 		p.GetTimeout().AsDuration(), p.GetPeriod().AsDuration(), p.GetSuccessThreshold(), p.GetFailureThreshold())
 }
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	osexec "os/exec"
+	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/manifest"
 )
 
@@ -45,16 +46,16 @@ of the live and the applied objects as arguments, and determines the exit status
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(d.files) == 0 {
-				return usagef("-f is required: a file, a directory, or - for stdin")
+				return cli.Usagef("-f is required: a file, a directory, or - for stdin")
 			}
 			err := runDiff(cmd.Context(), o, d)
-			if _, told := errors.AsType[exitCode](err); err == nil || told {
+			if _, isExit := errors.AsType[cli.ExitCode](err); err == nil || isExit {
 				return err
 			}
-			if !errors.Is(err, errReported) {
-				fmt.Fprintln(o.world.Stderr, explain(err))
+			if !errors.Is(err, cli.ErrReported) {
+				fmt.Fprintln(o.env.Stderr, cli.Explain(err))
 			}
-			return exitCode(exitDiffFailed)
+			return cli.ExitCode(exitDiffFailed)
 		},
 	}
 	f := cmd.Flags()
@@ -67,22 +68,22 @@ of the live and the applied objects as arguments, and determines the exit status
 }
 
 // comparison is the YAML of an object before and after an apply. live is empty for a new object.
-type compared struct {
+type comparison struct {
 	// name has the form KIND.NAMESPACE.NAME.
-	name        string
-	live, would []byte
+	name          string
+	live, applied []byte
 }
 
 func runDiff(ctx context.Context, o *options, d diffFlags) error {
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepClaims: true})
 		if err != nil {
 			return err
 		}
-		all := make([]compared, len(objects))
-		inOrder(len(objects), inFlight, func(i int) outcome { return objects[i].differ(ctx, c, d.replace, &all[i]) }, func(i int, r outcome) bool {
+		all := make([]comparison, len(objects))
+		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome { return objects[i].compare(ctx, c, d.replace, &all[i]) }, func(i int, r outcome) bool {
 			for _, w := range r.warnings {
-				fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %s\n", objects[i].source, objects[i].ref(), w)
+				fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", objects[i].source, objects[i].ref(), w)
 			}
 			if r.err != nil {
 				o.report(objects[i], r.err)
@@ -91,19 +92,19 @@ func runDiff(ctx context.Context, o *options, d diffFlags) error {
 			return ctx.Err() == nil
 		})
 		if ctx.Err() != nil {
-			return errReported
+			return cli.ErrReported
 		}
 		err = o.showDiff(ctx, all)
-		if _, differs := errors.AsType[exitCode](err); failed && (err == nil || differs) {
-			return errReported
+		if _, differs := errors.AsType[cli.ExitCode](err); failed && (err == nil || differs) {
+			return cli.ErrReported
 		}
 		return err
 	})
 }
 
 // compare fills out with the live object and the result of a server dry run.
-func (x object) differ(ctx context.Context, c *client, replace bool, out *compared) outcome {
-	warnings, err := x.heed(ctx, c)
+func (x object) compare(ctx context.Context, c *client, replace bool, out *comparison) outcome {
+	warnings, err := x.checkServerFields(ctx, c)
 	if err != nil {
 		return outcome{warnings: warnings, err: err}
 	}
@@ -111,8 +112,8 @@ func (x object) differ(ctx context.Context, c *client, replace bool, out *compar
 	if err != nil && !isCode(err, codes.NotFound) {
 		return outcome{err: err}
 	}
-	r, would := x.tryOut(ctx, c, replace)
-	if _, pending := errors.AsType[*unplacedError](r.err); pending {
+	r, applied := x.serverDryRun(ctx, c, replace)
+	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
 		r.err = nil // apply would store an unschedulable pod too
 	}
 	r.warnings = append(warnings, r.warnings...)
@@ -121,10 +122,10 @@ func (x object) differ(ctx context.Context, c *client, replace bool, out *compar
 	}
 	var before, after any
 	if err == nil {
-		before, r.err = usersPart(live.value())
+		before, r.err = userFields(live.value())
 	}
 	if r.err == nil {
-		after, r.err = usersPart(would.value())
+		after, r.err = userFields(applied.value())
 	}
 	if r.err != nil {
 		return r
@@ -136,15 +137,15 @@ func (x object) differ(ctx context.Context, c *client, replace bool, out *compar
 		out.live, r.err = yaml.Marshal(before)
 	}
 	if r.err == nil {
-		out.would, r.err = yaml.Marshal(after)
+		out.applied, r.err = yaml.Marshal(after)
 	}
 	out.name = strings.Join([]string{x.kind.title, x.namespace, x.name}, ".")
 	return r
 }
 
 // userFields returns an object as generic JSON without its server-set fields.
-func usersPart(value any) (any, error) {
-	object, err := plain(value)
+func userFields(value any) (any, error) {
+	object, err := genericJSON(value)
 	if err != nil {
 		return nil, err
 	}
@@ -174,29 +175,29 @@ func mask(before, after any) {
 }
 
 // showDiff prints the differences and returns the exit code exitDiffers if there are any.
-func (o *options) showDiff(ctx context.Context, all []compared) error {
-	if program := strings.Fields(o.world.Getenv(envDiff)); len(program) > 0 {
+func (o *options) showDiff(ctx context.Context, all []comparison) error {
+	if program := strings.Fields(o.env.Getenv(envDiff)); len(program) > 0 {
 		return o.externalDiff(ctx, program, all)
 	}
 	differs := false
 	for _, x := range all {
-		text := diff.Diff("live/"+x.name, x.live, "applied/"+x.name, x.would)
+		text := diff.Diff("live/"+x.name, x.live, "applied/"+x.name, x.applied)
 		if len(text) == 0 {
 			continue
 		}
 		differs = true
-		if _, err := o.world.Stdout.Write(text); err != nil {
+		if _, err := o.env.Stdout.Write(text); err != nil {
 			return err
 		}
 	}
 	if differs {
-		return exitCode(exitDiffers)
+		return cli.ExitCode(exitDiffers)
 	}
 	return nil
 }
 
 // externalDiff writes the changed objects to two temporary directories and runs the user's diff program on them.
-func (o *options) externalDiff(ctx context.Context, program []string, all []compared) error {
+func (o *options) externalDiff(ctx context.Context, program []string, all []comparison) error {
 	dir, err := os.MkdirTemp("", "muster-diff-")
 	if err != nil {
 		return err
@@ -209,10 +210,10 @@ func (o *options) externalDiff(ctx context.Context, program []string, all []comp
 		}
 	}
 	for _, x := range all {
-		if string(x.live) == string(x.would) {
+		if string(x.live) == string(x.applied) {
 			continue
 		}
-		for at, text := range map[string][]byte{live: x.live, applied: x.would} {
+		for at, text := range map[string][]byte{live: x.live, applied: x.applied} {
 			if text == nil {
 				continue
 			}
@@ -221,11 +222,11 @@ func (o *options) externalDiff(ctx context.Context, program []string, all []comp
 			}
 		}
 	}
-	cmd := osexec.CommandContext(ctx, program[0], append(program[1:], live, applied)...)
-	cmd.Stdout, cmd.Stderr, cmd.Env = o.world.Stdout, o.world.Stderr, o.world.Environ()
+	cmd := exec.CommandContext(ctx, program[0], append(program[1:], live, applied)...)
+	cmd.Stdout, cmd.Stderr, cmd.Env = o.env.Stdout, o.env.Stderr, o.env.Environ()
 	err = cmd.Run()
-	if exit, ok := errors.AsType[*osexec.ExitError](err); ok && exit.Exited() {
-		return exitCode(exit.ExitCode())
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
+		return cli.ExitCode(exit.ExitCode())
 	}
 	if err != nil {
 		return fmt.Errorf("%s=%q: %w: name a program that compares two directories", envDiff, program[0], err)

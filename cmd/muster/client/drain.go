@@ -13,13 +13,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 )
 
 // drainInterval is the time between eviction rounds. Tests shorten it.
-var drainEvery = time.Second
+var drainInterval = time.Second
 
 type drainFlags struct {
 	dryRun           string
@@ -41,10 +42,10 @@ and exits with status 1.`,
 		Example: "  muster drain node-1\n  muster drain node-1 --timeout 5m",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.grace < -1 {
-				return usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
+				return cli.Usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
 			}
 			if f.dryRun != "none" && f.dryRun != "server" {
-				return usagef("--dry-run=%s: want server", f.dryRun)
+				return cli.Usagef("--dry-run=%s: want server", f.dryRun)
 			}
 			return runDrain(cmd.Context(), o, f, args)
 		},
@@ -66,10 +67,10 @@ and exits with status 1.`,
 }
 
 func runDrain(ctx context.Context, o *options, f drainFlags, args []string) error {
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		var drains []*drain
 		for _, arg := range args {
-			d := &drain{o: o, c: c, flags: f, node: strings.TrimPrefix(arg, "node/"), evicted: map[string]evicted{}, said: map[string]string{}}
+			d := &drain{o: o, c: c, flags: f, node: strings.TrimPrefix(arg, "node/"), evicted: map[string]evicted{}, lastError: map[string]string{}}
 			if err := d.cordon(ctx); err != nil {
 				return err
 			}
@@ -93,7 +94,7 @@ type drain struct {
 	// evicted has the pods whose eviction is in progress, by UID.
 	evicted map[string]evicted
 	// lastError is the last eviction error printed for each pod, by UID. It suppresses repetitions.
-	said map[string]string
+	lastError map[string]string
 }
 
 type evicted struct {
@@ -107,23 +108,23 @@ func (d *drain) cordon(ctx context.Context) error {
 	}
 	r, err := d.c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: d.node})
 	if err != nil {
-		return objectRef{nodeKind, "", d.node}.named(err)
+		return objectRef{nodeKind, "", d.node}.wrapNotFound(err)
 	}
 	done := "cordoned"
 	if r.GetNode().GetUnschedulable() {
 		done = "already cordoned"
 	}
-	fmt.Fprintf(d.o.world.Stdout, "node/%s %s (server dry run)\n", d.node, done)
+	fmt.Fprintf(d.o.env.Stdout, "node/%s %s (server dry run)\n", d.node, done)
 	return nil
 }
 
 // remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
-type left struct {
+type remaining struct {
 	// leaving pods are being evicted, refused pods wait for a disruption budget, and stuck pods need action from the user.
 	leaving, refused, stuck map[string]string
 }
 
-func (l left) all() map[string]string {
+func (l remaining) all() map[string]string {
 	all := maps.Clone(l.leaving)
 	maps.Copy(all, l.refused)
 	maps.Copy(all, l.stuck)
@@ -131,12 +132,12 @@ func (l left) all() map[string]string {
 }
 
 func (d *drain) run(ctx context.Context) error {
-	if err := d.refuseVolumes(ctx); err != nil {
-		return d.timedOut(ctx, left{}, err)
+	if err := d.checkEmptyDirs(ctx); err != nil {
+		return d.timedOut(ctx, remaining{}, err)
 	}
-	var last left
+	var last remaining
 	for {
-		now, err := d.look(ctx)
+		now, err := d.evictAll(ctx)
 		if err != nil {
 			if ctx.Err() == nil && retryable(err) {
 				now = last // the coordinator is temporarily unavailable
@@ -148,12 +149,12 @@ func (d *drain) run(ctx context.Context) error {
 		switch {
 		case d.flags.dryRun != "none":
 			if n := len(last.refused) + len(last.stuck); n > 0 {
-				return errReported
+				return cli.ErrReported
 			}
-			fmt.Fprintf(d.o.world.Stdout, "node/%s drained (server dry run)\n", d.node)
+			fmt.Fprintf(d.o.env.Stdout, "node/%s drained (server dry run)\n", d.node)
 			return nil
 		case err == nil && len(last.all()) == 0:
-			fmt.Fprintf(d.o.world.Stdout, "node/%s drained\n", d.node)
+			fmt.Fprintf(d.o.env.Stdout, "node/%s drained\n", d.node)
 			return nil
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
 			return d.report(last, "and cannot be evicted")
@@ -161,14 +162,14 @@ func (d *drain) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return d.timedOut(ctx, last, ctx.Err())
-		case <-time.After(drainEvery):
+		case <-time.After(drainInterval):
 		}
 	}
 }
 
 // timedOut reports the remaining pods if --timeout has expired, and otherwise returns err. It checks both ctx and err, because
 // the server may see the deadline slightly earlier.
-func (d *drain) timedOut(ctx context.Context, l left, err error) error {
+func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
 	if d.o.timeout > 0 && (isCode(err, codes.DeadlineExceeded) || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.timeout))
 	}
@@ -176,13 +177,13 @@ func (d *drain) timedOut(ctx context.Context, l left, err error) error {
 }
 
 // report prints why each remaining pod is still on the node.
-func (d *drain) report(l left, why string) error {
+func (d *drain) report(l remaining, why string) error {
 	all := l.all()
-	fmt.Fprintf(d.o.world.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
+	fmt.Fprintf(d.o.env.Stderr, "node/%s is cordoned, but not drained: %d pods are left %s\n", d.node, len(all), why)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		fmt.Fprintln(d.o.world.Stderr, oneLine(all[name]))
+		fmt.Fprintln(d.o.env.Stderr, oneLine(all[name]))
 	}
-	return errReported
+	return cli.ErrReported
 }
 
 // pods returns the pods that must leave the node. Finished pods without an owner stay, even if their eviction has started.
@@ -192,7 +193,7 @@ func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 		phase := p.GetStatus().GetPhase()
 		stays := p.GetMeta().GetOwner() == nil && (phase == musterv1.PodPhase_POD_PHASE_SUCCEEDED || phase == musterv1.PodPhase_POD_PHASE_FAILED)
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
-			fmt.Fprintf(d.o.world.Stdout, "pod/%s failed: %s\n", e.name, oneLine(p.GetStatus().GetMessage()))
+			fmt.Fprintf(d.o.env.Stdout, "pod/%s failed: %s\n", e.name, oneLine(p.GetStatus().GetMessage()))
 		}
 		if stays {
 			delete(d.evicted, p.GetMeta().GetUid())
@@ -210,7 +211,7 @@ func fullName(p *musterv1.Pod) string {
 }
 
 // checkEmptyDirs fails if a pod has an emptyDir volume, unless --delete-emptydir-data is set.
-func (d *drain) refuseVolumes(ctx context.Context) error {
+func (d *drain) checkEmptyDirs(ctx context.Context) error {
 	if d.flags.emptyDir {
 		return nil
 	}
@@ -231,8 +232,8 @@ func (d *drain) refuseVolumes(ctx context.Context) error {
 }
 
 // evictAll runs one round. It prints the pods that have left since the last round and tries to evict the others.
-func (d *drain) look(ctx context.Context) (left, error) {
-	l := left{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
+func (d *drain) evictAll(ctx context.Context) (remaining, error) {
+	l := remaining{leaving: map[string]string{}, refused: map[string]string{}, stuck: map[string]string{}}
 	pods, err := d.pods(ctx)
 	if err != nil {
 		return l, err
@@ -243,7 +244,7 @@ func (d *drain) look(ctx context.Context) (left, error) {
 	}
 	for _, uid := range slices.Sorted(maps.Keys(d.evicted)) {
 		if !there[uid] {
-			d.gone(uid)
+			d.markGone(uid)
 		}
 	}
 	for _, p := range pods {
@@ -255,7 +256,7 @@ func (d *drain) look(ctx context.Context) (left, error) {
 }
 
 // markGone prints that a pod has left the node, if its eviction was in progress.
-func (d *drain) gone(uid string) {
+func (d *drain) markGone(uid string) {
 	e, known := d.evicted[uid]
 	if !known {
 		return
@@ -265,10 +266,10 @@ func (d *drain) gone(uid string) {
 	if e.how == musterv1.Eviction_EVICTION_MOVE {
 		done = "moved"
 	}
-	fmt.Fprintf(d.o.world.Stdout, "pod/%s %s\n", e.name, done)
+	fmt.Fprintf(d.o.env.Stdout, "pod/%s %s\n", e.name, done)
 }
 
-func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l left) error {
+func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	m, name := p.GetMeta(), fullName(p)
 	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node, ValidateOnly: d.flags.dryRun != "none"}
 	if d.flags.grace >= 0 {
@@ -278,10 +279,10 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l left) error {
 	why := reason.Of(err)
 	switch {
 	case err == nil:
-		d.leaves(p, r.GetEviction(), l)
+		d.markLeaving(p, r.GetEviction(), l)
 		return nil
 	case isCode(err, codes.NotFound): // the pod left after it was listed
-		d.gone(m.GetUid())
+		d.markGone(m.GetUid())
 		return nil
 	case why == reason.Finished: // the pod finished after it was listed, so it stays
 		return nil
@@ -291,23 +292,23 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l left) error {
 	case why == reason.DisruptionBudget:
 		l.refused[name] = err.Error()
 	case isCode(err, codes.FailedPrecondition):
-		l.stuck[name] = explain(err)
+		l.stuck[name] = cli.Explain(err)
 	default:
 		return err
 	}
-	text, again := explain(err), ""
+	text, again := cli.Explain(err), ""
 	if why == reason.DisruptionBudget && d.flags.dryRun == "none" {
 		again = " (will retry)"
 	}
-	if d.said[m.GetUid()] != text {
-		d.said[m.GetUid()] = text
-		fmt.Fprintln(d.o.world.Stderr, oneLine(text)+again)
+	if d.lastError[m.GetUid()] != text {
+		d.lastError[m.GetUid()] = text
+		fmt.Fprintln(d.o.env.Stderr, oneLine(text)+again)
 	}
 	return nil
 }
 
 // markLeaving records an accepted eviction and prints it the first time.
-func (d *drain) leaves(p *musterv1.Pod, how musterv1.Eviction, l left) {
+func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining) {
 	m, name := p.GetMeta(), fullName(p)
 	dry := ""
 	if d.flags.dryRun != "none" {
@@ -319,9 +320,9 @@ func (d *drain) leaves(p *musterv1.Pod, how musterv1.Eviction, l left) {
 	}
 	switch {
 	case how == musterv1.Eviction_EVICTION_DELETE, how == musterv1.Eviction_EVICTION_MOVE && runsOnce(p):
-		fmt.Fprintf(d.o.world.Stdout, "evicting pod %s%s\n", name, dry)
+		fmt.Fprintf(d.o.env.Stdout, "evicting pod %s%s\n", name, dry)
 	case how == musterv1.Eviction_EVICTION_MOVE:
-		fmt.Fprintf(d.o.world.Stdout, "moving pod %s%s\n", name, dry)
+		fmt.Fprintf(d.o.env.Stdout, "moving pod %s%s\n", name, dry)
 	case m.GetOwner() == nil && m.GetDeleteTime() == nil: // a move was already in progress
 		how = musterv1.Eviction_EVICTION_MOVE
 	}

@@ -15,7 +15,7 @@ import (
 
 // isImmutableError reports whether a write was rejected only because it changes immutable fields. With any other field error,
 // recreating the object would fail too.
-func immutable(err error) bool {
+func isImmutableError(err error) bool {
 	s, ok := status.FromError(err)
 	if !ok || s.Code() != codes.InvalidArgument {
 		return false

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/reason"
 )
@@ -33,18 +34,18 @@ func execCommand(o *options) *cobra.Command {
 			dash := cmd.ArgsLenAtDash()
 			switch {
 			case dash < 0:
-				return usagef("the command comes after --: muster exec POD -- COMMAND")
+				return cli.Usagef("the command comes after --: muster exec POD -- COMMAND")
 			case dash != 1:
-				return usagef("want one POD before --, got %d arguments", dash)
+				return cli.Usagef("want one POD before --, got %d arguments", dash)
 			case len(args) == 1:
-				return usagef("a command is missing after --")
+				return cli.Usagef("a command is missing after --")
 			}
 			name, err := podName(args[0])
 			if err != nil {
 				return err
 			}
 			start.Name, start.Command = name, args[1:]
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				start.Namespace = o.namespace
 				return o.exec(ctx, c, start)
 			})
@@ -63,19 +64,19 @@ func execCommand(o *options) *cobra.Command {
 func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // kills the command if it is still running
-	terminal, _ := o.world.Stdin.(*os.File)
+	terminal, _ := o.env.Stdin.(*os.File)
 	if start.GetTty() && (terminal == nil || !term.IsTerminal(int(terminal.Fd()))) {
-		fmt.Fprintln(o.world.Stderr, "stdin is not a terminal: the command runs without one")
+		fmt.Fprintln(o.env.Stderr, "stdin is not a terminal: the command runs without one")
 		start.Tty = false
 	}
 	if start.GetTty() {
-		start.Size = sizeOf(terminal)
+		start.Size = terminalSize(terminal)
 	}
 	stream, err := c.pods.ExecPod(ctx)
 	if err != nil {
 		return err
 	}
-	in := &toCommand{stream: stream}
+	in := &execInput{stream: stream}
 	if err := in.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -85,7 +86,7 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 	}
 	if start.GetContainer() == "" {
 		if p, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()}); err == nil && len(p.GetPod().GetSpec().GetContainers()) > 1 {
-			fmt.Fprintf(o.world.Stderr, "using container %s; select another with -c\n", first.GetContainer())
+			fmt.Fprintf(o.env.Stderr, "using container %s; select another with -c\n", first.GetContainer())
 		}
 	}
 	if start.GetTty() {
@@ -94,17 +95,17 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 			return fmt.Errorf("make the terminal raw: %w", err)
 		}
 		defer back()
-		stop := in.follow(terminal)
+		stop := in.forwardResizes(terminal)
 		defer stop()
 	}
 	if start.GetStdin() {
-		go in.copy(o.world.Stdin) // a read from stdin cannot be canceled, so this may block until the process exits
+		go in.copy(o.env.Stdin) // a read from stdin cannot be canceled, so this may block until the process exits
 	}
-	return o.execError(ctx, c, start, o.fromCommand(stream))
+	return o.execError(ctx, c, start, o.copyExecOutput(stream))
 }
 
 // copyExecOutput copies the command's output. It returns a non-zero exit code as a [cli.ExitCode].
-func (o *options) fromCommand(stream musterv1.PodService_ExecPodClient) error {
+func (o *options) copyExecOutput(stream musterv1.PodService_ExecPodClient) error {
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
@@ -115,14 +116,14 @@ func (o *options) fromCommand(stream musterv1.PodService_ExecPodClient) error {
 		}
 		switch out := m.GetOutput().(type) {
 		case *musterv1.ExecPodResponse_Stdout:
-			_, err = o.world.Stdout.Write(out.Stdout)
+			_, err = o.env.Stdout.Write(out.Stdout)
 		case *musterv1.ExecPodResponse_Stderr:
-			_, err = o.world.Stderr.Write(out.Stderr)
+			_, err = o.env.Stderr.Write(out.Stderr)
 		case *musterv1.ExecPodResponse_ExitCode:
 			if out.ExitCode == 0 {
 				return nil
 			}
-			return exitCode(out.ExitCode)
+			return cli.ExitCode(out.ExitCode)
 		}
 		if err != nil {
 			return err
@@ -135,29 +136,29 @@ func (o *options) execError(ctx context.Context, c *client, start *musterv1.Exec
 	switch reason.Of(err) {
 	case reason.NotFound:
 		if _, perr := podKind.get(ctx, c, start.GetNamespace(), start.GetName()); perr != nil {
-			return objectRef{podKind, start.GetNamespace(), start.GetName()}.named(err)
+			return objectRef{podKind, start.GetNamespace(), start.GetName()}.wrapNotFound(err)
 		}
 	case reason.CannotStart:
-		fmt.Fprintln(o.world.Stderr, explain(err))
-		return exitCode(exitCannotStart)
+		fmt.Fprintln(o.env.Stderr, cli.Explain(err))
+		return cli.ExitCode(exitCannotStart)
 	}
 	return err
 }
 
 // execInput sends input to a running command. It is safe for concurrent use.
-type toCommand struct {
+type execInput struct {
 	mu     sync.Mutex
 	stream musterv1.PodService_ExecPodClient
 }
 
-func (t *toCommand) send(m *musterv1.ExecPodRequest) error {
+func (t *execInput) send(m *musterv1.ExecPodRequest) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.stream.Send(m)
 }
 
 // copy sends the data of from as the command's stdin, and then closes that stdin.
-func (t *toCommand) copy(from io.Reader) {
+func (t *execInput) copy(from io.Reader) {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
@@ -172,7 +173,7 @@ func (t *toCommand) copy(from io.Reader) {
 }
 
 // forwardResizes sends each change of the terminal size until ctx is canceled.
-func (t *toCommand) follow(terminal *os.File) (stop func()) {
+func (t *execInput) forwardResizes(terminal *os.File) (stop func()) {
 	changed := make(chan os.Signal, 1)
 	signal.Notify(changed, syscall.SIGWINCH)
 	done := make(chan struct{})
@@ -180,7 +181,7 @@ func (t *toCommand) follow(terminal *os.File) (stop func()) {
 		for {
 			select {
 			case <-changed:
-				if size := sizeOf(terminal); size != nil {
+				if size := terminalSize(terminal); size != nil {
 					_ = t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Size{Size: size}})
 				}
 			case <-done:
@@ -195,7 +196,7 @@ func (t *toCommand) follow(terminal *os.File) (stop func()) {
 }
 
 // terminalSize returns nil if the size is unavailable.
-func sizeOf(terminal *os.File) *musterv1.TerminalSize {
+func terminalSize(terminal *os.File) *musterv1.TerminalSize {
 	columns, rows, err := term.GetSize(int(terminal.Fd()))
 	if err != nil {
 		return nil

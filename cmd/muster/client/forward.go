@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
@@ -24,7 +25,7 @@ const (
 	maxForwarded      = 100
 	maxForwardedPorts = 100
 	// forwardChunk is the maximum number of data bytes per message.
-	forwardPiece = 32 << 10
+	forwardChunk = 32 << 10
 )
 
 func forwardCommand(o *options) *cobra.Command {
@@ -53,7 +54,7 @@ func forwardCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return o.forward(ctx, c, target, ports, hosts) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return o.forward(ctx, c, target, ports, hosts) })
 		},
 	}
 	cmd.Flags().StringSliceVar(&addresses, "address", addresses, "local addresses to listen on: localhost or IP addresses")
@@ -74,7 +75,7 @@ func forwardTarget(word string) (objectName, error) {
 		return objectName{}, err
 	}
 	if k := objects[0].kind; k != podKind && k != deploymentKind && k != serviceKind {
-		return objectName{}, usagef("%s: want a pod, a deployment or a service", word)
+		return objectName{}, cli.Usagef("%s: want a pod, a deployment or a service", word)
 	}
 	return objects[0], nil
 }
@@ -88,12 +89,12 @@ type portPair struct {
 
 func parseForwards(words []string) ([]portPair, error) {
 	if len(words) > maxForwardedPorts {
-		return nil, usagef("%d ports, at most %d", len(words), maxForwardedPorts)
+		return nil, cli.Usagef("%d ports, at most %d", len(words), maxForwardedPorts)
 	}
-	number := func(word, text string, least int) (int, error) {
+	number := func(word, text string, lowest int) (int, error) {
 		n, err := strconv.Atoi(text)
-		if err != nil || n < least || n > 65535 {
-			return 0, usagef("port %q: want [LOCAL:]REMOTE, such as 8080:80, each from 1 to 65535", word)
+		if err != nil || n < lowest || n > 65535 {
+			return 0, cli.Usagef("port %q: want [LOCAL:]REMOTE, such as 8080:80, each from 1 to 65535", word)
 		}
 		return n, nil
 	}
@@ -129,31 +130,31 @@ func parseAddresses(words []string) (hosts []string, err error) {
 		case net.ParseIP(w) != nil:
 			hosts = append(hosts, w)
 		default:
-			return nil, usagef("--address %q: want localhost or an IP address", w)
+			return nil, cli.Usagef("--address %q: want localhost or an IP address", w)
 		}
 	}
 	if len(hosts) == 0 {
-		return nil, usagef("--address: want localhost or an IP address")
+		return nil, cli.Usagef("--address: want localhost or an IP address")
 	}
 	slices.Sort(hosts)
 	return slices.Compact(hosts), nil
 }
 
 // resolveForward returns a running pod of the target t. For a Service, it also translates the ports into target ports.
-func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
+func (o *options) resolveForward(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
 	switch t.kind {
 	case deploymentKind:
 		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: t.name})
 		if err != nil {
-			return nil, nil, objectRef{deploymentKind, o.namespace, t.name}.named(err)
+			return nil, nil, objectRef{deploymentKind, o.namespace, t.name}.wrapNotFound(err)
 		}
 		uid := r.GetDeployment().GetMeta().GetUid()
-		pod, err := o.anyOf(ctx, c, t, selectorOf(r.GetDeployment()), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid })
+		pod, err := o.pickPod(ctx, c, t, selectorOf(r.GetDeployment()), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid })
 		return pod, ports, err
 	case serviceKind:
 		r, err := c.services.GetService(ctx, &musterv1.GetServiceRequest{Namespace: o.namespace, Name: t.name})
 		if err != nil {
-			return nil, nil, objectRef{serviceKind, o.namespace, t.name}.named(err)
+			return nil, nil, objectRef{serviceKind, o.namespace, t.name}.wrapNotFound(err)
 		}
 		selector := r.GetService().GetSpec().GetSelector()
 		if len(selector) == 0 {
@@ -162,24 +163,24 @@ func (o *options) forwarded(ctx context.Context, c *client, t objectName, ports 
 		if ports, err = targetPorts(r.GetService(), ports); err != nil {
 			return nil, nil, err
 		}
-		pod, err := o.anyOf(ctx, c, t, strings.Join(display.Labels(selector), ","), func(*musterv1.Pod) bool { return true })
+		pod, err := o.pickPod(ctx, c, t, strings.Join(display.Labels(selector), ","), func(*musterv1.Pod) bool { return true })
 		return pod, ports, err
 	}
 	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: t.name})
 	if err != nil {
-		return nil, nil, objectRef{podKind, o.namespace, t.name}.named(err)
+		return nil, nil, objectRef{podKind, o.namespace, t.name}.wrapNotFound(err)
 	}
-	return r.GetPod(), ports, running(r.GetPod())
+	return r.GetPod(), ports, checkRunning(r.GetPod())
 }
 
 // pickPod returns a running pod of a Deployment or Service. It prefers a ready pod.
-func (o *options) anyOf(ctx context.Context, c *client, t objectName, selector string, meant func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
+func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string, selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
 	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range pods {
-		if meant(p) && p.GetMeta().GetDeleteTime() == nil && running(p) == nil && (best == nil || isReady(p) && !isReady(best)) {
+		if selected(p) && p.GetMeta().GetDeleteTime() == nil && checkRunning(p) == nil && (best == nil || isReady(p) && !isReady(best)) {
 			best = p
 		}
 	}
@@ -223,7 +224,7 @@ func isReady(p *musterv1.Pod) bool {
 }
 
 // checkRunning returns an error unless the pod's phase is Running.
-func running(p *musterv1.Pod) error {
+func checkRunning(p *musterv1.Pod) error {
 	if phase := p.GetStatus().GetPhase(); phase != musterv1.PodPhase_POD_PHASE_RUNNING {
 		name := p.GetMeta().GetName()
 		return fmt.Errorf(`pod/%s is %s, not Running: "muster describe pod %s" shows why`, name, display.PodPhase(phase), name)
@@ -254,12 +255,12 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 
 // forward serves the local ports. It returns nil when ctx is canceled, and an error when it finds that the pod is gone.
 func (o *options) forward(ctx context.Context, c *client, target objectName, ports []portPair, hosts []string) error {
-	pod, ports, err := o.forwarded(ctx, c, target, ports)
+	pod, ports, err := o.resolveForward(ctx, c, target, ports)
 	if err != nil {
 		return err
 	}
 	f := &forwarder{
-		world: o.world, client: c, namespace: pod.GetMeta().GetNamespace(), pod: pod.GetMeta().GetName(), room: make(chan struct{}, maxForwarded),
+		env: o.env, client: c, namespace: pod.GetMeta().GetNamespace(), pod: pod.GetMeta().GetName(), slots: make(chan struct{}, maxForwarded),
 	}
 	running, stop := context.WithCancelCause(ctx)
 	defer f.wg.Wait()
@@ -278,7 +279,7 @@ func (o *options) forward(ctx context.Context, c *client, target objectName, por
 			return err
 		}
 		for _, l := range listeners {
-			fmt.Fprintf(o.world.Stdout, "Forwarding from %s -> %d\n", l.Addr(), number)
+			fmt.Fprintf(o.env.Stdout, "Forwarding from %s -> %d\n", l.Addr(), number)
 			f.wg.Go(func() { f.accept(running, l, number) })
 		}
 	}
@@ -311,17 +312,17 @@ func listenOn(ctx context.Context, hosts []string, port int) (all []net.Listener
 
 // forwarder forwards local connections to one pod.
 type forwarder struct {
-	world          World
+	env            cli.Env
 	client         *client
 	namespace, pod string
 	// slots is a semaphore that limits concurrent connections.
-	room chan struct{}
-	stop context.CancelCauseFunc
-	wg   sync.WaitGroup
-	mu   sync.Mutex // serializes output lines
+	slots chan struct{}
+	stop  context.CancelCauseFunc
+	wg    sync.WaitGroup
+	mu    sync.Mutex // serializes output lines
 }
 
-func (f *forwarder) say(to io.Writer, format string, args ...any) {
+func (f *forwarder) printf(to io.Writer, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fmt.Fprintf(to, format+"\n", args...)
@@ -340,15 +341,15 @@ func (f *forwarder) accept(ctx context.Context, l net.Listener, port int) {
 			return
 		}
 		select {
-		case f.room <- struct{}{}:
+		case f.slots <- struct{}{}:
 		default:
-			f.say(f.world.Stderr, "connection from %s rejected: the limit of %d connections is reached", conn.RemoteAddr(), maxForwarded)
+			f.printf(f.env.Stderr, "connection from %s rejected: the limit of %d connections is reached", conn.RemoteAddr(), maxForwarded)
 			conn.Close()
 			continue
 		}
-		f.say(f.world.Stdout, "Handling connection for %d", l.Addr().(*net.TCPAddr).Port)
+		f.printf(f.env.Stdout, "Handling connection for %d", l.Addr().(*net.TCPAddr).Port)
 		f.wg.Go(func() {
-			defer func() { <-f.room }()
+			defer func() { <-f.slots }()
 			f.serve(ctx, conn.(*net.TCPConn), port)
 		})
 	}
@@ -357,7 +358,7 @@ func (f *forwarder) accept(ctx context.Context, l net.Listener, port int) {
 // serve forwards one connection until both directions are closed, one fails, or ctx is canceled.
 func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 	from := conn.RemoteAddr()
-	err := f.move(ctx, conn, port)
+	err := f.proxy(ctx, conn, port)
 	if err == nil {
 		conn.Close()
 		return
@@ -368,13 +369,13 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		return
 	}
 	if reason.Of(err) == reason.NotFound {
-		f.stop(objectRef{podKind, f.namespace, f.pod}.named(err))
+		f.stop(objectRef{podKind, f.namespace, f.pod}.wrapNotFound(err))
 		return
 	}
-	f.say(f.world.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, explain(err))
+	f.printf(f.env.Stderr, "connection from %s to port %d of pod/%s: %s", from, port, f.pod, cli.Explain(err))
 }
 
-func (f *forwarder) move(ctx context.Context, conn *net.TCPConn, port int) error {
+func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := f.client.pods.PortForwardPod(ctx)
@@ -412,7 +413,7 @@ func (f *forwarder) move(ctx context.Context, conn *net.TCPConn, port int) error
 
 // toPod copies from conn to the stream and forwards EOF. It returns only errors of conn.
 func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) error {
-	buf := make([]byte, forwardPiece)
+	buf := make([]byte, forwardChunk)
 	for {
 		n, err := conn.Read(buf)
 		if n > 0 && stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Data{Data: buf[:n]}}) != nil {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -48,7 +49,7 @@ func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortF
 		text = append(text, m.GetData()...)
 	}
 	for len(text) > 0 {
-		n := min(len(text), forwardPiece)
+		n := min(len(text), forwardChunk)
 		if err := stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_Data{Data: text[:n]}}); err != nil {
 			return err
 		}
@@ -58,30 +59,30 @@ func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortF
 }
 
 // syncBuffer is a buffer that is safe for concurrent use.
-type paper struct {
+type syncBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (p *paper) Write(b []byte) (int, error) {
+func (p *syncBuffer) Write(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.b.Write(b)
 }
 
-func (p *paper) String() string {
+func (p *syncBuffer) String() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.b.String()
 }
 
 // background runs a command until stop is called, which returns its exit status.
-func (s *shell) background(args ...string) (stdout, stderr *paper, stop func() int) {
+func (s *shell) background(args ...string) (stdout, stderr *syncBuffer, stop func() int) {
 	ctx, cancel := context.WithCancel(s.t.Context())
-	stdout, stderr = &paper{}, &paper{}
+	stdout, stderr = &syncBuffer{}, &syncBuffer{}
 	status := make(chan int, 1)
 	go func() {
-		status <- Main(ctx, args, World{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: stderr, Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
+		status <- Main(ctx, args, cli.Env{Stdin: strings.NewReader(""), Stdout: stdout, Stderr: stderr, Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
 	}()
 	return stdout, stderr, func() int {
 		cancel()
@@ -90,7 +91,7 @@ func (s *shell) background(args ...string) (stdout, stderr *paper, stop func() i
 }
 
 // eventually waits until the buffer matches pattern and returns the submatches.
-func eventually(t *testing.T, p *paper, pattern string) []string {
+func eventually(t *testing.T, p *syncBuffer, pattern string) []string {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
@@ -103,7 +104,7 @@ func eventually(t *testing.T, p *paper, pattern string) []string {
 }
 
 // roundTrip connects, sends text followed by EOF, and returns the response.
-func ask(address, text string) (string, error) {
+func roundTrip(address, text string) (string, error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return "", err
@@ -128,7 +129,7 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	stdout, stderr, stop := s.background("port-forward", "web", ":http", "0:81", "--address", "127.0.0.1")
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
 	refusing := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 81\n`)[1]
-	if answer, err := ask(refusing, "x"); err == nil && answer != "" {
+	if answer, err := roundTrip(refusing, "x"); err == nil && answer != "" {
 		t.Errorf("a port that refuses says %q", answer)
 	}
 	eventually(t, stderr, `(?m)^connection from 127.0.0.1:\d+ to port 81 of pod/web: nothing listens there: `)
@@ -136,7 +137,7 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 20 {
 		wg.Go(func() {
-			if answer, err := ask(open, long); err != nil || answer != long {
+			if answer, err := roundTrip(open, long); err != nil || answer != long {
 				t.Errorf("%d bytes came back, %v", len(answer), err)
 			}
 		})
@@ -171,7 +172,7 @@ func TestPortForwardLimitsConnections(t *testing.T) {
 		c.Close()
 	}
 	for end := time.Now().Add(20 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		if answer, err := ask(open, "again"); err == nil && answer == "again" {
+		if answer, err := roundTrip(open, "again"); err == nil && answer == "again" {
 			return
 		}
 		if time.Now().After(end) {
@@ -188,7 +189,7 @@ func TestPortForwardStopsWhenPodIsGone(t *testing.T) {
 	f.mu.Lock()
 	delete(f.pods, "default/web")
 	f.mu.Unlock()
-	if _, err := ask(open, "x"); err == nil || errors.Is(err, context.Canceled) {
+	if _, err := roundTrip(open, "x"); err == nil || errors.Is(err, context.Canceled) {
 		t.Errorf("the pod is gone, and its port answers: %v", err)
 	}
 	eventually(t, stderr, `^pod "web" not found in namespace "default"`)
@@ -212,7 +213,7 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 	for _, port := range []string{":8000", ":web"} {
 		stdout, _, stop := s.background("port-forward", "svc/site", port, "--address=127.0.0.1")
 		open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
-		if answer, err := ask(open, "hello"); err != nil || answer != "hello" {
+		if answer, err := roundTrip(open, "hello"); err != nil || answer != "hello" {
 			t.Errorf("%s: %q, %v", port, answer, err)
 		}
 		stop()

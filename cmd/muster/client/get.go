@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
@@ -74,13 +75,13 @@ func (o *options) query(k *objectType, g getFlags) (query, error) {
 		q.namespace = ""
 	}
 	if k != probeKind && (g.failing || g.container != "" || g.kind != "") {
-		return q, usagef("--failing, -c and --kind are for probes, not for %s", k.plural)
+		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.plural)
 	}
 	if k != eventKind && g.involved != "" {
-		return q, usagef("--for is for events, not for %s", k.plural)
+		return q, cli.Usagef("--for is for events, not for %s", k.plural)
 	}
 	if o.selector != "" && (k == memberKind || k == failoverKind || k == eventKind) {
-		return q, usagef("-l: %s have no labels", k.plural)
+		return q, cli.Usagef("-l: %s have no labels", k.plural)
 	}
 	var err error
 	if q.probe, err = parseProbeKind(g.kind); err != nil {
@@ -89,7 +90,7 @@ func (o *options) query(k *objectType, g getFlags) (query, error) {
 	if g.involved != "" {
 		objects, err := parseObjects([]string{g.involved})
 		if err != nil || objects[0].name == "" {
-			return q, usagef("--for %s: want TYPE/NAME", g.involved)
+			return q, cli.Usagef("--for %s: want TYPE/NAME", g.involved)
 		}
 		q.involved = objects[0]
 	}
@@ -104,7 +105,7 @@ func parseProbeKind(word string) (musterv1.ProbeKind, error) {
 	if n, ok := musterv1.ProbeKind_value["PROBE_KIND_"+strings.ToUpper(word)]; ok && n != 0 {
 		return musterv1.ProbeKind(n), nil
 	}
-	return 0, usagef("--kind %s: want liveness, readiness or startup", word)
+	return 0, cli.Usagef("--kind %s: want liveness, readiness or startup", word)
 }
 
 func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
@@ -112,7 +113,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 	if err != nil {
 		return err
 	}
-	p, err := newPrinter(o.world.Stdout, o.output)
+	p, err := newPrinter(o.env.Stdout, o.output)
 	if err != nil {
 		return err
 	}
@@ -125,14 +126,14 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 		}
 		p.withKind = p.withKind || obj.kind != objects[0].kind
 		if obj.name != "" && o.selector != "" {
-			return usagef("a name and -l cannot be used together")
+			return cli.Usagef("a name and -l cannot be used together")
 		}
 		if obj.name != "" && o.allNamespaces && obj.kind.namespaced {
-			return usagef("a name and -A cannot be used together: pass -n NAMESPACE")
+			return cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 		}
 	}
 	p.options.WithNamespace = o.allNamespaces
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		if g.watch || g.watchOnly {
 			return watchObjects(ctx, o, g, c, p, objects)
 		}
@@ -144,11 +145,11 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 func (g *getFlags) parse(p *printer) (err error) {
 	p.options.NoHeaders, p.options.ShowLabels, p.options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
 	if len(g.labels) > maxColumns {
-		return usagef("-L: %d labels, at most %d", len(g.labels), maxColumns)
+		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), maxColumns)
 	}
 	for _, key := range g.labels {
 		if why := spec.CheckLabelKey(key); why != "" {
-			return usagef("-L %q: %s", key, why)
+			return cli.Usagef("-L %q: %s", key, why)
 		}
 	}
 	if g.fields != "" {
@@ -158,14 +159,14 @@ func (g *getFlags) parse(p *printer) (err error) {
 	}
 	if g.sortBy != "" {
 		if g.order, err = manifest.ParseJSONPath(g.sortBy); err != nil {
-			return usagef("--sort-by: %w", err)
+			return cli.Usagef("--sort-by: %w", err)
 		}
 	}
 	return nil
 }
 
 // filterAndSort applies --field-selector and --sort-by.
-func (g *getFlags) chosen(items []item) ([]item, error) {
+func (g *getFlags) filterAndSort(items []item) ([]item, error) {
 	var kept []item
 	for n := range items {
 		ok, err := matchFields(&items[n], g.terms)
@@ -186,7 +187,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	var items, ofKind []item
 	revision, missing := int64(0), false
 	flush := func() error {
-		kept, err := g.chosen(ofKind)
+		kept, err := g.filterAndSort(ofKind)
 		items, ofKind = append(items, kept...), nil
 		return err
 	}
@@ -203,9 +204,9 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		q.name = obj.name
 		if obj.name != "" && obj.kind.supports(kind.Get) {
 			i, err := obj.kind.find(ctx, c, q.namespace, obj.name)
-			if _, gone := errors.AsType[*missingError](err); gone {
+			if _, gone := errors.AsType[*notFoundError](err); gone {
 				if !g.ignoreMissing {
-					fmt.Fprintln(o.world.Stderr, err)
+					fmt.Fprintln(o.env.Stderr, err)
 					missing = true
 				}
 				continue
@@ -227,13 +228,13 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	}
 	single := len(objects) == 1 && objects[0].name != "" && objects[0].kind.supports(kind.Get)
 	if missing && len(items) == 0 {
-		return errReported
+		return cli.ErrReported
 	}
 	if len(items) == 0 && p.isTable() {
 		if single && g.ignoreMissing {
 			return nil
 		}
-		return o.nothing(objects, g)
+		return o.printNoObjects(objects, g)
 	}
 	if len(items) == 0 && single { // do not print an empty list for a missing object
 		return nil
@@ -242,13 +243,13 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 		return err
 	}
 	if missing {
-		return errReported
+		return cli.ErrReported
 	}
 	return nil
 }
 
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.
-func (o *options) nothing(objects []objectName, g getFlags) error {
+func (o *options) printNoObjects(objects []objectName, g getFlags) error {
 	k := objects[0].kind
 	what := k.plural
 	for n, obj := range objects[1:] {
@@ -263,17 +264,17 @@ func (o *options) nothing(objects []objectName, g getFlags) error {
 	if k.namespaced && !o.allNamespaces {
 		where = fmt.Sprintf(" in namespace %q (-A shows all)", o.namespace)
 	}
-	_, err := fmt.Fprintf(o.world.Stderr, "no %s%s\n", what, where)
+	_, err := fmt.Fprintf(o.env.Stderr, "no %s%s\n", what, where)
 	return err
 }
 
 func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *printer, objects []objectName) error {
 	k := objects[0].kind
 	if len(objects) > 1 {
-		return usagef("-w watches one type, or one object")
+		return cli.Usagef("-w watches one type, or one object")
 	}
 	if !k.supports(kind.Watch) {
-		return usagef("-w: %s cannot be watched; run the command again", k.plural)
+		return cli.Usagef("-w: %s cannot be watched; run the command again", k.plural)
 	}
 	q, err := o.query(k, g)
 	if err != nil {
@@ -281,13 +282,13 @@ func watchObjects(ctx context.Context, o *options, g getFlags, c *client, p *pri
 	}
 	q.name = objects[0].name
 	if k == eventKind && q.name != "" {
-		return usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
+		return cli.Usagef("-w: one event cannot be watched: pass --for TYPE/NAME")
 	}
 	if g.order != nil {
-		fmt.Fprintln(o.world.Stderr, "--sort-by orders only the initial list, not later changes")
+		fmt.Fprintln(o.env.Stderr, "--sort-by orders only the initial list, not later changes")
 	}
 	w := &watcher{flags: g, printer: p, known: map[string]bool{}}
-	err = follow(ctx, c, k, q, func(ch change) (bool, error) { return false, w.see(ch) })
+	err = follow(ctx, c, k, q, func(ch change) (bool, error) { return false, w.handle(ch) })
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil // --timeout is the normal end of a watch
 	}
@@ -304,10 +305,10 @@ type watcher struct {
 	known map[string]bool
 }
 
-func (w *watcher) see(ch change) error {
+func (w *watcher) handle(ch change) error {
 	if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
 		w.synced = true
-		return w.showFirst()
+		return w.printInitial()
 	}
 	ok, err := matchFields(&ch.item, w.flags.terms)
 	if err != nil {
@@ -331,7 +332,7 @@ func (w *watcher) see(ch change) error {
 }
 
 // printInitial prints the initial list in one piece, which determines the column widths of a table.
-func (w *watcher) showFirst() error {
+func (w *watcher) printInitial() error {
 	if len(w.first) == 0 || w.flags.watchOnly {
 		return nil
 	}
@@ -353,17 +354,17 @@ func (w *watcher) showFirst() error {
 
 const (
 	// reconnectTimeout is how long a watch retries while the coordinator is unreachable.
-	patience = time.Minute
+	reconnectTimeout = time.Minute
 	// The delay before a watch reconnects starts at minBackoff and doubles up to maxBackoff.
-	firstPause, lastPause = 100 * time.Millisecond, 5 * time.Second
+	minBackoff, maxBackoff = 100 * time.Millisecond, 5 * time.Second
 )
 
 // follow watches objects and calls handle for each change, until handle returns true or an error, ctx is canceled, or
 // reconnectTimeout expires. A broken watch resumes at its last revision. If that revision is compacted, the watch restarts with a
 // full list, so handle may get an unchanged object again.
-func follow(ctx context.Context, c *client, k *objectType, q query, see func(change) (done bool, err error)) error {
+func follow(ctx context.Context, c *client, k *objectType, q query, handle func(change) (done bool, err error)) error {
 	revision, synced := int64(0), false
-	heard := time.Now()
+	lastContact := time.Now()
 	known := map[string]item{}
 	gone := func(id string) (done bool, err error) {
 		was, ok := known[id]
@@ -371,12 +372,12 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 			return false, nil
 		}
 		delete(known, id)
-		return see(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may have only the name
+		return handle(change{what: musterv1.ChangeType_CHANGE_TYPE_DELETED, item: was}) // the event may have only the name
 	}
-	for pause := firstPause; ; {
+	for pause := minBackoff; ; {
 		missing := maps.Clone(known) // objects that a restarted watch has not listed again
 		open, err := followOnce(ctx, c, k, q, revision, func(ch change) (bool, error) {
-			heard, pause = time.Now(), firstPause
+			lastContact, pause = time.Now(), minBackoff
 			revision = max(revision, ch.revision)
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
@@ -398,7 +399,7 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 				known[ch.item.id()] = ch.item
 				delete(missing, ch.item.id())
 			}
-			return see(ch)
+			return handle(ch)
 		})
 		if err == nil {
 			return nil
@@ -409,10 +410,10 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 		if isCode(err, codes.DeadlineExceeded) { // the server saw the deadline first
 			return context.DeadlineExceeded
 		}
-		if open > lastPause { // the watch was healthy but idle; a rejected watch fails immediately
-			heard, pause = time.Now(), firstPause
+		if open > maxBackoff { // the watch was healthy but idle; a rejected watch fails immediately
+			lastContact, pause = time.Now(), minBackoff
 		}
-		if !retryable(err) || time.Since(heard) > patience || !synced {
+		if !retryable(err) || time.Since(lastContact) > reconnectTimeout || !synced {
 			return err
 		}
 		if reason.Of(err) == "REVISION_COMPACTED" {
@@ -423,12 +424,12 @@ func follow(ctx context.Context, c *client, k *objectType, q query, see func(cha
 			return ctx.Err()
 		case <-time.After(pause/2 + rand.N(pause/2)):
 		}
-		pause = min(2*pause, lastPause)
+		pause = min(2*pause, maxBackoff)
 	}
 }
 
 // followOnce runs one watch call and returns how long it was open. The error is nil if handle returned true.
-func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64, see func(change) (bool, error)) (open time.Duration, err error) {
+func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64, handle func(change) (bool, error)) (open time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	next, err := k.watch(ctx, c, q, revision)
@@ -441,7 +442,7 @@ func followOnce(ctx context.Context, c *client, k *objectType, q query, revision
 		if err != nil {
 			return time.Since(began), err
 		}
-		if done, err := see(ch); done || err != nil {
+		if done, err := handle(ch); done || err != nil {
 			return time.Since(began), err
 		}
 	}
@@ -470,7 +471,7 @@ func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	var names []string
-	if err := o.with(ctx, func(ctx context.Context, c *client) error {
+	if err := o.withClient(ctx, func(ctx context.Context, c *client) error {
 		q, err := o.query(k, getFlags{})
 		if err != nil {
 			return err

@@ -85,7 +85,7 @@ func TestWatchGivesUpAfterOneMinute(t *testing.T) {
 		refused := make([][]string, 1000)
 		began := time.Now()
 		err := follow(t.Context(), nil, streamed(append([][]string{{"SYNCED", "QUIET 1h"}}, refused...)...), query{}, func(change) (bool, error) { return false, nil })
-		if took := time.Since(began) - time.Hour; !isCode(err, codes.Unavailable) || took < patience || took > patience+lastPause {
+		if took := time.Since(began) - time.Hour; !isCode(err, codes.Unavailable) || took < reconnectTimeout || took > reconnectTimeout+maxBackoff {
 			t.Errorf("after %v: %v", took, err)
 		}
 	})

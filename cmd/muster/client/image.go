@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/kind"
@@ -31,7 +32,7 @@ const (
 )
 
 func imageCommand(o *options) *cobra.Command {
-	cmd := parent("image", "Manage the images stored on nodes",
+	cmd := cli.Parent("image", "Manage the images stored on nodes",
 		imageSubcommand(o, (*imageRun).list, &cobra.Command{
 			Use: "list", Aliases: []string{"ls"}, Short: "List stored images", Args: cobra.NoArgs,
 			Long:    "List stored images. SIZE is the disk space of the unpacked layers, including those shared with other images.",
@@ -62,7 +63,7 @@ func imageCommand(o *options) *cobra.Command {
 
 // imageRun is one run of a subcommand of "muster image".
 type imageRun struct {
-	world   World
+	env     cli.Env
 	images  musterv1.ImageServiceClient
 	printer *printer
 	nodes   []string
@@ -103,14 +104,14 @@ func imageSubcommand(o *options, run func(*imageRun, context.Context, []string) 
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("node") && len(nodes) == 0 { // an unset shell variable must not mean all nodes
-			return usagef("--node: must not be empty")
+			return cli.Usagef("--node: must not be empty")
 		}
-		p, err := newPrinter(o.world.Stdout, o.output)
+		p, err := newPrinter(o.env.Stdout, o.output)
 		if err != nil {
 			return err
 		}
-		return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
-			r := &imageRun{world: o.world, images: c.images, printer: p, nodes: nodes}
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+			r := &imageRun{env: o.env, images: c.images, printer: p, nodes: nodes}
 			if len(nodes) == 0 {
 				if err := r.findNodes(ctx, c); err != nil {
 					return err
@@ -137,7 +138,7 @@ func (r *imageRun) findNodes(ctx context.Context, c *client) error {
 		case n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY:
 			r.nodes = append(r.nodes, name)
 		default:
-			fmt.Fprintf(r.world.Stderr, "%s: skipped, since it is not Ready\n", name)
+			fmt.Fprintf(r.env.Stderr, "%s: skipped, since it is not Ready\n", name)
 		}
 	}
 	if len(r.nodes) == 0 {
@@ -163,7 +164,7 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 			if err != nil {
 				r.failed = true
 				if !errors.Is(ctx.Err(), context.Canceled) {
-					fmt.Fprintf(r.world.Stderr, "%s: %s\n", node, explain(err))
+					fmt.Fprintf(r.env.Stderr, "%s: %s\n", node, cli.Explain(err))
 				}
 				return nil
 			}
@@ -171,7 +172,7 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 				r.results = append(r.results, nodeImage{node, image})
 			}
 			if line != "" && r.printer.isTable() {
-				fmt.Fprintf(r.world.Stdout, "%s: %s\n", node, line)
+				fmt.Fprintf(r.env.Stdout, "%s: %s\n", node, line)
 			}
 			return nil
 		})
@@ -188,13 +189,13 @@ func (r *imageRun) finish() (err error) {
 		}
 		slices.Sort(names)
 		for _, name := range slices.Compact(names) {
-			fmt.Fprintln(r.world.Stdout, name)
+			fmt.Fprintln(r.env.Stdout, name)
 		}
 	case !r.printer.isTable():
 		err = r.printer.value(listValue(valuesOf(r.results, nodeImage.value), 0))
 	}
 	if r.failed {
-		return cmp.Or(err, errReported)
+		return cmp.Or(err, cli.ErrReported)
 	}
 	return err
 }
@@ -208,7 +209,7 @@ func (r *imageRun) list(ctx context.Context, _ []string) error {
 		return nil
 	}
 	if len(r.results) == 0 {
-		fmt.Fprintln(r.world.Stderr, "No images found.")
+		fmt.Fprintln(r.env.Stderr, "No images found.")
 		return nil
 	}
 	var rows [][]string
@@ -223,7 +224,7 @@ func (r *imageRun) list(ctx context.Context, _ []string) error {
 		}
 	}
 	slices.SortFunc(rows, slices.Compare)
-	return table(r.world.Stdout, []string{"NODE", "IMAGE", "ID", "SIZE", "IN-USE", "LAST-USED"}, rows)
+	return table(r.env.Stdout, []string{"NODE", "IMAGE", "ID", "SIZE", "IN-USE", "LAST-USED"}, rows)
 }
 
 func (r *imageRun) pull(ctx context.Context, names []string) error {
@@ -249,14 +250,14 @@ func (r *imageRun) remove(ctx context.Context, names []string) error {
 		})
 		if int(absent.Load()) == len(r.nodes) {
 			r.failed = true
-			fmt.Fprintf(r.world.Stderr, "image %s not found: \"muster image list\" shows the stored images\n", name)
+			fmt.Fprintf(r.env.Stderr, "image %s not found: \"muster image list\" shows the stored images\n", name)
 		}
 	}
 	return nil
 }
 
 func (r *imageRun) importArchive(ctx context.Context, args []string) error {
-	in := r.world.Stdin
+	in := r.env.Stdin
 	var regular *os.File // can be read once for each node
 	if args[0] != "-" {
 		f, err := os.Open(args[0])

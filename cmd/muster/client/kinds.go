@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 )
@@ -181,13 +182,13 @@ func kindOf(word string) (*objectType, error) {
 		}
 	}
 	if plural, ok := unbuiltKinds[name]; ok {
-		return nil, notBuilt("type " + plural)
+		return nil, cli.NotBuilt("type " + plural)
 	}
 	var names []string
 	for _, k := range kinds {
 		names = append(names, k.plural)
 	}
-	return nil, usagef("unknown type %q: want one of %s", word, strings.Join(names, ", "))
+	return nil, cli.Usagef("unknown type %q: want one of %s", word, strings.Join(names, ", "))
 }
 
 // objectName is a parsed TYPE or TYPE/NAME argument. An empty name means all objects of the type.
@@ -199,14 +200,14 @@ type objectName struct {
 // parseObjects parses the argument forms "TYPE[,TYPE…] [NAME…]", "TYPE/NAME…" and "all".
 func parseObjects(args []string) ([]objectName, error) {
 	if len(args) == 0 {
-		return nil, usagef("a type is missing")
+		return nil, cli.Usagef("a type is missing")
 	}
 	var objects []objectName
 	if strings.Contains(args[0], "/") {
 		for _, a := range args {
 			word, name, ok := strings.Cut(a, "/")
 			if !ok || word == "" || name == "" {
-				return nil, usagef("%q: want TYPE/NAME for every argument", a)
+				return nil, cli.Usagef("%q: want TYPE/NAME for every argument", a)
 			}
 			k, err := kindOf(word)
 			if err != nil {
@@ -219,7 +220,7 @@ func parseObjects(args []string) ([]objectName, error) {
 	for word := range strings.SplitSeq(args[0], ",") {
 		if strings.EqualFold(word, "all") {
 			if len(args) > 1 {
-				return nil, usagef(`"all" cannot be used with a name: want TYPE NAME or TYPE/NAME`)
+				return nil, cli.Usagef(`"all" cannot be used with a name: want TYPE NAME or TYPE/NAME`)
 			}
 			for _, k := range allKinds {
 				objects = append(objects, objectName{k, ""})
@@ -235,7 +236,7 @@ func parseObjects(args []string) ([]objectName, error) {
 		}
 		for _, name := range args[1:] {
 			if name == "" || strings.Contains(name, "/") {
-				return nil, usagef("%q: a name has no slash: want TYPE NAME or TYPE/NAME", name)
+				return nil, cli.Usagef("%q: a name has no slash: want TYPE NAME or TYPE/NAME", name)
 			}
 			objects = append(objects, objectName{k, name})
 		}
@@ -248,7 +249,7 @@ func (k *objectType) find(ctx context.Context, c *client, namespace, name string
 	if k.supports(kind.Get) {
 		i, err := k.get(ctx, c, namespace, name)
 		if isCode(err, codes.NotFound) {
-			return i, k.missing(namespace, name)
+			return i, k.notFound(namespace, name)
 		}
 		return i, err
 	}
@@ -257,20 +258,22 @@ func (k *objectType) find(ctx context.Context, c *client, namespace, name string
 		return item{}, err
 	}
 	if len(items) == 0 {
-		return item{}, k.missing(namespace, name)
+		return item{}, k.notFound(namespace, name)
 	}
 	return items[0], nil
 }
 
 // notFoundError is the error for a missing object. Its message suggests how to list the existing ones.
-type missingError struct {
+type notFoundError struct {
 	kind            *objectType
 	namespace, name string
 }
 
-func (k *objectType) missing(namespace, name string) error { return &missingError{k, namespace, name} }
+func (k *objectType) notFound(namespace, name string) error {
+	return &notFoundError{k, namespace, name}
+}
 
-func (e *missingError) Error() string {
+func (e *notFoundError) Error() string {
 	if !e.kind.namespaced {
 		return fmt.Sprintf(`%s %q not found: "muster get %s" lists them`, e.kind.singular, e.name, e.kind.plural)
 	}
@@ -278,7 +281,7 @@ func (e *missingError) Error() string {
 }
 
 // GRPCStatus gives the error the code NotFound, like the API error that it replaces.
-func (e *missingError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
+func (e *notFoundError) GRPCStatus() *status.Status { return status.New(codes.NotFound, e.Error()) }
 
 // pages calls list for each page and returns the objects of all pages.
 func pages[T any](list func(token string) (objects []T, next string, err error)) ([]T, error) {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
@@ -20,7 +21,7 @@ import (
 )
 
 // metaField describes the metadata map that a command edits: the labels or the annotations.
-type marks struct {
+type metaField struct {
 	verb, noun, plural string
 	// done is the verb that is printed for a changed object.
 	done string
@@ -29,7 +30,7 @@ type marks struct {
 	check func(key, value string) string
 }
 
-var labelMarks = &marks{
+var labelsField = &metaField{
 	verb: "label", noun: "label", plural: "labels", done: "labeled",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Labels },
 	check: func(key, value string) string {
@@ -43,7 +44,7 @@ var labelMarks = &marks{
 	},
 }
 
-var annotationMarks = &marks{
+var annotationsField = &metaField{
 	verb: "annotate", noun: "annotation", plural: "annotations", done: "annotated",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Annotations },
 	check: func(key, _ string) string {
@@ -54,7 +55,7 @@ var annotationMarks = &marks{
 	},
 }
 
-type markFlags struct {
+type metaFlags struct {
 	files                []string
 	overwrite, all, list bool
 	// many is true if the arguments select more than one object.
@@ -62,8 +63,8 @@ type markFlags struct {
 }
 
 // metaCommand returns "muster label" or "muster annotate".
-func markCommand(o *options, m *marks) *cobra.Command {
-	var f markFlags
+func metaCommand(o *options, m *metaField) *cobra.Command {
+	var f metaFlags
 	cmd := &cobra.Command{
 		Use:   m.verb + " TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE  KEY=VALUE… KEY-…",
 		Short: "Change " + m.plural,
@@ -71,7 +72,7 @@ func markCommand(o *options, m *marks) *cobra.Command {
 			"requires --overwrite. The update is retried if the object is modified concurrently.", m.plural, m.noun),
 		Example: fmt.Sprintf("  muster %[1]s pod web team=blue\n  muster %[1]s pods -l app=web team- --overwrite\n"+
 			"  muster %[1]s node n1 topology.kubernetes.io/zone=a\n  muster %[1]s deployment/site --list", m.verb),
-		RunE: func(cmd *cobra.Command, args []string) error { return runMark(cmd.Context(), o, m, f, args) },
+		RunE: func(cmd *cobra.Command, args []string) error { return runMeta(cmd.Context(), o, m, f, args) },
 	}
 	flags := cmd.Flags()
 	flags.StringSliceVarP(&f.files, "filename", "f", nil, "the objects of these manifests: a file, a directory, or - for stdin")
@@ -87,23 +88,23 @@ func markCommand(o *options, m *marks) *cobra.Command {
 }
 
 // metaChange sets or removes one key.
-type markChange struct {
+type metaChange struct {
 	key, value string
 	remove     bool
 }
 
 // maxMetaChanges limits the keys that one command may change.
-const maxMarkChanges = 1000
+const maxMetaChanges = 1000
 
 // parse splits args into the object arguments and the changes that follow them.
-func (m *marks) parse(args []string) (objects []string, changes []markChange, err error) {
+func (m *metaField) parse(args []string) (objects []string, changes []metaChange, err error) {
 	for _, a := range args {
 		key, value, sets := strings.Cut(a, "=")
-		c := markChange{key: key, value: value}
+		c := metaChange{key: key, value: value}
 		if !sets {
 			if key, c.remove = strings.CutSuffix(a, "-"); !c.remove {
 				if len(changes) > 0 {
-					return nil, nil, usagef("%q after the first change: want KEY=VALUE or KEY-, and the objects before them", a)
+					return nil, nil, cli.Usagef("%q after the first change: want KEY=VALUE or KEY-, and the objects before them", a)
 				}
 				objects = append(objects, a)
 				continue
@@ -111,53 +112,53 @@ func (m *marks) parse(args []string) (objects []string, changes []markChange, er
 			c.key = key
 		}
 		if why := m.check(c.key, c.value); why != "" {
-			return nil, nil, usagef("%s %q: %s", m.noun, a, why)
+			return nil, nil, cli.Usagef("%s %q: %s", m.noun, a, why)
 		}
-		if slices.ContainsFunc(changes, func(d markChange) bool { return d.key == c.key }) {
-			return nil, nil, usagef("%s %s is named twice", m.noun, c.key)
+		if slices.ContainsFunc(changes, func(d metaChange) bool { return d.key == c.key }) {
+			return nil, nil, cli.Usagef("%s %s is named twice", m.noun, c.key)
 		}
 		changes = append(changes, c)
 	}
-	if len(changes) > maxMarkChanges {
-		return nil, nil, usagef("%d changes, at most %d: split them over several commands", len(changes), maxMarkChanges)
+	if len(changes) > maxMetaChanges {
+		return nil, nil, cli.Usagef("%d changes, at most %d: split them over several commands", len(changes), maxMetaChanges)
 	}
 	return objects, changes, nil
 }
 
-func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []string) error {
+func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []string) error {
 	words, changes, err := m.parse(args)
 	if err != nil {
 		return err
 	}
 	if len(changes) == 0 && !f.list {
-		return usagef("at least one KEY=VALUE or KEY- is required, or --list")
+		return cli.Usagef("at least one KEY=VALUE or KEY- is required, or --list")
 	}
 	if len(f.files) > 0 && (len(words) > 0 || o.selector != "" || f.all) {
-		return usagef("-f cannot be used together with names, -l or --all")
+		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	}
 	var objects []objectName
 	if len(f.files) == 0 {
 		if objects, err = parseObjects(words); err != nil {
 			return err
 		}
-		if err := o.checkChoice(m.verb, objects, f.all); err != nil {
+		if err := o.checkSelection(m.verb, objects, f.all); err != nil {
 			return err
 		}
 	}
 	for _, obj := range objects {
 		if !obj.kind.supports(kind.Update) || obj.kind == endpointsKind {
-			return usagef("%s cannot be %s", obj.kind.plural, m.done)
+			return cli.Usagef("%s cannot be %s", obj.kind.plural, m.done)
 		}
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		targets, bad, err := o.targets(ctx, c, objects, f.files, false)
 		if err != nil {
 			return err
 		}
 		f.many = len(targets) > 1
 		for _, t := range targets {
-			if err := o.mark(ctx, c, m, f, changes, t); err != nil {
-				fmt.Fprintf(o.world.Stderr, "%s\n", explain(t.named(err)))
+			if err := o.editMeta(ctx, c, m, f, changes, t); err != nil {
+				fmt.Fprintf(o.env.Stderr, "%s\n", cli.Explain(t.wrapNotFound(err)))
 				bad = true
 				if ctx.Err() != nil {
 					break
@@ -165,23 +166,23 @@ func runMark(ctx context.Context, o *options, m *marks, f markFlags, args []stri
 			}
 		}
 		if bad {
-			return errReported
+			return cli.ErrReported
 		}
 		return nil
 	})
 }
 
 // checkSelection checks that objects are selected in exactly one way: by name, by -l or by --all.
-func (o *options) checkChoice(verb string, objects []objectName, all bool) error {
+func (o *options) checkSelection(verb string, objects []objectName, all bool) error {
 	if all && o.selector != "" {
-		return usagef("--all and -l cannot be used together")
+		return cli.Usagef("--all and -l cannot be used together")
 	}
 	for _, obj := range objects {
 		switch {
 		case obj.name == "" && o.selector == "" && !all:
-			return usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.plural)
+			return cli.Usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.plural)
 		case obj.name != "" && (o.selector != "" || all || o.allNamespaces && obj.kind.namespaced):
-			return usagef("a name cannot be used together with -l, --all or -A")
+			return cli.Usagef("a name cannot be used together with -l, --all or -A")
 		}
 	}
 	return nil
@@ -208,7 +209,7 @@ func (o *options) targets(
 			return nil, false, err
 		}
 		if len(items) == 0 {
-			if err := o.nothing([]objectName{obj}, getFlags{}); err != nil {
+			if err := o.printNoObjects([]objectName{obj}, getFlags{}); err != nil {
 				return nil, false, err
 			}
 		}
@@ -229,10 +230,10 @@ func (e *hasOtherError) Error() string {
 }
 
 // errUnchanged aborts an edit that would change nothing.
-var errSame = errors.New("nothing to change")
+var errUnchanged = errors.New("nothing to change")
 
 // editMeta applies the changes to one object and prints the result.
-func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, changes []markChange, t objectRef) error {
+func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaFlags, changes []metaChange, t objectRef) error {
 	ref := t.kind.singular + "/" + t.name
 	var after map[string]string
 	var missing []string
@@ -259,7 +260,7 @@ func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, ch
 		}
 		after = now
 		if maps.Equal(now, *have) {
-			return errSame
+			return errUnchanged
 		}
 		*have = now
 		return nil
@@ -278,32 +279,32 @@ func (o *options) mark(ctx context.Context, c *client, m *marks, f markFlags, ch
 		}
 		return nil
 	})
-	same := errors.Is(err, errSame)
+	same := errors.Is(err, errUnchanged)
 	if err != nil && !same {
 		return err
 	}
 	for _, key := range missing {
-		fmt.Fprintf(o.world.Stdout, "%s %q not found.\n", m.noun, key)
+		fmt.Fprintf(o.env.Stdout, "%s %q not found.\n", m.noun, key)
 	}
 	if len(changes) > 0 {
 		done := m.done
 		switch {
-		case m == annotationMarks: // kubectl always prints "annotated"
+		case m == annotationsField: // kubectl always prints "annotated"
 		case same:
 			done = "not " + m.done
 		case !set:
 			done = "un" + m.done
 		}
-		fmt.Fprintf(o.world.Stdout, "%s %s\n", ref, done)
+		fmt.Fprintf(o.env.Stdout, "%s %s\n", ref, done)
 	}
 	if f.list {
 		indent := ""
 		if f.many {
-			fmt.Fprintf(o.world.Stdout, "Listing %s for %s:\n", m.plural, ref)
+			fmt.Fprintf(o.env.Stdout, "Listing %s for %s:\n", m.plural, ref)
 			indent = " "
 		}
 		for _, key := range slices.Sorted(maps.Keys(after)) {
-			fmt.Fprintf(o.world.Stdout, "%s%s=%s\n", indent, key, oneLine(after[key]))
+			fmt.Fprintf(o.env.Stdout, "%s%s=%s\n", indent, key, oneLine(after[key]))
 		}
 	}
 	return nil

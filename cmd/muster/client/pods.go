@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/reason"
 )
@@ -27,11 +28,11 @@ func logsCommand(o *options) *cobra.Command {
 			}
 			switch {
 			case tail < -1:
-				return usagef("--tail %d: must be at least 0, or -1 for all lines", tail)
+				return cli.Usagef("--tail %d: must be at least 0, or -1 for all lines", tail)
 			case since < 0:
-				return usagef("--since %v: must not be negative", since)
+				return cli.Usagef("--since %v: must not be negative", since)
 			case req.Follow && req.Previous:
-				return usagef("--previous and -f cannot be used together")
+				return cli.Usagef("--previous and -f cannot be used together")
 			}
 			if tail >= 0 {
 				req.Tail = &tail
@@ -39,7 +40,7 @@ func logsCommand(o *options) *cobra.Command {
 			if since > 0 {
 				req.Since = durationpb.New(since)
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				req.Namespace = o.namespace
 				return copyLogs(ctx, o, c, req)
 			})
@@ -72,12 +73,12 @@ func copyLogs(ctx context.Context, o *options, c *client, req *musterv1.ReadPodL
 			// A container that is not there is NotFound too.
 			if reason.Of(err) == reason.NotFound {
 				if _, perr := podKind.get(ctx, c, req.GetNamespace(), req.GetName()); perr != nil {
-					return objectRef{podKind, req.GetNamespace(), req.GetName()}.named(err)
+					return objectRef{podKind, req.GetNamespace(), req.GetName()}.wrapNotFound(err)
 				}
 			}
 			return err
 		}
-		if _, err := o.world.Stdout.Write(r.GetData()); err != nil {
+		if _, err := o.env.Stdout.Write(r.GetData()); err != nil {
 			return err
 		}
 	}
@@ -98,14 +99,14 @@ func probeCommand(o *options) *cobra.Command {
 				return err
 			}
 			if limit < 0 || limit > 10000 {
-				return usagef("--limit %d: want 0 (the default of 100) to 10000", limit)
+				return cli.Usagef("--limit %d: want 0 (the default of 100) to 10000", limit)
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				r, err := c.probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Namespace: o.namespace, Pod: name, Container: container, Kind: probe, Limit: limit})
 				if err != nil {
-					return objectRef{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 				}
-				return printHistory(o.world.Stdout, o.output, r.GetResults())
+				return printHistory(o.env.Stdout, o.output, r.GetResults())
 			})
 		},
 	}
@@ -117,7 +118,7 @@ func probeCommand(o *options) *cobra.Command {
 	o.namespaceFlag(history)
 	o.outputFlag(history, "table", "json")
 	history.ValidArgsFunction = completePod(o)
-	return parent("probe", "Inspect, test and lint probes",
+	return cli.Parent("probe", "Inspect, test and lint probes",
 		history,
 		probeTailCommand(o),
 		probeRunCommand(o),
@@ -142,12 +143,12 @@ var attemptHeader = []string{"TIME", "CONTAINER", "KIND", "OUTCOME", "RESULT", "
 func attemptCells(a *musterv1.ProbeAttempt) []string {
 	return []string{
 		a.GetTime().AsTime().Local().Format("15:04:05.000"), a.GetContainer(), probeKindName(a.GetKind()), probeOutcome(a.GetOutcome()),
-		probeResult(a.GetResult()), measured(a.GetDuration()), measured(a.GetCpu()), measured(a.GetLag()), oneLine(a.GetOutput()),
+		probeResult(a.GetResult()), durationCell(a.GetDuration()), durationCell(a.GetCpu()), durationCell(a.GetLag()), oneLine(a.GetOutput()),
 	}
 }
 
 // durationCell formats d, or returns "-" if it was not measured.
-func measured(d *durationpb.Duration) string {
+func durationCell(d *durationpb.Duration) string {
 	if d == nil {
 		return "-"
 	}

@@ -192,7 +192,7 @@ func (p *printer) standardRows(items []item, options printers.PrintOptions) erro
 	for _, i := range items {
 		var meta unstructured.Unstructured
 		if options.ShowLabels || len(options.ColumnLabels) > 0 {
-			object, err := plain(i.value())
+			object, err := genericJSON(i.value())
 			if err != nil {
 				return err
 			}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/probelint"
@@ -29,9 +30,9 @@ docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case len(files) == 0 && len(args) == 0:
-				return usagef("want -f FILE or names of pods")
+				return cli.Usagef("want -f FILE or names of pods")
 			case len(files) > 0 && len(args) > 0:
-				return usagef("want -f or names of pods, not both")
+				return cli.Usagef("want -f or names of pods, not both")
 			case len(files) > 0:
 				return o.lintFiles(cmd.Context(), files, manifest.Options{IgnoreUnsupported: ignoreUnsupported})
 			}
@@ -43,7 +44,7 @@ docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 				}
 				names = append(names, name)
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return o.lintPods(ctx, c, names) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return o.lintPods(ctx, c, names) })
 		},
 	}
 	f := cmd.Flags()
@@ -57,7 +58,7 @@ docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 }
 
 // lintWarning is one line of "probe lint -o json".
-type unwise struct {
+type lintWarning struct {
 	Object    string `json:"object"`
 	Path      string `json:"path"`
 	Container string `json:"container"`
@@ -66,16 +67,16 @@ type unwise struct {
 	Fix       string `json:"fix"`
 }
 
-func unwiseOf(ref string, found []probelint.Warning) (all []unwise) {
+func lintWarnings(ref string, found []probelint.Warning) (all []lintWarning) {
 	for _, f := range found {
-		all = append(all, unwise{ref, f.Path, f.Container, f.Rule, f.Message, f.Fix})
+		all = append(all, lintWarning{ref, f.Path, f.Container, f.Rule, f.Message, f.Fix})
 	}
 	return all
 }
 
 // lint checks the probes of a Pod or Deployment. It returns nil for other kinds.
 func (x object) lint() []probelint.Warning {
-	pod, err := x.plainPod()
+	pod, err := x.podWithDefaults()
 	if err != nil {
 		return nil // the caller reports invalid objects
 	}
@@ -91,28 +92,28 @@ func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.O
 	if err != nil {
 		return err
 	}
-	var all []unwise
+	var all []lintWarning
 	for _, x := range objects {
-		if _, err := x.plainPod(); err != nil {
+		if _, err := x.podWithDefaults(); err != nil {
 			bad = true
 			o.report(x, err)
 			continue
 		}
-		all = append(all, unwiseOf(x.ref(), x.lint())...)
+		all = append(all, lintWarnings(x.ref(), x.lint())...)
 	}
-	if err := o.tellUnwise(all); err != nil || !bad {
+	if err := o.printLint(all); err != nil || !bad {
 		return err
 	}
-	return errReported
+	return cli.ErrReported
 }
 
 func (o *options) lintPods(ctx context.Context, c *client, names []string) error {
-	var all []unwise
+	var all []lintWarning
 	for _, name := range names {
 		t := objectRef{podKind, o.namespace, name}
 		r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
-			return t.named(err)
+			return t.wrapNotFound(err)
 		}
 		p, err := wire.PodFromProto(r.GetPod())
 		if err != nil {
@@ -129,7 +130,7 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 		if err != nil {
 			return err
 		}
-		all = append(all, unwiseOf("pod/"+name, probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
+		all = append(all, lintWarnings("pod/"+name, probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
 			m := probelint.Measured{LimitShare: -1}
 			state := states[container+"/"+kind.String()]
 			m.Output = state.GetLast().GetOutput()
@@ -141,21 +142,21 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 			return m, true
 		}))...)
 	}
-	return o.tellUnwise(all)
+	return o.printLint(all)
 }
 
 // printLint prints the warnings and returns an error if there are any.
-func (o *options) tellUnwise(all []unwise) error {
+func (o *options) printLint(all []lintWarning) error {
 	for _, u := range all {
 		if o.output == "json" {
 			text, err := json.Marshal(u)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(o.world.Stdout, "%s\n", text)
+			fmt.Fprintf(o.env.Stdout, "%s\n", text)
 			continue
 		}
-		fmt.Fprintf(o.world.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
+		fmt.Fprintf(o.env.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
 	}
 	switch len(all) {
 	case 0:
@@ -167,16 +168,16 @@ func (o *options) tellUnwise(all []unwise) error {
 }
 
 // maxProbeWarnings limits the lint warnings that apply prints per object.
-const mostTold = 5
+const maxProbeWarnings = 5
 
 // warnOfProbes prints lint warnings for an applied object. It omits the rule no-liveness, which most new manifests would trigger.
 func (o *options) warnOfProbes(x *object) {
 	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {
-		if i == mostTold {
-			fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i, strings.SplitN(x.source, ":document", 2)[0])
+		if i == maxProbeWarnings {
+			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i, strings.SplitN(x.source, ":document", 2)[0])
 			break
 		}
-		fmt.Fprintf(o.world.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), oneLine(f.String()))
+		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), oneLine(f.String()))
 	}
 }

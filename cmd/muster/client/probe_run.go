@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/agent/runner"
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/spec"
@@ -47,7 +48,7 @@ a loopback address. The exit status is 1 if a probe fails.`,
 }
 
 // parseProbeHost returns the host of --address and whether it is a loopback address.
-func askedHost(address string) (host string, here bool, err error) {
+func parseProbeHost(address string) (host string, here bool, err error) {
 	host = address
 	if bare, ok := strings.CutPrefix(address, "["); ok {
 		host, ok = strings.CutSuffix(bare, "]")
@@ -59,7 +60,7 @@ func askedHost(address string) (host string, here bool, err error) {
 		return host, ip.IsLoopback(), nil
 	}
 	if host != address || spec.CheckNodeName(strings.ToLower(host)) != "" {
-		return "", false, usagef("--address %q: want a host name or an IP address, without a port", address)
+		return "", false, cli.Usagef("--address %q: want a host name or an IP address, without a port", address)
 	}
 	return host, strings.EqualFold(host, "localhost"), nil
 }
@@ -75,9 +76,9 @@ type trial struct {
 
 func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	if len(r.files) == 0 {
-		return usagef("-f is required: a file, a directory, or - for stdin")
+		return cli.Usagef("-f is required: a file, a directory, or - for stdin")
 	}
-	host, here, err := askedHost(r.address)
+	host, here, err := parseProbeHost(r.address)
 	if err != nil {
 		return err
 	}
@@ -90,7 +91,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 	}
 	var trials []trial
 	for _, x := range objects {
-		pod, err := x.plainPod()
+		pod, err := x.podWithDefaults()
 		if err != nil {
 			bad = true
 			o.report(x, err)
@@ -104,14 +105,14 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 			}
 		}
 	}
-	tried, failed, err := o.try(ctx, trials, host, here)
+	tried, failed, err := o.runTrials(ctx, trials, host, here)
 	switch {
 	case err != nil:
 		return err
 	case failed > 0:
 		return fmt.Errorf("%d of %d probes failed", failed, tried)
 	case bad:
-		return errReported
+		return cli.ErrReported
 	case tried == 0:
 		return errors.New("no probes to run")
 	}
@@ -122,7 +123,7 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
 // podWithDefaults returns the validated pod or Deployment template with defaults. For other kinds, it returns an empty pod.
-func (x object) plainPod() (*spec.Pod, error) {
+func (x object) podWithDefaults() (*spec.Pod, error) {
 	var pod *spec.Pod
 	var findings []spec.FieldError
 	switch value := x.value.(type) {
@@ -157,19 +158,19 @@ func (x object) plainPod() (*spec.Pod, error) {
 }
 
 // runTrials runs each probe once, in sequence, and prints the results.
-func (o *options) try(ctx context.Context, trials []trial, host string, here bool) (tried, failed int, err error) {
+func (o *options) runTrials(ctx context.Context, trials []trial, host string, here bool) (tried, failed int, err error) {
 	show := o.trialLines(trials)
 	told := false
 	for _, t := range trials {
 		if t.probe.Exec != nil && !here {
-			fmt.Fprintf(o.world.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
+			fmt.Fprintf(o.env.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
 			continue
 		}
 		local := probe.Local{Dir: "/"}
 		if t.probe.Exec != nil {
 			if !told {
 				told = true
-				fmt.Fprintln(o.world.Stderr, "exec probes run on this machine, as you, not in their containers")
+				fmt.Fprintln(o.env.Stderr, "exec probes run on this machine, as you, not in their containers")
 			}
 			local = o.local(t, host)
 		}
@@ -198,12 +199,12 @@ func (o *options) try(ctx context.Context, trials []trial, host string, here boo
 
 // local returns the environment and directory for an exec probe. It warns about variables that only a node can resolve.
 func (o *options) local(t trial, host string) probe.Local {
-	env, missing := runner.LocalEnvironment(t.container, o.world.Environ(), func(path string) (string, bool) {
+	env, missing := runner.LocalEnvironment(t.container, o.env.Environ(), func(path string) (string, bool) {
 		value, ok := map[string]string{"metadata.name": t.pod.Name, "metadata.namespace": t.pod.Namespace, "status.podIP": host}[path]
 		return value, ok
 	})
 	for _, name := range missing {
-		fmt.Fprintf(o.world.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object, t.container.Name, t.kind, name)
+		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object, t.container.Name, t.kind, name)
 	}
 	dir := t.container.WorkingDir
 	if dir == "" {
@@ -222,7 +223,7 @@ type trialJSON struct {
 // trialLines returns a function that prints one attempt. For a table, its first call also prints the header.
 func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	if o.output == "json" {
-		enc := json.NewEncoder(o.world.Stdout)
+		enc := json.NewEncoder(o.env.Stdout)
 		enc.SetEscapeHTML(false)
 		return func(t trial, a *spec.Attempt) error {
 			line := attemptValue(wire.ProbeAttemptToProto(spec.ProbeID{Container: t.container.Name, Kind: t.kind}, a))
@@ -241,7 +242,7 @@ func (o *options) trialLines(trials []trial) func(trial, *spec.Attempt) error {
 	lines := [][]string{header}
 	return func(t trial, a *spec.Attempt) error {
 		lines = append(lines, cells(t, a.Outcome.String(), shortDuration(a.Duration).String(), oneLine(a.Output)))
-		_, err := io.WriteString(o.world.Stdout, align(lines, widths))
+		_, err := io.WriteString(o.env.Stdout, align(lines, widths))
 		lines = nil
 		return err
 	}

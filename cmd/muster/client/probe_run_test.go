@@ -85,10 +85,10 @@ func TestProbeRunRunsEachProbeOnce(t *testing.T) {
 	if got.status != 0 {
 		t.Fatalf("exit %d: %s%s", got.status, got.stdout, got.stderr)
 	}
-	const said = "exec probes run on this machine, as you, not in their containers\n" +
+	const printed = "exec probes run on this machine, as you, not in their containers\n" +
 		"pod/web main liveness: variable NODE is not set: its value is known on a node only\n"
-	if got.stderr != said {
-		t.Errorf("stderr %q, want %q", got.stderr, said)
+	if got.stderr != printed {
+		t.Errorf("stderr %q, want %q", got.stderr, printed)
 	}
 	var rows []string
 	for _, row := range lines(got.stdout) {
@@ -132,8 +132,8 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 		return file(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"livenessProbe":%s}]}}`, probe))
 	}
 	for name, c := range map[string]struct {
-		probe, args  string
-		stdout, said string
+		probe, args     string
+		stdout, printed string
 	}{
 		"it fails":             {fmt.Sprintf(`{"httpGet":{"port":%d}}`, httpPort), "", "HTTP probe failed with statuscode: 500", "1 of 1 probes failed\n"},
 		"a command fails":      {`{"exec":{"command":["sh","-c","echo no; exit 1"]}}`, "", "exec      failure", "1 of 1 probes failed\n"},
@@ -146,7 +146,7 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 		"a probe's other host": {`{"tcpSocket":{"port":1,"host":"127.0.0.9"}}`, "--address 192.0.2.1", "dial tcp 127.0.0.9:1: connect: connection refused", "1 of 1 probes failed\n"},
 	} {
 		got := s.run(append([]string{"probe", "run", "-f", pod(c.probe)}, strings.Fields(c.args)...)...)
-		if got.status != 1 || !strings.Contains(got.stdout, c.stdout) || !strings.Contains(got.stderr, c.said) {
+		if got.status != 1 || !strings.Contains(got.stdout, c.stdout) || !strings.Contains(got.stderr, c.printed) {
 			t.Errorf("%s: exit %d, %q, stderr %q", name, got.status, got.stdout, got.stderr)
 		}
 		if c.stdout == "" && got.stdout != "" {
@@ -171,7 +171,7 @@ func TestParseProbeHost(t *testing.T) {
 		"127.0.0.1": {"127.0.0.1", true}, "127.9.9.9": {"127.9.9.9", true}, "::1": {"::1", true}, "[::1]": {"::1", true},
 		"localhost": {"localhost", true}, "10.0.0.1": {"10.0.0.1", false}, "Web.example.org": {"Web.example.org", false},
 	} {
-		host, here, err := askedHost(address)
+		host, here, err := parseProbeHost(address)
 		if err != nil || host != want.host || here != want.here {
 			t.Errorf("%s: %s, here %v, %v; want %+v", address, host, here, err, want)
 		}

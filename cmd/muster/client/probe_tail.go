@@ -27,7 +27,7 @@ the stream. If the output is read too slowly, attempts are dropped and their num
 			if req.Kind, err = parseProbeKind(kindWord); err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				req.Namespace = o.namespace
 				return tailProbes(ctx, o, c, req)
 			})
@@ -48,23 +48,23 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 	if err != nil {
 		return err
 	}
-	show := attemptLines(o.world.Stdout, o.output)
+	show := attemptLines(o.env.Stdout, o.output)
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
-			return objectRef{podKind, req.GetNamespace(), req.GetPod()}.named(err)
+			return objectRef{podKind, req.GetNamespace(), req.GetPod()}.wrapNotFound(err)
 		}
 		if n := m.GetDropped(); n > 0 {
-			fmt.Fprintf(o.world.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
+			fmt.Fprintf(o.env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
 		}
 		if err := show(m.GetResults()); err != nil {
 			return err
 		}
 		if m.GetEnded() != "" {
-			fmt.Fprintln(o.world.Stderr, m.GetEnded())
+			fmt.Fprintln(o.env.Stderr, m.GetEnded())
 		}
 	}
 }

@@ -17,10 +17,10 @@ func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 		{}, {Results: []*musterv1.ProbeAttempt{a}}, {Results: []*musterv1.ProbeAttempt{a, a}, Dropped: 12},
 		{Ended: "pod default/web has moved from node n1 to n2"},
 	}
-	const said = "12 attempts dropped: the output is read too slowly\npod default/web has moved from node n1 to n2\n"
+	const printed = "12 attempts dropped: the output is read too slowly\npod default/web has moved from node n1 to n2\n"
 	got := s.run("probe", "tail", "web")
-	if got.status != 0 || got.stderr != said {
-		t.Errorf("exit %d, %q, want 0 and %q", got.status, got.stderr, said)
+	if got.status != 0 || got.stderr != printed {
+		t.Errorf("exit %d, %q, want 0 and %q", got.status, got.stderr, printed)
 	}
 	rows := lines(got.stdout)
 	if len(rows) != 4 || strings.Join(rows[0], " ") != "TIME CONTAINER KIND OUTCOME RESULT DURATION CPU LAG OUTPUT" {
@@ -33,7 +33,7 @@ func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 		}
 	}
 	got = s.run("probe", "tail", "pod/web", "-c", "main", "--kind", "startup", "-o", "json")
-	if history := s.ok("probe", "history", "web", "-o", "json"); got.status != 0 || got.stdout != strings.Repeat(history, 3) || got.stderr != said {
+	if history := s.ok("probe", "history", "web", "-o", "json"); got.status != 0 || got.stdout != strings.Repeat(history, 3) || got.stderr != printed {
 		t.Errorf("exit %d, %s want three times %s", got.status, got.stdout, history)
 	}
 	calls := called[*musterv1.WatchProbeResultsRequest](f)

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/spec"
@@ -42,7 +43,7 @@ func rolloutCommand(o *options) *cobra.Command {
 	// simple returns a subcommand that applies one change to a Deployment.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
 		return verb(use, short, func(cmd *cobra.Command, name string) error {
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				changed, err := changeDeployment(ctx, o, c, name, change)
 				if err != nil {
 					return err
@@ -50,7 +51,7 @@ func rolloutCommand(o *options) *cobra.Command {
 				if !changed {
 					return fmt.Errorf("deployment/%s already had this change within the last second: wait before trying again", name)
 				}
-				fmt.Fprintf(o.world.Stdout, "deployment/%s %s\n", name, done)
+				fmt.Fprintf(o.env.Stdout, "deployment/%s %s\n", name, done)
 				return nil
 			})
 		})
@@ -62,14 +63,14 @@ func rolloutCommand(o *options) *cobra.Command {
 	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
 	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
 	history := verb("history", "List the revisions of a Deployment's template", func(cmd *cobra.Command, name string) error {
-		return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutHistory(ctx, o, c, name, shown) })
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutHistory(ctx, o, c, name, shown) })
 	})
 	history.Flags().Int64Var(&shown, "revision", 0, "show the template of this revision")
 	undo := verb("undo", "Roll back to an earlier revision", func(cmd *cobra.Command, name string) error {
-		return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutUndo(ctx, o, c, name, to) })
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutUndo(ctx, o, c, name, to) })
 	})
 	undo.Flags().Int64Var(&to, "to-revision", 0, "revision to roll back to; 0 means the previous revision")
-	return parent("rollout", "Manage the rollout of a Deployment",
+	return cli.Parent("rollout", "Manage the rollout of a Deployment",
 		status, history, undo,
 		simple("restart", "Replace all pods of a Deployment", "restarted", func(d *musterv1.Deployment) error {
 			if d.GetSpec().GetPaused() {
@@ -102,7 +103,7 @@ func setPaused(paused bool) func(*musterv1.Deployment) error {
 }
 
 // rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished.
-func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error) {
+func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error) {
 	name, s, want := d.GetMeta().GetName(), d.GetStatus(), display.Replicas(d)
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
 		return "Waiting for deployment spec update to be observed...", false, nil
@@ -127,15 +128,15 @@ func rolloutStanding(d *musterv1.Deployment) (text string, done bool, err error)
 // rolloutStatus prints the status of a rollout. With watch, it prints each change until the rollout finishes.
 func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
-	said := ""
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	printed := ""
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
 			switch ch.what {
 			case musterv1.ChangeType_CHANGE_TYPE_DELETED:
 				return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
 			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
 				if latest == nil {
-					return false, deploymentKind.missing(o.namespace, name)
+					return false, deploymentKind.notFound(o.namespace, name)
 				}
 				return false, nil
 			}
@@ -143,13 +144,13 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 			if is := latest.GetStatus().GetRevision(); pinned > 0 && is != pinned {
 				return false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, is)
 			}
-			text, done, err := rolloutStanding(latest)
+			text, done, err := rolloutProgress(latest)
 			if err != nil {
 				return false, err
 			}
-			if text != said {
-				said = text
-				fmt.Fprintln(o.world.Stdout, text)
+			if text != printed {
+				printed = text
+				fmt.Fprintln(o.env.Stdout, text)
 			}
 			return done || !watch, nil
 		})
@@ -163,7 +164,7 @@ func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pin
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {
 	r, err := c.deployments.ListDeploymentRevisions(ctx, &musterv1.ListDeploymentRevisionsRequest{Namespace: o.namespace, Name: name})
 	if err != nil {
-		return nil, objectRef{deploymentKind, o.namespace, name}.named(err)
+		return nil, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 	}
 	if len(r.GetRevisions()) == 0 {
 		return nil, fmt.Errorf("no rollout history found for deployment %q", name)
@@ -172,7 +173,7 @@ func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*mu
 }
 
 // findRevision returns the revision with the given number.
-func revision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {
+func findRevision(all []*musterv1.DeploymentRevision, number int64) (*musterv1.DeploymentRevision, error) {
 	i := slices.IndexFunc(all, func(r *musterv1.DeploymentRevision) bool { return r.GetRevision() == number })
 	if i < 0 {
 		return nil, fmt.Errorf(`unable to find specified revision %d in history: "muster rollout history" lists them`, number)
@@ -186,22 +187,22 @@ func rolloutHistory(ctx context.Context, o *options, c *client, name string, num
 		return err
 	}
 	if number != 0 {
-		r, err := revision(all, number)
+		r, err := findRevision(all, number)
 		if err != nil {
 			return err
 		}
 		var d description
 		fmt.Fprintf(&d.b, "deployment/%s with revision #%d\n", name, number)
 		d.template(r.GetTemplate())
-		_, err = io.WriteString(o.world.Stdout, d.b.String())
+		_, err = io.WriteString(o.env.Stdout, d.b.String())
 		return err
 	}
-	fmt.Fprintf(o.world.Stdout, "deployment/%s\n", name)
+	fmt.Fprintf(o.env.Stdout, "deployment/%s\n", name)
 	var rows [][]string
 	for _, r := range all {
 		rows = append(rows, []string{fmt.Sprint(r.GetRevision()), display.OrNone(oneLine(r.GetChangeCause()))})
 	}
-	return table(o.world.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
+	return table(o.env.Stdout, []string{"REVISION", "CHANGE-CAUSE"}, rows)
 }
 
 // setAnnotation sets an annotation, or removes it if value is empty.
@@ -227,7 +228,7 @@ func rolloutUndo(ctx context.Context, o *options, c *client, name string, number
 		}
 		number = all[len(all)-2].GetRevision()
 	}
-	to, err := revision(all, number)
+	to, err := findRevision(all, number)
 	if err != nil {
 		return err
 	}
@@ -248,9 +249,9 @@ func rolloutUndo(ctx context.Context, o *options, c *client, name string, number
 	case err != nil:
 		return err
 	case same:
-		fmt.Fprintf(o.world.Stdout, "deployment/%s skipped rollback (current template already matches revision %d)\n", name, number)
+		fmt.Fprintf(o.env.Stdout, "deployment/%s skipped rollback (current template already matches revision %d)\n", name, number)
 	default:
-		fmt.Fprintf(o.world.Stdout, "deployment/%s rolled back\n", name)
+		fmt.Fprintf(o.env.Stdout, "deployment/%s rolled back\n", name)
 	}
 	return nil
 }

@@ -149,9 +149,9 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 
 // drainFast shortens drainInterval for one test.
 func drainFast(t *testing.T) {
-	every := drainEvery
-	drainEvery = 20 * time.Millisecond
-	t.Cleanup(func() { drainEvery = every })
+	every := drainInterval
+	drainInterval = 20 * time.Millisecond
+	t.Cleanup(func() { drainInterval = every })
 }
 
 func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {

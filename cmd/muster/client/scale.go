@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
 	"github.com/musterhq/muster/internal/reason"
@@ -20,17 +21,17 @@ func scaleCommand(o *options) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case !cmd.Flags().Changed("replicas"):
-				return usagef("--replicas is required")
+				return cli.Usagef("--replicas is required")
 			case wanted < 0:
-				return usagef("--replicas %d: must be at least 0", wanted)
+				return cli.Usagef("--replicas %d: must be at least 0", wanted)
 			case current < -1:
-				return usagef("--current-replicas %d: must be at least 0, or -1 for any", current)
+				return cli.Usagef("--current-replicas %d: must be at least 0, or -1 for any", current)
 			}
 			names, err := deploymentNames("scale", args)
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, name := range names {
 					_, err := changeDeployment(ctx, o, c, name, func(d *musterv1.Deployment) error {
 						if is := display.Replicas(d); current >= 0 && is != current {
@@ -42,7 +43,7 @@ func scaleCommand(o *options) *cobra.Command {
 					if err != nil {
 						return err
 					}
-					fmt.Fprintf(o.world.Stdout, "deployment/%s scaled\n", name)
+					fmt.Fprintf(o.env.Stdout, "deployment/%s scaled\n", name)
 				}
 				return nil
 			})
@@ -65,7 +66,7 @@ func deploymentNames(verb string, args []string) ([]string, error) {
 	var names []string
 	for _, obj := range objects {
 		if obj.kind != deploymentKind || obj.name == "" {
-			return nil, usagef("%s: want deployment/NAME", verb)
+			return nil, cli.Usagef("%s: want deployment/NAME", verb)
 		}
 		names = append(names, obj.name)
 	}
@@ -81,7 +82,7 @@ func changeDeployment(ctx context.Context, o *options, c *client, name string, c
 	for tries := 1; ; tries++ {
 		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: name})
 		if err != nil {
-			return false, objectRef{deploymentKind, o.namespace, name}.named(err)
+			return false, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
 		}
 		d := r.GetDeployment()
 		before := proto.CloneOf(d)

@@ -13,13 +13,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/coordinator/restored"
 	"github.com/musterhq/muster/coordinator/snapshot"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
 func snapshotCommand(o *options) *cobra.Command {
-	return parent("snapshot", "Back up and restore the cluster's state",
+	return cli.Parent("snapshot", "Back up and restore the cluster's state",
 		snapshotSaveCommand(o), snapshotVerifyCommand(o), snapshotRestoreCommand(o))
 }
 
@@ -35,12 +36,12 @@ Secrets are encrypted with the coordinator's DIR/secrets.key, which you must bac
 		Example: `  muster snapshot save muster-$(date +%F).snapshot
   muster snapshot save --force latest.snapshot`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				s, err := saveSnapshot(ctx, c, args[0], force)
 				if err != nil {
 					return err
 				}
-				fmt.Fprintf(o.world.Stdout, "%s saved: %d records of revision %d\n", args[0], s.Records, s.Revision)
+				fmt.Fprintf(o.env.Stdout, "%s saved: %d records of revision %d\n", args[0], s.Records, s.Revision)
 				return nil
 			})
 		},
@@ -94,7 +95,7 @@ func snapshotVerifyCommand(o *options) *cobra.Command {
 or incomplete. The checksum is not a signature, so it does not detect deliberate tampering.`,
 		Example: "  muster snapshot verify muster-2026-11-27.snapshot\n  muster snapshot verify latest.snapshot -o json",
 		RunE: func(_ *cobra.Command, args []string) error {
-			p, err := newPrinter(o.world.Stdout, o.output)
+			p, err := newPrinter(o.env.Stdout, o.output)
 			if err != nil {
 				return err
 			}
@@ -105,7 +106,7 @@ or incomplete. The checksum is not a signature, so it does not detect deliberate
 			if p.format != "table" {
 				return p.value(snapshotValue(s))
 			}
-			return printSnapshot(o.world.Stdout, s)
+			return printSnapshot(o.env.Stdout, s)
 		},
 	}
 	o.outputFlag(cmd, "json", "yaml", "jsonpath=…")
@@ -127,19 +128,19 @@ Pods that are not in the snapshot are stopped.`,
   muster coordinator --data-dir /var/lib/muster/restored --listen HOST:PORT   # the old address`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if dir == "" {
-				return usagef("--data-dir is required: the new directory")
+				return cli.Usagef("--data-dir is required: the new directory")
 			}
 			if opts.SecretsKey != "" && opts.WithoutSecrets {
-				return usagef("--secrets-key and --without-secrets cannot be used together")
+				return cli.Usagef("--secrets-key and --without-secrets cannot be used together")
 			}
-			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.world.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.env.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			s, state, err := restored.Make(cmd.Context(), args[0], dir, opts)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(o.world.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0], s.Records, s.Revision,
+			fmt.Fprintf(o.env.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0], s.Records, s.Revision,
 				s.Time.Format(time.RFC3339), state.Generation)
-			fmt.Fprintf(o.world.Stderr, "next: stop the old coordinator, then run \"muster coordinator --data-dir %s\" with the same --listen\n", dir)
+			fmt.Fprintf(o.env.Stderr, "next: stop the old coordinator, then run \"muster coordinator --data-dir %s\" with the same --listen\n", dir)
 			return nil
 		},
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
@@ -28,7 +29,7 @@ NoExecute also moves running pods away, after their tolerationSeconds if set.`,
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				for _, name := range nodes {
 					if err := setTaints(ctx, o, c, name, changes, overwrite); err != nil {
 						return err
@@ -55,7 +56,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 	// A node name cannot contain "=" or ":", or end in "-".
 	first := slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "=:") || strings.HasSuffix(a, "-") })
 	if first < 0 {
-		return nil, nil, usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")
+		return nil, nil, cli.Usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")
 	}
 	objects, err := parseObjects(args[:first])
 	if err != nil {
@@ -63,7 +64,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 	}
 	for _, obj := range objects {
 		if obj.kind != nodeKind || obj.name == "" {
-			return nil, nil, usagef("taint: want nodes NAME or node/NAME")
+			return nil, nil, cli.Usagef("taint: want nodes NAME or node/NAME")
 		}
 		nodes = append(nodes, obj.name)
 	}
@@ -74,7 +75,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 		}
 		for _, other := range changes {
 			if other.Key == change.Key && (other.Effect == change.Effect || other.remove && other.Effect == "" || change.remove && change.Effect == "") {
-				return nil, nil, usagef("%s: conflicts with another argument for the same taint", a)
+				return nil, nil, cli.Usagef("%s: conflicts with another argument for the same taint", a)
 			}
 		}
 		changes = append(changes, change)
@@ -91,13 +92,13 @@ func parseTaint(word string) (taintChange, error) {
 	case spec.NoSchedule, spec.PreferNoSchedule, spec.NoExecute:
 	case "":
 		if hasEffect || !remove {
-			return change, usagef("%s: an effect is missing: KEY=VALUE:EFFECT with NoSchedule, PreferNoSchedule or NoExecute", word)
+			return change, cli.Usagef("%s: an effect is missing: KEY=VALUE:EFFECT with NoSchedule, PreferNoSchedule or NoExecute", word)
 		}
 	default:
-		return change, usagef("%s: want the effect NoSchedule, PreferNoSchedule or NoExecute", word)
+		return change, cli.Usagef("%s: want the effect NoSchedule, PreferNoSchedule or NoExecute", word)
 	}
 	if key == "" {
-		return change, usagef("%s: a key is missing: KEY=VALUE:EFFECT", word)
+		return change, cli.Usagef("%s: a key is missing: KEY=VALUE:EFFECT", word)
 	}
 	return change, nil
 }
@@ -105,7 +106,7 @@ func parseTaint(word string) (taintChange, error) {
 func setTaints(ctx context.Context, o *options, c *client, name string, changes []taintChange, overwrite bool) error {
 	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
 	if err != nil {
-		return objectRef{nodeKind, "", name}.named(err)
+		return objectRef{nodeKind, "", name}.wrapNotFound(err)
 	}
 	n := r.GetNode()
 	taints, err := wire.TaintsFromProto(n.GetTaints())
@@ -121,18 +122,18 @@ func setTaints(ctx context.Context, o *options, c *client, name string, changes 
 	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
 		return err
 	}
-	fmt.Fprintf(o.world.Stdout, "node/%s %s\n", name, done)
+	fmt.Fprintf(o.env.Stdout, "node/%s %s\n", name, done)
 	return nil
 }
 
 // changeTaints returns a changed copy of taints and the verb to print. After an error, the copy must not be used.
 func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (out []spec.Taint, done string, err error) {
 	out = slices.Clone(taints)
-	given, taken := false, false
+	added, removed := false, false
 	var wrong []error
 	for _, c := range changes {
-		means := func(t spec.Taint) bool { return t.Key == c.Key && (t.Effect == c.Effect || c.remove && c.Effect == "") }
-		at := slices.IndexFunc(out, means)
+		matches := func(t spec.Taint) bool { return t.Key == c.Key && (t.Effect == c.Effect || c.remove && c.Effect == "") }
+		at := slices.IndexFunc(out, matches)
 		switch {
 		case c.remove && at < 0:
 			what := c.Key
@@ -141,21 +142,21 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 			}
 			wrong = append(wrong, fmt.Errorf("taint %q not found", what))
 		case c.remove:
-			out, taken = slices.DeleteFunc(out, means), true
+			out, removed = slices.DeleteFunc(out, matches), true
 		case at < 0:
-			out, given = append(out, c.Taint), true
+			out, added = append(out, c.Taint), true
 		case out[at] == c.Taint:
-			given = true
+			added = true
 		case !overwrite:
 			wrong = append(wrong, fmt.Errorf("has the taint %s already: pass --overwrite to change its value", out[at]))
 		default:
-			out[at], given = c.Taint, true
+			out[at], added = c.Taint, true
 		}
 	}
 	switch {
-	case given && taken:
+	case added && removed:
 		done = "modified"
-	case taken:
+	case removed:
 		done = "untainted"
 	default:
 		done = "tainted"

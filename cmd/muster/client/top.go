@@ -9,11 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
 func topCommand(o *options) *cobra.Command {
-	return parent("top", "Show CPU and memory usage", topPodsCommand(o), topNodesCommand(o), topProbesCommand(o))
+	return cli.Parent("top", "Show CPU and memory usage", topPodsCommand(o), topNodesCommand(o), topProbesCommand(o))
 }
 
 // topFlags are the flags of "top pods" and "top nodes".
@@ -28,7 +29,7 @@ func (t *topFlags) sortFlag(cmd *cobra.Command) {
 
 func (t *topFlags) check() error {
 	if t.sortBy != "" && t.sortBy != "cpu" && t.sortBy != "memory" {
-		return usagef("--sort-by %s: want cpu or memory", t.sortBy)
+		return cli.Usagef("--sort-by %s: want cpu or memory", t.sortBy)
 	}
 	return nil
 }
@@ -73,9 +74,9 @@ func (o *options) topArgs(args []string, namespaced bool) (name string, err erro
 	}
 	switch {
 	case o.selector != "":
-		return "", usagef("a name and -l cannot be used together")
+		return "", cli.Usagef("a name and -l cannot be used together")
 	case o.allNamespaces:
-		return "", usagef("a name and -A cannot be used together: pass -n NAMESPACE")
+		return "", cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
 	}
 	return name, nil
 }
@@ -103,7 +104,7 @@ func topPodsCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return topPods(ctx, o, c, t, name) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topPods(ctx, o, c, t, name) })
 		},
 	}
 	cmd.Flags().BoolVar(&t.containers, "containers", false, "show each container")
@@ -136,7 +137,7 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 		return o.topList(valuesOf(pods, podUsageValue))
 	}
 	if len(pods) == 0 {
-		return o.nothing([]objectName{{kind: podKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: podKind}}, getFlags{})
 	}
 	header := []string{"NAME", "CPU(cores)", "MEMORY(bytes)"}
 	if t.containers {
@@ -156,7 +157,7 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 		for _, p := range pods {
 			add(p, p.GetPod().GetName(), cores(p.GetUsage()), mebibytes(p.GetUsage()))
 		}
-		return table(o.world.Stdout, header, rows)
+		return table(o.env.Stdout, header, rows)
 	}
 	type row struct {
 		pod       *musterv1.PodUsage
@@ -172,7 +173,7 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 	for _, r := range each {
 		add(r.pod, r.pod.GetPod().GetName(), r.container.GetName(), cores(r.container.GetUsage()), mebibytes(r.container.GetUsage()))
 	}
-	return table(o.world.Stdout, header, rows)
+	return table(o.env.Stdout, header, rows)
 }
 
 func topNodesCommand(o *options) *cobra.Command {
@@ -191,7 +192,7 @@ SUPERVISORS are muster's share. PROBES counts the attempts of the last 15 second
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return topNodes(ctx, o, c, t, name) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topNodes(ctx, o, c, t, name) })
 		},
 	}
 	t.sortFlag(cmd)
@@ -210,14 +211,14 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 		return err
 	}
 	if name != "" && len(nodes) == 0 {
-		return nodeKind.missing("", name)
+		return nodeKind.notFound("", name)
 	}
 	sortUsages(t, nodes, (*musterv1.NodeUsage).GetMachine)
 	if o.output == "json" {
 		return o.topList(valuesOf(nodes, nodeUsageValue))
 	}
 	if len(nodes) == 0 {
-		return o.nothing([]objectName{{kind: nodeKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: nodeKind}}, getFlags{})
 	}
 	rows := [][]string{}
 	for _, n := range nodes {
@@ -228,7 +229,7 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 			cores(n.GetAgent()), mebibytes(n.GetAgent()), cores(n.GetSupervisors()), lateProbes(n.GetProbes()),
 		})
 	}
-	return table(o.world.Stdout, []string{
+	return table(o.env.Stdout, []string{
 		"NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)", "PODS", "AGENT(cores)", "AGENT(bytes)", "SUPERVISORS(cores)", "PROBES(late)",
 	}, rows)
 }
@@ -255,7 +256,7 @@ charged to their container. Network probes run in the agent and are not measured
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error { return topProbes(ctx, o, c, name) })
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topProbes(ctx, o, c, name) })
 		},
 	}
 	o.connectFlags(cmd)
@@ -289,7 +290,7 @@ func topProbes(ctx context.Context, o *options, c *client, name string) error {
 		return o.topList(valuesOf(probes, probeUsageValue))
 	}
 	if len(probes) == 0 {
-		return o.nothing([]objectName{{kind: probeKind}}, getFlags{})
+		return o.printNoObjects([]objectName{{kind: probeKind}}, getFlags{})
 	}
 	header := []string{"POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)"}
 	if o.allNamespaces {
@@ -319,12 +320,12 @@ func topProbes(ctx context.Context, o *options, c *client, name string) error {
 		}
 		rows = append(rows, row)
 	}
-	return table(o.world.Stdout, header, rows)
+	return table(o.env.Stdout, header, rows)
 }
 
 // topList prints values as a JSON List. The list has no revision, because usage is not stored.
 func (o *options) topList(values []any) error {
-	return (&printer{out: o.world.Stdout, format: "json"}).value(listValue(values, 0))
+	return (&printer{out: o.env.Stdout, format: "json"}).value(listValue(values, 0))
 }
 
 func valuesOf[T, V any](all []T, value func(T) V) []any {

@@ -265,10 +265,10 @@ func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
 func TestOutputOfGetSelectsObjectsForOtherCommands(t *testing.T) {
 	s := newShell(t, aCluster())
 	text := s.ok("get", "pods", "-o", "yaml")
-	if a := s.runWith(text, "label", "-f", "-", "x=1"); a != (answer{stdout: "pod/web labeled\npod/web2 labeled\n"}) {
+	if a := s.runWith(text, "label", "-f", "-", "x=1"); a != (result{stdout: "pod/web labeled\npod/web2 labeled\n"}) {
 		t.Errorf("label: %+v", a)
 	}
-	if a := s.runWith(text, "delete", "-f", "-"); a != (answer{stdout: "pod/web deleted\npod/web2 deleted\n"}) {
+	if a := s.runWith(text, "delete", "-f", "-"); a != (result{stdout: "pod/web deleted\npod/web2 deleted\n"}) {
 		t.Errorf("delete: %+v", a)
 	}
 }
@@ -276,7 +276,7 @@ func TestOutputOfGetSelectsObjectsForOtherCommands(t *testing.T) {
 func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	f := aCluster()
 	s := newShell(t, f)
-	done := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=ready", "pod/web", "pod/web2", "--timeout", "10s") }()
 	select {
 	case a := <-done:
@@ -313,7 +313,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	f := aCluster()
 	f.cut = 2
 	s := newShell(t, f)
-	done := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=Ready", "pod/web2", "--timeout", "15s") }()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()

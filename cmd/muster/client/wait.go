@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/manifest"
@@ -32,7 +33,7 @@ value V, default any). -l and --all select the objects that exist at the start. 
 			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n  muster wait --for=condition=Ready=Unknown node/n1 --timeout=-1s\n" +
 			"  muster wait --for=create pod/web",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			w := waiting{forWhat: forWhat}
+			w := waitSpec{forWhat: forWhat}
 			switch {
 			case !cmd.Flags().Changed("timeout"):
 				o.timeout = 30 * time.Second
@@ -59,7 +60,7 @@ value V, default any). -l and --all select the objects that exist at the start. 
 type condition func(object any) (bool, error)
 
 // waitSpec is the parsed form of --for.
-type waiting struct {
+type waitSpec struct {
 	forWhat string
 	// once is true with --timeout=0, which checks without waiting.
 	once bool
@@ -69,12 +70,12 @@ type waiting struct {
 }
 
 // parse fills in w from forWhat.
-func (w *waiting) parse() error {
+func (w *waitSpec) parse() error {
 	what, rest, _ := strings.Cut(w.forWhat, "=")
 	switch what {
 	case "delete", "create":
 		if w.forWhat != what {
-			return usagef("--for=%s: %s takes no value", w.forWhat, what)
+			return cli.Usagef("--for=%s: %s takes no value", w.forWhat, what)
 		}
 		w.gone, w.created = what == "delete", what == "create"
 		w.met = func(any) (bool, error) { return w.created, nil }
@@ -85,7 +86,7 @@ func (w *waiting) parse() error {
 			want = "True"
 		}
 		if name == "" || want == "" {
-			return usagef("--for=%s: want condition=TYPE or condition=TYPE=STATUS", w.forWhat)
+			return cli.Usagef("--for=%s: want condition=TYPE or condition=TYPE=STATUS", w.forWhat)
 		}
 		w.met = func(object any) (bool, error) { return hasCondition(object, name, want), nil }
 		return nil
@@ -93,7 +94,7 @@ func (w *waiting) parse() error {
 		expr, want, anyValue := cutJSONPath(rest)
 		path, err := manifest.ParseJSONPath(expr)
 		if err != nil {
-			return usagef("--for=%s: %w", w.forWhat, err)
+			return cli.Usagef("--for=%s: %w", w.forWhat, err)
 		}
 		w.met = func(object any) (bool, error) {
 			values, err := path.Find(object)
@@ -104,7 +105,7 @@ func (w *waiting) parse() error {
 		}
 		return nil
 	}
-	return usagef("--for=%q: want condition=…, delete, create or jsonpath=…", w.forWhat)
+	return cli.Usagef("--for=%q: want condition=…, delete, create or jsonpath=…", w.forWhat)
 }
 
 // cutJSONPath splits "{.a}=v" at the first "=" outside braces and brackets. anyValue is true if there is no such "=".
@@ -145,9 +146,9 @@ func hasCondition(object any, name, want string) bool {
 	return false
 }
 
-func runWait(ctx context.Context, o *options, w *waiting, all bool, args []string) error {
+func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []string) error {
 	if w.forWhat == "" {
-		return usagef("--for is required: condition=…, delete, create or jsonpath=…")
+		return cli.Usagef("--for is required: condition=…, delete, create or jsonpath=…")
 	}
 	if err := w.parse(); err != nil {
 		return err
@@ -158,24 +159,24 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 	}
 	for _, obj := range objects {
 		if !obj.kind.supports(kind.Watch) || obj.kind == probeKind {
-			return usagef("cannot wait for %s", obj.kind.plural)
+			return cli.Usagef("cannot wait for %s", obj.kind.plural)
 		}
 	}
-	if err := o.checkChoice("wait for", objects, all); err != nil {
+	if err := o.checkSelection("wait for", objects, all); err != nil {
 		return err
 	}
-	return o.with(ctx, func(ctx context.Context, c *client) error {
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		groups, order, err := o.waitGroups(ctx, c, w, objects)
 		if err != nil {
 			return err
 		}
-		tell := &teller{o: o, order: order, said: map[objectRef]string{}}
+		out := &orderedOutput{o: o, order: order, lines: map[objectRef]string{}}
 		g, ctx := errgroup.WithContext(ctx)
 		for _, group := range groups {
-			g.Go(func() error { return group.run(ctx, c, w, tell) })
+			g.Go(func() error { return group.run(ctx, c, w, out) })
 		}
 		err = g.Wait()
-		tell.rest()
+		out.flush()
 		if err != nil {
 			return err
 		}
@@ -183,11 +184,11 @@ func runWait(ctx context.Context, o *options, w *waiting, all bool, args []strin
 		for _, group := range groups {
 			for _, problem := range group.problems(w, o.timeout) {
 				failed = true
-				fmt.Fprintln(o.world.Stderr, problem)
+				fmt.Fprintln(o.env.Stderr, problem)
 			}
 		}
 		if failed {
-			return errReported
+			return cli.ErrReported
 		}
 		return nil
 	})
@@ -202,12 +203,12 @@ type waitGroup struct {
 	// pending maps the objects that do not meet the condition yet to their last UID. failed has the objects that can no longer
 	// meet it. seen has the objects that the watch has reported.
 	pending map[objectRef]string
-	lost    map[objectRef]error
-	there   map[objectRef]bool
+	failed  map[objectRef]error
+	seen    map[objectRef]bool
 }
 
 // waitGroups resolves the arguments into one group per kind. order lists the objects in argument order.
-func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
+func (o *options) waitGroups(ctx context.Context, c *client, w *waitSpec, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
 	byKind := map[*objectType]*waitGroup{}
 	for _, obj := range objects {
 		q, err := o.query(obj.kind, getFlags{})
@@ -216,7 +217,7 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects
 		}
 		g := byKind[obj.kind]
 		if g == nil {
-			g = &waitGroup{kind: obj.kind, query: q, pending: map[objectRef]string{}, lost: map[objectRef]error{}, there: map[objectRef]bool{}}
+			g = &waitGroup{kind: obj.kind, query: q, pending: map[objectRef]string{}, failed: map[objectRef]error{}, seen: map[objectRef]bool{}}
 			byKind[obj.kind] = g
 			groups = append(groups, g)
 		}
@@ -260,16 +261,16 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waiting, objects
 }
 
 // run watches until no object is pending. It returns nil after a timeout, which problems reports.
-func (g *waitGroup) run(ctx context.Context, c *client, w *waiting, tell *teller) error {
+func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
 	if len(g.pending) == 0 && !g.any {
 		return nil
 	}
 	err := follow(ctx, c, g.kind, g.query, func(ch change) (bool, error) {
 		if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
-			g.synced(w, tell)
+			g.synced(w, out)
 			return w.once || g.over(), nil
 		}
-		err := g.see(w, ch, tell)
+		err := g.handle(w, ch, out)
 		return g.over(), err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -281,68 +282,68 @@ func (g *waitGroup) run(ctx context.Context, c *client, w *waiting, tell *teller
 func (g *waitGroup) over() bool { return len(g.pending) == 0 && !g.any }
 
 // handle processes one watch event.
-func (g *waitGroup) see(w *waiting, ch change, tell *teller) error {
+func (g *waitGroup) handle(w *waitSpec, ch change, out *orderedOutput) error {
 	t := objectRef{g.kind, ch.item.namespace, ch.item.name}
-	uid, meant := g.pending[t]
+	uid, selected := g.pending[t]
 	deleted := ch.what == musterv1.ChangeType_CHANGE_TYPE_DELETED
 	if !deleted && g.any {
 		g.any = false
-		tell.add(t)
-		meant = true
+		out.add(t)
+		selected = true
 	}
-	if !meant {
+	if !selected {
 		return nil
 	}
 	switch {
 	case w.gone && (deleted || uid != "" && ch.item.uid != uid): // deleted, or already recreated
-		g.done(t, "deleted", tell)
+		g.done(t, "deleted", out)
 		return nil
 	case deleted && !w.created:
 		delete(g.pending, t)
-		g.lost[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.singular, t.name)
-		tell.say(t, "")
+		g.failed[t] = fmt.Errorf("%s/%s was deleted while waiting: use --for=create to wait for a new one", t.kind.singular, t.name)
+		out.set(t, "")
 		return nil
 	case deleted:
 		return nil
 	}
-	g.there[t], g.pending[t] = true, ch.item.uid
-	object, err := plain(ch.item.value())
+	g.seen[t], g.pending[t] = true, ch.item.uid
+	object, err := genericJSON(ch.item.value())
 	if err != nil {
 		return err
 	}
 	if ok, err := w.met(object); !ok || err != nil {
 		return err
 	}
-	g.done(t, "condition met", tell)
+	g.done(t, "condition met", out)
 	return nil
 }
 
 // synced is called after the initial list. It resolves the pending objects that do not exist.
-func (g *waitGroup) synced(w *waiting, tell *teller) {
+func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return
 	}
 	for t := range g.pending {
 		switch {
-		case g.there[t]:
+		case g.seen[t]:
 		case w.gone:
-			g.done(t, "deleted", tell)
+			g.done(t, "deleted", out)
 		default:
 			delete(g.pending, t)
-			g.lost[t] = t.kind.missing(t.namespace, t.name)
-			tell.say(t, "")
+			g.failed[t] = t.kind.notFound(t.namespace, t.name)
+			out.set(t, "")
 		}
 	}
 }
 
-func (g *waitGroup) done(t objectRef, word string, tell *teller) {
+func (g *waitGroup) done(t objectRef, word string, out *orderedOutput) {
 	delete(g.pending, t)
-	tell.say(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
+	out.set(t, fmt.Sprintf("%s/%s %s\n", t.kind.singular, t.name, word))
 }
 
 // problems returns a sorted error message for each object that has not met the condition.
-func (g *waitGroup) problems(w *waiting, timeout time.Duration) (lines []string) {
-	for _, err := range g.lost {
+func (g *waitGroup) problems(w *waitSpec, timeout time.Duration) (lines []string) {
+	for _, err := range g.failed {
 		lines = append(lines, err.Error())
 	}
 	for t := range g.pending {
@@ -368,47 +369,47 @@ func (g *waitGroup) problems(w *waiting, timeout time.Duration) (lines []string)
 
 // orderedOutput prints one line per object in argument order, as soon as all earlier objects have finished. It is safe for
 // concurrent use.
-type teller struct {
+type orderedOutput struct {
 	o     *options
 	mu    sync.Mutex
 	order []objectRef
 	// lines has the output of each finished object, which may be empty.
-	said map[objectRef]string
+	lines map[objectRef]string
 }
 
 // add appends an object to the order.
-func (l *teller) add(t objectRef) {
+func (l *orderedOutput) add(t objectRef) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.order = append(l.order, t)
 }
 
-func (l *teller) say(t objectRef, line string) {
+func (l *orderedOutput) set(t objectRef, line string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.said[t] = line
+	l.lines[t] = line
 	for len(l.order) > 0 {
-		line, ok := l.said[l.order[0]]
+		line, ok := l.lines[l.order[0]]
 		if !ok {
 			return
 		}
-		fmt.Fprint(l.o.world.Stdout, line)
+		fmt.Fprint(l.o.env.Stdout, line)
 		l.order = l.order[1:]
 	}
 }
 
 // flush prints the lines that are still waiting for an unfinished object.
-func (l *teller) rest() {
+func (l *orderedOutput) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range l.order {
-		fmt.Fprint(l.o.world.Stdout, l.said[t])
+		fmt.Fprint(l.o.env.Stdout, l.lines[t])
 	}
 	l.order = nil
 }
 
-// plain turns a value into maps, slices and scalars, as its JSON reads.
-func plain(v any) (any, error) {
+// genericJSON converts v to maps, slices and scalars by encoding and decoding it as JSON.
+func genericJSON(v any) (any, error) {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
 			t.Errorf("%s: %+v", line, a)
 		}
 	}
-	done := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=Ready", "pods", "--all", "--timeout=-1s") }()
 	f.setPod(webPod("web2", "n2", true))
 	if a := <-done; a.status != 0 || a.stdout != "pod/web condition met\npod/web2 condition met\n" {
@@ -89,7 +89,7 @@ func TestWaitIgnoresConditionOfOlderGeneration(t *testing.T) {
 }
 
 func TestWaitComparesNumbersAsText(t *testing.T) {
-	w := waiting{forWhat: "jsonpath={.n}=1000000"}
+	w := waitSpec{forWhat: "jsonpath={.n}=1000000"}
 	if err := w.parse(); err != nil {
 		t.Fatal(err)
 	}

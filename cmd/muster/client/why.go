@@ -29,12 +29,12 @@ pod, show why it fits no node. If the node's agent is unreachable, show the last
 			if err != nil {
 				return err
 			}
-			return o.with(cmd.Context(), func(ctx context.Context, c *client) error {
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
 				r, err := c.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
 				if err != nil {
-					return objectRef{podKind, o.namespace, name}.named(err)
+					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 				}
-				return printStory(o.world.Stdout, o.output, r.GetStory())
+				return printDiagnosis(o.env.Stdout, o.output, r.GetStory())
 			})
 		},
 	}
@@ -46,9 +46,9 @@ pod, show why it fits no node. If the node's agent is unreachable, show the last
 	return cmd
 }
 
-func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
+func printDiagnosis(out io.Writer, format string, s *musterv1.PodStory) error {
 	if format == "json" || format == "yaml" {
-		return (&printer{out: out, format: format}).value(storyValue(s))
+		return (&printer{out: out, format: format}).value(diagnosisValue(s))
 	}
 	where := ""
 	if s.GetNode() != "" {
@@ -56,7 +56,7 @@ func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
 	}
 	when := ""
 	if s.GetSince() != nil {
-		when = fmt.Sprintf(" (%s, %s ago)", storyTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
+		when = fmt.Sprintf(" (%s, %s ago)", stepTime(s.GetSince(), s), display.Duration(s.GetTime().AsTime().Sub(s.GetSince().AsTime())))
 	}
 	fmt.Fprintf(out, "pod %s/%s%s: %s%s\n", s.GetPod().GetNamespace(), s.GetPod().GetName(), where, oneLine(s.GetSummary()), when)
 	if len(s.GetSteps()) > 0 {
@@ -66,7 +66,7 @@ func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
 	for _, step := range s.GetSteps() {
 		at, ago := "", ""
 		if step.GetTime() != nil {
-			at, ago = storyTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
+			at, ago = stepTime(step.GetTime(), s), agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), oneLine(step.GetText()))
 	}
@@ -81,9 +81,9 @@ func printStory(out io.Writer, format string, s *musterv1.PodStory) error {
 }
 
 // stepTime formats t as a time of day. It adds the date if t is not on the day of the diagnosis.
-func storyTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
-	at, told := t.AsTime().Local(), s.GetTime().AsTime().Local()
-	if at.Format(time.DateOnly) == told.Format(time.DateOnly) {
+func stepTime(t *timestamppb.Timestamp, s *musterv1.PodStory) string {
+	at, now := t.AsTime().Local(), s.GetTime().AsTime().Local()
+	if at.Format(time.DateOnly) == now.Format(time.DateOnly) {
 		return at.Format("15:04:05.000")
 	}
 	return at.Format("2006-01-02 15:04:05.000")
@@ -97,7 +97,7 @@ func agoText(d time.Duration) string {
 }
 
 // diagnosisValue returns the output of "why -o json". Unknown times are null.
-func storyValue(s *musterv1.PodStory) any {
+func diagnosisValue(s *musterv1.PodStory) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(

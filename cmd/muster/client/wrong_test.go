@@ -41,47 +41,47 @@ var update = flag.Bool("update", false, "write what is answered into testdata/wr
 
 // apiStubs replaces the leader, sessions and tokens behind the real API. No node is connected, and pods with the node selector
 // "nowhere" are unschedulable.
-type real struct{}
+type apiStubs struct{}
 
-func (real) Connected(string) bool { return false }
-func (real) Ask(context.Context, string, *agentv1.Ask, func(*agentv1.AnswerRequest) error) error {
+func (apiStubs) Connected(string) bool { return false }
+func (apiStubs) Ask(context.Context, string, *agentv1.Ask, func(*agentv1.AnswerRequest) error) error {
 	return errors.New("nobody is asked")
 }
-func (real) Exec(context.Context, string, *agentv1.Ask, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
+func (apiStubs) Exec(context.Context, string, *agentv1.Ask, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 	return errors.New("nobody is asked")
 }
-func (real) Frozen() string { return "" }
-func (real) Resume() bool   { return false }
-func (real) Move(_ context.Context, name spec.ObjectName, _ bool) error {
+func (apiStubs) Frozen() string { return "" }
+func (apiStubs) Resume() bool   { return false }
+func (apiStubs) Move(_ context.Context, name spec.ObjectName, _ bool) error {
 	if name.Name != "web" {
 		return fmt.Errorf("pod %s: %w", name, store.ErrNotFound)
 	}
 	return fmt.Errorf("pod %s %w", name, leader.ErrNotBound)
 }
-func (real) ExplainMove(*fleet.Pod) string                      { return "" }
-func (real) Evict(context.Context, *fleet.Pod, store.Txn) error { return leader.ErrNotBound }
-func (real) ExplainNodes(*spec.Pod) []placement.Refusal         { return nil }
-func (real) Forget(context.Context, spec.ObjectName) error      { return nil }
-func (real) Explain(p *spec.Pod) string {
+func (apiStubs) ExplainMove(*fleet.Pod) string                      { return "" }
+func (apiStubs) Evict(context.Context, *fleet.Pod, store.Txn) error { return leader.ErrNotBound }
+func (apiStubs) ExplainNodes(*spec.Pod) []placement.Refusal         { return nil }
+func (apiStubs) Forget(context.Context, spec.ObjectName) error      { return nil }
+func (apiStubs) Explain(p *spec.Pod) string {
 	if p.Spec.NodeSelector["nowhere"] != "" {
 		return "0/2 nodes fit: 2 without the labels of nodeSelector"
 	}
 	return ""
 }
-func (r real) DryRun(p *spec.Pod) (node, why string) {
+func (r apiStubs) DryRun(p *spec.Pod) (node, why string) {
 	if why := r.Explain(p); why != "" {
 		return "", why
 	}
 	return "n1", ""
 }
-func (real) Create(context.Context, musterv1.Role, time.Duration, int) (string, error) {
+func (apiStubs) Create(context.Context, musterv1.Role, time.Duration, int) (string, error) {
 	return "id.secret", nil
 }
-func (real) List(context.Context) ([]*musterv1.Token, error) { return nil, nil }
-func (real) Revoke(_ context.Context, id string) error {
+func (apiStubs) List(context.Context) ([]*musterv1.Token, error) { return nil, nil }
+func (apiStubs) Revoke(_ context.Context, id string) error {
 	return fmt.Errorf("token %s: %w", id, store.ErrNotFound)
 }
-func (real) Login(context.Context, string, string, []byte) (cert, ca []byte, err error) {
+func (apiStubs) Login(context.Context, string, string, []byte) (cert, ca []byte, err error) {
 	return nil, nil, store.ErrNotFound
 }
 
@@ -109,7 +109,7 @@ func startReal(t *testing.T) clientconfig.Context {
 	})), grpc.UnaryInterceptor(api.UnaryErrors(log)), grpc.StreamInterceptor(api.StreamErrors(log)))
 	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
 		MemberState: func(string) membership.State { return "" },
-		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(), Sessions: real{}, Leader: real{}, Tokens: real{},
+		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(), Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{},
 		Members: func() []membership.Member { return nil }, Log: log, Now: time.Now,
 	}).Register(server)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -269,7 +269,7 @@ func TestMessagesForWrongInput(t *testing.T) {
 		if a.status == 0 || a.stderr == "" || !strings.HasSuffix(a.stderr, "\n") || strings.Contains(a.stderr, "goroutine") {
 			t.Errorf("muster %s: exit %d, %q", line, a.status, a.stderr)
 		}
-		if len(strings.Split(a.stderr, "\n")) < 20 && !tellsMore(a.stderr) {
+		if len(strings.Split(a.stderr, "\n")) < 20 && !hasNextStep(a.stderr) {
 			t.Errorf("muster %s: no next step in %q", line, a.stderr)
 		}
 		fmt.Fprintf(&got, "$ muster %s\n", line)
@@ -302,7 +302,7 @@ func TestMessagesForWrongInput(t *testing.T) {
 var nextStep = regexp.MustCompile(`see "|"muster |: want |did you mean|pass |leave |must |[Uu]nsupported value|supported values|not built yet|Not built yet|a manifest is|` +
 	`Required value|unknown field|Duplicate value|there is |directory has no|want one of |delete it first|create it|certificates|match|at most|part |found|comes after|not selected|MUSTER_|has no |immutable|yaml`)
 
-func tellsMore(text string) bool {
+func hasNextStep(text string) bool {
 	for line := range strings.Lines(text) {
 		if !nextStep.MatchString(line) {
 			return false
@@ -357,7 +357,7 @@ func TestEveryKindIsLabelledComparedAndAppliedAsItIsPrinted(t *testing.T) {
 		if a := s.runWith(text, "apply", "-f", "-"); a.stdout != object+" unchanged\n" || a.stderr != "" {
 			t.Errorf("apply of what get prints: %+v", a)
 		}
-		if a := s.runWith(text, "diff", "-f", "-"); a != (answer{}) {
+		if a := s.runWith(text, "diff", "-f", "-"); a != (result{}) {
 			t.Errorf("diff of what get prints: %+v", a)
 		}
 		if a := s.runWith(text, "apply", "-f", "-", "--dry-run=client"); a.stdout != object+" unchanged (dry run)\n" {
