@@ -1,6 +1,9 @@
-// Package api serves muster.v1: what people and programs read and write. It validates and stores what users want,
-// joins what is stored into objects, and streams changes. It decides nothing about where pods run: that is the
-// leader's, which sees what was stored here.
+// Package api implements the gRPC services of muster.v1. It validates and stores the objects that users write, serves reads and
+// watches from the store's cache, and relays requests such as logs and exec to agents. It does not schedule pods: the leader
+// reacts to the stored objects.
+//
+// resource.go implements the standard methods for every kind in internal/kind, and watch.go implements watches. The files named
+// after kinds add their special behaviour. errors.go maps Go errors to gRPC statuses.
 package api
 
 import (
@@ -32,85 +35,83 @@ import (
 )
 
 const (
-	// defaultPage and maxPage bound a page of a list.
+	// defaultPage and maxPage are the default and the largest number of objects in a page of a list.
 	defaultPage, maxPage = 500, 5000
-	// maxSelector bounds a label selector, in bytes.
+	// maxSelector limits the length of a label selector, in bytes.
 	maxSelector = 4 << 10
 )
 
-// Config is what the API knows of its cluster.
+// Config has the cluster settings that the API reports or enforces.
 type Config struct {
-	// Version is muster's.
 	Version, ClusterID string
 	LeaseTTL           time.Duration
-	// Addresses has the listen addresses by name.
+	// Addresses has the coordinator's listen addresses by name.
 	Addresses map[string]string
-	// Validation are the rules that the coordinator's flags set.
+	// Validation has the validation rules that depend on the coordinator's flags.
 	Validation spec.Options
-	// ServiceCIDR is the network of cluster IPs; the zero Prefix: servicenet.Default.
+	// ServiceCIDR is the range of cluster IPs. The zero value means servicenet.Default.
 	ServiceCIDR netip.Prefix
 }
 
-// Sessions is what the API needs of coordinator/dispatch.
+// Sessions sends requests to agents. Package dispatch implements it.
 type Sessions interface {
-	// Connected tells whether a node's session is up.
+	// Connected reports whether the node has a session.
 	Connected(node string) bool
-	// Ask puts a question to a node's agent.
+	// Ask sends a request to a node's agent and calls receive for each part of the response.
 	Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error
-	// Exec has a node's agent run a command: it hears what is said, and take what the command writes.
+	// Exec is like Ask for interactive requests. It also forwards the messages from input to the agent.
 	Exec(ctx context.Context, node string, ask *agentv1.Ask, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error
 }
 
-// Leader is what the API needs of coordinator/leader.
+// Leader schedules and moves pods. Package leader implements it.
 type Leader interface {
-	// Frozen says why failover is frozen; empty when it is not.
+	// Frozen returns the reason why failover is frozen, or "" if it is not.
 	Frozen() string
-	// Resume lets a frozen failover go on; false when it was not frozen.
+	// Resume unfreezes failover and reports whether it was frozen.
 	Resume() bool
-	// Move binds a pod anew elsewhere.
+	// Move moves a pod to another node. acceptRisk allows the move even if the old instance may still run.
 	Move(ctx context.Context, pod spec.ObjectName, acceptRisk bool) error
-	// Forget ends a deleted pod's binding without waiting for its fence.
+	// Forget removes the binding of a deleted pod without waiting for the fence.
 	Forget(ctx context.Context, pod spec.ObjectName) error
-	// ExplainMove says why a pod fits on no node but the one it is on; empty when it does.
+	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
-	// Evict moves a bare pod, in one transaction with guard.
+	// Evict starts moving a bare pod. It commits txn in the same transaction.
 	Evict(ctx context.Context, pod *fleet.Pod, guard store.Txn) error
-	// Explain says why a pod fits nowhere; empty when it fits.
+	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
-	// DryRun says to which node a pod that is not stored would go now, or why to none.
+	// DryRun returns the node that a new pod would get now, or the reason why no node fits.
 	DryRun(pod *spec.Pod) (node, why string)
-	// ExplainNodes says of each node why a pod does not fit it.
+	// ExplainNodes returns an entry for each node, with the reason if the pod does not fit there.
 	ExplainNodes(pod *spec.Pod) []placement.Refusal
 }
 
-// Tokens is what the API needs of coordinator/trust.
+// Tokens manages join and login tokens. It is backed by trust.Authority.
 type Tokens interface {
 	Create(ctx context.Context, role musterv1.Role, ttl time.Duration, uses int) (token string, err error)
 	List(ctx context.Context) ([]*musterv1.Token, error)
 	Revoke(ctx context.Context, id string) error
-	// Login redeems a token of a person; both results are DER.
+	// Login exchanges a user's token for a certificate. cert and ca are DER-encoded.
 	Login(ctx context.Context, id, secret string, csr []byte) (cert, ca []byte, err error)
 }
 
-// Deps are the parts that the API works on.
+// Deps has the components of the coordinator that the API uses.
 type Deps struct {
-	Store  store.Store
-	Cache  *store.Cache
-	Fleet  *fleet.SharedIndex
-	Probes *probes.Table
-	Usage  *usage.Table
-	// Endpoints are those of all Services.
+	Store     store.Store
+	Cache     *store.Cache
+	Fleet     *fleet.SharedIndex
+	Probes    *probes.Table
+	Usage     *usage.Table
 	Endpoints *endpoints.Table
 	Sessions  Sessions
 	Leader    Leader
-	// ResumeRestarts lets the held restarts of a Deployment, by its uid, go on; false when none are held.
+	// ResumeRestarts releases the deferred restarts of the Deployment with this UID and reports whether there were any.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// Waits says what everything waits for after a restore, empty when nothing does; nil: never.
+	// RestoreWarning explains why scheduling is paused after a restore, or returns "". It may be nil.
 	Waits func() string
-	// Snapshot writes a copy of the store as the bytes of a file; it fails when out does. Nil where there is none.
+	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
-	// Members lists the gossip.
+	// Members returns the gossip members.
 	Members func() []membership.Member
 	// MemberState returns the current gossip state of one member, or "" if it is unknown.
 	MemberState func(name string) membership.State
@@ -118,24 +119,24 @@ type Deps struct {
 	Now         func() time.Time
 }
 
-// API is the services of muster.v1.
+// API implements the services of muster.v1. It is safe for concurrent use.
 type API struct {
 	cfg       Config
 	deps      Deps
 	allocator *servicenet.Allocator
-	// copying has a place for each snapshot that is being sent.
+	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	copying chan struct{}
 }
 
-// New builds the services.
+// New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
 	return &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), copying: make(chan struct{}, maxCopies)}
 }
 
-// Register puts the services on a server.
+// Register adds all services of muster.v1 to a gRPC server.
 func (a *API) Register(s grpc.ServiceRegistrar) {
 	for _, k := range kind.All() {
-		switch h := a.handlers(k); k { // three services also have typed methods
+		switch h := a.handlers(k); k { // three kinds have additional methods
 		case kind.Pod:
 			s.RegisterService(k.ServiceDesc(h, musterv1.PodService_ServiceDesc), &podService{API: a})
 		case kind.Node:
@@ -178,7 +179,7 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 	return (&resource{API: a, kind: k}).handlers()
 }
 
-// objectName reads a request's namespace and name.
+// objectName checks that a request has a name, and applies the default namespace.
 func objectName(namespace, name string) (spec.ObjectName, error) {
 	if namespace == "" {
 		namespace = "default"
@@ -200,12 +201,12 @@ func selector(s string) (spec.Selector, error) {
 	return sel, nil
 }
 
-// page cuts one page out of items, which are sorted by key; token is where the last page ended.
+// page returns one page of items, which must be sorted by key, and the token of the next page.
 func page[T any](items []T, key func(*T) string, size int32, token string) ([]T, string, error) {
 	return pageAt(len(items), func(i int) *T { return &items[i] }, func(*T) bool { return true }, key, size, token)
 }
 
-// pageWhere is the page of those items that match, which are in order of their keys. What lies behind it is not looked at.
+// pageWhere is like page but skips items that do not match. It stops scanning when the page is full.
 func pageWhere[T any](items []*T, match func(*T) bool, key func(*T) string, size int32, token string) ([]T, string, error) {
 	return pageAt(len(items), func(i int) *T { return items[i] }, match, key, size, token)
 }
@@ -228,7 +229,7 @@ func pageAt[T any](all int, at func(int) *T, match func(*T) bool, key func(*T) s
 	return page, next, nil
 }
 
-// pageAfter is how many items a page has, and the key that it comes after where there is a token.
+// parsePage validates a request's paging fields. It returns the page size and the last key of the previous page.
 func pageAfter(size int32, token string) (n int, after string, err error) {
 	switch {
 	case size < 0 || size > maxPage:
@@ -238,12 +239,12 @@ func pageAfter(size int32, token string) (n int, after string, err error) {
 	}
 	key, err := base64.RawURLEncoding.DecodeString(token)
 	if err != nil {
-		return 0, "", invalid("page_token", "not from a list")
+		return 0, "", invalid("page_token", "must be the next_page_token of an earlier response")
 	}
 	return int(size), string(key), nil
 }
 
-// cut leaves n items, and says with which token to go on if there are more.
+// truncatePage returns the first n items, and a token for the next page if there are more.
 func cut[T any](items []T, key func(*T) string, n int) (page []T, next string) {
 	if len(items) <= n {
 		return items, ""
@@ -251,7 +252,7 @@ func cut[T any](items []T, key func(*T) string, n int) (page []T, next string) {
 	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
 }
 
-// sortKey orders by namespace, then name: NUL sorts before everything a name may have.
+// sortKey joins parts into a string that sorts by each part in turn. The separator NUL sorts before all valid characters.
 func sortKey(parts ...string) string {
 	var key strings.Builder
 	for _, p := range parts {
@@ -267,17 +268,17 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 	if err != nil {
 		return 0, fmt.Errorf("write %s: %w", key, err)
 	}
-	// What was written is what the next read shows.
+	// Wait for the cache, so that clients can read their own writes.
 	if err := a.deps.Cache.Wait(ctx, rev); err != nil {
 		return 0, fmt.Errorf("write %s: wait for revision %d: %w", key, rev, err)
 	}
 	return rev, nil
 }
 
-// deleteTries is how often a deletion is decided anew when somebody else has written the object meanwhile.
+// deleteTries limits the attempts of a deletion that conflicts with concurrent writes.
 const deleteTries = 8
 
-// insist repeats a deletion that has lost a race: it names no revision, so what it means is the object as it is by then.
+// retryOnConflict repeats remove while it conflicts with other writes. This is safe because delete requests name no revision.
 func insist[T any](remove func() (T, error)) (gone T, err error) {
 	for range deleteTries {
 		if gone, err = remove(); !errors.Is(err, store.ErrConflict) {
@@ -287,7 +288,7 @@ func insist[T any](remove func() (T, error)) (gone T, err error) {
 	return gone, err
 }
 
-// read returns a record and its revision; a nil record and 0 when it is absent.
+// read returns a record's value and revision from the store, or zero values if the record does not exist.
 func read[T any](ctx context.Context, s store.Store, key store.Key) (T, int64, error) {
 	var none T
 	rec, err := s.Get(ctx, key)
@@ -304,11 +305,11 @@ func notFound(kind string, name spec.ObjectName) error {
 	return fmt.Errorf("%s %s: %w", kind, name, store.ErrNotFound)
 }
 
-// checkRevision holds an update to the revision that it names. An object that was read carries the newest revision of
-// all the keys that it is joined from, so it has seen what is stored under this one unless that is newer.
+// checkRevision returns store.ErrConflict if the record was written after the client read it. Revision 0 skips the check. The
+// given revision may be higher than the stored one, because an object has the newest revision of all its records.
 func checkRevision(key store.Key, given, stored int64) error {
 	if given != 0 && given < stored {
-		return fmt.Errorf("write %s: %w: it is at %d", key, store.ErrConflict, stored)
+		return fmt.Errorf("write %s: %w: the stored revision is %d", key, store.ErrConflict, stored)
 	}
 	return nil
 }

@@ -41,11 +41,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is the API on a store in memory, served in this process; it stands for the leader, the sessions and the tokens.
+// fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions and the tokens.
 type world struct {
 	t         *testing.T
 	store     *memory.Store
-	faults    *storetest.Faults // what the API has of the store
+	faults    *storetest.Faults // wraps the store for the API
 	cache     *store.Cache
 	probes    *probes.Table
 	usage     *usage.Table
@@ -64,11 +64,11 @@ type world struct {
 	cluster     musterv1.ClusterServiceClient
 
 	connected map[string]bool
-	// meanwhile, if set, happens while it is asked whether a node is connected.
+	// onConnected, if set, runs during each call of Connected.
 	meanwhile func()
 	answers   []*agentv1.AnswerRequest
 	asked     *agentv1.Ask
-	// following answers in place of answers; nil: they do.
+	// onAsk, if set, handles Ask instead of the fixed answers.
 	following func(ctx context.Context, take func(*agentv1.AnswerRequest) error) error
 	command   func(ctx context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error
 	explain   string
@@ -77,7 +77,7 @@ type world struct {
 	forgotten []spec.ObjectName
 	created   []string
 	frozen    string
-	// heldRestarts is the Deployment whose restarts are held.
+	// deferredUID is the UID of the Deployment that has deferred restarts.
 	heldRestarts string
 }
 
@@ -221,7 +221,7 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 	return rev
 }
 
-// pod is what a user sends: with little but a name.
+// pod returns a minimal valid pod without defaults.
 func pod(name string) *musterv1.Pod {
 	return &musterv1.Pod{
 		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: name},
@@ -238,13 +238,13 @@ func (w *world) create(name string) *musterv1.Pod {
 	return r.GetPod()
 }
 
-// bind binds a pod that was created to a node.
+// bind binds a stored pod to a node and returns the epoch.
 func (w *world) bind(p *musterv1.Pod, node string) int64 {
 	name := spec.ObjectName{Namespace: p.GetMeta().GetNamespace(), Name: p.GetMeta().GetName()}
 	return w.put(store.BindingKey(name), &spec.Binding{UID: p.GetMeta().GetUid(), Node: node, Class: spec.Fast})
 }
 
-// refused holds err to a code and a reason.
+// wantStatus checks the gRPC code and the reason of err.
 func refused(t *testing.T, what string, err error, code codes.Code, why string) {
 	t.Helper()
 	if status.Code(err) != code || reason.Of(err) != why {
@@ -252,7 +252,7 @@ func refused(t *testing.T, what string, err error, code codes.Code, why string) 
 	}
 }
 
-// violations are the fields that a refusal names.
+// violations returns the field paths in the BadRequest details of err.
 func violations(err error) (fields []string) {
 	for _, d := range status.Convert(err).Details() {
 		if bad, ok := d.(*errdetails.BadRequest); ok {
@@ -279,17 +279,17 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	}
 	_, err = w.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: pod("a")})
 	refused(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
-	got, err := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"}) // the namespace is default when left out
+	got, err := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"}) // the namespace defaults to "default"
 	if err != nil || !proto.Equal(got.GetPod(), r.GetPod()) {
 		t.Errorf("read %v, %v", got, err)
 	}
 
-	// What comes to the same after defaulting is no change.
+	// A pod that is equal after defaulting is unchanged.
 	u, err := w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: pod("a")})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED || u.GetPod().GetMeta().GetRevision() != m.GetRevision() {
 		t.Errorf("the same again: %v, %v", u, err)
 	}
-	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // with its status, as it was read
+	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: got.GetPod()}) // includes the status
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_UNCHANGED {
 		t.Errorf("as it was read: %v, %v", u, err)
 	}
@@ -300,7 +300,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		t.Errorf("only validated: %v, %v", dry, err)
 	}
 	if now, _ := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"}); len(now.GetPod().GetMeta().GetLabels()) != 0 {
-		t.Error("what was only to be validated is stored")
+		t.Error("the dry run stored the pod")
 	}
 	u, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_CONFIGURED || u.GetPod().GetMeta().GetGeneration() != 2 ||
@@ -318,7 +318,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	fixed := pod("a")
 	fixed.Spec.Containers[0].Command = []string{"/bin/false"}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: fixed})
-	if refused(t, "what cannot change", err, codes.InvalidArgument, "INVALID"); len(violations(err)) == 0 {
+	if refused(t, "immutable field", err, codes.InvalidArgument, "INVALID"); len(violations(err)) == 0 {
 		t.Errorf("no field is named: %v", err)
 	}
 
@@ -342,16 +342,16 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		t.Errorf("prolonged to %v", g)
 	}
 	if len(w.forgotten) != 0 {
-		t.Error("forgotten without being asked to")
+		t.Error("Forget was called without allow_second_copy")
 	}
 	if del(0, true); len(w.forgotten) != 1 || w.forgotten[0].Name != "a" {
 		t.Errorf("forgotten %v", w.forgotten)
 	}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed})
-	refused(t, "changed while it goes", err, codes.FailedPrecondition, "DELETING")
+	refused(t, "changed during deletion", err, codes.FailedPrecondition, "DELETING")
 }
 
-func TestWhatIsMissingIsNotFoundAndMadeOnlyWhereThatIsAllowed(t *testing.T) {
+func TestMissingObjectIsNotFoundUnlessAllowMissing(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	_, err := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"})
@@ -380,7 +380,7 @@ func TestWhatIsMissingIsNotFoundAndMadeOnlyWhereThatIsAllowed(t *testing.T) {
 		t.Errorf("only validated: %v, %v", r, err)
 	}
 	if w.cache.View().Len(store.Pods) != 0 {
-		t.Error("what was only to be validated is stored")
+		t.Error("the dry run stored the pod")
 	}
 	u, err := w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: pod("a"), AllowMissing: true})
 	if err != nil || u.GetResult() != musterv1.WriteResult_WRITE_RESULT_CREATED || u.GetPod().GetMeta().GetUid() == "" {
@@ -388,7 +388,7 @@ func TestWhatIsMissingIsNotFoundAndMadeOnlyWhereThatIsAllowed(t *testing.T) {
 	}
 }
 
-func TestARefusalNamesEveryField(t *testing.T) {
+func TestValidationErrorNamesEveryField(t *testing.T) {
 	w := serve(t)
 	bad := pod("Not_A_Name")
 	bad.Spec.Containers = append(bad.Spec.Containers, &musterv1.Container{Name: "c", Image: "none"})
@@ -477,7 +477,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 	if got, gen := update(deployment("e", 1), true); got != musterv1.WriteResult_WRITE_RESULT_CREATED || gen != 1 {
 		t.Errorf("missing: %v, generation %d", got, gen)
 	}
-	// The leader's status shows with it, and is ignored when it comes back.
+	// Reads include the status that the leader stored, and updates ignore it.
 	w.put(store.Key{Family: store.DeployState, Namespace: "default", Name: "d"}, &spec.DeploymentStatus{Replicas: 3})
 	got, err := w.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Name: "d"})
 	if err != nil || got.GetDeployment().GetStatus().GetReplicas() != 3 {
@@ -488,7 +488,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 	}
 	_, err = w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "d", Uid: "another"})
 	refused(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
-	for range 2 { // asking again is no error
+	for range 2 { // deletion is idempotent
 		del, err := w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "d"})
 		if err != nil || del.GetDeployment().GetMeta().GetDeleteTime() == nil {
 			t.Errorf("deleted: %v, %v", del, err)
@@ -496,7 +496,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 	}
 }
 
-func TestADeletionThatLosesARaceIsDecidedAnew(t *testing.T) {
+func TestDeleteRetriesAfterConflict(t *testing.T) {
 	w := serve(t)
 	ctx, services := t.Context(), musterv1.NewServiceServiceClient(w.conn)
 	w.create("a")
@@ -537,7 +537,7 @@ func TestADeletionThatLosesARaceIsDecidedAnew(t *testing.T) {
 	}
 }
 
-func TestAListComesInOrderAndPageByPageAndWhole(t *testing.T) {
+func TestListIsSortedAndPaged(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	var want []string
@@ -595,7 +595,7 @@ func TestAListComesInOrderAndPageByPageAndWhole(t *testing.T) {
 				break
 			}
 		}
-		if kind == "events" { // by time, which runs against the names here
+		if kind == "events" { // sorted by time, which is the reverse order of the names
 			if got[0][len(got[0])-3:] != "p24" || got[24][len(got[24])-3:] != "p00" {
 				t.Errorf("events: %q", got)
 			}
@@ -636,7 +636,7 @@ func TestAListIsFiltered(t *testing.T) {
 	}
 }
 
-// next is the next message of a watch of pods: "ADDED a n1".
+// next receives one watch response and returns it as a text such as "ADDED a on n1", with its revision.
 func next(t *testing.T, s musterv1.PodService_WatchPodsClient) (string, int64) {
 	t.Helper()
 	m, err := s.Recv()
@@ -653,7 +653,7 @@ func next(t *testing.T, s musterv1.PodService_WatchPodsClient) (string, int64) {
 	return text, m.GetRevision()
 }
 
-func TestAWatchBeginsWithWhatIsThereAndTellsEachChange(t *testing.T) {
+func TestWatchSendsExistingObjectsThenChanges(t *testing.T) {
 	w := serve(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -685,7 +685,7 @@ func TestAWatchBeginsWithWhatIsThereAndTellsEachChange(t *testing.T) {
 	if synced >= bound || bound >= gone {
 		t.Errorf("revisions %d, %d, %d do not rise", synced, bound, gone)
 	}
-	// Who has seen everything up to a revision goes on behind it.
+	// A resumed watch sends only the changes after its revision.
 	if s, err = w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{Revision: bound}); err != nil {
 		t.Fatal(err)
 	}
@@ -693,7 +693,7 @@ func TestAWatchBeginsWithWhatIsThereAndTellsEachChange(t *testing.T) {
 	want("DELETED a")
 }
 
-func TestAWatchTellsWhatBeginsAndCeasesToMatch(t *testing.T) {
+func TestWatchReportsObjectsEnteringAndLeavingFilter(t *testing.T) {
 	w := serve(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -723,7 +723,7 @@ func TestAWatchTellsWhatBeginsAndCeasesToMatch(t *testing.T) {
 	}
 }
 
-func TestAWatchThatGoesOnTellsNothingOfWhatWasNotAskedFor(t *testing.T) {
+func TestResumedWatchRespectsFilter(t *testing.T) {
 	w := serve(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -737,7 +737,7 @@ func TestAWatchThatGoesOnTellsNothingOfWhatWasNotAskedFor(t *testing.T) {
 	w.bind(other.GetPod(), "n1")
 	w.bind(w.create("b"), "n1")
 	after := w.bind(a, "n1")
-	w.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: spec.VerdictLost}) // concerns all three
+	w.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: spec.VerdictLost}) // affects all three pods
 	s, err := w.pods.WatchPods(ctx, &musterv1.WatchPodsRequest{Filter: &musterv1.PodFilter{Namespace: "default", Name: "a"}, Revision: after})
 	if err != nil {
 		t.Fatal(err)
@@ -771,7 +771,7 @@ func TestAVerdictOnANodeChangesItsPods(t *testing.T) {
 	}
 }
 
-func TestWhoIsCutOffAmongChangesMadeTogetherMissesNone(t *testing.T) {
+func TestWatchResumedWithinBatchMissesNothing(t *testing.T) {
 	w := serve(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -788,7 +788,7 @@ func TestWhoIsCutOffAmongChangesMadeTogetherMissesNone(t *testing.T) {
 	}
 	for _, want := range []string{"ADDED a", "ADDED b"} {
 		if got, after := next(t, s); got != want || after != 0 {
-			t.Errorf("%q, go on after %d; want %q, and to begin anew", got, after, want)
+			t.Errorf("got %q at revision %d; want %q at revision 0", got, after, want)
 		}
 	}
 	next(t, s)
@@ -806,12 +806,12 @@ func TestWhoIsCutOffAmongChangesMadeTogetherMissesNone(t *testing.T) {
 	}
 }
 
-func TestAWatchFromWhatIsForgottenIsToldToListAgain(t *testing.T) {
+func TestWatchFromCompactedRevisionFails(t *testing.T) {
 	w := serve(t)
 	w.create("a")
 	w.create("b")
 	w.store.Compact(w.cache.View().Revision())
-	cache := store.NewCache(w.store, slog.New(slog.DiscardHandler)) // one that began just now remembers nothing older
+	cache := store.NewCache(w.store, slog.New(slog.DiscardHandler)) // a new cache has no history
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() { _ = cache.Run(ctx) }()
@@ -820,7 +820,7 @@ func TestAWatchFromWhatIsForgottenIsToldToListAgain(t *testing.T) {
 	refused(t, "watch", Status(err).Err(), codes.OutOfRange, "REVISION_COMPACTED")
 }
 
-func TestASlowWatcherIsToldWhereToGoOn(t *testing.T) {
+func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 	w := serve(t)
 	entered, release := make(chan struct{}, 1), make(chan struct{})
 	done := make(chan error, 1)
@@ -843,19 +843,19 @@ func TestASlowWatcherIsToldWhereToGoOn(t *testing.T) {
 		w.put(store.Key{Family: store.Events, Namespace: "default", Name: "x"}, &spec.Event{Count: int32(i)})
 	}
 	go func() {
-		for range entered { // what was buffered is still told
+		for range entered { // drain the buffered responses
 		}
 	}()
 	close(release)
 	err := <-done
 	close(entered)
 	refused(t, "watch", Status(err).Err(), codes.ResourceExhausted, "WATCH_TOO_SLOW")
-	if !strings.Contains(err.Error(), "go on after revision") {
+	if !strings.Contains(err.Error(), "resume after revision") {
 		t.Errorf("%v", err)
 	}
 }
 
-func TestANodeIsLabelledCordonedAndForgottenOnlyWhenNothingIsOnIt(t *testing.T) {
+func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Labels: map[string]string{"os": "linux", "zone": "a"}})
@@ -870,7 +870,7 @@ func TestANodeIsLabelledCordonedAndForgottenOnlyWhenNothingIsOnIt(t *testing.T) 
 		u.GetNode().GetMeta().GetLabels()["zone"] != "b" || u.GetNode().GetMeta().GetGeneration() != 1 {
 		t.Errorf("%v, %v", u, err)
 	}
-	// The agent's own labels stay the agent's.
+	// Unchanged labels of the agent are not stored with the user's labels.
 	if stored, _, _ := store.Get[*spec.Node](w.cache.View(), store.Key{Family: store.Nodes, Name: "n1"}); len(stored.Labels) != 1 || stored.Labels["zone"] != "b" {
 		t.Errorf("stored labels %v", stored.Labels)
 	}
@@ -908,7 +908,7 @@ func TestANodeIsLabelledCordonedAndForgottenOnlyWhenNothingIsOnIt(t *testing.T) 
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1", Force: true})
 	refused(t, "with a pod, by force", err, codes.FailedPrecondition, "NODE_IN_USE")
 	if !revoked(w, "n1") {
-		t.Error("a node with pods is not shut out by force")
+		t.Error("a forced deletion did not revoke the certificate")
 	}
 	cidr := store.Key{Family: store.NodeNetworks, Name: "n1"}
 	w.put(cidr, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.3.0/24")})
@@ -937,14 +937,14 @@ func TestANodeIsLabelledCordonedAndForgottenOnlyWhenNothingIsOnIt(t *testing.T) 
 	refused(t, "after its end", err, codes.NotFound, "NOT_FOUND")
 }
 
-func TestAnOldBindingIsNoPodToAWatcher(t *testing.T) {
+func TestOldBindingAffectsNoPod(t *testing.T) {
 	k := store.OldBindingKey(spec.ObjectName{Namespace: "default", Name: "a"}, 7)
 	if pods := podsConcerned(&store.View{}, store.Change{Key: k}); len(pods) != 0 {
-		t.Errorf("%v are taken to have changed", pods)
+		t.Errorf("affected pods: %v, want none", pods)
 	}
 }
 
-func TestAPodThatIsMadeFencedSaysWhatThatChangesNow(t *testing.T) {
+func TestChangingRunningPodToFencedWarns(t *testing.T) {
 	w := serve(t)
 	fast := pod("a")
 	fast.Meta.Annotations = map[string]string{spec.AnnotationFailover: string(spec.Fast)}
@@ -952,7 +952,7 @@ func TestAPodThatIsMadeFencedSaysWhatThatChangesNow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.bind(made.GetPod(), "n1") // as fast
+	w.bind(made.GetPod(), "n1") // the binding has the class fast
 	u, err := w.pods.UpdatePod(t.Context(), &musterv1.UpdatePodRequest{Pod: pod("a")})
 	if err != nil || len(u.GetWarnings()) != 1 || !strings.Contains(u.GetWarnings()[0], "muster move a") {
 		t.Errorf("%v, %v", u, err)
@@ -962,11 +962,11 @@ func TestAPodThatIsMadeFencedSaysWhatThatChangesNow(t *testing.T) {
 	if err != nil || !slices.ContainsFunc(s.GetStory().GetSteps(), func(st *musterv1.StoryStep) bool {
 		return strings.Contains(st.GetText(), "muster move a --accept-risk")
 	}) {
-		t.Errorf("its story on a lost node: %v, %v", s, err)
+		t.Errorf("diagnosis on a lost node: %v, %v", s, err)
 	}
 }
 
-func TestANodeThatIsGivenAPodWhileItIsDeletedStays(t *testing.T) {
+func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 	w := serve(t)
 	w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1", UID: "u"}})
 	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Address: "192.0.2.1"})
@@ -980,7 +980,7 @@ func TestANodeThatIsGivenAPodWhileItIsDeletedStays(t *testing.T) {
 		t.Errorf("%v, %v; want it as it was", got, err)
 	}
 	if revoked(w, "n1") {
-		t.Error("it is there, and its certificate is revoked")
+		t.Error("the certificate of the restored node is revoked")
 	}
 }
 
@@ -995,7 +995,7 @@ func revoked(w *world, node string) bool {
 	return err == nil
 }
 
-func TestAPodsLogsAndResultsAreAskedOfItsNode(t *testing.T) {
+func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	a := w.create("a")
@@ -1014,7 +1014,7 @@ func TestAPodsLogsAndResultsAreAskedOfItsNode(t *testing.T) {
 		}
 	}
 	_, err := logs()
-	refused(t, "bound nowhere", err, codes.Unavailable, "NODE_UNREACHABLE")
+	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	_, err = logs()
 	refused(t, "no session", err, codes.Unavailable, "NODE_UNREACHABLE")
@@ -1076,7 +1076,7 @@ func TestProbesAreListedByFilterAndWatched(t *testing.T) {
 	want(musterv1.ChangeType_CHANGE_TYPE_DELETED, musterv1.ProbeKind_PROBE_KIND_READINESS)
 }
 
-func TestTheClusterTellsHowItIs(t *testing.T) {
+func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	w.put(store.Key{Family: store.Leader, Name: "leader"}, &spec.Leadership{Owner: "me"})
@@ -1130,7 +1130,7 @@ func TestTheClusterTellsHowItIs(t *testing.T) {
 	}
 }
 
-func TestWhatTheLeaderRefusesIsToldByName(t *testing.T) {
+func TestLeaderErrorsKeepReasonAndMessage(t *testing.T) {
 	w := serve(t)
 	for _, c := range []struct {
 		err  error
@@ -1150,7 +1150,7 @@ func TestWhatTheLeaderRefusesIsToldByName(t *testing.T) {
 	}
 }
 
-func TestEveryErrorOfTheTableTravelsUnderItsReason(t *testing.T) {
+func TestStatusMapsEveryErrorInTable(t *testing.T) {
 	for _, row := range table {
 		err := Status(fmt.Errorf("write x: %w", row.err)).Err()
 		refused(t, row.err.Error(), err, row.code, row.reason)
@@ -1159,7 +1159,7 @@ func TestEveryErrorOfTheTableTravelsUnderItsReason(t *testing.T) {
 		}
 	}
 	if s := Status(status.Error(codes.Unauthenticated, "who")); s.Code() != codes.Unauthenticated || s.Message() != "who" {
-		t.Errorf("a status of its own becomes %v", s)
+		t.Errorf("an existing status was changed to %v", s)
 	}
 }
 

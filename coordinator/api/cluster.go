@@ -58,7 +58,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	}
 	if err := s.deps.Store.Writable(ctx); err != nil {
 		resp.Writable = false
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store takes no writes: %v", err))
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))
 	}
 	return resp, nil
 }

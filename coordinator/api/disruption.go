@@ -17,7 +17,7 @@ func budgetStateKey(n spec.ObjectName) store.Key {
 	return store.Key{Family: store.BudgetStates, Namespace: n.Namespace, Name: n.Name}
 }
 
-// budgeted is a pod as budgets see it.
+// budgetPod returns the properties of a pod that disruption budgets count.
 func budgeted(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
@@ -30,7 +30,7 @@ func budgeted(v *store.View, p *fleet.Pod) disruption.Pod {
 	return out
 }
 
-// stands counts how a budget stands.
+// budgetStatus computes the status of a budget from the pods that it selects.
 func stands(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruptionBudgetStatus {
 	var pods []disruption.Pod
 	for rec := range v.ByNamespace(store.Pods, b.Namespace) {
@@ -59,8 +59,8 @@ func (a *API) budgets() *resource {
 	}
 }
 
-// budgetsConcerned are the budgets whose counts a change may have changed: those that select a pod that it concerns. A pod
-// that is gone is no longer known by its labels, so it concerns all of its namespace.
+// affectedBudgets returns the budgets whose status a change may have modified. If a pod was deleted or rewritten, its previous
+// labels are unknown, so all budgets in its namespace are affected.
 func budgetsConcerned(v *store.View, c store.Change) (names []spec.ObjectName) {
 	in := func(namespace string, which func(*spec.PodDisruptionBudget) bool) {
 		for rec := range v.ByNamespace(store.Budgets, namespace) {
@@ -78,7 +78,7 @@ func budgetsConcerned(v *store.View, c store.Change) (names []spec.ObjectName) {
 	default:
 		for _, n := range podsConcerned(v, c) {
 			pod, _, ok := store.Get[*spec.Pod](v, store.PodKey(n))
-			if ok && c.Key.Family != store.Pods { // a write of the pod itself may have changed its labels
+			if ok && c.Key.Family != store.Pods {
 				in(n.Namespace, func(b *spec.PodDisruptionBudget) bool { return b.Selects(pod) })
 			} else {
 				in(n.Namespace, nil)

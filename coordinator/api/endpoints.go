@@ -71,7 +71,7 @@ func (s *endpointsService) list(ctx context.Context, req kind.Request) (resp kin
 	return resp, nil
 }
 
-// WatchEndpoints tells what is there and then what changes. A watcher that is slow is told the newest only, so none is cut.
+// watch sends the existing endpoints and then their changes. A slow client skips intermediate states and is never disconnected.
 func (s *endpointsService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
 	match, err := metaMatcher(req)
 	if err != nil {

@@ -23,24 +23,24 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The errors that handlers return beside those of the packages they call.
+// Errors of the API's handlers. errorTable maps them to gRPC statuses.
 var (
-	// ErrExists means that there is such an object already.
+	// ErrExists means that an object with this name already exists.
 	ErrExists = errors.New("already exists")
-	// ErrDeleting means that the object is being deleted: it can be made anew once it is gone.
+	// ErrDeleting means that the object is being deleted. It can be created again afterwards.
 	ErrDeleting = errors.New("is being deleted")
-	// ErrNodeInUse means that a node has a session or pods.
+	// ErrNodeInUse means that a node can't be deleted because it has a session or pods.
 	ErrNodeInUse = errors.New("node is in use")
-	// ErrNotFrozen means that there is nothing to resume.
+	// ErrNotFrozen means that Resume was called although failover is not frozen.
 	ErrNotFrozen = errors.New("failover is not frozen")
-	// ErrNotHeld means that no restarts of a Deployment are held.
-	ErrNotHeld = errors.New("restarts are not held")
-	// ErrWatchTooSlow means that a watcher did not keep up and has to resume.
+	// ErrNotDeferred means that Resume was called for a Deployment without deferred restarts.
+	ErrNotHeld = errors.New("no restarts are deferred")
+	// ErrWatchTooSlow means that a client fell behind and must resume its watch.
 	ErrWatchTooSlow = errors.New("watch too slow")
 	// ErrNodeUnreachable means that there is no session with the pod's node.
 	ErrNodeUnreachable = errors.New("no session with the node")
-	// ErrNotRunning means that a container does not run, ErrCannotStart that a command in it can not be started,
-	// ErrCannotConnect that a port of a pod refuses, ErrUnsupported that its node can not do what is asked.
+	// Agents return these errors if a container is not running, a command can't be started, a pod refuses a connection, or the
+	// node lacks a feature.
 	ErrNotRunning    = errors.New("not running")
 	ErrCannotStart   = errors.New("cannot start")
 	ErrCannotConnect = errors.New("cannot connect")
@@ -49,13 +49,13 @@ var (
 	ErrImageNotFound = errors.New("image not found")
 	ErrImageInUse    = errors.New("image is in use")
 	ErrImageFailed   = errors.New("image operation failed")
-	// ErrTooManyCopies means that enough snapshots are being sent.
+	// ErrTooManySnapshots means that the limit of concurrent snapshots is reached.
 	ErrTooManyCopies = errors.New("too many snapshots at a time")
-	// ErrNotBuilt means that a request asks for something that is not built yet.
+	// ErrNotBuilt means that a request needs a feature that is not implemented.
 	ErrNotBuilt = errors.New("not built yet")
 )
 
-// table is the one place that turns an error into what travels. The first match counts.
+// errorTable maps errors to gRPC codes and ErrorInfo reasons. The first matching row is used.
 var table = []struct {
 	err    error
 	code   codes.Code
@@ -114,14 +114,14 @@ var table = []struct {
 	{context.DeadlineExceeded, codes.DeadlineExceeded, "DEADLINE_EXCEEDED"},
 }
 
-// InvalidError is a request with findings: InvalidArgument, with a BadRequest that names every path.
+// InvalidError reports the invalid fields of a request. Clients receive it as InvalidArgument with BadRequest details.
 type InvalidError struct {
-	// Object names what was refused, "pod/web"; may be empty.
+	// Object names the rejected object, such as "pod/web". It may be empty.
 	Object   string
 	Findings []spec.FieldError
 }
 
-// Error has every finding on one line.
+// Error joins all field errors into one line.
 func (e *InvalidError) Error() string {
 	texts := make([]string, len(e.Findings))
 	for i := range e.Findings {
@@ -134,12 +134,12 @@ func (e *InvalidError) Error() string {
 	return msg
 }
 
-// invalid is an InvalidError with one finding.
+// invalid returns an InvalidError for one field.
 func invalid(path, message string) error {
 	return &InvalidError{Findings: []spec.FieldError{{Path: path, Kind: spec.Invalid, Message: message}}}
 }
 
-// Status is the gRPC status that err travels as. What the table does not list is Internal with a plain message.
+// Status converts err to a gRPC status. An unknown error becomes Internal with a generic message.
 func Status(err error) *status.Status {
 	if s, ok := status.FromError(err); ok {
 		return s
@@ -169,7 +169,7 @@ func detailed(code codes.Code, msg string, details ...protoadapt.MessageV1) *sta
 	return s
 }
 
-// UnaryErrors maps a handler's error once; the cause of an Internal one is logged, not sent.
+// UnaryErrors returns an interceptor that converts errors with Status. It logs the cause of Internal errors, which clients don't see.
 func UnaryErrors(log *slog.Logger) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		resp, err := handler(ctx, req)

@@ -19,9 +19,9 @@ import (
 var ErrBudget = errors.New("it would violate the disruption budget")
 
 const (
-	// evictTries is how often an eviction is decided anew when another one, or a report on the pod, came in between.
+	// evictTries limits the attempts of an eviction that conflicts with other evictions or with status updates.
 	evictTries = 8
-	// maxBudgets bounds the budgets that one eviction counts on: its transaction has two conditions for each.
+	// maxBudgets limits the budgets of an evicted pod, because each adds two conditions to the transaction.
 	maxBudgets = 50
 )
 
@@ -50,10 +50,10 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 	}
 }
 
-// evict decides once and writes that in one transaction. again is set when what it was decided on has changed meanwhile.
+// evict makes one attempt to evict a pod. It sets retry if the records behind its decision changed before the write.
 //
-// The transaction rewrites the state of each budget that was counted on, on the condition that it is still as it was read.
-// So the counts have every eviction before this one in them, and of two at the same moment one is decided anew.
+// The transaction rewrites the state record of each budget, on the condition that the record is unchanged. Concurrent evictions
+// under one budget therefore conflict, and each decision accounts for all earlier evictions.
 func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName) (done musterv1.Eviction, again bool, err error) {
 	const none = musterv1.Eviction_EVICTION_UNSPECIFIED
 	v, err := s.newest(ctx)
@@ -95,7 +95,7 @@ func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, n
 	return done, false, nil
 }
 
-// newest is a view that has everything that was written before this call.
+// currentView returns a view that includes all writes committed before the call.
 func (s *API) newest(ctx context.Context) (*store.View, error) {
 	_, revision, err := s.deps.Store.List(ctx, store.BudgetStates)
 	if err != nil {
@@ -107,7 +107,7 @@ func (s *API) newest(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// mayMove tells whether a bare pod can be moved. settled is one that leaves its lost node by itself.
+// checkMovable returns an error if a bare pod can't be moved. failingOver is true if the pod is already leaving a lost node.
 func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) (settled bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {
@@ -119,7 +119,7 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrRisk)
 	case n.Verdict() == spec.VerdictLost:
 		return true, nil
-	case p.RunsOnce() && p.Started(): // it fails, and needs no other node
+	case p.RunsOnce() && p.Started(): // the eviction makes the pod fail, so it needs no other node
 		return false, nil
 	}
 	if why := s.deps.Leader.ExplainMove(p); why != "" {
@@ -128,11 +128,12 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 	return false, nil
 }
 
-// withinBudgets asks every budget that selects a pod. What it returns makes an eviction one with what they were asked on.
+// checkBudgets returns ErrBudget if a budget forbids the eviction of p. Otherwise it returns a transaction that records the
+// eviction in each budget and fails if the pod or a budget has changed.
 func (s *podService) withinBudgets(v *store.View, p *fleet.Pod, seen *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
 	if !seen.Ready {
-		// That it is not ready must still be so.
+		// Unready pods are easier to evict, so the pod must still be unready at the time of the write.
 		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
 	if disruption.Exempt(seen) {
@@ -167,7 +168,7 @@ func (s *podService) withinBudgets(v *store.View, p *fleet.Pod, seen *disruption
 	return txn, nil
 }
 
-// writeEviction deletes a workload's pod, or asks a bare one's holder to stop it, together with txn.
+// writeEviction commits txn together with the deletion of a workload's pod, or with the stop request for a bare pod.
 func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRequest, p *fleet.Pod, txn store.Txn) error {
 	if p.Owner == nil {
 		return s.deps.Leader.Evict(ctx, p, txn)
@@ -177,7 +178,7 @@ func (s *podService) writeEviction(ctx context.Context, req *musterv1.EvictPodRe
 	if g := req.GetGrace(); g != nil {
 		pod.DeleteGrace = g.AsDuration()
 	}
-	// Bound elsewhere meanwhile it would not be what was asked for.
+	// Don't delete the pod if it has moved to another node since the decision.
 	txn.If = append(txn.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})
 	txn.Then = append(txn.Then, store.Write{Key: store.PodKey(p.Key()), Value: pod})
 	rev, err := s.deps.Store.Commit(ctx, txn)

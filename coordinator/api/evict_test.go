@@ -26,7 +26,7 @@ func numberOf(n int32) *musterv1.IntOrPercent {
 	return &musterv1.IntOrPercent{Kind: &musterv1.IntOrPercent_Value{Value: n}}
 }
 
-// budget stores a budget on the pods that are labelled app: web.
+// budget creates a budget for the pods with the label app=web.
 func (w *world) budget(name string, least, most *musterv1.IntOrPercent) *musterv1.PodDisruptionBudget {
 	w.t.Helper()
 	r, err := w.budgets.CreatePodDisruptionBudget(w.t.Context(), &musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
@@ -41,7 +41,7 @@ func (w *world) budget(name string, least, most *musterv1.IntOrPercent) *musterv
 	return r.GetPodDisruptionBudget()
 }
 
-// running stores pods web-0 and so on that are ready on node n0, n1, in turn; of a Deployment of as many replicas, or bare.
+// running stores n ready pods, named from web-0, alternating between nodes n0 and n1. Unless bare is set, a Deployment owns them.
 func (w *world) running(n int, bare bool) {
 	owner := &spec.OwnerRef{Kind: "Deployment", Name: "web", UID: "d"}
 	if bare {
@@ -77,7 +77,7 @@ func (w *world) evict(name string) (musterv1.Eviction, error) {
 	return r.GetEviction(), err
 }
 
-func TestAnEvictionKeepsToTheBudgetAndNamesIt(t *testing.T) {
+func TestEvictionRespectsBudget(t *testing.T) {
 	w := serve(t)
 	w.running(3, false)
 	w.budget("most", nil, numberOf(1))
@@ -98,7 +98,7 @@ func TestAnEvictionKeepsToTheBudgetAndNamesIt(t *testing.T) {
 	if got := status.Convert(err).Message(); got != want {
 		t.Errorf("says %q, want %q", got, want)
 	}
-	// One that is not ready goes while the others suffice; once they don't, it stays.
+	// An unready pod can't be evicted while too few other pods are healthy.
 	w.ready("web-1", false)
 	_, err = w.evict("web-1")
 	refused(t, "not ready, and one healthy", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
@@ -108,7 +108,7 @@ func TestAnEvictionKeepsToTheBudgetAndNamesIt(t *testing.T) {
 	refused(t, "one that is not there", err, codes.NotFound, "NOT_FOUND")
 }
 
-func TestEveryBudgetOfAPodHasASay(t *testing.T) {
+func TestEvictionChecksEveryBudget(t *testing.T) {
 	w := serve(t)
 	w.running(2, false)
 	w.budget("a", nil, numberOf(2))
@@ -129,7 +129,7 @@ func TestEveryBudgetOfAPodHasASay(t *testing.T) {
 	}
 }
 
-func TestABarePodMovesIfThereIsAPlaceForIt(t *testing.T) {
+func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 	w := serve(t)
 	w.running(2, true)
 	w.budget("most", nil, numberOf(1))
@@ -145,19 +145,19 @@ func TestABarePodMovesIfThereIsAPlaceForIt(t *testing.T) {
 		t.Errorf("stop %v, deleting %v; want it asked to stop, not deleted", p.Stop, p.Deleting())
 	}
 	_, err = w.evict("web-1")
-	refused(t, "the other one meanwhile", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
-	// What has finished stays: it would run anew.
+	refused(t, "the second pod", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	// A finished pod is not moved, because it would run again.
 	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 	w.put(store.StopKey(p.Key()), nil)
 	_, err = w.evict("web-0")
 	refused(t, "finished", err, codes.FailedPrecondition, "FINISHED")
 	w.put(store.BindingKey(p.Key()), nil)
 	_, err = w.evict("web-0")
-	refused(t, "bound nowhere", err, codes.FailedPrecondition, "NOT_BOUND")
+	refused(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 }
 
-// TestConcurrentDrainsTogetherKeepToTheBudget evicts every pod at once, over and over, while some become ready and others not.
-func TestConcurrentDrainsTogetherKeepToTheBudget(t *testing.T) {
+// Four goroutines try to evict all pods at the same time.
+func TestConcurrentDrainsRespectBudget(t *testing.T) {
 	for _, bare := range []bool{false, true} {
 		w := serve(t)
 		const pods, must = 12, 7
@@ -193,8 +193,7 @@ func TestConcurrentDrainsTogetherKeepToTheBudget(t *testing.T) {
 	}
 }
 
-// TestNoEvictionTakesTheHealthyPodsBelowTheBudget evicts at random while pods become ready and cease to be, nodes are lost and
-// come back, and the number of replicas changes.
+// The test evicts random pods while their readiness and the state of their nodes change.
 func TestNoEvictionTakesTheHealthyPodsBelowTheBudget(t *testing.T) {
 	w := serve(t)
 	rapid.Check(t, func(rt *rapid.T) {
@@ -274,7 +273,7 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 	if m := next(); m.GetType() != musterv1.ChangeType_CHANGE_TYPE_ADDED {
 		t.Errorf("first %v", m)
 	}
-	next() // synced
+	next() // skip SYNCED
 	w.ready("web-1", false)
 	if m := next(); m.GetType() != musterv1.ChangeType_CHANGE_TYPE_MODIFIED || m.GetPodDisruptionBudget().GetStatus().GetDisruptionsAllowed() != 0 {
 		t.Errorf("once a pod is not ready: %v", m)

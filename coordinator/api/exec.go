@@ -16,7 +16,7 @@ import (
 // maxCommand limits the number of arguments of a command.
 const maxCommand = 4096
 
-// ExecPod implements PodService: a command in a container, on the caller's streams.
+// ExecPod runs a command in a container and relays its input and output.
 func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) error {
 	start, err := execStart(stream)
 	if err != nil {
@@ -68,12 +68,12 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 	case cause != nil && stream.Context().Err() == nil:
 		return cause
 	case err == nil:
-		return status.Errorf(codes.Unavailable, "node %s has ended the command without a word", p.Node())
+		return status.Errorf(codes.Unavailable, "node %s closed the stream without an exit code", p.Node())
 	}
 	return err
 }
 
-// execStart is what a call wants, its first message.
+// execStart receives and validates the first message of ExecPod.
 func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, error) {
 	m, err := firstMessage(stream.Recv)
 	start := m.GetStart()
@@ -85,12 +85,11 @@ func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, e
 	case n == 0 || start.GetCommand()[0] == "":
 		return nil, invalid("start.command", "required")
 	case n > maxCommand:
-		return nil, invalid("start.command", fmt.Sprintf("%d words, at most %d", n, maxCommand))
+		return nil, invalid("start.command", fmt.Sprintf("%d arguments, at most %d", n, maxCommand))
 	}
 	return start, nil
 }
 
-// execContainer is the container that is named, or else the first.
 func execContainer(p *fleet.Pod, name string) (string, error) {
 	if name == "" {
 		return p.Spec.Containers[0].Name, nil

@@ -11,7 +11,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// exec makes one call and says these things; it returns what came, and how the call ended.
+// exec calls ExecPod with the given messages. It returns the responses and the error that ended the stream.
 func (w *world) exec(t *testing.T, said ...*musterv1.ExecPodRequest) (got []*musterv1.ExecPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.ExecPod(t.Context())
@@ -19,7 +19,7 @@ func (w *world) exec(t *testing.T, said ...*musterv1.ExecPodRequest) (got []*mus
 		t.Fatal(err)
 	}
 	for _, m := range said {
-		_ = s.Send(m) // Recv says why it could not be
+		_ = s.Send(m) // Recv reports the error
 	}
 	for {
 		m, err := s.Recv()
@@ -39,13 +39,13 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	a := w.create("a")
 	start := &musterv1.ExecStart{Name: "a", Command: []string{"cat"}, Stdin: true}
 	_, err := w.exec(t, starting(start))
-	refused(t, "bound nowhere", err, codes.Unavailable, "NODE_UNREACHABLE")
+	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
 	w.command = func(_ context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
 		in := (<-said).GetStdin()
 		if !(<-said).GetStdinClosed() {
-			t.Error("the end of the input was not said")
+			t.Error("the input was not closed")
 		}
 		_ = take(&agentv1.InteractRequest{})
 		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
@@ -62,7 +62,7 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	}
 }
 
-func TestACommandThatIsNotAskedForRightIsRefused(t *testing.T) {
+func TestExecRejectsInvalidRequests(t *testing.T) {
 	w := serve(t)
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true

@@ -18,15 +18,14 @@ import (
 )
 
 const (
-	// maxFollowed bounds the results of one message.
+	// maxFollowed limits the number of probe results in one message from an agent.
 	maxFollowed = 256
-	// rebindWait is how long it takes at most to find out where a pod goes that has left its node: placement takes less, unless
-	// it fits nowhere.
+	// rebindWait is how long to wait for the new node of an unbound pod. Scheduling takes less time if any node fits.
 	rebindWait = 3 * time.Second
 )
 
-// WatchProbeResults implements ProbeService: what a pod's probes answer from now on, as its node's agent tells it. Nothing
-// waits here: whoever reads slowly holds up the agent's stream, and the agent drops and counts.
+// WatchProbeResults relays a pod's new probe results from its agent. The coordinator buffers nothing. If the client is slow, the
+// agent drops results and reports their number.
 func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer) error {
 	p, err := s.held(req.GetNamespace(), req.GetPod())
 	if err != nil {
@@ -49,7 +48,7 @@ func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest,
 		}
 		f := a.GetFollowed()
 		if n := len(f.GetResults()); n > maxFollowed {
-			return fmt.Errorf("node %s told %d results at once, more than %d", p.Node(), n, maxFollowed)
+			return fmt.Errorf("node %s sent %d results in one message, more than %d", p.Node(), n, maxFollowed)
 		}
 		return stream.Send(&musterv1.WatchProbeResultsResponse{Results: f.GetResults(), Dropped: f.GetDropped()})
 	})
@@ -58,12 +57,12 @@ func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest,
 		return stream.Send(&musterv1.WatchProbeResultsResponse{Ended: why})
 	}
 	if err == nil {
-		return status.Errorf(codes.Unavailable, "node %s has ended the answer without a word", p.Node())
+		return status.Errorf(codes.Unavailable, "node %s closed the stream unexpectedly", p.Node())
 	}
 	return err
 }
 
-// followable tells whether the pod has such a probe.
+// checkHasProbe returns an error unless the pod has a matching probe. An empty container or kind matches all.
 func followable(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	kinds := spec.ProbeKinds[:]
 	if kind != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
@@ -95,7 +94,7 @@ func followable(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	return invalid("pod", fmt.Sprintf("pod %s has no %s: there is nothing to follow", p.Key(), what))
 }
 
-// untilOver waits until the probes of a binding are asked no more and says why, or nothing when ctx ends.
+// waitForProbesToEnd waits until the pod finishes or leaves its binding, and returns the reason. It returns "" if ctx ends first.
 func (s *probeService) untilOver(ctx context.Context, was *fleet.Pod) string {
 	var patience <-chan time.Time
 	for {
@@ -117,8 +116,8 @@ func (s *probeService) untilOver(ctx context.Context, was *fleet.Pod) string {
 	}
 }
 
-// over says why the probes of a binding are asked no more, or nothing while they are. left means that the pod is on no node:
-// where it goes is not known yet.
+// probesEnded returns the reason why the probes of the original binding have stopped, or "". If the pod currently has no node, it
+// sets unbound instead.
 func over(v *store.View, was *fleet.Pod) (why string, left bool) {
 	p, ok := fleet.LookupPod(v, was.Key())
 	if !ok || p.UID != was.UID {
@@ -130,7 +129,7 @@ func over(v *store.View, was *fleet.Pod) (why string, left bool) {
 	case p.Node() != was.Node():
 		return fmt.Sprintf("pod %s has moved from node %s to %s", was.Key(), was.Node(), p.Node()), false
 	case p.Epoch != was.Epoch:
-		return fmt.Sprintf("pod %s was bound anew to node %s", was.Key(), p.Node()), false
+		return fmt.Sprintf("pod %s was bound to node %s again", was.Key(), p.Node()), false
 	case h != nil && h.Status.Phase.Final():
 		return fmt.Sprintf("pod %s has ended: %s", was.Key(), h.Status.Phase), false
 	}

@@ -40,7 +40,7 @@ func followedPiece(dropped uint64, outputs ...string) *agentv1.AnswerRequest {
 	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Followed{Followed: f}}
 }
 
-// follow watches until the end; each message goes to see, which may be nil.
+// follow calls WatchProbeResults and returns all responses. If see is not nil, it is called for each response.
 func (w *world) follow(t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse)) (all []*musterv1.WatchProbeResultsResponse, err error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -67,9 +67,9 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 		change func(w *world, p *musterv1.Pod, epoch int64)
 		want   string
 	}{
-		"moved":      {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n2") }, "pod default/a has moved from node n1 to n2"},
-		"bound anew": {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n1") }, "pod default/a was bound anew to node n1"},
-		"moved by way of nowhere": {func(w *world, p *musterv1.Pod, _ int64) {
+		"moved":       {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n2") }, "pod default/a has moved from node n1 to n2"},
+		"bound again": {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n1") }, "pod default/a was bound to node n1 again"},
+		"unbound, then moved": {func(w *world, p *musterv1.Pod, _ int64) {
 			w.put(store.BindingKey(key), nil)
 			w.bind(p, "n2")
 		}, "pod default/a has moved from node n1 to n2"},
@@ -118,13 +118,13 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 	}
 }
 
-func TestFollowingIsRefusedWhereNothingCanCome(t *testing.T) {
+func TestWatchProbeResultsErrors(t *testing.T) {
 	w := serve(t)
 	_, err := w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
 	refused(t, "no pod", err, codes.NotFound, "NOT_FOUND")
 	p := w.probedPod("a")
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "bound nowhere", err, codes.Unavailable, "NODE_UNREACHABLE")
+	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(p, "n1")
 	w.connected["n1"] = true
 	for field, req := range map[string]*musterv1.WatchProbeResultsRequest{

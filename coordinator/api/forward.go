@@ -14,10 +14,10 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// connectTimeout is how long a node may take to connect to its pod: more than its agent gives itself.
+// connectTimeout limits the wait for an agent to connect to a pod. It is longer than the agent's own dial timeout.
 const connectTimeout = 15 * time.Second
 
-// PortForwardPod implements PodService: one connection to a port of a pod, on the caller's stream.
+// PortForwardPod relays one TCP connection between the client and a port of a pod.
 func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodServer) error {
 	start, err := forwardStart(stream)
 	if err != nil {
@@ -38,7 +38,7 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 	var connected atomic.Bool
 	late := time.AfterFunc(connectTimeout, func() {
 		if !connected.Load() {
-			cancel(status.Errorf(codes.Unavailable, "node %s did not connect within %v: its agent may be of an older muster", p.Node(), connectTimeout))
+			cancel(status.Errorf(codes.Unavailable, "node %s did not connect within %v: its agent may need an upgrade", p.Node(), connectTimeout))
 		}
 	})
 	defer late.Stop()
@@ -66,12 +66,12 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 	case cause != nil && stream.Context().Err() == nil:
 		return cause
 	case err == nil && !closed:
-		return status.Errorf(codes.Unavailable, "node %s has ended the connection without a word", p.Node())
+		return status.Errorf(codes.Unavailable, "node %s closed the connection unexpectedly", p.Node())
 	}
 	return err
 }
 
-// forwardStart is what a call wants, its first message.
+// forwardStart receives and validates the first message of PortForwardPod.
 func forwardStart(stream musterv1.PodService_PortForwardPodServer) (*musterv1.PortForwardStart, error) {
 	m, err := firstMessage(stream.Recv)
 	start := m.GetStart()

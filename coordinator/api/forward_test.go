@@ -13,7 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// forward makes one call and says these things; it returns what came, and how the call ended.
+// forward calls PortForwardPod with the given messages. It returns the responses and the error that ended the stream.
 func (w *world) forward(t *testing.T, said ...*musterv1.PortForwardPodRequest) (got []*musterv1.PortForwardPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.PortForwardPod(t.Context())
@@ -21,7 +21,7 @@ func (w *world) forward(t *testing.T, said ...*musterv1.PortForwardPodRequest) (
 		t.Fatal(err)
 	}
 	for _, m := range said {
-		_ = s.Send(m) // Recv says why it could not be
+		_ = s.Send(m) // Recv reports the error
 	}
 	for {
 		m, err := s.Recv()
@@ -36,11 +36,11 @@ func toPort(name string, port int32) *musterv1.PortForwardPodRequest {
 	return &musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Start{Start: &musterv1.PortForwardStart{Name: name, Port: port}}}
 }
 
-func TestAConnectionIsMadeByThePodsNodeAndEachDirectionEndsForItself(t *testing.T) {
+func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	_, err := w.forward(t, toPort("a", 80))
-	refused(t, "bound nowhere", err, codes.Unavailable, "NODE_UNREACHABLE")
+	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
 	w.command = func(_ context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
@@ -50,7 +50,7 @@ func TestAConnectionIsMadeByThePodsNodeAndEachDirectionEndsForItself(t *testing.
 		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
 		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
 		if !(<-said).GetStdinClosed() {
-			t.Error("the end of the input was not said")
+			t.Error("the input was not closed")
 		}
 		return nil
 	}
@@ -63,11 +63,11 @@ func TestAConnectionIsMadeByThePodsNodeAndEachDirectionEndsForItself(t *testing.
 		t.Errorf("asked %v", q)
 	}
 	if log := w.logged.String(); !strings.Contains(log, "PortForwardPod") {
-		t.Errorf("the log has no word of it: %s", log)
+		t.Errorf("the call was not audited: %s", log)
 	}
 }
 
-func TestAConnectionThatCannotBeIsToldByItsReason(t *testing.T) {
+func TestPortForwardErrors(t *testing.T) {
 	w := serve(t)
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true
@@ -79,7 +79,7 @@ func TestAConnectionThatCannotBeIsToldByItsReason(t *testing.T) {
 	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
-	if _, err := w.forward(t, toPort("a", 80)); err == nil || !strings.Contains(err.Error(), "without a word") {
+	if _, err := w.forward(t, toPort("a", 80)); err == nil || !strings.Contains(err.Error(), "unexpectedly") {
 		t.Errorf("an agent that says nothing: %v", err)
 	}
 	w.command = func(ctx context.Context, _ <-chan *agentv1.InteractResponse, _ func(*agentv1.InteractRequest) error) error {

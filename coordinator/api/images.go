@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// maxImageName limits a reference, in bytes. The longest valid one has about half as many.
+	// maxImageName limits an image reference, in bytes. Valid references are at most about half as long.
 	maxImageName = 1024
-	// maxImageList limits a node's answer, in bytes, to what gRPC clients accept by default: about 15,000 images.
+	// maxImageList limits a node's image list to the default message size of gRPC clients. That is about 15,000 images.
 	maxImageList = 4 << 20
 )
 
@@ -66,7 +66,7 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	archive := make(chan *agentv1.InteractResponse)
-	go func() { // ends with the stream, which ends with this handler
+	go func() { // exits at the latest when the handler returns
 		if err := relayArchive(ctx, first, stream, archive); err != nil {
 			cancel(err)
 		}
@@ -86,8 +86,8 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 	return stream.SendAndClose(&musterv1.ImportImagesResponse{Images: images})
 }
 
-// relayArchive passes m and the following parts on, as fast as the agent reads them. At most 64 KiB are in flight to the agent, so an
-// import does not delay the lease renewals on the same connection.
+// relayArchive forwards m and the remaining parts of an archive as fast as the agent reads them. At most 64 KiB are in flight, so
+// an import does not delay lease renewals on the same connection.
 func relayArchive(
 	ctx context.Context, m *musterv1.ImportImagesRequest, from musterv1.ImageService_ImportImagesServer, to chan<- *agentv1.InteractResponse,
 ) (err error) {

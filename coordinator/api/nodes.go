@@ -35,7 +35,7 @@ func (s *nodeService) shown(n *fleet.Node, pods int32) *musterv1.Node {
 	}
 	if n.Status != nil {
 		pb.Status = wire.NodeStatusToProto(n.Status)
-		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member) // the stored state is as old as the verdict
+		pb.Status.Member = cmp.Or(string(s.deps.MemberState(n.Name)), n.Status.Member) // the stored state changes only with the verdict
 	}
 	if n.Lease != nil {
 		pb.Lease = wire.NodeLeaseToProto(n.Lease)
@@ -46,13 +46,13 @@ func (s *nodeService) shown(n *fleet.Node, pods int32) *musterv1.Node {
 	return pb
 }
 
-// podsOn is how many pods are bound to a node now.
+// podsOn returns the number of pods that are bound to a node.
 func (a *API) podsOn(node string) (n int32) {
 	a.deps.Fleet.Read(func(f *fleet.Index) { n = int32(len(f.ByNode[node])) })
 	return n
 }
 
-// podCounts is how many pods are bound to each node.
+// podCounts returns the number of pods that are bound to each node.
 func podCounts(f *fleet.Index, nodes []fleet.Node) []int32 {
 	counts := make([]int32, len(nodes))
 	for i := range nodes {
@@ -143,7 +143,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Findings: bad}
 	}
-	// What the agent says of its labels is not the user's to store, unless it was changed.
+	// Store only labels that differ from the agent's, so that the agent can still change its own labels.
 	if n.Info != nil {
 		for k, v := range n.Info.Labels {
 			if node.Labels[k] == v {
@@ -191,16 +191,16 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	}
 	switch pods := s.podsOn(name); {
 	case s.deps.Sessions.Connected(name) && !req.GetForce():
-		return nil, fmt.Errorf("node %s has a session, which --force ends: %w", name, ErrNodeInUse)
+		return nil, fmt.Errorf("node %s has a session; use --force to end it: %w", name, ErrNodeInUse)
 	case pods > 0 && req.GetForce():
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)
 		}
-		return nil, fmt.Errorf("node %s is shut out now, and still has %d pods: delete it again once they have moved: %w", name, pods, ErrNodeInUse)
+		return nil, fmt.Errorf("the certificate of node %s is revoked, but %d pods remain: delete it again after they move: %w", name, pods, ErrNodeInUse)
 	case pods > 0:
 		return nil, fmt.Errorf("node %s has %d pods: delete or move them first: %w", name, pods, ErrNodeInUse)
 	}
-	// The lease is kept when it may still be open: its name must not be taken by another instance before it is over.
+	// Keep the lease record. The lease may still be valid, and no other machine may take the name before it expires.
 	t := store.Txn{
 		If:   []store.Cond{{Key: store.Key{Family: store.NodeLeases, Name: name}, Revision: n.LeaseRevision}},
 		Then: []store.Write{revocation},
@@ -215,12 +215,12 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	if err != nil {
 		return nil, fmt.Errorf("delete node %s: %w", name, err)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), putBackLimit) // who asked may be gone
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), putBackLimit) // finish even if the client disconnects
 	defer cancel()
 	if err := s.deps.Cache.Wait(ctx, rev); err != nil {
 		return nil, err
 	}
-	if s.podsOn(name) > 0 { // bound just before; none can be any more
+	if s.podsOn(name) > 0 { // a pod was bound just before the deletion
 		undo := store.Txn{If: []store.Cond{{Key: revocation.Key, Revision: rev}}, Then: []store.Write{{Key: revocation.Key}}}
 		if was := v.Lookup(revocation.Key); was != nil {
 			undo.Then[0].Value = was.Value
@@ -230,8 +230,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.forgetOld(ctx, name)
 }
 
-// forgetOld deletes the old bindings of Deployments' pods on a node: for these the node's deletion means that its machine is gone. Those of
-// bare pods, whose names are used again, stay until a person decides about each, because the machine may only be cut off.
+// deleteOldBindings deletes the old bindings of Deployments' pods on a deleted node. Old bindings of bare pods remain until a
+// user releases them, because their names are reused and the machine may only be partitioned.
 func (s *nodeService) forgetOld(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
@@ -249,17 +249,17 @@ func (s *nodeService) forgetOld(ctx context.Context, node string) error {
 			err = s.deps.Cache.Wait(ctx, rev)
 		}
 		if err != nil {
-			return fmt.Errorf("forget the old pods of node %s: %w", node, err)
+			return fmt.Errorf("delete the old bindings of node %s: %w", node, err)
 		}
 	}
 	return nil
 }
 
-// putBackLimit bounds how long it may take to see whether a node that was deleted has to be put back, and to do so.
+// undeleteTimeout limits the time to check a node's deletion and to undo it if necessary.
 const putBackLimit = 10 * time.Second
 
-// putBack undoes the deletion of a node that was given a pod at the same time, unless its agent has joined again. t undoes the revocation
-// of its certificate.
+// undelete restores a node that received a pod while it was being deleted, unless its agent has joined again. t undoes the
+// revocation of the node's certificate.
 func (s *nodeService) putBack(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}
@@ -276,7 +276,7 @@ func (s *nodeService) putBack(ctx context.Context, n *fleet.Node, t store.Txn) e
 		err = s.deps.Cache.Wait(ctx, rev)
 	}
 	if err != nil && !errors.Is(err, store.ErrConflict) {
-		return fmt.Errorf("put node %s back: %w", n.Name, err)
+		return fmt.Errorf("restore node %s: %w", n.Name, err)
 	}
 	return fmt.Errorf("node %s has just been given a pod: %w", n.Name, ErrNodeInUse)
 }

@@ -116,7 +116,7 @@ func TestAPlainObjectIsWatched(t *testing.T) {
 	next(musterv1.ChangeType_CHANGE_TYPE_DELETED, "a", "2")
 }
 
-func TestASecretKeepsItsTypeAndAnImmutableOneItsData(t *testing.T) {
+func TestSecretTypeAndImmutableDataCannotChange(t *testing.T) {
 	w := serve(t)
 	ctx, c := t.Context(), musterv1.NewSecretServiceClient(w.conn)
 	secret := func(kind, value string, immutable bool) *musterv1.UpdateSecretRequest {
@@ -141,7 +141,7 @@ func TestASecretKeepsItsTypeAndAnImmutableOneItsData(t *testing.T) {
 			t.Errorf("%s: refused for %v, %v; want %v", x.what, got, err, x.bad)
 		}
 	}
-	// One that can't be decrypted may be replaced, of whatever type, but not by nothing.
+	// A Secret that can't be decrypted may be replaced with any type, but only if the update has data.
 	w.put(store.Key{Family: store.Secrets, Namespace: "default", Name: "s"}, &spec.Secret{
 		Meta: spec.Meta{Namespace: "default", Name: "s", UID: "u"}, Type: "Opaque", Unreadable: "another key",
 	})
@@ -163,7 +163,7 @@ func TestASecretKeepsItsTypeAndAnImmutableOneItsData(t *testing.T) {
 func TestAConfigMapThatCanNotBeReadIsReplacedOrDeleted(t *testing.T) {
 	w := serve(t)
 	ctx, c := t.Context(), musterv1.NewConfigMapServiceClient(w.conn)
-	for _, name := range []string{"a", "b"} { // as the store returns a damaged record
+	for _, name := range []string{"a", "b"} { // the store returns such placeholders for damaged records
 		w.put(store.Key{Family: store.ConfigMaps, Namespace: "default", Name: name}, &spec.ConfigMap{
 			Meta: spec.Meta{Namespace: "default", Name: name, Annotations: map[string]string{spec.AnnotationUnreadable: "invalid"}},
 		})
@@ -198,7 +198,7 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// hears waits for a change that says so: some may be told together.
+	// waitFor skips responses until one matches, because the watch may merge changes.
 	hears := func(what musterv1.ChangeType, ips ...string) {
 		t.Helper()
 		for {

@@ -18,7 +18,7 @@ type podService struct {
 	*API
 }
 
-// shownPod is a pod as people see it.
+// podToProto returns a pod as clients see it, with its status and binding.
 func shownPod(v *store.View, p *fleet.Pod) *musterv1.Pod {
 	shown := *p.Pod
 	shown.Revision = p.Revision
@@ -49,7 +49,7 @@ func (s *podService) get(_ context.Context, req kind.Request) (resp kind.Respons
 	return kind.Response{Object: shownPod(v, &p)}, nil
 }
 
-// podMatcher turns a filter into a test of one pod.
+// podMatcher returns a predicate for the filter of a request.
 func podMatcher(req kind.Request) (func(*fleet.Pod) bool, error) {
 	match, err := metaMatcher(req)
 	return func(p *fleet.Pod) bool { return (req.Node == "" || req.Node == p.Node()) && match(&p.Meta) }, err
@@ -86,7 +86,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
-			s.deps.Fleet.Read(func(f *fleet.Index) { // what it has seen later comes as a change too
+			s.deps.Fleet.Read(func(f *fleet.Index) { // the index may be newer than the view; the watch skips the repeated changes
 				for _, p := range f.Pods {
 					if match(p) {
 						names = append(names, p.Key())
@@ -99,7 +99,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			if c.Key.Family != store.NodeStatus || known == nil {
 				return podsConcerned(v, c)
 			}
-			var names []spec.ObjectName // a verdict makes no other pod match
+			var names []spec.ObjectName // filters ignore verdicts, so only pods that were already sent are affected
 			for name, p := range known {
 				if p.(*musterv1.Pod).GetNode() == c.Key.Name {
 					names = append(names, name)
@@ -117,7 +117,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 	}.run(ctx, s.deps.Cache, req, send)
 }
 
-// podsConcerned are the pods whose shown value a change may have changed: a verdict on a node changes all of its pods.
+// affectedPods returns the pods that a change may have modified. A node's verdict affects the status of all its pods.
 func podsConcerned(v *store.View, c store.Change) []spec.ObjectName {
 	if _, _, old := c.Key.OldBinding(); old {
 		return nil
@@ -167,7 +167,7 @@ func (a *API) completePodResponse(req kind.Request, old, object spec.Object, res
 	}
 	if ok && old != nil && p.Binding != nil && p.Binding.Class != spec.Fenced &&
 		pod.FailoverClass() == spec.Fenced && old.(*spec.Pod).FailoverClass() != spec.Fenced {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the pod runs on as %s: if its node is lost it stays there until a person moves it; "+
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the running instance is still %s: if its node is lost, you must move the pod yourself; "+
 			"\"muster move %s\" starts it elsewhere as fenced", p.Binding.Class, pod.Name))
 	}
 }
@@ -189,7 +189,7 @@ func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodReque
 	return &musterv1.DeletePodResponse{Pod: wire.PodToProto(pod)}, nil
 }
 
-// markDeleted gives a pod its time of deletion, or one that has it a shorter grace.
+// markDeleted sets a pod's deletion time. If the pod is already being deleted, it can only shorten the grace period.
 func (s *podService) markDeleted(ctx context.Context, name spec.ObjectName, req *musterv1.DeletePodRequest) (*spec.Pod, error) {
 	stored, revision, err := s.pods().read(ctx, name, req.GetUid())
 	if err != nil {
@@ -230,7 +230,7 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 	return &musterv1.MovePodResponse{Pod: shownPod(v, &p)}, nil
 }
 
-// held finds the pod and the node that can be asked about it.
+// reachablePod looks up a pod. It returns ErrNodeUnreachable unless the pod is bound to a node with a session.
 func (s *API) held(namespace, name string) (fleet.Pod, error) {
 	n, err := objectName(namespace, name)
 	if err != nil {
@@ -276,7 +276,7 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 	})
 }
 
-// agentError is an error in an agent's words.
+// agentError has the message of an agent and wraps the matching error from errorTable.
 type agentError struct {
 	text string
 	err  error
@@ -285,7 +285,7 @@ type agentError struct {
 func (e *agentError) Error() string { return e.text }
 func (e *agentError) Unwrap() error { return e.err }
 
-// answered turns an agent's refusal into the error that the API's table knows.
+// fromAgentError converts an agent's error, so that the client receives the same reason and message.
 func answered(e *agentv1.AnswerError) error {
 	for _, row := range table {
 		if row.reason == e.GetReason() {

@@ -17,13 +17,13 @@ type probeService struct {
 	*API
 }
 
-// maxResults and defaultResults bound what is read of an agent's memory.
+// maxResults and defaultResults are the largest and the default limit of ListProbeResults.
 const maxResults, defaultResults = 10000, 100
 
-// takeAtOnce is how many changes of probes are made ready before they are sent.
+// probeBatch is the number of changes that WatchProbes takes from the probe table at a time.
 const takeAtOnce = 64
 
-// filter says which rows are asked for. The labels are those of the pod as it is stored when a row is looked at.
+// filter converts a request's filter. The label selector is matched against the pod's current labels.
 func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err error) {
 	sel, err := selector(f.GetLabelSelector())
 	if err != nil {
@@ -54,7 +54,7 @@ func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err e
 	return out, nil
 }
 
-// page returns a page of the rows that are asked for.
+// page returns one page of the matching probes and the token of the next page.
 func (s *probeService) page(f *musterv1.ProbeFilter, size int32, token string) ([]probes.Row, string, error) {
 	filter, err := s.filter(f)
 	if err != nil {

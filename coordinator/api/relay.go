@@ -29,13 +29,13 @@ func firstMessage[M any](recv func() (*M, error)) (*M, error) {
 		err error
 	}
 	c := make(chan result, 1)
-	go func() { // ends with the stream
+	go func() { // recv fails when the handler returns
 		m, err := recv()
 		c <- result{m, err}
 	}()
 	select {
 	case <-time.After(startTimeout):
-		return nil, status.Errorf(codes.DeadlineExceeded, "nothing was said within %v", startTimeout)
+		return nil, status.Errorf(codes.DeadlineExceeded, "the client sent no message within %v", startTimeout)
 	case r := <-c:
 		return r.m, r.err
 	}

@@ -16,7 +16,7 @@ func (a *API) services() *resource {
 	return &resource{API: a, kind: kind.Service, warn: a.proxyWarning, reserve: a.reserveAddresses}
 }
 
-// uncertainFor is how long the values of a write with an unknown outcome stay reserved. It far exceeds the store's time-outs.
+// uncertainFor is how long addresses and ports stay reserved after a write with an unknown outcome. It far exceeds the store's timeouts.
 const uncertainFor = 5 * time.Minute
 
 func (a *API) reserveAddresses(object spec.Object) (done func(error), err error) {
@@ -51,14 +51,14 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeFacts), example)}}
 }
 
-// UpgradeServices gives defaults and cluster IPs to the Services that a version without virtual addresses stored.
+// UpgradeServices adds defaults and cluster IPs to Services that were stored before muster had virtual addresses.
 func (a *API) UpgradeServices(ctx context.Context) {
 	services := a.services()
 	for rec := range a.deps.Cache.View().All(store.Services) {
 		if s := rec.Value.(*spec.Service); s.Spec.Type == "" && ctx.Err() == nil {
 			s = s.Clone()
 			spec.DefaultService(s)
-			// After a conflict, a user's write has done the same.
+			// A conflict is harmless, because the competing write also allocates an address.
 			if _, err := services.write(ctx, s, rec.Revision, false); err != nil && !errors.Is(err, store.ErrConflict) {
 				a.deps.Log.Warn("service has no cluster IP until it is applied again", "service", s.Key(), "err", err)
 			}

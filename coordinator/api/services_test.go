@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartWith returns the Services' handlers of a new coordinator on the same store.
+// restartWith returns the Service resource of a new API on the same store.
 func (w *world) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
 	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()

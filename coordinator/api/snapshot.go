@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// maxPiece bounds a piece of a snapshot, in bytes.
+	// maxChunk limits the data in one message of a snapshot, in bytes.
 	maxPiece = 64 << 10
-	// maxCopies bounds the snapshots that are sent at a time.
+	// maxSnapshots limits the number of concurrent snapshots.
 	maxCopies = 2
 )
 
-// pieces sends what is written to it.
+// chunkWriter is an io.Writer that sends a snapshot in messages of at most maxChunk bytes.
 type pieces struct {
 	stream musterv1.ClusterService_SaveSnapshotServer
 }

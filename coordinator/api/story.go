@@ -19,10 +19,10 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// evidenceTimeout bounds the wait for an agent that is asked for evidence: without it the story is told from what is here.
+// historyTimeout limits the wait for an agent's container history. After it, the diagnosis uses only the coordinator's data.
 const evidenceTimeout = 5 * time.Second
 
-// GetPodStory implements PodService.
+// GetPodStory explains how a pod reached its current state, for "muster why".
 func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryRequest) (*musterv1.GetPodStoryResponse, error) {
 	name, err := objectName(req.GetNamespace(), req.GetName())
 	if err != nil {
@@ -64,7 +64,7 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&told)}, nil
 }
 
-// movesOf are a pod's moves, oldest first.
+// movesOf returns a pod's failovers, oldest first.
 func movesOf(v *store.View, uid string) (all []spec.Failover) {
 	for rec := range v.All(store.Failovers) {
 		if m := rec.Value.(*spec.Failover); m.PodUID == uid {
@@ -75,14 +75,15 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 	return all
 }
 
-// evidence asks the agent of a pod's node what it keeps; unasked says why it could not be had, in words for people.
+// fetchHistories requests the container histories of a pod from its agent. If the request fails, unavailable has the reason for
+// the user. err is set only if ctx ends.
 func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerHistory, unasked string, err error) {
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: p.UID, Container: container}}}
 	actx, cancel := context.WithTimeout(ctx, evidenceTimeout)
 	defer cancel()
 	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			if strings.HasSuffix(e.GetMessage(), "not built yet") { // what agents said before they knew this question
+			if strings.HasSuffix(e.GetMessage(), "not built yet") { // the response of agents that predate this request
 				return ErrUnsupported
 			}
 			return answered(e)
@@ -92,7 +93,7 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 		}
 		e, err := wire.ContainerHistoryFromProto(a.GetEvidence())
 		if err != nil {
-			return fmt.Errorf("evidence of node %s: %w", p.Node(), err)
+			return fmt.Errorf("container history from node %s: %w", p.Node(), err)
 		}
 		if all = append(all, *e); len(all) > len(p.Spec.AllContainers()) {
 			return fmt.Errorf("node %s answered for more containers than the pod has", p.Node())
@@ -105,16 +106,16 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 	case ctx.Err() != nil:
 		return nil, "", ctx.Err()
 	case errors.Is(err, dispatch.ErrNoSession):
-		return nil, "there is no session with it", nil
+		return nil, "it has no session", nil
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, fmt.Sprintf("it has not answered within %s", evidenceTimeout), nil
+		return nil, fmt.Sprintf("it did not respond within %s", evidenceTimeout), nil
 	case errors.Is(err, ErrUnsupported):
-		return nil, "it is older than this question: not supported", nil
+		return nil, "the request is not supported by its version", nil
 	}
 	return nil, err.Error(), nil
 }
 
-// recentEvidence is what this coordinator has of a pod's probes itself.
+// cachedHistories builds container histories from the recent probe results that the coordinator keeps.
 func (s *podService) recentEvidence(rows []probes.Row) (all []spec.ContainerHistory) {
 	for i := range rows {
 		id := rows[i].ID

@@ -22,7 +22,7 @@ func evidence(e *agentv1.ContainerEvidence) *agentv1.AnswerRequest {
 	return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: e}}
 }
 
-func TestAStoryIsToldFromWhatTheAgentKeepsElseFromWhatIsHere(t *testing.T) {
+func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	w.explain = "0/0 nodes fit"
@@ -36,7 +36,7 @@ func TestAStoryIsToldFromWhatTheAgentKeepsElseFromWhatIsHere(t *testing.T) {
 		return r.GetStory()
 	}
 	if s := tell(); s.GetKind() != musterv1.StoryKind_STORY_KIND_PENDING || !strings.Contains(s.GetSummary(), "0/0 nodes fit") || w.asked != nil {
-		t.Errorf("bound nowhere: %v, asked %v", s, w.asked)
+		t.Errorf("unbound: %v, asked %v", s, w.asked)
 	}
 	w.bind(a, "n1")
 	w.connected["n1"] = true
@@ -65,7 +65,7 @@ func TestAStoryIsToldFromWhatTheAgentKeepsElseFromWhatIsHere(t *testing.T) {
 	}
 	w.answers = []*agentv1.AnswerRequest{evidence(many)}
 	if s := tell(); s.GetFromAgent() {
-		t.Errorf("more than there may be is taken: %v", s)
+		t.Errorf("too many termination records were accepted: %v", s)
 	}
 	_, err := w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "a", Container: "nope"})
 	refused(t, "no such container", err, codes.InvalidArgument, "INVALID")
@@ -73,7 +73,7 @@ func TestAStoryIsToldFromWhatTheAgentKeepsElseFromWhatIsHere(t *testing.T) {
 	refused(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
 }
 
-func TestWithoutItsAgentAStoryHasTheLastEightAttemptsOfTheCoordinator(t *testing.T) {
+func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	epoch := w.bind(a, "n1")
@@ -94,7 +94,7 @@ func TestWithoutItsAgentAStoryHasTheLastEightAttemptsOfTheCoordinator(t *testing
 	}
 	s := r.GetStory()
 	if s.GetFromAgent() || len(s.GetNotes()) != 1 || !strings.Contains(s.GetNotes()[0], "no session") {
-		t.Errorf("it does not say that its agent was not asked: %v", s.GetNotes())
+		t.Errorf("no note about the missing session: %v", s.GetNotes())
 	}
 	var told []int64
 	for _, step := range s.GetSteps() {

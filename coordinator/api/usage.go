@@ -47,7 +47,7 @@ func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsa
 	return resp, nil
 }
 
-// podUsage is what the containers use that run by what the pod's holder said.
+// podUsage returns the resource usage of a pod's running containers.
 func (s *usageService) podUsage(p *fleet.Pod) *musterv1.PodUsage {
 	pb := &musterv1.PodUsage{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, Uid: p.UID},
@@ -126,7 +126,7 @@ func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProb
 	return resp, nil
 }
 
-// probeUsage is what a probe costs. Without a session nobody knows whether it is still asked.
+// probeUsage returns the CPU cost of a probe. The figures are unset if the node has no session, because the probe may have stopped.
 func (s *usageService) probeUsage(v *store.View, r *probes.Row) *musterv1.ProbeUsage {
 	shown := shownProbe(r)
 	pb := &musterv1.ProbeUsage{

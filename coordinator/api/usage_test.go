@@ -13,8 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// runs binds a pod to a node and stores that these of its containers run; it returns the epoch.
-// observe has an agent tell of one attempt.
+// observe records one probe attempt, as if an agent had reported it.
 func (w *world) observe(k probes.Key, a spec.Attempt) {
 	h := w.probes.Handle(k)
 	w.probes.Observe(func(yield func(probes.Handle, *spec.Attempt) bool) { yield(h, &a) })
@@ -56,7 +55,7 @@ func (w *world) podUsage(name string) *musterv1.PodUsage {
 	return r.GetPods()[0]
 }
 
-func TestAPodUsesWhatItsRunningContainersUse(t *testing.T) {
+func TestPodUsageSumsRunningContainers(t *testing.T) {
 	w := serve(t)
 	two, half, none := w.createPod("two", 0, "a", "b"), w.createPod("half", 0, "a", "b"), w.createPod("none", 0, "a")
 	w.create("unbound")
@@ -76,19 +75,19 @@ func TestAPodUsesWhatItsRunningContainersUse(t *testing.T) {
 		t.Errorf("two: %v", u)
 	}
 	if u := w.podUsage("half"); u.GetUsage().MicroCpu != nil || u.GetUsage().GetMemoryBytes() != 70 || u.GetContainers()[1].GetUsage().GetMicroCpu() != 5 {
-		t.Errorf("one container of which the processor time is not known: %v", u)
+		t.Errorf("one container with unknown CPU usage: %v", u)
 	}
 	for _, name := range []string{"none", "unbound"} {
 		if u := w.podUsage(name); u.GetUsage().MicroCpu != nil || u.GetUsage().MemoryBytes != nil || u.GetTime() != nil {
-			t.Errorf("%s, of which nobody has said anything: %v", name, u)
+			t.Errorf("%s, without a usage report: %v", name, u)
 		}
 	}
 	r, err := w.usages.ListPodUsages(t.Context(), &musterv1.ListPodUsagesRequest{PageSize: 3})
 	if err != nil || len(r.GetPods()) != 3 || r.GetPods()[0].GetPod().GetName() != "half" || r.GetNextPageToken() == "" {
-		t.Errorf("the first page, without what is done: %v, %v", r, err)
+		t.Errorf("the first page, without finished pods: %v, %v", r, err)
 	}
 	_, err = w.usages.ListPodUsages(t.Context(), &musterv1.ListPodUsagesRequest{Filter: &musterv1.PodFilter{LabelSelector: "("}})
-	refused(t, "a selector that is none", err, codes.InvalidArgument, "INVALID")
+	refused(t, "invalid selector", err, codes.InvalidArgument, "INVALID")
 
 	w.runs(two, "n2", spec.PhaseRunning, "a", "b")
 	if u := w.podUsage("two"); u.GetUsage().MicroCpu != nil {
@@ -96,7 +95,7 @@ func TestAPodUsesWhatItsRunningContainersUse(t *testing.T) {
 	}
 }
 
-func TestANodeShowsItsMachineAndWhatMusterTakesOfIt(t *testing.T) {
+func TestNodeUsageHasMachineAgentAndSupervisors(t *testing.T) {
 	w := serve(t)
 	for _, name := range []string{"n1", "n2"} {
 		w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: "192.0.2.1", Allocatable: spec.ResourceList{MilliCPU: 2000, MemoryBytes: 1 << 30}})
@@ -148,7 +147,7 @@ func TestAProbesCostIsMeasuredAgainstTheLimitOfItsContainer(t *testing.T) {
 	if p := all[0]; p.GetPod().GetName() != "free" || p.GetAttemptsPerMinute() != 60 || p.CpuPerAttempt != nil || p.CpuPerMinute != nil || p.GetLimitMilliCpu() != 0 || p.LimitShare != nil {
 		t.Errorf("one whose time is not measured: %v", p)
 	}
-	// 20 ms a second are a fiftieth of a core, and a fifth of a tenth of one.
+	// 20 ms per second are 20 millicores, which is 20% of the limit of 100 millicores.
 	if p := all[1]; p.GetCpuPerAttempt().AsDuration() != 20*time.Millisecond || p.GetCpuPerMinute().AsDuration() != 1200*time.Millisecond ||
 		p.GetLimitMilliCpu() != 100 || p.GetLimitShare() < 0.1999 || p.GetLimitShare() > 0.2001 || p.GetHandler() != "exec" || p.GetNode() != "n1" {
 		t.Errorf("one with a limit: %v", p)

@@ -83,7 +83,7 @@ func (w watched) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 		last = batch.Revision
 	}
 	if err := sub.Err(); errors.Is(err, store.ErrSlow) {
-		return fmt.Errorf("%w: go on after revision %d", ErrWatchTooSlow, max(last, sub.Revision()))
+		return fmt.Errorf("%w: resume after revision %d", ErrWatchTooSlow, max(last, sub.Revision()))
 	} else if err != nil {
 		return err
 	}

@@ -17,27 +17,27 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// ErrDenied means that a caller may not do what it asks for.
+// ErrDenied means that the caller is not authorized.
 var ErrDenied = errors.New("denied")
 
-// class is what a method needs.
+// class is the level of access that a method requires. The zero value denies everyone.
 type class int
 
 const (
-	// open methods need no certificate: they are how one is got.
+	// public methods need no certificate. Clients use them to obtain one.
 	open class = iota + 1
-	// known methods need any certificate of the cluster.
+	// authenticated methods accept any certificate of the cluster.
 	known
-	// read, write and administer need a person of at least that role.
+	// read, write and administer need a user with at least the role viewer, editor and admin, respectively.
 	read
 	write
 	administer
-	// nodes need a node's certificate: no person's role reaches so far.
+	// nodesOnly methods need a node's certificate. This class must be higher than that of every user role.
 	nodes
 )
 
-// methods says what each method needs; a service with a * stands for all of its methods. What is not here nobody may
-// call.
+// methods has the class of each method, except for those in kindMethods. A * matches all other methods of a service. Methods in
+// neither table are denied.
 var methods = map[string]class{
 	"/grpc.health.v1.Health/*":                    known,
 	"/grpc.reflection.v1.ServerReflection/*":      known,
@@ -58,8 +58,8 @@ var methods = map[string]class{
 	"/muster.v1.DeploymentService/ListDeploymentRevisions": read,
 
 	"/muster.v1.ImageService/ListImages": read,
-	"/muster.v1.ImageService/PullImage":  write, // a pod can do the same
-	// These two change what the pods of other people run.
+	"/muster.v1.ImageService/PullImage":  write, // editors can also cause a pull by creating a pod
+	// Importing or removing an image affects the pods of other users.
 	"/muster.v1.ImageService/ImportImages": administer,
 	"/muster.v1.ImageService/RemoveImage":  administer,
 
@@ -84,7 +84,7 @@ var methods = map[string]class{
 	"/muster.v1.ClusterService/SaveSnapshot":  administer,
 }
 
-// rank orders the roles of people.
+// rank has the highest class that each user role may call.
 var rank = map[identity.Role]class{identity.RoleViewer: read, identity.RoleEditor: write, identity.RoleAdmin: administer}
 
 // kindMethods returns the class of each standard method of the declared kinds.
@@ -111,14 +111,13 @@ func classOf(method string) class {
 	return methods["/"+service+"/*"]
 }
 
-// Allow says whether p may call a method, given as gRPC names it (/muster.v1.PodService/GetPod); ErrDenied when not. The
-// zero Principal is a caller without a certificate. That a node speaks only for itself is for the handlers to hold, who
-// read the message: see Caller.
+// Allow returns ErrDenied unless p may call a gRPC method, such as "/muster.v1.PodService/GetPod". The zero Principal is a caller
+// without a certificate. Handlers must use Caller to check that a node acts only on its own behalf.
 func Allow(p identity.Principal, method string) error {
 	c := classOf(method)
 	switch {
 	case c == 0:
-		return fmt.Errorf("%s: %w: nobody may call this method", method, ErrDenied)
+		return fmt.Errorf("%s: %w: no role may call this method", method, ErrDenied)
 	case c == open:
 		return nil
 	case p.Kind == "":
@@ -133,15 +132,14 @@ func Allow(p identity.Principal, method string) error {
 
 type principalKey struct{}
 
-// Principal is who makes a call; the zero value where it has shown no certificate. Only behind UnaryAccess and
-// StreamAccess.
+// Principal returns the caller that the interceptors from Access stored in ctx. It is zero for a caller without a certificate.
 func Principal(ctx context.Context) identity.Principal {
 	p, _ := ctx.Value(principalKey{}).(identity.Principal)
 	return p
 }
 
-// Caller is the node that makes a call; ErrDenied when it is none, ErrRevoked when its certificate was revoked, be it during the call.
-// It works with and without the interceptors.
+// Caller returns the name of the calling node, or ErrDenied if the caller is not a node. It returns ErrRevoked if the certificate
+// is revoked, even if that happened during the call. It does not depend on the interceptors.
 func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 	p := principal(ctx)
 	if p.Kind != identity.KindNode {
@@ -150,7 +148,7 @@ func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 	return p.Name, a.valid(p)
 }
 
-// principal reads who is at the other end of the connection.
+// principal returns the caller from ctx, or else from the connection's client certificate.
 func principal(ctx context.Context) identity.Principal {
 	if p := Principal(ctx); p.Kind != "" {
 		return p
@@ -170,7 +168,7 @@ func principal(ctx context.Context) identity.Principal {
 	return p
 }
 
-// enter lets a call in, with its principal in the context.
+// authorize checks that the caller may call method, and returns a context with its principal.
 func enter(ctx context.Context, method string) (context.Context, error) {
 	p := principal(ctx)
 	if err := Allow(p, method); err != nil {
@@ -179,8 +177,8 @@ func enter(ctx context.Context, method string) (context.Context, error) {
 	return context.WithValue(ctx, principalKey{}, p), nil
 }
 
-// Access returns the interceptors that allow each call only what its caller may do. They log calls that change something, and
-// calls that are refused: see Audit. They return ErrDenied as it is: put them inside the interceptors that map errors.
+// Access returns interceptors that authorize every call. They log denied calls and unary calls that change state with Audit. They
+// return ErrDenied as a Go error, so they must run inside the interceptors that convert errors.
 func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
 	refused := &telemetry.LineLimiter{}
 	failed := func(ctx context.Context, method string, req any, err error) {
@@ -201,7 +199,7 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 		}
 		return resp, err
 	}
-	// The handler of a stream that changes something calls Audit.
+	// Streaming handlers that change state call Audit themselves.
 	streams := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		ctx, err := enter(ss.Context(), info.FullMethod)
 		if err != nil {

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Audit logs a call: who made it and from which address, the method, the object, and the error. The content of the object is left
-// out. req may be nil; ctx is the handler's.
+// Audit logs the caller, its address, the method, the object's name and the error of a call. It never logs the object's content.
+// ctx must be the handler's context, and req may be nil.
 func Audit(ctx context.Context, log *slog.Logger, method string, req any, err error) {
 	who := "nobody"
 	if p := principal(ctx); p.Kind != "" {
@@ -31,13 +31,13 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 	log.LogAttrs(ctx, slog.LevelInfo, "audit", attrs...)
 }
 
-// audited are the fields of requests that are logged where they are set, beside the kind of the object.
+// auditedFields are the request fields that Audit logs if they are set.
 var audited = []protoreflect.Name{
 	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk",
 }
 
-// object returns what a request is about. The kind is the service's; the names are in the request, or in the meta of the object that
-// it carries.
+// requestAttrs returns log attributes that identify the target of a request. The kind comes from the service name. The other
+// attributes come from the request or from the metadata of the object in it.
 func object(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")

@@ -16,11 +16,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The reasons for which a node gets no certificate, or the one that it has is refused.
+// Errors about the certificates of nodes.
 var (
-	// ErrNodeExists means that a token was redeemed for the name of a node that exists.
+	// ErrNodeExists means that a machine tried to join under the name of an existing node.
 	ErrNodeExists = errors.New("a node of this name exists")
-	// ErrRevoked means that a certificate was revoked: its node was deleted, or has joined again.
+	// ErrRevoked means that a certificate is revoked, because its node was deleted or has joined again.
 	ErrRevoked = errors.New("its certificate was revoked by \"muster delete node\", or by another machine that joined under this name")
 )
 
@@ -28,7 +28,7 @@ const nodePrefix = "node."
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
 
-// NodeOf returns the node whose certificates a record is about.
+// NodeOf returns the node's name if k is the key of a "node.NAME" record.
 func NodeOf(k store.Key) (node string, ok bool) {
 	if k.Family != store.Config {
 		return "", false
@@ -36,15 +36,15 @@ func NodeOf(k store.Key) (node string, ok bool) {
 	return strings.CutPrefix(k.Name, nodePrefix)
 }
 
-// nodeRecord is what a "node.NAME" record has. Each token that is redeemed for a name, and each deletion of the node, begins a series of
-// certificates, and revokes those of earlier ones. Nodes that joined before there were series have no record and series 0.
+// nodeRecord is the content of a "node.NAME" record. Each join and each deletion of a node starts a new series of certificates
+// and revokes all earlier series. Nodes that joined before series were introduced have no record and use series 0.
 type nodeRecord struct {
 	Series int64 `json:"series"`
-	// Expires is when every certificate that a deletion has revoked has ended; zero while the name is in use.
+	// Expires is the time when all certificates of a deleted node have expired. It is zero while the name is in use.
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// next returns the number of the next series: the time in milliseconds, so that it rises even after the record was cleared away.
+// next returns the number of the next series. It is based on the time, so that it increases even if the record was deleted.
 func (r nodeRecord) next(now time.Time) int64 { return max(r.Series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -63,7 +63,7 @@ func parseNode(rec *store.Record) (r nodeRecord, err error) {
 	return r, nil
 }
 
-// Revocation returns the write that revokes all certificates of a node, for the transaction that deletes it.
+// Revocation returns a write that revokes all certificates of a node. Add it to the transaction that deletes the node.
 func Revocation(v *store.View, node string, now time.Time) (store.Write, error) {
 	var r nodeRecord
 	if rec := v.Lookup(nodeKey(node)); rec != nil {
@@ -75,11 +75,10 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 	return nodeRecord{Series: r.next(now), Expires: now.Add(nodeLife)}.write(node)
 }
 
-// Follow gives the authority a view of the store that is kept up to date, in which it looks up revocations. Call it before callers are
-// let in.
+// Follow sets the source of current store views in which revocations are looked up. It must be called before serving requests.
 func (a *Authority) Follow(view func() *store.View) { a.view = view }
 
-// valid returns ErrRevoked for a caller whose certificate was revoked.
+// checkRevoked returns ErrRevoked if p is a node with a revoked certificate.
 func (a *Authority) valid(p identity.Principal) error {
 	if p.Kind != identity.KindNode || a.view == nil {
 		return nil
@@ -96,14 +95,14 @@ func (a *Authority) valid(p identity.Principal) error {
 }
 
 func revoked(node string) error {
-	return fmt.Errorf("node %s: %w: to let it in, pass its agent a new token", node, ErrRevoked)
+	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node, ErrRevoked)
 }
 
-// VerifyConnection refuses connections with a revoked certificate. It is for tls.Config.
+// VerifyConnection rejects connections with a revoked certificate. Use it as tls.Config.VerifyConnection.
 func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	p, err := identity.FromTLS(&s)
 	if err != nil {
-		return nil //nolint:nilerr // what callers without a certificate may do is decided later
+		return nil //nolint:nilerr // Allow handles callers without a certificate
 	}
 	return a.valid(p)
 }
@@ -129,19 +128,19 @@ func (a *Authority) node(ctx context.Context, name string) (r nodeRecord, revisi
 	return r, rec.Revision, exists, err
 }
 
-// nodeObjects are the records that make a node exist.
+// nodeObjects returns the keys of a node's records. The node exists if any of them does.
 func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeFacts, Name: name}}
 }
 
-// begin adds to a transaction what begins a series for a node that does not exist.
+// startSeries adds the start of a new certificate series to t. It returns ErrNodeExists if the name is in use.
 func (a *Authority) begin(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.node(ctx, node)
 	if err != nil {
 		return 0, err
 	}
 	if exists {
-		return 0, fmt.Errorf("%w: if this machine takes its place, run \"muster delete node %s\"; if not, choose another name", ErrNodeExists, node)
+		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
 	series = r.next(a.now())
 	w, err := nodeRecord{Series: series}.write(node)
@@ -152,8 +151,8 @@ func (a *Authority) begin(ctx context.Context, node string, t *store.Txn) (serie
 	return series, err
 }
 
-// Readmit gives a node whose certificate has ended a new one, without a token. The request must be signed with the key of any earlier
-// certificate, unless that was revoked: the node exists, and was not deleted since.
+// Readmit replaces a node's expired certificate without a token. csr must be signed with the key of the old certificate. The node
+// must still exist, and the old certificate must not be revoked.
 func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (cert, ca []byte, err error) {
 	req, err := request(csr)
 	if err != nil {
@@ -161,7 +160,7 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 	}
 	was, err := x509.ParseCertificate(old)
 	if err != nil || was.CheckSignatureFrom(a.ca) != nil {
-		return nil, nil, fmt.Errorf("%w: the old certificate is not of this cluster", ErrRequest)
+		return nil, nil, fmt.Errorf("%w: the old certificate was not issued by this cluster", ErrRequest)
 	}
 	p, err := identity.FromCertificate(was)
 	key, ok := was.PublicKey.(*ecdsa.PublicKey)

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cluster is an authority that follows its store.
+// cluster is an Authority with an in-memory store and a cache for revocations.
 type cluster struct {
 	*Authority
 	t     *testing.T
@@ -39,7 +39,7 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-// commit writes, and waits until it is seen.
+// commit applies writes and waits for the cache.
 func (c *cluster) commit(writes ...store.Write) {
 	c.t.Helper()
 	revision, err := c.store.Commit(c.t.Context(), store.Txn{Then: writes})
@@ -51,7 +51,7 @@ func (c *cluster) commit(writes ...store.Write) {
 	}
 }
 
-// appear stores what the first session of a node does.
+// register stores a node's record, as its first session would.
 func (c *cluster) appear(node string) {
 	c.commit(store.Write{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}})
 }
@@ -65,7 +65,7 @@ func (c *cluster) delete(node string) {
 	c.commit(w, store.Write{Key: store.Key{Family: store.Nodes, Name: node}})
 }
 
-// machine is one that has joined.
+// machine has the credentials of a node that has joined.
 type machine struct {
 	key  *ecdsa.PrivateKey
 	cert *x509.Certificate
@@ -91,7 +91,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	// What it has joined with is seen before it is judged.
+	// Wait until the cache has the new series.
 	rec, err := c.store.Get(c.t.Context(), nodeKey(node))
 	if err == nil {
 		err = c.cache.Wait(c.t.Context(), rec.Revision)
@@ -99,13 +99,13 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 	return m, err
 }
 
-// caller returns why a machine's calls are refused.
+// caller returns the error of Caller for a call from m.
 func (c *cluster) caller(m machine) error {
 	_, err := c.Caller(context.WithValue(c.t.Context(), principalKey{}, m.is))
 	return err
 }
 
-func TestATokenGivesNoCertificateOfANodeThatExists(t *testing.T) {
+func TestJoinRejectsNameOfExistingNode(t *testing.T) {
 	c := newCluster(t)
 	first, err := c.join(token(t, c.Authority, identity.RoleNode, 0, 1), "n1")
 	if err != nil {
@@ -125,7 +125,7 @@ func TestATokenGivesNoCertificateOfANodeThatExists(t *testing.T) {
 	}
 	second, err := c.join(tok, "n1")
 	if err != nil {
-		t.Fatalf("the deletion alone does not help: %v", err)
+		t.Fatalf("join after the deletion: %v", err)
 	}
 	if err := c.caller(second); err != nil {
 		t.Error(err)
@@ -138,7 +138,7 @@ func TestATokenGivesNoCertificateOfANodeThatExists(t *testing.T) {
 	}
 }
 
-func TestOfTwoMachinesThatJoinUnderOneNameOneIsLetIn(t *testing.T) {
+func TestSecondJoinUnderOneNameRevokesFirst(t *testing.T) {
 	c := newCluster(t)
 	tok := token(t, c.Authority, identity.RoleNode, 0, 2)
 	one, err := c.join(tok, "n1")
@@ -157,7 +157,7 @@ func TestOfTwoMachinesThatJoinUnderOneNameOneIsLetIn(t *testing.T) {
 	}
 }
 
-func TestACoordinatorsNameIsNoNodes(t *testing.T) {
+func TestJoinRejectsCoordinatorName(t *testing.T) {
 	c := newCluster(t)
 	if _, err := c.IssueCoordinator("coordinator-m1", nil); err != nil {
 		t.Fatal(err)
@@ -167,7 +167,7 @@ func TestACoordinatorsNameIsNoNodes(t *testing.T) {
 	}
 }
 
-func TestANodeWhoseCertificateHasEndedIsLetInByItsKey(t *testing.T) {
+func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 	c := newCluster(t)
 	ctx := t.Context()
 	tok := token(t, c.Authority, identity.RoleNode, 0, 2)
@@ -230,7 +230,7 @@ func TestANodeWhoseCertificateHasEndedIsLetInByItsKey(t *testing.T) {
 	}
 }
 
-func TestNodesThatJoinedBeforeThereWereSeriesStay(t *testing.T) {
+func TestCertificateWithoutSeriesIsValidUntilNodeIsDeleted(t *testing.T) {
 	c := newCluster(t)
 	old := machine{is: identity.Principal{Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode}}
 	c.appear("n1")
@@ -243,10 +243,10 @@ func TestNodesThatJoinedBeforeThereWereSeriesStay(t *testing.T) {
 	}
 }
 
-func TestARevocationIsKeptUntilTheCertificateHasEnded(t *testing.T) {
+func TestRevocationIsKeptUntilCertificateExpires(t *testing.T) {
 	c := newCluster(t)
 	kept := func() bool {
-		token(t, c.Authority, identity.RoleNode, 0, 1) // clears away what has expired
+		token(t, c.Authority, identity.RoleNode, 0, 1) // creating a token deletes expired records
 		_, err := c.store.Get(t.Context(), nodeKey("n1"))
 		return err == nil
 	}

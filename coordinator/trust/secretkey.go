@@ -16,11 +16,10 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 )
 
-// SecretKeyFile is the name of the file in a coordinator's data directory that has the key of Secrets: 64 hex digits.
+// SecretKeyFile is the file in a coordinator's data directory that contains the encryption key for Secrets, as 64 hex digits.
 const SecretKeyFile = "secrets.key"
 
-// SecretKey encrypts Secrets for the store with AES-256-GCM. The key is beside the store, not in it: whoever has a copy of the
-// store alone, a snapshot or a disk of etcd, does not have the Secrets.
+// SecretKey encrypts Secrets with AES-256-GCM. The key is kept outside the store, so a snapshot or an etcd disk does not reveal Secrets.
 type SecretKey struct {
 	id   string
 	aead cipher.AEAD
@@ -38,8 +37,7 @@ func LoadSecretKey(dir string) (*SecretKey, error) {
 	return k, k.Save()
 }
 
-// FindSecretKey reads the key from a data directory. If it is missing, it returns a new one, which has to be saved before something is
-// encrypted with it.
+// FindSecretKey reads the key from a data directory. If there is none, it generates a key, and the caller must call Save before Seal.
 func FindSecretKey(dir string) (*SecretKey, error) {
 	path := filepath.Join(dir, SecretKeyFile)
 	text, err := os.ReadFile(path)
@@ -49,11 +47,11 @@ func FindSecretKey(dir string) (*SecretKey, error) {
 		return newSecretKey(path, key, []byte(hex.EncodeToString(key)+"\n"))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("key of secrets: %w", err)
+		return nil, fmt.Errorf("read the encryption key for Secrets: %w", err)
 	}
 	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(key) != 32 {
-		return nil, fmt.Errorf("key of secrets: %s: want 64 hex digits", path)
+		return nil, fmt.Errorf("encryption key for Secrets: %s: want 64 hex digits", path)
 	}
 	return newSecretKey(path, key, nil)
 }
@@ -71,23 +69,23 @@ func newSecretKey(path string, key, unsaved []byte) (*SecretKey, error) {
 	return &SecretKey{id: hex.EncodeToString(sum[:4]), aead: aead, path: path, unsaved: unsaved}, nil
 }
 
-// Path is where the key is, or is to be. New reports whether it is not saved yet.
+// Path returns the path of the key file. New reports whether the key still has to be saved.
 func (k *SecretKey) Path() string { return k.path }
 func (k *SecretKey) New() bool    { return k.unsaved != nil }
 
-// Save writes a new key to disk, durably.
+// Save writes a new key to disk and syncs it. It does nothing if the key is already saved.
 func (k *SecretKey) Save() error {
 	if !k.New() {
 		return nil
 	}
 	if err := atomicfile.WriteDurable(k.path, k.unsaved, 0o600); err != nil {
-		return fmt.Errorf("key of secrets: %w", err)
+		return fmt.Errorf("save the encryption key for Secrets: %w", err)
 	}
 	k.unsaved = nil
 	return nil
 }
 
-// Seal encrypts what is to be stored under a path; it opens for no other.
+// Seal encrypts plain. The store path is authenticated, so Open fails for any other path.
 func (k *SecretKey) Seal(path string, plain []byte) (sealed []byte, keyID string, err error) {
 	nonce := make([]byte, k.aead.NonceSize())
 	if _, err := rand.Read(nonce); err != nil {
@@ -107,7 +105,7 @@ func (k *SecretKey) Open(path, keyID string, sealed []byte) ([]byte, error) {
 	}
 	plain, err := k.aead.Open(nil, sealed[:n], sealed[n:], []byte(path))
 	if err != nil {
-		return nil, errors.New("it is damaged, or was moved from another place of the store")
+		return nil, errors.New("it is damaged, or was copied from another key in the store")
 	}
 	return plain, nil
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestTheKeyOfSecretsIsMadeOnceAndKept(t *testing.T) {
+func TestSecretKeyIsCreatedOnce(t *testing.T) {
 	dir := t.TempDir()
 	first, err := LoadSecretKey(dir)
 	if err != nil {
@@ -30,7 +30,7 @@ func TestTheKeyOfSecretsIsMadeOnceAndKept(t *testing.T) {
 	}
 }
 
-func TestWhatIsSealedOpensOnlyWithItsKeyAtItsPlaceAndUnchanged(t *testing.T) {
+func TestOpenRejectsWrongKeyPathOrData(t *testing.T) {
 	key, err := LoadSecretKey(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestWhatIsSealedOpensOnlyWithItsKeyAtItsPlaceAndUnchanged(t *testing.T) {
 	}
 }
 
-func TestAFileThatIsNoKeyOfSecretsIsRefusedAndStays(t *testing.T) {
+func TestInvalidKeyFileIsRejectedAndKept(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, SecretKeyFile)
 	for _, text := range []string{"", "xyz", "00ff"} {

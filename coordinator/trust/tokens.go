@@ -21,33 +21,33 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The bounds and defaults of tokens.
+// The limits and defaults of tokens.
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
 	MaxUses, DefaultUses       = 1000, 1
-	// MaxTokens bounds the tokens that have not expired.
+	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
 )
 
-// The errors of tokens. None of them says more to somebody who has no valid secret than that the token is unknown.
+// Errors about tokens. A caller with a wrong secret always gets ErrTokenUnknown, so it learns nothing about the token.
 var (
 	// ErrTokenUnknown means that there is no such token, or that the secret is wrong.
 	ErrTokenUnknown = errors.New("token is not known here")
-	// ErrTokenUsed means that a token has no use left.
+	// ErrTokenUsed means that a token has no uses left.
 	ErrTokenUsed = errors.New("token has been used already")
-	// ErrTokenExpired means that a token's time is over.
+	// ErrTokenExpired means that a token's TTL has passed.
 	ErrTokenExpired = errors.New("token has expired")
-	// ErrTokenRevoked means that somebody has ended a token.
+	// ErrTokenRevoked means that an admin has revoked the token.
 	ErrTokenRevoked = errors.New("token was revoked")
-	// ErrTokenRole means that a token gives something else than what was asked for.
+	// ErrTokenRole means that the token's role does not fit the operation, such as a node token in a login.
 	ErrTokenRole = errors.New("token is for another role")
-	// ErrTokenBounds means that a token was asked for outside the bounds.
+	// ErrTokenBounds means that Create was called with an invalid role, TTL or number of uses.
 	ErrTokenBounds = errors.New("bad token")
-	// ErrTooManyTokens means that MaxTokens tokens are there.
+	// ErrTooManyTokens means that MaxTokens tokens already exist.
 	ErrTooManyTokens = errors.New("too many tokens")
 )
 
-// attempts bounds how often a token's record is read again after somebody else has changed it.
+// maxAttempts limits the attempts to update a token that other requests are also updating.
 const attempts = 50
 
 // Token is a join token without its secret.
@@ -59,7 +59,7 @@ type Token struct {
 	UsesLeft   int
 }
 
-// tokenRecord is what a "token.ID" record has.
+// tokenRecord is the content of a "token.ID" record.
 type tokenRecord struct {
 	Role    identity.Role `json:"role"`
 	Created time.Time     `json:"created"`
@@ -68,7 +68,7 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
-	// Users are who has used it, one entry a use: whoever has lost the answer may ask again with the same key.
+	// Users has a hash of the client's name and public key for each use. A client can retry with the same key without consuming a use.
 	Users []string `json:"users,omitempty"`
 }
 
@@ -78,8 +78,8 @@ const tokenPrefix = "token."
 
 func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name: tokenPrefix + id} }
 
-// Create makes a token and returns it with its secret, which is kept nowhere. ttl is MinTTL to MaxTTL and uses 1 to
-// MaxUses; 0 means the default: one hour, one use. Tokens that have expired are cleared away.
+// Create returns a new token, including its secret. Only a hash of the secret is stored. A zero ttl or uses selects the default.
+// Create also deletes expired tokens.
 func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Duration, uses int) (string, error) {
 	ttl, uses = cmp.Or(ttl, DefaultTTL), cmp.Or(uses, DefaultUses)
 	switch {
@@ -95,7 +95,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 		return "", err
 	}
 	if there >= MaxTokens {
-		return "", fmt.Errorf("create token: %w: %d are there: revoke some, or let them expire", ErrTooManyTokens, there)
+		return "", fmt.Errorf("create token: %w: %d exist: wait until some expire", ErrTooManyTokens, there)
 	}
 	var random [6 + identity.SecretBytes]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -113,7 +113,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	return t.String(), nil
 }
 
-// List returns the tokens that can still be used, by id.
+// List returns the usable tokens, sorted by ID.
 func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -130,8 +130,8 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	return tokens, nil
 }
 
-// Revoke ends a token. store.ErrNotFound when there is none of that id; one that has ended already is no error.
-// Certificates that were given for it stay valid.
+// Revoke invalidates a token. It is idempotent and returns store.ErrNotFound for an unknown ID. Certificates that were issued for
+// the token remain valid.
 func (a *Authority) Revoke(ctx context.Context, id string) error {
 	err := a.change(ctx, id, func(r *tokenRecord, _ *store.Txn) (bool, error) {
 		changed := !r.Revoked
@@ -144,9 +144,9 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 	return err
 }
 
-// Join gives a node that does not exist its certificate for a token of role node; cert and ca are DER. The use is counted before the
-// certificate is signed: of two who redeem the last use, one gets ErrTokenUsed. The same key may ask again. Certificates that were
-// given for that name before are revoked.
+// Join exchanges a node token for the certificate of a new node, and revokes earlier certificates for that name. cert and ca are
+// DER-encoded. The use is stored before signing, so concurrent joins can't exceed the token's limit. A retry with the same key is
+// allowed.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error) {
 	if err := nodeName(node); err != nil {
 		return nil, nil, err
@@ -170,7 +170,7 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr 
 	return cert, a.ca.Raw, err
 }
 
-// Login gives a person a certificate with a token's role; the request's common name is the person's name.
+// Login exchanges a token for a user certificate with the token's role. The user's name is the common name in csr.
 func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byte) (cert, ca []byte, err error) {
 	req, err := request(csr)
 	if err != nil {
@@ -188,7 +188,7 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	return cert, a.ca.Raw, err
 }
 
-// Rotate signs a request for the node that makes the call.
+// Rotate issues a new certificate to the calling node.
 func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err error) {
 	if _, err := a.Caller(ctx); err != nil {
 		return nil, err
@@ -200,8 +200,8 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err er
 	return a.signNode(principal(ctx), req)
 }
 
-// Review validates a bearer token for the calling node. Only viewer tokens pass: a node sees the tokens that it receives, so
-// monitoring must not work with a more powerful one.
+// Review validates a bearer token for the calling node. It accepts only viewer tokens. Nodes can read the tokens that they
+// receive, so monitoring must not use a more powerful role.
 func (a *Authority) Review(ctx context.Context, token string) error {
 	if _, err := a.Caller(ctx); err != nil {
 		return err
@@ -216,8 +216,7 @@ func (a *Authority) Review(ctx context.Context, token string) error {
 	return err
 }
 
-// Bearer says who a token stands for when it is shown as it is, with an HTTPS request: no use is counted. Tokens of
-// nodes stand for nobody.
+// Bearer authenticates the bearer token of an HTTPS request without consuming a use. It rejects node tokens.
 func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principal, error) {
 	t, err := identity.ParseToken(token)
 	if err != nil {
@@ -244,7 +243,7 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUsed)
 	}
 	if r.Role == identity.RoleNode {
-		return identity.Principal{}, fmt.Errorf("token %s: %w: it lets a node join", t.ID, ErrTokenRole)
+		return identity.Principal{}, fmt.Errorf("token %s: %w: it is a join token for nodes", t.ID, ErrTokenRole)
 	}
 	return identity.Principal{Kind: identity.KindUser, Name: "token-" + t.ID, Role: r.Role}, nil
 }
@@ -257,7 +256,8 @@ func request(csr []byte) (*x509.CertificateRequest, error) {
 	return r, nil
 }
 
-// redeem takes one use of a token for the owner of the request's key. also may be nil; else it adds to the transaction, or refuses.
+// redeem consumes one use of a token for the key in csr, and returns the token's role. If extend is not nil, it can add to the
+// transaction or reject the request.
 func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, also func(*store.Txn) error,
 ) (identity.Role, error) {
@@ -288,7 +288,8 @@ func (a *Authority) redeem(
 	return role, err
 }
 
-// check holds a secret to a token. Without the right secret nobody learns more than that.
+// checkToken verifies the secret and that the token is neither revoked nor expired. It checks the secret first, to hide the
+// token's state from unauthenticated callers.
 func (a *Authority) check(r *tokenRecord, secret string) error {
 	sum := sha256.Sum256([]byte(secret))
 	switch {
@@ -302,8 +303,8 @@ func (a *Authority) check(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// change reads a token, lets f decide and writes under the condition that the token is unchanged; else f decides again. An
-// outcome that is not known is read again like a lost race: f sees its own change. f may add to the transaction.
+// updateToken reads a token, lets f modify it and add to the transaction, and writes it back. It starts over after a conflict or
+// an unknown outcome, so f must be idempotent.
 func (a *Authority) change(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
 	if !identity.ValidTokenID(id) {
 		return ErrTokenUnknown
@@ -351,7 +352,7 @@ func (a *Authority) put(ctx context.Context, id string, revision int64, r *token
 	return err
 }
 
-// sweep deletes the tokens and revocations that have expired, and damaged tokens, which nobody can use. It returns how many tokens are left.
+// sweep deletes expired tokens, damaged tokens and expired revocations. It returns the number of remaining tokens.
 func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	recs, _, err := a.store.List(ctx, store.Config)
 	if err != nil {
@@ -363,14 +364,14 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		if token != nil {
 			over = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
-			node, err := parseNode(&rec) // a damaged one stays: it keeps its node out
+			node, err := parseNode(&rec) // keep a damaged record, because it may be a revocation
 			over = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {
 		case over:
 			_, err := a.store.Commit(ctx, store.Txn{If: []store.Cond{{Key: rec.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: rec.Key}}})
 			if err != nil && !errors.Is(err, store.ErrConflict) {
-				return 0, fmt.Errorf("clear away %s: %w", rec.Key, err)
+				return 0, fmt.Errorf("delete %s: %w", rec.Key, err)
 			}
 		case token != nil:
 			left++
@@ -379,7 +380,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 	return left, nil
 }
 
-// parse reads a record of the config family; nil when it is no token.
+// parseToken decodes a record of the config family. r is nil if the record is not a token.
 func parse(rec store.Record) (id string, r *tokenRecord, err error) {
 	id, ok := strings.CutPrefix(rec.Key.Name, tokenPrefix)
 	if !ok {

@@ -1,10 +1,10 @@
-// Package trust is the cluster's certificate authority: it makes the CA once and keeps it in the store, signs the
-// certificates of coordinators, nodes and people, keeps join tokens, and says what each role may call. Who somebody is,
-// as a certificate says it, is internal/identity's.
+// Package trust is the cluster's certificate authority and access control. It issues certificates to coordinators, nodes and
+// users (trust.go), manages tokens (tokens.go), revokes node certificates (nodes.go), authorizes and logs calls (access.go,
+// audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate encodes an identity.
 //
-// Its records are in the store's config family: "ca" (the CA's certificate and key, and the key of the gossip), one "token.ID" a
-// token, with the secret's hash only, and one "node.NAME" a node, with what revokes its certificates. Everybody who can read
-// the store's files can speak for the cluster.
+// The records are in the store's config family. "ca" has the CA's certificate and key and the gossip key, "token.ID" has a token
+// with the hash of its secret, and "node.NAME" has a node's certificate series. Read access to the store's files therefore gives
+// full control of the cluster.
 package trust
 
 import (
@@ -29,26 +29,26 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The lives of certificates. Those of coordinators and nodes are replaced at two thirds of theirs.
+// Certificate lifetimes. Coordinators and nodes renew their certificates after two thirds of the lifetime.
 const (
 	caLife          = 10 * 365 * 24 * time.Hour
 	coordinatorLife = 90 * 24 * time.Hour
 	nodeLife        = 30 * 24 * time.Hour
 	userLife        = 365 * 24 * time.Hour
-	// backdate lets machines in whose clock is an hour behind, and a little.
+	// backdate is subtracted from NotBefore, so that a machine whose clock is an hour behind accepts new certificates.
 	backdate = time.Hour + 5*time.Minute
 )
 
-// gossipKeyBytes is the length of the gossip's key: AES-256.
+// gossipKeyBytes is the length of the AES-256 key that encrypts gossip.
 const gossipKeyBytes = 32
 
-// maxName bounds a user's name, in bytes.
+// maxName limits the length of a user name, in bytes.
 const maxName = 64
 
-// ErrRequest means that a request for a certificate is not acceptable: its name, or the signing request.
+// ErrRequest means that the name or the signing request for a certificate is invalid.
 var ErrRequest = errors.New("bad certificate request")
 
-// Store is what this package needs of a store: any store.Store will do.
+// Store is the subset of store.Store that this package uses.
 type Store interface {
 	Get(ctx context.Context, k store.Key) (store.Record, error)
 	List(ctx context.Context, families ...store.Family) ([]store.Record, int64, error)
@@ -62,22 +62,22 @@ type Authority struct {
 	ca     *x509.Certificate
 	key    *ecdsa.PrivateKey
 	gossip []byte
-	// coordinator is the name that this coordinator has in the gossip, where nodes are members, too.
+	// coordinator is this coordinator's name. Nodes can't use it, because gossip members need unique names.
 	coordinator atomic.Pointer[string]
 	view        func() *store.View
 }
 
 var caKey = store.Key{Family: store.Config, Name: "ca"}
 
-// caRecord is what the "ca" record has; certificate and key are DER.
+// caRecord is the content of the "ca" record. Certificate and Key are DER-encoded.
 type caRecord struct {
 	Certificate []byte `json:"certificate"`
 	Key         []byte `json:"key"`
 	Gossip      []byte `json:"gossip"`
 }
 
-// Open reads the cluster's CA from the store, and makes it where there is none: of several coordinators that do so at
-// once, one wins. now is the wall clock; nil means time.Now.
+// Open loads the cluster's CA from the store and creates it if necessary. Concurrent callers get the same CA. If now is nil,
+// time.Now is used.
 func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error) {
 	if now == nil {
 		now = time.Now
@@ -86,7 +86,7 @@ func Open(ctx context.Context, s Store, now func() time.Time) (*Authority, error
 	rec, err := s.Get(ctx, caKey)
 	if errors.Is(err, store.ErrNotFound) {
 		if err := a.create(ctx); err != nil {
-			return nil, fmt.Errorf("make the cluster's CA: %w", err)
+			return nil, fmt.Errorf("create the cluster's CA: %w", err)
 		}
 		rec, err = s.Get(ctx, caKey)
 	}
@@ -129,7 +129,7 @@ func (a *Authority) create(ctx context.Context) error {
 		Then: []store.Write{{Key: caKey, Value: &spec.Blob{Data: data}}},
 	})
 	if errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown) {
-		return nil // what is there now counts
+		return nil // Open reads whichever CA was stored
 	}
 	return err
 }
@@ -153,26 +153,26 @@ func (a *Authority) load(rec store.Record) error {
 	}
 	ec, ok := key.(*ecdsa.PrivateKey)
 	if !ok || !ec.PublicKey.Equal(ca.PublicKey) {
-		return errors.New("key and certificate do not belong together")
+		return errors.New("the key does not match the certificate")
 	}
 	if len(r.Gossip) != gossipKeyBytes {
-		return errors.New("the gossip's key is not whole")
+		return errors.New("the gossip key has the wrong length")
 	}
 	a.ca, a.key, a.gossip = ca, ec, r.Gossip
 	return nil
 }
 
-// CA is the cluster's CA certificate.
+// CA returns the cluster's CA certificate.
 func (a *Authority) CA() *x509.Certificate { return a.ca }
 
-// GossipKey is the key that the cluster's gossip is encrypted with: 32 bytes.
+// GossipKey returns the 32-byte key that encrypts gossip.
 func (a *Authority) GossipKey() []byte { return slices.Clone(a.gossip) }
 
-// ClusterID names the cluster: 16 hex digits of the CA's hash.
+// ClusterID returns the first 16 hex digits of the CA's hash.
 func (a *Authority) ClusterID() string { return identity.CAHash(a.ca)[:16] }
 
-// IssueCoordinator makes a key and a certificate for a coordinator that clients reach under hosts (names or addresses);
-// loopback addresses and "localhost" are always among them. It lasts for 90 days.
+// IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for hosts (DNS names or IP
+// addresses), "localhost" and the loopback addresses.
 func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Credentials, error) {
 	if err := nodeName(name); err != nil {
 		return nil, fmt.Errorf("coordinator %q: %w", name, err)
@@ -193,7 +193,7 @@ func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Cre
 	return a.issue(identity.Principal{Kind: identity.KindCoordinator, Name: name}, template, coordinatorLife)
 }
 
-// IssueUser makes a key and a certificate for a person: for the admin's client config. It lasts for a year.
+// IssueUser creates a key and a one-year certificate for a user, such as the initial admin.
 func (a *Authority) IssueUser(name string, role identity.Role) (*identity.Credentials, error) {
 	if err := userName(name); err != nil {
 		return nil, err
@@ -216,11 +216,11 @@ func (a *Authority) issue(p identity.Principal, template *x509.Certificate, life
 	return identity.NewCredentials(key, der, a.ca.Raw)
 }
 
-// signNode signs the request of a node. The certificate speaks for that node, and for its HTTPS under no name but its own.
+// signNode issues a node's certificate, which the node uses both as a client and for its HTTPS server.
 func (a *Authority) signNode(node identity.Principal, csr *x509.CertificateRequest) ([]byte, error) {
 	template := &x509.Certificate{
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-		// Not the bare name, nor an address: a node could be called like a coordinator's host.
+		// Omit the plain name and IP addresses. Otherwise a node named after a coordinator's host could impersonate it.
 		DNSNames: []string{node.Name + "." + identity.AnyNode, identity.AnyNode},
 	}
 	return a.sign(node, template, csr.PublicKey, nodeLife)
@@ -230,7 +230,7 @@ func userTemplate() *x509.Certificate {
 	return &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
-// sign makes a certificate for a principal; life never exceeds the CA's.
+// sign issues a certificate for p. It expires no later than the CA.
 func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, life time.Duration) ([]byte, error) {
 	t.SerialNumber = serial()
 	t.Subject = pkix.Name{CommonName: p.Name}
@@ -244,7 +244,7 @@ func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, 
 	return x509.CreateCertificate(rand.Reader, t, a.ca, public, a.key)
 }
 
-// nodeName holds the name of a node or coordinator to DNS-1123 (a subdomain, at most 253 bytes).
+// checkNodeName checks that the name of a node or coordinator is a DNS-1123 subdomain.
 func nodeName(name string) error {
 	if why := spec.CheckNodeName(name); why != "" {
 		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, why)
@@ -252,7 +252,7 @@ func nodeName(name string) error {
 	return nil
 }
 
-// userName holds a person's name to something that can be shown and logged.
+// checkUserName allows only names that are safe to print and log.
 func userName(name string) error {
 	ok := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.@+", r)

@@ -28,7 +28,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// clock is the wall clock of a test.
+// clock is a fake wall clock.
 type clock struct {
 	mu sync.Mutex
 	at time.Time
@@ -69,7 +69,7 @@ func newRequest(t testing.TB, name string) []byte {
 	return csr
 }
 
-// token makes one and takes it apart.
+// token creates a token and parses it.
 func token(t testing.TB, a *Authority, role identity.Role, ttl time.Duration, uses int) identity.Token {
 	t.Helper()
 	text, err := a.Create(t.Context(), role, ttl, uses)
@@ -83,7 +83,7 @@ func token(t testing.TB, a *Authority, role identity.Role, ttl time.Duration, us
 	return tok
 }
 
-func TestTheCAIsMadeOnceAndKept(t *testing.T) {
+func TestCAIsCreatedOnce(t *testing.T) {
 	s := memory.New()
 	var wg sync.WaitGroup
 	as := make([]*Authority, 8)
@@ -117,7 +117,7 @@ func TestADamagedCAIsAnError(t *testing.T) {
 	}
 }
 
-// verify holds a certificate to the CA at a time, and reads it.
+// verify checks that a certificate is valid under the CA at the given time, and parses it.
 func verify(t *testing.T, a *Authority, der []byte, at time.Time, usage x509.ExtKeyUsage) (identity.Principal, *x509.Certificate) {
 	t.Helper()
 	c, err := x509.ParseCertificate(der)
@@ -136,7 +136,7 @@ func verify(t *testing.T, a *Authority, der []byte, at time.Time, usage x509.Ext
 	return p, c
 }
 
-func TestANodeGetsACertificateThatSpeaksForItAlone(t *testing.T) {
+func TestNodeCertificateIdentifiesOnlyThatNode(t *testing.T) {
 	a, c := authority(t, memory.New())
 	tok := token(t, a, identity.RoleNode, 0, 0)
 	cert, ca, err := a.Join(t.Context(), tok.ID, tok.Secret, "node-1", newRequest(t, "admin"))
@@ -172,7 +172,7 @@ func TestANodeGetsACertificateThatSpeaksForItAlone(t *testing.T) {
 	}
 }
 
-func TestAPersonGetsTheTokensRole(t *testing.T) {
+func TestLoginGrantsRoleOfToken(t *testing.T) {
 	a, c := authority(t, memory.New())
 	for _, role := range []identity.Role{identity.RoleViewer, identity.RoleEditor, identity.RoleAdmin} {
 		tok := token(t, a, role, time.Hour, 1)
@@ -187,7 +187,7 @@ func TestAPersonGetsTheTokensRole(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongWithAJoinIsSaidInOneLine(t *testing.T) {
+func TestJoinErrors(t *testing.T) {
 	ctx := t.Context()
 	a, c := authority(t, memory.New())
 	good := token(t, a, identity.RoleNode, time.Hour, 1)
@@ -235,14 +235,14 @@ func TestWhatIsWrongWithAJoinIsSaidInOneLine(t *testing.T) {
 		t.Errorf("refused joins have used the token up: %v", err)
 	}
 	if _, _, err := a.Login(ctx, good.ID, good.Secret, newRequest(t, "ada")); !errors.Is(err, ErrTokenRole) {
-		t.Errorf("a node's token for a person: %v", err)
+		t.Errorf("login with a node token: %v", err)
 	}
 	if _, _, err := a.Login(ctx, admin.ID, admin.Secret, newRequest(t, "a\nb")); !errors.Is(err, ErrRequest) {
 		t.Errorf("a name of two lines: %v", err)
 	}
 }
 
-func TestALostAnswerCanBeAskedForAgain(t *testing.T) {
+func TestJoinCanBeRetriedWithSameKey(t *testing.T) {
 	ctx := t.Context()
 	a, _ := authority(t, memory.New())
 	tok := token(t, a, identity.RoleNode, time.Hour, 1)
@@ -257,8 +257,8 @@ func TestALostAnswerCanBeAskedForAgain(t *testing.T) {
 	}
 }
 
-// TestATokenIsNeverUsedMoreOftenThanItMay lets many redeem at once, with a store that loses races and answers.
-func TestATokenIsNeverUsedMoreOftenThanItMay(t *testing.T) {
+// Many nodes join concurrently while some writes to the store have an unknown outcome.
+func TestTokenNeverExceedsItsUses(t *testing.T) {
 	csrs := make([][]byte, 12)
 	for i := range csrs {
 		csrs[i] = newRequest(t, "")
@@ -292,7 +292,7 @@ func TestATokenIsNeverUsedMoreOftenThanItMay(t *testing.T) {
 	})
 }
 
-// flaky is a store that does not answer some writes, having made them or not.
+// flaky is a store that returns ErrUnknown for some writes. It applies half of those writes.
 type flaky struct {
 	Store
 	on     sync.Mutex
@@ -359,7 +359,7 @@ func TestTheNumberOfTokensIsBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 	}
 }
 
-func TestADamagedRecordKeepsNobodyFromMakingTokens(t *testing.T) {
+func TestDamagedRecordsDoNotPreventTokenCreation(t *testing.T) {
 	s := memory.New()
 	a, _ := authority(t, s)
 	for _, k := range []store.Key{tokenKey("damaged"), nodeKey("n1")} {
@@ -375,11 +375,11 @@ func TestADamagedRecordKeepsNobodyFromMakingTokens(t *testing.T) {
 		t.Errorf("the damaged token is still there: %v", err)
 	}
 	if _, err := s.Get(t.Context(), nodeKey("n1")); err != nil {
-		t.Errorf("what keeps a node out has gone: %v", err)
+		t.Errorf("the damaged node record was deleted: %v", err)
 	}
 }
 
-func TestListShowsWhatCanStillBeUsedWithoutSecrets(t *testing.T) {
+func TestListHasOnlyUsableTokensAndStoreHasNoSecrets(t *testing.T) {
 	ctx := t.Context()
 	s := memory.New()
 	a, c := authority(t, s)
@@ -418,7 +418,7 @@ func TestListShowsWhatCanStillBeUsedWithoutSecrets(t *testing.T) {
 	}
 }
 
-func TestBearerTokensStandForPeopleAndAreNotUsedUp(t *testing.T) {
+func TestBearerAuthenticatesUsersWithoutConsumingUses(t *testing.T) {
 	ctx := t.Context()
 	a, c := authority(t, memory.New())
 	other, _ := authority(t, memory.New())
@@ -444,7 +444,7 @@ func TestBearerTokensStandForPeopleAndAreNotUsedUp(t *testing.T) {
 	}
 }
 
-func TestCoordinatorsAreReachedUnderTheirNames(t *testing.T) {
+func TestCoordinatorCertificateCoversItsHosts(t *testing.T) {
 	a, _ := authority(t, memory.New())
 	c, err := a.IssueCoordinator("c1", []string{"10.1.2.3", "muster.example.org", "", "localhost"})
 	if err != nil {
@@ -483,9 +483,9 @@ func TestNoCertificateOutlivesTheCA(t *testing.T) {
 	}
 }
 
-func TestWhoMayCallWhat(t *testing.T) {
+func TestAllowByRole(t *testing.T) {
 	callers := map[string]identity.Principal{
-		"nobody": {}, "node": {Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode},
+		"anonymous": {}, "node": {Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode},
 		"coordinator": {Kind: identity.KindCoordinator, Name: "c"},
 		"viewer":      {Kind: identity.KindUser, Name: "v", Role: identity.RoleViewer},
 		"editor":      {Kind: identity.KindUser, Name: "e", Role: identity.RoleEditor},
@@ -504,8 +504,8 @@ func TestWhoMayCallWhat(t *testing.T) {
 		"/muster.v1.ImageService/RemoveImage":                            "admin",
 		"/muster.v1.ClusterService/CreateToken":                          "admin",
 		"/muster.v1.ClusterService/Resume":                               "admin",
-		"/muster.v1.ClusterService/Login":                                "nobody node coordinator viewer editor admin",
-		"/muster.agent.v1.AgentService/Join":                             "nobody node coordinator viewer editor admin",
+		"/muster.v1.ClusterService/Login":                                "anonymous node coordinator viewer editor admin",
+		"/muster.agent.v1.AgentService/Join":                             "anonymous node coordinator viewer editor admin",
 		"/muster.agent.v1.AgentService/Connect":                          "node",
 		"/muster.agent.v1.AgentService/RotateCertificate":                "node",
 		"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "node coordinator viewer editor admin",
@@ -576,7 +576,7 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 		method string
 		req    any
 		answer error
-		want   string // all of it
+		want   string // all attributes of the log line
 	}{
 		{ada, "/muster.v1.PodService/GetPod", &musterv1.GetPodRequest{Name: "web"}, nil, ""},
 		{
@@ -620,14 +620,14 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 	}
 }
 
-// words orders the attributes of a line.
+// words sorts the attributes of a log line.
 func words(line string) string {
 	all := strings.Fields(line)
 	slices.Sort(all)
 	return strings.Join(all, " ")
 }
 
-func TestCallersWithoutRightsCauseOneLineASecond(t *testing.T) {
+func TestLogOfDeniedCallsIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b strings.Builder
 		unary, streams := Access(slog.New(slog.NewTextHandler(&b, nil)))
@@ -657,7 +657,7 @@ func TestAuditLogsAnUnknownRoleByItsNumber(t *testing.T) {
 	}
 }
 
-// nobody is a stream without a certificate.
+// anonymousStream is a stream without a client certificate.
 type nobody struct {
 	grpc.ServerStream
 	ctx context.Context
