@@ -131,7 +131,7 @@ func (r *run) buildAPI() error {
 		Store: r.store, Cache: r.cache, Fleet: r.fleet, Probes: r.probes, Usage: r.usage, Endpoints: r.endpoints,
 		Sessions: r.sessions, Leader: r.leader, ResumeRestarts: r.restarts.Resume, Tokens: tokenAdapter{r.authority},
 		Members: r.gossip.Members, MemberState: r.gossip.State,
-		Waits: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
+		RestoreWarning: r.restoreNotice, Snapshot: r.writeSnapshot, Now: time.Now, Log: r.log,
 	})
 	r.server = newServer(r.serverTLS(), r.cfg.LeaseTTL, r.log, func(s *grpc.Server) {
 		r.api.Register(s)

@@ -58,9 +58,9 @@ type Sessions interface {
 	// Connected reports whether the node has a session.
 	Connected(node string) bool
 	// Ask sends a request to a node's agent and calls receive for each part of the response.
-	Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error
+	Ask(ctx context.Context, node string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error
 	// Exec is like Ask for interactive requests. It also forwards the messages from input to the agent.
-	Exec(ctx context.Context, node string, ask *agentv1.Ask, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error
+	Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
 }
 
 // Leader schedules and moves pods. Package leader implements it.
@@ -76,7 +76,7 @@ type Leader interface {
 	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
 	// Evict starts moving a bare pod. It commits txn in the same transaction.
-	Evict(ctx context.Context, pod *fleet.Pod, guard store.Txn) error
+	Evict(ctx context.Context, pod *fleet.Pod, txn store.Txn) error
 	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
 	// DryRun returns the node that a new pod would get now, or the reason why no node fits.
@@ -108,7 +108,7 @@ type Deps struct {
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
 	// RestoreWarning explains why scheduling is paused after a restore, or returns "". It may be nil.
-	Waits func() string
+	RestoreWarning func() string
 	// Snapshot writes a snapshot file to out. It is nil if the store does not support snapshots.
 	Snapshot func(ctx context.Context, out io.Writer) error
 	// Members returns the gossip members.
@@ -125,12 +125,12 @@ type API struct {
 	deps      Deps
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
-	copying chan struct{}
+	snapshotSlots chan struct{}
 }
 
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
-	return &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), copying: make(chan struct{}, maxCopies)}
+	return &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
 }
 
 // Register adds all services of muster.v1 to a gRPC server.
@@ -212,7 +212,7 @@ func pageWhere[T any](items []*T, match func(*T) bool, key func(*T) string, size
 }
 
 func pageAt[T any](all int, at func(int) *T, match func(*T) bool, key func(*T) string, size int32, token string) (page []T, next string, err error) {
-	n, after, err := pageAfter(size, token)
+	n, after, err := parsePage(size, token)
 	if err != nil {
 		return nil, "", err
 	}
@@ -225,12 +225,12 @@ func pageAt[T any](all int, at func(int) *T, match func(*T) bool, key func(*T) s
 			page = append(page, *item)
 		}
 	}
-	page, next = cut(page, key, n)
+	page, next = truncatePage(page, key, n)
 	return page, next, nil
 }
 
 // parsePage validates a request's paging fields. It returns the page size and the last key of the previous page.
-func pageAfter(size int32, token string) (n int, after string, err error) {
+func parsePage(size int32, token string) (n int, after string, err error) {
 	switch {
 	case size < 0 || size > maxPage:
 		return 0, "", invalid("page_size", fmt.Sprintf("%d, must be 0 to %d", size, maxPage))
@@ -245,7 +245,7 @@ func pageAfter(size int32, token string) (n int, after string, err error) {
 }
 
 // truncatePage returns the first n items, and a token for the next page if there are more.
-func cut[T any](items []T, key func(*T) string, n int) (page []T, next string) {
+func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next string) {
 	if len(items) <= n {
 		return items, ""
 	}
@@ -279,7 +279,7 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 const deleteTries = 8
 
 // retryOnConflict repeats remove while it conflicts with other writes. This is safe because delete requests name no revision.
-func insist[T any](remove func() (T, error)) (gone T, err error) {
+func retryOnConflict[T any](remove func() (T, error)) (gone T, err error) {
 	for range deleteTries {
 		if gone, err = remove(); !errors.Is(err, store.ErrConflict) {
 			break

@@ -42,7 +42,7 @@ import (
 )
 
 // fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions and the tokens.
-type world struct {
+type fixture struct {
 	t         *testing.T
 	store     *memory.Store
 	faults    *storetest.Faults // wraps the store for the API
@@ -65,12 +65,12 @@ type world struct {
 
 	connected map[string]bool
 	// onConnected, if set, runs during each call of Connected.
-	meanwhile func()
-	answers   []*agentv1.AnswerRequest
-	asked     *agentv1.Ask
+	onConnected func()
+	answers     []*agentv1.AnswerRequest
+	asked       *agentv1.Ask
 	// onAsk, if set, handles Ask instead of the fixed answers.
-	following func(ctx context.Context, take func(*agentv1.AnswerRequest) error) error
-	command   func(ctx context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error
+	onAsk     func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error
+	command   func(ctx context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
 	explain   string
 	nowhere   string
 	moveErr   error
@@ -78,82 +78,82 @@ type world struct {
 	created   []string
 	frozen    string
 	// deferredUID is the UID of the Deployment that has deferred restarts.
-	heldRestarts string
+	deferredUID string
 }
 
-func (w *world) resumeRestarts(uid string) bool {
-	held := w.heldRestarts == uid
+func (w *fixture) resumeRestarts(uid string) bool {
+	held := w.deferredUID == uid
 	if held {
-		w.heldRestarts = ""
+		w.deferredUID = ""
 	}
 	return held
 }
 
-func (w *world) Connected(node string) bool {
-	if w.meanwhile != nil {
-		w.meanwhile()
+func (w *fixture) Connected(node string) bool {
+	if w.onConnected != nil {
+		w.onConnected()
 	}
 	return w.connected[node]
 }
 
-func (w *world) Ask(ctx context.Context, _ string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
+func (w *fixture) Ask(ctx context.Context, _ string, ask *agentv1.Ask, receive func(*agentv1.AnswerRequest) error) error {
 	w.asked = ask
-	if w.following != nil {
-		return w.following(ctx, take)
+	if w.onAsk != nil {
+		return w.onAsk(ctx, receive)
 	}
 	for _, a := range w.answers {
-		if err := take(a); err != nil {
+		if err := receive(a); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (w *world) Exec(ctx context.Context, _ string, ask *agentv1.Ask, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
+func (w *fixture) Exec(ctx context.Context, _ string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
 	w.asked = ask
-	return w.command(ctx, said, take)
+	return w.command(ctx, input, receive)
 }
 
-func (w *world) Frozen() string { return w.frozen }
+func (w *fixture) Frozen() string { return w.frozen }
 
-func (w *world) Resume() bool {
+func (w *fixture) Resume() bool {
 	was := w.frozen != ""
 	w.frozen = ""
 	return was
 }
 
-func (w *world) Move(context.Context, spec.ObjectName, bool) error { return w.moveErr }
+func (w *fixture) Move(context.Context, spec.ObjectName, bool) error { return w.moveErr }
 
-func (w *world) Forget(_ context.Context, n spec.ObjectName) error {
+func (w *fixture) Forget(_ context.Context, n spec.ObjectName) error {
 	w.forgotten = append(w.forgotten, n)
 	return nil
 }
 
-func (w *world) ExplainMove(*fleet.Pod) string { return w.nowhere }
+func (w *fixture) ExplainMove(*fleet.Pod) string { return w.nowhere }
 
-func (w *world) Evict(ctx context.Context, p *fleet.Pod, guard store.Txn) error {
-	guard.If = append(guard.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})
-	guard.Then = append(guard.Then, store.Write{Key: store.StopKey(p.Key()), Value: &spec.Stop{Epoch: p.Epoch, Reason: "drain"}})
-	rev, err := w.store.Commit(ctx, guard)
+func (w *fixture) Evict(ctx context.Context, p *fleet.Pod, txn store.Txn) error {
+	txn.If = append(txn.If, store.Cond{Key: store.BindingKey(p.Key()), Revision: p.Epoch})
+	txn.Then = append(txn.Then, store.Write{Key: store.StopKey(p.Key()), Value: &spec.Stop{Epoch: p.Epoch, Reason: "drain"}})
+	rev, err := w.store.Commit(ctx, txn)
 	if err != nil {
 		return err
 	}
 	return w.cache.Wait(ctx, rev)
 }
 
-func (w *world) Explain(*spec.Pod) string { return w.explain }
-func (w *world) ExplainNodes(p *spec.Pod) []placement.Refusal {
+func (w *fixture) Explain(*spec.Pod) string { return w.explain }
+func (w *fixture) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return []placement.Refusal{{Node: "n1", Why: w.explain + " of " + p.Name}, {Node: "n2"}}
 }
 
-func (w *world) DryRun(*spec.Pod) (node, why string) {
+func (w *fixture) DryRun(*spec.Pod) (node, why string) {
 	if w.explain != "" {
 		return "", w.explain
 	}
 	return "n1", ""
 }
 
-type tokens struct{ *world }
+type tokens struct{ *fixture }
 
 func (k tokens) Create(_ context.Context, role musterv1.Role, ttl time.Duration, uses int) (string, error) {
 	k.created = append(k.created, fmt.Sprintf("%v %v %d", role, ttl, uses))
@@ -170,9 +170,9 @@ func (tokens) Login(context.Context, string, string, []byte) (cert, ca []byte, e
 	return []byte("cert"), []byte("ca"), nil
 }
 
-func serve(t *testing.T) *world {
+func serve(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, store: memory.New(), probes: probes.New(), usage: usage.New(), connected: map[string]bool{}}
+	w := &fixture{t: t, store: memory.New(), probes: probes.New(), usage: usage.New(), connected: map[string]bool{}}
 	w.log, w.faults = slog.New(slog.NewTextHandler(&w.logged, nil)), storetest.NewFaults(w.store)
 	w.cache = store.NewCache(w.store, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
@@ -209,7 +209,7 @@ func serve(t *testing.T) *world {
 	return w
 }
 
-func (w *world) put(k store.Key, v store.Value) int64 {
+func (w *fixture) put(k store.Key, v store.Value) int64 {
 	w.t.Helper()
 	rev, err := w.store.Commit(w.t.Context(), store.Txn{Then: []store.Write{{Key: k, Value: v}}})
 	if err != nil {
@@ -229,7 +229,7 @@ func pod(name string) *musterv1.Pod {
 	}
 }
 
-func (w *world) create(name string) *musterv1.Pod {
+func (w *fixture) create(name string) *musterv1.Pod {
 	w.t.Helper()
 	r, err := w.pods.CreatePod(w.t.Context(), &musterv1.CreatePodRequest{Pod: pod(name)})
 	if err != nil {
@@ -239,13 +239,13 @@ func (w *world) create(name string) *musterv1.Pod {
 }
 
 // bind binds a stored pod to a node and returns the epoch.
-func (w *world) bind(p *musterv1.Pod, node string) int64 {
+func (w *fixture) bind(p *musterv1.Pod, node string) int64 {
 	name := spec.ObjectName{Namespace: p.GetMeta().GetNamespace(), Name: p.GetMeta().GetName()}
 	return w.put(store.BindingKey(name), &spec.Binding{UID: p.GetMeta().GetUid(), Node: node, Class: spec.Fast})
 }
 
 // wantStatus checks the gRPC code and the reason of err.
-func refused(t *testing.T, what string, err error, code codes.Code, why string) {
+func wantStatus(t *testing.T, what string, err error, code codes.Code, why string) {
 	t.Helper()
 	if status.Code(err) != code || reason.Of(err) != why {
 		t.Errorf("%s: %v (%s), want %v %s", what, err, reason.Of(err), code, why)
@@ -278,7 +278,7 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		t.Errorf("created %v, warnings %q", r.GetPod(), r.GetWarnings())
 	}
 	_, err = w.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: pod("a")})
-	refused(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
+	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	got, err := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"}) // the namespace defaults to "default"
 	if err != nil || !proto.Equal(got.GetPod(), r.GetPod()) {
 		t.Errorf("read %v, %v", got, err)
@@ -310,22 +310,22 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 	stale := proto.CloneOf(changed)
 	stale.Meta.Revision, stale.Meta.Labels = m.GetRevision(), nil
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: stale})
-	refused(t, "changed from an old revision", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "changed from an old revision", err, codes.Aborted, "REVISION_CONFLICT")
 	other := pod("a")
 	other.Meta.Uid = "another"
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: other})
-	refused(t, "changed with another uid", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "changed with another uid", err, codes.Aborted, "REVISION_CONFLICT")
 	fixed := pod("a")
 	fixed.Spec.Containers[0].Command = []string{"/bin/false"}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: fixed})
-	if refused(t, "immutable field", err, codes.InvalidArgument, "INVALID"); len(violations(err)) == 0 {
+	if wantStatus(t, "immutable field", err, codes.InvalidArgument, "INVALID"); len(violations(err)) == 0 {
 		t.Errorf("no field is named: %v", err)
 	}
 
 	_, err = w.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Name: "a", Uid: "another"})
-	refused(t, "deleted with another uid", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "deleted with another uid", err, codes.Aborted, "REVISION_CONFLICT")
 	_, err = w.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Name: "a", Grace: durationpb.New(-1)})
-	refused(t, "deleted with a negative grace", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "deleted with a negative grace", err, codes.InvalidArgument, "INVALID")
 	del := func(grace time.Duration, second bool) *musterv1.Pod {
 		t.Helper()
 		r, err := w.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Name: "a", Grace: durationpb.New(grace), AllowSecondCopy: second})
@@ -348,32 +348,32 @@ func TestAPodIsCreatedReadChangedAndDeleted(t *testing.T) {
 		t.Errorf("forgotten %v", w.forgotten)
 	}
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: changed})
-	refused(t, "changed during deletion", err, codes.FailedPrecondition, "DELETING")
+	wantStatus(t, "changed during deletion", err, codes.FailedPrecondition, "DELETING")
 }
 
 func TestMissingObjectIsNotFoundUnlessAllowMissing(t *testing.T) {
 	w := serve(t)
 	ctx := t.Context()
 	_, err := w.pods.GetPod(ctx, &musterv1.GetPodRequest{Name: "a"})
-	refused(t, "get", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.pods.GetPod(ctx, &musterv1.GetPodRequest{})
-	refused(t, "get without a name", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "get without a name", err, codes.InvalidArgument, "INVALID")
 	_, err = w.pods.UpdatePod(ctx, &musterv1.UpdatePodRequest{Pod: pod("a")})
-	refused(t, "update", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "update", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Name: "a"})
-	refused(t, "delete", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "delete", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Name: "a"})
-	refused(t, "get deployment", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get deployment", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "a"})
-	refused(t, "delete deployment", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "delete deployment", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "a"})
-	refused(t, "get node", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get node", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "a"})
-	refused(t, "delete node", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "delete node", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.events.GetEvent(ctx, &musterv1.GetEventRequest{Name: "a"})
-	refused(t, "get event", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "get event", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: "a"})
-	refused(t, "revoke", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "revoke", err, codes.NotFound, "NOT_FOUND")
 
 	r, err := w.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: pod("a"), ValidateOnly: true})
 	if err != nil || r.GetPod().GetSpec().GetRestartPolicy() == 0 {
@@ -393,7 +393,7 @@ func TestValidationErrorNamesEveryField(t *testing.T) {
 	bad := pod("Not_A_Name")
 	bad.Spec.Containers = append(bad.Spec.Containers, &musterv1.Container{Name: "c", Image: "none"})
 	_, err := w.pods.CreatePod(t.Context(), &musterv1.CreatePodRequest{Pod: bad})
-	refused(t, "a bad pod", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "a bad pod", err, codes.InvalidArgument, "INVALID")
 	if got := violations(err); !slices.Contains(got, "metadata.name") || !slices.Contains(got, "spec.containers[1].name") {
 		t.Errorf("fields %q", got)
 	}
@@ -433,7 +433,7 @@ func TestValidationErrorNamesEveryField(t *testing.T) {
 			return err
 		}(),
 	} {
-		refused(t, field, err, codes.InvalidArgument, "INVALID")
+		wantStatus(t, field, err, codes.InvalidArgument, "INVALID")
 		if got := violations(err); !slices.Equal(got, []string{field}) {
 			t.Errorf("fields %q, want %s", got, field)
 		}
@@ -459,7 +459,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 		t.Fatalf("%v, %v", r, err)
 	}
 	_, err = w.deployments.CreateDeployment(ctx, &musterv1.CreateDeploymentRequest{Deployment: deployment("d", 2)})
-	refused(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
+	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	update := func(d *musterv1.Deployment, missing bool) (musterv1.WriteResult, int64) {
 		t.Helper()
 		u, err := w.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{Deployment: d, AllowMissing: missing})
@@ -487,7 +487,7 @@ func TestADeploymentIsCreatedChangedAndDeleted(t *testing.T) {
 		t.Errorf("as it was read: %v", res)
 	}
 	_, err = w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "d", Uid: "another"})
-	refused(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
 	for range 2 { // deletion is idempotent
 		del, err := w.deployments.DeleteDeployment(ctx, &musterv1.DeleteDeploymentRequest{Name: "d"})
 		if err != nil || del.GetDeployment().GetMeta().GetDeleteTime() == nil {
@@ -816,8 +816,8 @@ func TestWatchFromCompactedRevisionFails(t *testing.T) {
 	defer cancel()
 	go func() { _ = cache.Run(ctx) }()
 	<-cache.Ready()
-	err := watched{}.run(ctx, cache, kind.Request{Revision: 1}, nil)
-	refused(t, "watch", Status(err).Err(), codes.OutOfRange, "REVISION_COMPACTED")
+	err := watcher{}.run(ctx, cache, kind.Request{Revision: 1}, nil)
+	wantStatus(t, "watch", Status(err).Err(), codes.OutOfRange, "REVISION_COMPACTED")
 }
 
 func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
@@ -825,9 +825,9 @@ func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 	entered, release := make(chan struct{}, 1), make(chan struct{})
 	done := make(chan error, 1)
 	go func() {
-		done <- watched{
+		done <- watcher{
 			all: func(*store.View) []spec.ObjectName { return nil },
-			look: func(v *store.View, _ spec.ObjectName) kind.Message {
+			lookup: func(v *store.View, _ spec.ObjectName) kind.Message {
 				return &musterv1.Event{Count: int32(v.Revision())}
 			},
 		}.run(t.Context(), w.cache, kind.Request{}, func(r kind.Response) error {
@@ -849,7 +849,7 @@ func TestSlowWatchFailsWithRevisionToResume(t *testing.T) {
 	close(release)
 	err := <-done
 	close(entered)
-	refused(t, "watch", Status(err).Err(), codes.ResourceExhausted, "WATCH_TOO_SLOW")
+	wantStatus(t, "watch", Status(err).Err(), codes.ResourceExhausted, "WATCH_TOO_SLOW")
 	if !strings.Contains(err.Error(), "resume after revision") {
 		t.Errorf("%v", err)
 	}
@@ -879,7 +879,7 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		t.Errorf("as it was read: %v, %v", again, err)
 	}
 	_, err = w.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: got.GetNode()})
-	refused(t, "from an old revision", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "from an old revision", err, codes.Aborted, "REVISION_CONFLICT")
 
 	n = again.GetNode()
 	n.Taints = []*musterv1.Taint{{Key: "gpu", Value: "yes", Effect: musterv1.TaintEffect_TAINT_EFFECT_NO_SCHEDULE}}
@@ -889,24 +889,24 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 	}
 	u.GetNode().GetTaints()[0].Effect = 0
 	_, err = w.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: u.GetNode()})
-	refused(t, "a taint without an effect", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "a taint without an effect", err, codes.InvalidArgument, "INVALID")
 	u.GetNode().GetTaints()[0].Effect = 77
 	_, err = w.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: u.GetNode()})
-	refused(t, "a taint with an unknown effect", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "a taint with an unknown effect", err, codes.InvalidArgument, "INVALID")
 
 	w.connected["n1"] = true
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1"})
-	refused(t, "with a session", err, codes.FailedPrecondition, "NODE_IN_USE")
+	wantStatus(t, "with a session", err, codes.FailedPrecondition, "NODE_IN_USE")
 	w.connected["n1"] = false
 	a := w.create("a")
 	w.bind(a, "n1")
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1"})
-	refused(t, "with a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
+	wantStatus(t, "with a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
 	if revoked(w, "n1") {
 		t.Error("the certificate of a node that stays is revoked")
 	}
 	_, err = w.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: "n1", Force: true})
-	refused(t, "with a pod, by force", err, codes.FailedPrecondition, "NODE_IN_USE")
+	wantStatus(t, "with a pod, by force", err, codes.FailedPrecondition, "NODE_IN_USE")
 	if !revoked(w, "n1") {
 		t.Error("a forced deletion did not revoke the certificate")
 	}
@@ -934,12 +934,12 @@ func TestNodeIsUpdatedAndDeletedOnlyWhenUnused(t *testing.T) {
 		t.Error("the pod CIDR is kept for a node that is not known")
 	}
 	_, err = w.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: "n1"})
-	refused(t, "after its end", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "after its end", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestOldBindingAffectsNoPod(t *testing.T) {
 	k := store.OldBindingKey(spec.ObjectName{Namespace: "default", Name: "a"}, 7)
-	if pods := podsConcerned(&store.View{}, store.Change{Key: k}); len(pods) != 0 {
+	if pods := affectedPods(&store.View{}, store.Change{Key: k}); len(pods) != 0 {
 		t.Errorf("affected pods: %v, want none", pods)
 	}
 }
@@ -971,10 +971,10 @@ func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 	w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1", UID: "u"}})
 	w.put(store.Key{Family: store.NodeFacts, Name: "n1"}, &spec.NodeInfo{Address: "192.0.2.1"})
 	a := w.create("a")
-	w.meanwhile = func() { w.bind(a, "n1") }
+	w.onConnected = func() { w.bind(a, "n1") }
 	_, err := w.nodes.DeleteNode(t.Context(), &musterv1.DeleteNodeRequest{Name: "n1"})
-	w.meanwhile = nil
-	refused(t, "while it is given a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
+	w.onConnected = nil
+	wantStatus(t, "while it is given a pod", err, codes.FailedPrecondition, "NODE_IN_USE")
 	got, err := w.nodes.GetNode(t.Context(), &musterv1.GetNodeRequest{Name: "n1"})
 	if err != nil || got.GetNode().GetMeta().GetUid() != "u" || got.GetNode().GetFacts().GetAddress() != "192.0.2.1" {
 		t.Errorf("%v, %v; want it as it was", got, err)
@@ -985,7 +985,7 @@ func TestNodeDeletionIsUndoneIfPodIsBoundConcurrently(t *testing.T) {
 }
 
 // revoked reports whether there is a revocation for a node.
-func revoked(w *world, node string) bool {
+func revoked(w *fixture, node string) bool {
 	w.t.Helper()
 	r, err := trust.Revocation(w.cache.View(), node, time.Now())
 	if err != nil {
@@ -1014,10 +1014,10 @@ func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 		}
 	}
 	_, err := logs()
-	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	_, err = logs()
-	refused(t, "no session", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "no session", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.connected["n1"] = true
 	data := func(s string) *agentv1.AnswerRequest {
 		return &agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Data{Data: []byte(s)}}
@@ -1028,9 +1028,9 @@ func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 	}
 	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}}}
 	_, err = logs()
-	refused(t, "not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "not there", err, codes.NotFound, "NOT_FOUND")
 	_, err = w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a"})
-	refused(t, "results not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "results not there", err, codes.NotFound, "NOT_FOUND")
 	many := &musterv1.ProbeAttempt{}
 	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Results{Results: &agentv1.ProbeResults{Results: []*musterv1.ProbeAttempt{many, many}}}}}
 	r, err := w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a", Limit: 2})
@@ -1038,7 +1038,7 @@ func TestLogsAndProbeResultsComeFromAgent(t *testing.T) {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = w.probe.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Pod: "a", Limit: 1})
-	refused(t, "more than was asked for", err, codes.Internal, "INTERNAL")
+	wantStatus(t, "more than was asked for", err, codes.Internal, "INTERNAL")
 }
 
 func TestProbesAreListedByFilterAndWatched(t *testing.T) {
@@ -1103,20 +1103,20 @@ func TestClusterStatusResumeMembersAndTokens(t *testing.T) {
 		_, err := w.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: target, Namespace: namespace})
 		return err
 	}
-	refused(t, "resume of a pod", resume("pod/d", "default"), codes.InvalidArgument, "INVALID")
-	refused(t, "resume without a namespace", resume("deployment/d", ""), codes.InvalidArgument, "INVALID")
-	refused(t, "resume of a Deployment that is not there", resume("deployment/d", "default"), codes.NotFound, reason.NotFound)
+	wantStatus(t, "resume of a pod", resume("pod/d", "default"), codes.InvalidArgument, "INVALID")
+	wantStatus(t, "resume without a namespace", resume("deployment/d", ""), codes.InvalidArgument, "INVALID")
+	wantStatus(t, "resume of a Deployment that is not there", resume("deployment/d", "default"), codes.NotFound, reason.NotFound)
 	w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "d"}, &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "d", UID: "d1"}})
-	refused(t, "resume of a Deployment whose restarts are free", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_HELD")
-	w.heldRestarts = "d1"
-	if err := resume("deployment/d", "default"); err != nil || w.heldRestarts != "" {
+	wantStatus(t, "resume of a Deployment whose restarts are free", resume("deployment/d", "default"), codes.FailedPrecondition, "NOT_HELD")
+	w.deferredUID = "d1"
+	if err := resume("deployment/d", "default"); err != nil || w.deferredUID != "" {
 		t.Errorf("resume of held restarts: %v", err)
 	}
 	if _, err := w.cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
 		t.Error(err)
 	}
 	_, err = w.cluster.Resume(ctx, &musterv1.ResumeRequest{})
-	refused(t, "resume of what is not frozen", err, codes.FailedPrecondition, "NOT_FROZEN")
+	wantStatus(t, "resume of what is not frozen", err, codes.FailedPrecondition, "NOT_FROZEN")
 	if m, err := w.cluster.ListMembers(ctx, &musterv1.ListMembersRequest{}); err != nil || len(m.GetMembers()) != 1 || m.GetMembers()[0].GetState() != "alive" {
 		t.Errorf("%v, %v", m, err)
 	}
@@ -1143,7 +1143,7 @@ func TestLeaderErrorsKeepReasonAndMessage(t *testing.T) {
 	} {
 		w.moveErr = fmt.Errorf("pod default/a: %w", c.err)
 		_, err := w.pods.MovePod(t.Context(), &musterv1.MovePodRequest{Name: "a"})
-		refused(t, "move", err, c.code, c.why)
+		wantStatus(t, "move", err, c.code, c.why)
 		if got := status.Convert(err).Message(); got != w.moveErr.Error() {
 			t.Errorf("message %q", got)
 		}
@@ -1151,9 +1151,9 @@ func TestLeaderErrorsKeepReasonAndMessage(t *testing.T) {
 }
 
 func TestStatusMapsEveryErrorInTable(t *testing.T) {
-	for _, row := range table {
+	for _, row := range errorTable {
 		err := Status(fmt.Errorf("write x: %w", row.err)).Err()
-		refused(t, row.err.Error(), err, row.code, row.reason)
+		wantStatus(t, row.err.Error(), err, row.code, row.reason)
 		if !strings.Contains(err.Error(), row.err.Error()) {
 			t.Errorf("%v does not say why", err)
 		}
@@ -1167,7 +1167,7 @@ func TestTheCauseOfAnInternalErrorIsLoggedAndNotSent(t *testing.T) {
 	w := serve(t)
 	w.moveErr = errors.New("secret detail")
 	_, err := w.pods.MovePod(t.Context(), &musterv1.MovePodRequest{Name: "a"})
-	refused(t, "move", err, codes.Internal, "INTERNAL")
+	wantStatus(t, "move", err, codes.Internal, "INTERNAL")
 	if strings.Contains(err.Error(), "secret") || !strings.Contains(w.logged.String(), "secret detail") {
 		t.Errorf("sent %v, logged %q", err, w.logged.String())
 	}

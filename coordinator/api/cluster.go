@@ -51,8 +51,8 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why
 	}
-	if s.deps.Waits != nil {
-		if why := s.deps.Waits(); why != "" {
+	if s.deps.RestoreWarning != nil {
+		if why := s.deps.RestoreWarning(); why != "" {
 			resp.Warnings = append(resp.Warnings, why)
 		}
 	}
@@ -104,7 +104,7 @@ func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) 
 			return nil, fmt.Errorf("deployment %s/%s: %w", req.GetNamespace(), name, store.ErrNotFound)
 		}
 		if !s.deps.ResumeRestarts(d.UID) {
-			return nil, fmt.Errorf("deployment %s: %w", d.Key(), ErrNotHeld)
+			return nil, fmt.Errorf("deployment %s: %w", d.Key(), ErrNotDeferred)
 		}
 		return &musterv1.ResumeResponse{}, nil
 	}

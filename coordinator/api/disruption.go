@@ -18,7 +18,7 @@ func budgetStateKey(n spec.ObjectName) store.Key {
 }
 
 // budgetPod returns the properties of a pod that disruption budgets count.
-func budgeted(v *store.View, p *fleet.Pod) disruption.Pod {
+func budgetPod(v *store.View, p *fleet.Pod) disruption.Pod {
 	st := fleet.PodStatus(v, p)
 	out := disruption.Pod{Pod: p.Pod, Phase: st.Phase, Ready: st.Ready(), Leaving: p.Deleting() || p.Stop != nil}
 	if p.Owner != nil {
@@ -31,12 +31,12 @@ func budgeted(v *store.View, p *fleet.Pod) disruption.Pod {
 }
 
 // budgetStatus computes the status of a budget from the pods that it selects.
-func stands(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruptionBudgetStatus {
+func budgetStatus(v *store.View, b *spec.PodDisruptionBudget) spec.PodDisruptionBudgetStatus {
 	var pods []disruption.Pod
 	for rec := range v.ByNamespace(store.Pods, b.Namespace) {
 		if pod := rec.Value.(*spec.Pod); b.Selects(pod) {
 			p, _ := fleet.LookupPod(v, pod.Key())
-			pods = append(pods, budgeted(v, &p))
+			pods = append(pods, budgetPod(v, &p))
 		}
 	}
 	return disruption.Count(b, pods)
@@ -48,10 +48,10 @@ func (a *API) budgets() *resource {
 		API: a, kind: kind.PodDisruptionBudget,
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			b := object.(*spec.PodDisruptionBudget)
-			return wire.PodDisruptionBudgetToProto(b, new(stands(v, b)))
+			return wire.PodDisruptionBudgetToProto(b, new(budgetStatus(v, b)))
 		},
 		statusFamilies: append([]store.Family{store.Deployments, store.NodeStatus}, fleet.PodFamilies...),
-		affected:       budgetsConcerned,
+		affected:       affectedBudgets,
 		deletion: func(old spec.Object) ([]store.Write, spec.Object) {
 			name := old.ObjectMeta().Key()
 			return []store.Write{{Key: budgetKey(name)}, {Key: budgetStateKey(name)}}, old
@@ -61,7 +61,7 @@ func (a *API) budgets() *resource {
 
 // affectedBudgets returns the budgets whose status a change may have modified. If a pod was deleted or rewritten, its previous
 // labels are unknown, so all budgets in its namespace are affected.
-func budgetsConcerned(v *store.View, c store.Change) (names []spec.ObjectName) {
+func affectedBudgets(v *store.View, c store.Change) (names []spec.ObjectName) {
 	in := func(namespace string, which func(*spec.PodDisruptionBudget) bool) {
 		for rec := range v.ByNamespace(store.Budgets, namespace) {
 			b := rec.Value.(*spec.PodDisruptionBudget)
@@ -76,7 +76,7 @@ func budgetsConcerned(v *store.View, c store.Change) (names []spec.ObjectName) {
 	case store.Deployments:
 		in(c.Key.Namespace, nil)
 	default:
-		for _, n := range podsConcerned(v, c) {
+		for _, n := range affectedPods(v, c) {
 			pod, _, ok := store.Get[*spec.Pod](v, store.PodKey(n))
 			if ok && c.Key.Family != store.Pods {
 				in(n.Namespace, func(b *spec.PodDisruptionBudget) bool { return b.Selects(pod) })

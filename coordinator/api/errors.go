@@ -34,7 +34,7 @@ var (
 	// ErrNotFrozen means that Resume was called although failover is not frozen.
 	ErrNotFrozen = errors.New("failover is not frozen")
 	// ErrNotDeferred means that Resume was called for a Deployment without deferred restarts.
-	ErrNotHeld = errors.New("no restarts are deferred")
+	ErrNotDeferred = errors.New("no restarts are deferred")
 	// ErrWatchTooSlow means that a client fell behind and must resume its watch.
 	ErrWatchTooSlow = errors.New("watch too slow")
 	// ErrNodeUnreachable means that there is no session with the pod's node.
@@ -50,13 +50,13 @@ var (
 	ErrImageInUse    = errors.New("image is in use")
 	ErrImageFailed   = errors.New("image operation failed")
 	// ErrTooManySnapshots means that the limit of concurrent snapshots is reached.
-	ErrTooManyCopies = errors.New("too many snapshots at a time")
+	ErrTooManySnapshots = errors.New("too many snapshots at a time")
 	// ErrNotBuilt means that a request needs a feature that is not implemented.
 	ErrNotBuilt = errors.New("not built yet")
 )
 
 // errorTable maps errors to gRPC codes and ErrorInfo reasons. The first matching row is used.
-var table = []struct {
+var errorTable = []struct {
 	err    error
 	code   codes.Code
 	reason string
@@ -73,7 +73,7 @@ var table = []struct {
 	{ErrDeleting, codes.FailedPrecondition, "DELETING"},
 	{ErrNodeInUse, codes.FailedPrecondition, "NODE_IN_USE"},
 	{ErrNotFrozen, codes.FailedPrecondition, "NOT_FROZEN"},
-	{ErrNotHeld, codes.FailedPrecondition, "NOT_HELD"},
+	{ErrNotDeferred, codes.FailedPrecondition, "NOT_HELD"},
 	{ErrWatchTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
 	{ErrNodeUnreachable, codes.Unavailable, "NODE_UNREACHABLE"},
 	{leader.ErrRisk, codes.FailedPrecondition, "SECOND_INSTANCE_RISK"},
@@ -89,7 +89,7 @@ var table = []struct {
 	{ErrImageNotFound, codes.NotFound, reason.ImageNotFound},
 	{ErrImageInUse, codes.FailedPrecondition, reason.ImageInUse},
 	{ErrImageFailed, codes.FailedPrecondition, reason.ImageFailed},
-	{ErrTooManyCopies, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
+	{ErrTooManySnapshots, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{ErrNotBuilt, codes.Unimplemented, "NOT_BUILT"},
 	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},
 	{dispatch.ErrTooManyAsks, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
@@ -117,15 +117,15 @@ var table = []struct {
 // InvalidError reports the invalid fields of a request. Clients receive it as InvalidArgument with BadRequest details.
 type InvalidError struct {
 	// Object names the rejected object, such as "pod/web". It may be empty.
-	Object   string
-	Findings []spec.FieldError
+	Object string
+	Fields []spec.FieldError
 }
 
 // Error joins all field errors into one line.
 func (e *InvalidError) Error() string {
-	texts := make([]string, len(e.Findings))
-	for i := range e.Findings {
-		texts[i] = e.Findings[i].String()
+	texts := make([]string, len(e.Fields))
+	for i := range e.Fields {
+		texts[i] = e.Fields[i].String()
 	}
 	msg := strings.Join(texts, "; ")
 	if e.Object != "" {
@@ -136,7 +136,7 @@ func (e *InvalidError) Error() string {
 
 // invalid returns an InvalidError for one field.
 func invalid(path, message string) error {
-	return &InvalidError{Findings: []spec.FieldError{{Path: path, Kind: spec.Invalid, Message: message}}}
+	return &InvalidError{Fields: []spec.FieldError{{Path: path, Kind: spec.Invalid, Message: message}}}
 }
 
 // Status converts err to a gRPC status. An unknown error becomes Internal with a generic message.
@@ -146,22 +146,22 @@ func Status(err error) *status.Status {
 	}
 	if bad := (*InvalidError)(nil); errors.As(err, &bad) {
 		request := &errdetails.BadRequest{}
-		for _, f := range bad.Findings {
+		for _, f := range bad.Fields {
 			request.FieldViolations = append(request.FieldViolations, &errdetails.BadRequest_FieldViolation{
 				Field: f.Path, Description: f.Detail(), Reason: string(f.Kind),
 			})
 		}
-		return detailed(codes.InvalidArgument, bad.Error(), &errdetails.ErrorInfo{Reason: reason.Invalid, Domain: reason.Domain}, request)
+		return statusWithDetails(codes.InvalidArgument, bad.Error(), &errdetails.ErrorInfo{Reason: reason.Invalid, Domain: reason.Domain}, request)
 	}
-	for _, row := range table {
+	for _, row := range errorTable {
 		if errors.Is(err, row.err) {
-			return detailed(row.code, err.Error(), &errdetails.ErrorInfo{Reason: row.reason, Domain: reason.Domain})
+			return statusWithDetails(row.code, err.Error(), &errdetails.ErrorInfo{Reason: row.reason, Domain: reason.Domain})
 		}
 	}
-	return detailed(codes.Internal, "internal error", &errdetails.ErrorInfo{Reason: reason.Internal, Domain: reason.Domain})
+	return statusWithDetails(codes.Internal, "internal error", &errdetails.ErrorInfo{Reason: reason.Internal, Domain: reason.Domain})
 }
 
-func detailed(code codes.Code, msg string, details ...protoadapt.MessageV1) *status.Status {
+func statusWithDetails(code codes.Code, msg string, details ...protoadapt.MessageV1) *status.Status {
 	s := status.New(code, msg)
 	if d, err := s.WithDetails(details...); err == nil {
 		return d
@@ -174,7 +174,7 @@ func UnaryErrors(log *slog.Logger) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		resp, err := handler(ctx, req)
 		if err != nil {
-			return nil, mapped(log, info.FullMethod, err)
+			return nil, convertError(log, info.FullMethod, err)
 		}
 		return resp, nil
 	}
@@ -184,13 +184,13 @@ func UnaryErrors(log *slog.Logger) grpc.UnaryServerInterceptor {
 func StreamErrors(log *slog.Logger) grpc.StreamServerInterceptor {
 	return func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		if err := handler(srv, ss); err != nil {
-			return mapped(log, info.FullMethod, err)
+			return convertError(log, info.FullMethod, err)
 		}
 		return nil
 	}
 }
 
-func mapped(log *slog.Logger, method string, err error) error {
+func convertError(log *slog.Logger, method string, err error) error {
 	s := Status(err)
 	if s.Code() == codes.Internal {
 		log.Error("request failed", "method", method, "err", err)

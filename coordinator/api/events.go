@@ -41,10 +41,10 @@ func (s *eventService) list(_ context.Context, req kind.Request) (kind.Response,
 }
 
 func (s *eventService) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
-	return watched{
+	return watcher{
 		kind: kind.Event, families: []store.Family{store.Events},
 		all: func(v *store.View) []spec.ObjectName { return s.names(v, func(*spec.Meta) bool { return true }) },
-		look: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
 			if e, revision, ok := store.Get[*spec.Event](v, s.key(name)); ok && eventMatches(req, e) {
 				return s.toProto(v, e, revision)
 			}

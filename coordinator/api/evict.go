@@ -34,9 +34,9 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 		return nil, invalid("grace", "must be greater than or equal to 0")
 	}
 	for tries := 1; ; tries++ {
-		done, again, err := s.evict(ctx, req, name)
+		done, retry, err := s.evict(ctx, req, name)
 		if err != nil {
-			if again && tries < evictTries {
+			if retry && tries < evictTries {
 				continue
 			}
 			return nil, err
@@ -44,7 +44,7 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 		resp := &musterv1.EvictPodResponse{Eviction: done}
 		v := s.deps.Cache.View()
 		if p, ok := fleet.LookupPod(v, name); ok {
-			resp.Pod = shownPod(v, &p)
+			resp.Pod = podToProto(v, &p)
 		}
 		return resp, nil
 	}
@@ -54,9 +54,9 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 //
 // The transaction rewrites the state record of each budget, on the condition that the record is unchanged. Concurrent evictions
 // under one budget therefore conflict, and each decision accounts for all earlier evictions.
-func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName) (done musterv1.Eviction, again bool, err error) {
+func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName) (done musterv1.Eviction, retry bool, err error) {
 	const none = musterv1.Eviction_EVICTION_UNSPECIFIED
-	v, err := s.newest(ctx)
+	v, err := s.currentView(ctx)
 	if err != nil {
 		return none, false, err
 	}
@@ -69,19 +69,19 @@ func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, n
 	case req.GetNode() != "" && req.GetNode() != p.Node():
 		return none, false, fmt.Errorf("pod %s: on node %q, not %s: %w", name, p.Node(), req.GetNode(), store.ErrConflict)
 	}
-	seen := budgeted(v, &p)
+	counted := budgetPod(v, &p)
 	switch {
-	case seen.Leaving:
+	case counted.Leaving:
 		return musterv1.Eviction_EVICTION_UNDER_WAY, false, nil
 	case p.Owner != nil:
 		done = musterv1.Eviction_EVICTION_DELETE
 	default:
 		done = musterv1.Eviction_EVICTION_MOVE
-		if settled, err := s.mayMove(v, &p, &seen); err != nil || settled {
+		if failingOver, err := s.checkMovable(v, &p, &counted); err != nil || failingOver {
 			return musterv1.Eviction_EVICTION_UNDER_WAY, false, err
 		}
 	}
-	txn, err := s.withinBudgets(v, &p, &seen)
+	txn, err := s.checkBudgets(v, &p, &counted)
 	if err != nil {
 		return none, false, err
 	}
@@ -96,7 +96,7 @@ func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, n
 }
 
 // currentView returns a view that includes all writes committed before the call.
-func (s *API) newest(ctx context.Context) (*store.View, error) {
+func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	_, revision, err := s.deps.Store.List(ctx, store.BudgetStates)
 	if err != nil {
 		return nil, fmt.Errorf("read the state of budgets: %w", err)
@@ -108,12 +108,12 @@ func (s *API) newest(ctx context.Context) (*store.View, error) {
 }
 
 // checkMovable returns an error if a bare pod can't be moved. failingOver is true if the pod is already leaving a lost node.
-func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) (settled bool, err error) {
+func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {
 	case p.Binding == nil:
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrNotBound)
-	case seen.Phase.Final():
+	case counted.Phase.Final():
 		return false, fmt.Errorf("pod %s %w", p.Key(), leader.ErrFinished)
 	case n.Verdict() == spec.VerdictLost && p.StayReason() != "", p.RunsOnce() && fleet.Orphaned(v, p):
 		return false, fmt.Errorf("pod %s: %w", p.Key(), leader.ErrRisk)
@@ -130,13 +130,13 @@ func (s *podService) mayMove(v *store.View, p *fleet.Pod, seen *disruption.Pod) 
 
 // checkBudgets returns ErrBudget if a budget forbids the eviction of p. Otherwise it returns a transaction that records the
 // eviction in each budget and fails if the pod or a budget has changed.
-func (s *podService) withinBudgets(v *store.View, p *fleet.Pod, seen *disruption.Pod) (store.Txn, error) {
+func (s *podService) checkBudgets(v *store.View, p *fleet.Pod, counted *disruption.Pod) (store.Txn, error) {
 	txn := store.Txn{If: []store.Cond{{Key: store.PodKey(p.Key()), Revision: p.PodRevision}}}
-	if !seen.Ready {
+	if !counted.Ready {
 		// Unready pods are easier to evict, so the pod must still be unready at the time of the write.
 		txn.If = append(txn.If, store.Cond{Key: store.StatusKey(p.Key()), Revision: p.ReportedRevision})
 	}
-	if disruption.Exempt(seen) {
+	if disruption.Exempt(counted) {
 		return txn, nil
 	}
 	var budgets []*store.Record
@@ -151,8 +151,8 @@ func (s *podService) withinBudgets(v *store.View, p *fleet.Pod, seen *disruption
 	slices.SortFunc(budgets, func(a, b *store.Record) int { return cmp.Compare(a.Key.Name, b.Key.Name) })
 	for _, rec := range budgets {
 		b := rec.Value.(*spec.PodDisruptionBudget)
-		st := stands(v, b)
-		if !disruption.Allows(b, st, seen) {
+		st := budgetStatus(v, b)
+		if !disruption.Allows(b, st, counted) {
 			return txn, fmt.Errorf("cannot evict pod %s: %w %q: %d of %d expected pods are healthy, %d must be",
 				p.Key(), ErrBudget, b.Name, st.CurrentHealthy, st.ExpectedPods, st.DesiredHealthy)
 		}

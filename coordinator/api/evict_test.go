@@ -27,12 +27,12 @@ func numberOf(n int32) *musterv1.IntOrPercent {
 }
 
 // budget creates a budget for the pods with the label app=web.
-func (w *world) budget(name string, least, most *musterv1.IntOrPercent) *musterv1.PodDisruptionBudget {
+func (w *fixture) budget(name string, minAvailable, maxUnavailable *musterv1.IntOrPercent) *musterv1.PodDisruptionBudget {
 	w.t.Helper()
 	r, err := w.budgets.CreatePodDisruptionBudget(w.t.Context(), &musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
 		Meta: &musterv1.ObjectMeta{Name: name},
 		Spec: &musterv1.PodDisruptionBudgetSpec{
-			MinAvailable: least, MaxUnavailable: most, Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
+			MinAvailable: minAvailable, MaxUnavailable: maxUnavailable, Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
 		},
 	}})
 	if err != nil {
@@ -42,7 +42,7 @@ func (w *world) budget(name string, least, most *musterv1.IntOrPercent) *musterv
 }
 
 // running stores n ready pods, named from web-0, alternating between nodes n0 and n1. Unless bare is set, a Deployment owns them.
-func (w *world) running(n int, bare bool) {
+func (w *fixture) running(n int, bare bool) {
 	owner := &spec.OwnerRef{Kind: "Deployment", Name: "web", UID: "d"}
 	if bare {
 		owner = nil
@@ -61,7 +61,7 @@ func (w *world) running(n int, bare bool) {
 	}
 }
 
-func (w *world) ready(name string, ready bool) {
+func (w *fixture) ready(name string, ready bool) {
 	p, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: name})
 	truth := spec.ConditionFalse
 	if ready {
@@ -72,7 +72,7 @@ func (w *world) ready(name string, ready bool) {
 	}})
 }
 
-func (w *world) evict(name string) (musterv1.Eviction, error) {
+func (w *fixture) evict(name string) (musterv1.Eviction, error) {
 	r, err := w.pods.EvictPod(w.t.Context(), &musterv1.EvictPodRequest{Name: name})
 	return r.GetEviction(), err
 }
@@ -93,7 +93,7 @@ func TestEvictionRespectsBudget(t *testing.T) {
 		t.Errorf("again: %v, %v", done, err)
 	}
 	_, err = w.evict("web-1")
-	refused(t, "a second one", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "a second one", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	const want = `cannot evict pod default/web-1: it would violate the disruption budget "most": 2 of 3 expected pods are healthy, 2 must be`
 	if got := status.Convert(err).Message(); got != want {
 		t.Errorf("says %q, want %q", got, want)
@@ -101,11 +101,11 @@ func TestEvictionRespectsBudget(t *testing.T) {
 	// An unready pod can't be evicted while too few other pods are healthy.
 	w.ready("web-1", false)
 	_, err = w.evict("web-1")
-	refused(t, "not ready, and one healthy", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "not ready, and one healthy", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	_, err = w.pods.EvictPod(t.Context(), &musterv1.EvictPodRequest{Name: "web-2", Node: "n7"})
-	refused(t, "of another node", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "of another node", err, codes.Aborted, "REVISION_CONFLICT")
 	_, err = w.evict("nope")
-	refused(t, "one that is not there", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "one that is not there", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestEvictionChecksEveryBudget(t *testing.T) {
@@ -114,7 +114,7 @@ func TestEvictionChecksEveryBudget(t *testing.T) {
 	w.budget("a", nil, numberOf(2))
 	w.budget("b", percentOf(100), nil)
 	_, err := w.evict("web-0")
-	refused(t, "evicted", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "evicted", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	if _, err := w.budgets.DeletePodDisruptionBudget(t.Context(), &musterv1.DeletePodDisruptionBudgetRequest{Name: "b"}); err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +135,7 @@ func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 	w.budget("most", nil, numberOf(1))
 	w.nowhere = "0/2 nodes fit: 2 cordoned"
 	_, err := w.evict("web-0")
-	refused(t, "no place", err, codes.FailedPrecondition, "NO_OTHER_NODE")
+	wantStatus(t, "no place", err, codes.FailedPrecondition, "NO_OTHER_NODE")
 	w.nowhere = ""
 	if done, err := w.evict("web-0"); err != nil || done != musterv1.Eviction_EVICTION_MOVE {
 		t.Fatalf("%v, %v", done, err)
@@ -145,15 +145,15 @@ func TestEvictedBarePodMovesIfAnotherNodeFits(t *testing.T) {
 		t.Errorf("stop %v, deleting %v; want it asked to stop, not deleted", p.Stop, p.Deleting())
 	}
 	_, err = w.evict("web-1")
-	refused(t, "the second pod", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
+	wantStatus(t, "the second pod", err, codes.FailedPrecondition, "DISRUPTION_BUDGET")
 	// A finished pod is not moved, because it would run again.
 	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 	w.put(store.StopKey(p.Key()), nil)
 	_, err = w.evict("web-0")
-	refused(t, "finished", err, codes.FailedPrecondition, "FINISHED")
+	wantStatus(t, "finished", err, codes.FailedPrecondition, "FINISHED")
 	w.put(store.BindingKey(p.Key()), nil)
 	_, err = w.evict("web-0")
-	refused(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
+	wantStatus(t, "unbound", err, codes.FailedPrecondition, "NOT_BOUND")
 }
 
 // Four goroutines try to evict all pods at the same time.
@@ -223,11 +223,11 @@ func TestNoEvictionTakesTheHealthyPodsBelowTheBudget(t *testing.T) {
 				lost := rapid.Bool().Draw(rt, "lost")
 				w.put(store.Key{Family: store.NodeStatus, Name: fmt.Sprint("n", i%2)}, &spec.NodeStatus{Verdict: spec.VerdictUnreachable, PodsNotReady: lost})
 			default:
-				before := stands(w.cache.View(), b)
+				before := budgetStatus(w.cache.View(), b)
 				p, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: name})
-				seen := budgeted(w.cache.View(), &p)
+				seen := budgetPod(w.cache.View(), &p)
 				done, err := w.evict(name)
-				after := stands(w.cache.View(), b)
+				after := budgetStatus(w.cache.View(), b)
 				switch {
 				case err != nil && after != before:
 					rt.Fatalf("%v, and yet %+v became %+v", err, before, after)
@@ -281,7 +281,7 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 	_, err = w.budgets.CreatePodDisruptionBudget(ctx, &musterv1.CreatePodDisruptionBudgetRequest{PodDisruptionBudget: &musterv1.PodDisruptionBudget{
 		Meta: &musterv1.ObjectMeta{Name: "most"}, Spec: b.GetSpec(),
 	}})
-	refused(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
+	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	list, err := w.budgets.ListPodDisruptionBudgets(ctx, &musterv1.ListPodDisruptionBudgetsRequest{})
 	if err != nil || len(list.GetPodDisruptionBudgets()) != 1 || list.GetPodDisruptionBudgets()[0].GetStatus().GetCurrentHealthy() != 2 {
 		t.Errorf("list %v, %v", list, err)
@@ -303,7 +303,7 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 	}
 	b.Spec.MinAvailable = percentOf(101)
 	_, err = update()
-	refused(t, "both bounds", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "both bounds", err, codes.InvalidArgument, "INVALID")
 	if diff := violations(err); !slices.Equal(diff, []string{"spec", "spec.minAvailable"}) {
 		t.Errorf("findings at %v", diff)
 	}
@@ -311,7 +311,7 @@ func TestABudgetIsCreatedReadWatchedChangedAndDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = w.budgets.GetPodDisruptionBudget(ctx, &musterv1.GetPodDisruptionBudgetRequest{Name: "most"})
-	refused(t, "read when it is gone", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "read when it is gone", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestRevisionsAreListedOldestFirstAndAnApplyKeepsTheLastRestart(t *testing.T) {

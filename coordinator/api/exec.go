@@ -28,7 +28,7 @@ func (s *podService) ExecPod(stream musterv1.PodService_ExecPodServer) error {
 }
 
 func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *musterv1.ExecStart) error {
-	p, err := s.held(start.GetNamespace(), start.GetName())
+	p, err := s.reachablePod(start.GetNamespace(), start.GetName())
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 			ended = true
 			out.Output = &musterv1.ExecPodResponse_ExitCode{ExitCode: o.ExitCode}
 		case *agentv1.InteractRequest_Error:
-			return answered(o.Error)
+			return fromAgentError(o.Error)
 		default:
 			return nil
 		}

@@ -12,13 +12,13 @@ import (
 )
 
 // exec calls ExecPod with the given messages. It returns the responses and the error that ended the stream.
-func (w *world) exec(t *testing.T, said ...*musterv1.ExecPodRequest) (got []*musterv1.ExecPodResponse, err error) {
+func (w *fixture) exec(t *testing.T, input ...*musterv1.ExecPodRequest) (got []*musterv1.ExecPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.ExecPod(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range said {
+	for _, m := range input {
 		_ = s.Send(m) // Recv reports the error
 	}
 	for {
@@ -39,18 +39,18 @@ func TestACommandRunsOnThePodsNode(t *testing.T) {
 	a := w.create("a")
 	start := &musterv1.ExecStart{Name: "a", Command: []string{"cat"}, Stdin: true}
 	_, err := w.exec(t, starting(start))
-	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
-		in := (<-said).GetStdin()
-		if !(<-said).GetStdinClosed() {
+	w.command = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+		in := (<-input).GetStdin()
+		if !(<-input).GetStdinClosed() {
 			t.Error("the input was not closed")
 		}
-		_ = take(&agentv1.InteractRequest{})
-		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
-		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stderr{Stderr: []byte("e")}})
-		return take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: 3}})
+		_ = receive(&agentv1.InteractRequest{})
+		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
+		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stderr{Stderr: []byte("e")}})
+		return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: 3}})
 	}
 	got, _ := w.exec(t, starting(start), &musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Stdin{Stdin: []byte("text")}},
 		&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_StdinClosed{StdinClosed: true}})
@@ -72,8 +72,8 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 	}
 	right := starting(&musterv1.ExecStart{Name: "a", Command: []string{"cat"}})
 	for name, c := range map[string]struct {
-		said []*musterv1.ExecPodRequest
-		want string
+		input []*musterv1.ExecPodRequest
+		want  string
 	}{
 		"no start":           {[]*musterv1.ExecPodRequest{{}}, "start"},
 		"no command":         {[]*musterv1.ExecPodRequest{starting(&musterv1.ExecStart{Name: "a"})}, "start.command"},
@@ -82,20 +82,20 @@ func TestExecRejectsInvalidRequests(t *testing.T) {
 		"started twice":      {[]*musterv1.ExecPodRequest{right, right}, "start"},
 		"too much at a time": {[]*musterv1.ExecPodRequest{right, {Input: &musterv1.ExecPodRequest_Stdin{Stdin: make([]byte, maxInput+1)}}}, "stdin"},
 	} {
-		_, err := w.exec(t, c.said...)
-		refused(t, name, err, codes.InvalidArgument, "INVALID")
+		_, err := w.exec(t, c.input...)
+		wantStatus(t, name, err, codes.InvalidArgument, "INVALID")
 		if !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want it to name %s", name, err, c.want)
 		}
 	}
-	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
-		return take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_START", Message: "no such file"}}})
+	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+		return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_START", Message: "no such file"}}})
 	}
 	_, err := w.exec(t, right)
-	refused(t, "cannot start", err, codes.FailedPrecondition, "CANNOT_START")
+	wantStatus(t, "cannot start", err, codes.FailedPrecondition, "CANNOT_START")
 	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
 	_, err = w.exec(t, right)
-	refused(t, "no end", err, codes.Unavailable, "")
+	wantStatus(t, "no end", err, codes.Unavailable, "")
 }

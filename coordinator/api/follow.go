@@ -27,24 +27,24 @@ const (
 // WatchProbeResults relays a pod's new probe results from its agent. The coordinator buffers nothing. If the client is slow, the
 // agent drops results and reports their number.
 func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer) error {
-	p, err := s.held(req.GetNamespace(), req.GetPod())
+	p, err := s.reachablePod(req.GetNamespace(), req.GetPod())
 	if err != nil {
 		return err
 	}
-	if err := followable(&p, req.GetContainer(), req.GetKind()); err != nil {
+	if err := checkHasProbe(&p, req.GetContainer(), req.GetKind()); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
-	over := make(chan string, 1)
+	ended := make(chan string, 1)
 	go func() {
-		over <- s.untilOver(ctx, &p)
+		ended <- s.waitForProbesToEnd(ctx, &p)
 		cancel()
 	}()
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Follow{Follow: &agentv1.FollowAsk{Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind()}}}
 	err = s.deps.Sessions.Ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			return answered(e)
+			return fromAgentError(e)
 		}
 		f := a.GetFollowed()
 		if n := len(f.GetResults()); n > maxFollowed {
@@ -53,7 +53,7 @@ func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest,
 		return stream.Send(&musterv1.WatchProbeResultsResponse{Results: f.GetResults(), Dropped: f.GetDropped()})
 	})
 	cancel()
-	if why := <-over; why != "" {
+	if why := <-ended; why != "" {
 		return stream.Send(&musterv1.WatchProbeResultsResponse{Ended: why})
 	}
 	if err == nil {
@@ -63,7 +63,7 @@ func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest,
 }
 
 // checkHasProbe returns an error unless the pod has a matching probe. An empty container or kind matches all.
-func followable(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
+func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 	kinds := spec.ProbeKinds[:]
 	if kind != musterv1.ProbeKind_PROBE_KIND_UNSPECIFIED {
 		k, err := wire.ProbeKindFromProto(kind)
@@ -95,22 +95,22 @@ func followable(p *fleet.Pod, container string, kind musterv1.ProbeKind) error {
 }
 
 // waitForProbesToEnd waits until the pod finishes or leaves its binding, and returns the reason. It returns "" if ctx ends first.
-func (s *probeService) untilOver(ctx context.Context, was *fleet.Pod) string {
-	var patience <-chan time.Time
+func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.Pod) string {
+	var timeout <-chan time.Time
 	for {
 		changed := s.deps.Cache.Changed()
-		why, left := over(s.deps.Cache.View(), was)
+		why, unbound := probesEnded(s.deps.Cache.View(), original)
 		if why != "" {
 			return why
 		}
-		if left && patience == nil {
-			patience = time.After(rebindWait)
+		if unbound && timeout == nil {
+			timeout = time.After(rebindWait)
 		}
 		select {
 		case <-ctx.Done():
 			return ""
-		case <-patience:
-			return fmt.Sprintf("pod %s has left node %s", was.Key(), was.Node())
+		case <-timeout:
+			return fmt.Sprintf("pod %s has left node %s", original.Key(), original.Node())
 		case <-changed:
 		}
 	}
@@ -118,20 +118,20 @@ func (s *probeService) untilOver(ctx context.Context, was *fleet.Pod) string {
 
 // probesEnded returns the reason why the probes of the original binding have stopped, or "". If the pod currently has no node, it
 // sets unbound instead.
-func over(v *store.View, was *fleet.Pod) (why string, left bool) {
-	p, ok := fleet.LookupPod(v, was.Key())
-	if !ok || p.UID != was.UID {
-		return fmt.Sprintf("pod %s is gone", was.Key()), false
+func probesEnded(v *store.View, original *fleet.Pod) (why string, unbound bool) {
+	p, ok := fleet.LookupPod(v, original.Key())
+	if !ok || p.UID != original.UID {
+		return fmt.Sprintf("pod %s is gone", original.Key()), false
 	}
 	switch h := p.Current(); {
 	case p.Binding == nil:
 		return "", true
-	case p.Node() != was.Node():
-		return fmt.Sprintf("pod %s has moved from node %s to %s", was.Key(), was.Node(), p.Node()), false
-	case p.Epoch != was.Epoch:
-		return fmt.Sprintf("pod %s was bound to node %s again", was.Key(), p.Node()), false
+	case p.Node() != original.Node():
+		return fmt.Sprintf("pod %s has moved from node %s to %s", original.Key(), original.Node(), p.Node()), false
+	case p.Epoch != original.Epoch:
+		return fmt.Sprintf("pod %s was bound to node %s again", original.Key(), p.Node()), false
 	case h != nil && h.Status.Phase.Final():
-		return fmt.Sprintf("pod %s has ended: %s", was.Key(), h.Status.Phase), false
+		return fmt.Sprintf("pod %s has ended: %s", original.Key(), h.Status.Phase), false
 	}
 	return "", false
 }

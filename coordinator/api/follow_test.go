@@ -20,7 +20,7 @@ import (
 )
 
 // probedPod creates a pod whose container c has a liveness probe.
-func (w *world) probedPod(name string) *musterv1.Pod {
+func (w *fixture) probedPod(name string) *musterv1.Pod {
 	w.t.Helper()
 	p := pod(name)
 	p.Spec.Containers[0].Liveness = &musterv1.Probe{Handler: &musterv1.Probe_Exec{Exec: &musterv1.ExecAction{Command: []string{"true"}}}}
@@ -41,7 +41,7 @@ func followedPiece(dropped uint64, outputs ...string) *agentv1.AnswerRequest {
 }
 
 // follow calls WatchProbeResults and returns all responses. If see is not nil, it is called for each response.
-func (w *world) follow(t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse)) (all []*musterv1.WatchProbeResultsResponse, err error) {
+func (w *fixture) follow(t *testing.T, req *musterv1.WatchProbeResultsRequest, see func(*musterv1.WatchProbeResultsResponse)) (all []*musterv1.WatchProbeResultsResponse, err error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -64,18 +64,18 @@ func (w *world) follow(t *testing.T, req *musterv1.WatchProbeResultsRequest, see
 func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 	key := spec.ObjectName{Namespace: "default", Name: "a"}
 	for name, c := range map[string]struct {
-		change func(w *world, p *musterv1.Pod, epoch int64)
+		change func(w *fixture, p *musterv1.Pod, epoch int64)
 		want   string
 	}{
-		"moved":       {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n2") }, "pod default/a has moved from node n1 to n2"},
-		"bound again": {func(w *world, p *musterv1.Pod, _ int64) { w.bind(p, "n1") }, "pod default/a was bound to node n1 again"},
-		"unbound, then moved": {func(w *world, p *musterv1.Pod, _ int64) {
+		"moved":       {func(w *fixture, p *musterv1.Pod, _ int64) { w.bind(p, "n2") }, "pod default/a has moved from node n1 to n2"},
+		"bound again": {func(w *fixture, p *musterv1.Pod, _ int64) { w.bind(p, "n1") }, "pod default/a was bound to node n1 again"},
+		"unbound, then moved": {func(w *fixture, p *musterv1.Pod, _ int64) {
 			w.put(store.BindingKey(key), nil)
 			w.bind(p, "n2")
 		}, "pod default/a has moved from node n1 to n2"},
-		"unbound": {func(w *world, _ *musterv1.Pod, _ int64) { w.put(store.BindingKey(key), nil) }, "pod default/a has left node n1"},
-		"gone":    {func(w *world, _ *musterv1.Pod, _ int64) { w.put(store.PodKey(key), nil) }, "pod default/a is gone"},
-		"ended": {func(w *world, p *musterv1.Pod, epoch int64) {
+		"unbound": {func(w *fixture, _ *musterv1.Pod, _ int64) { w.put(store.BindingKey(key), nil) }, "pod default/a has left node n1"},
+		"gone":    {func(w *fixture, _ *musterv1.Pod, _ int64) { w.put(store.PodKey(key), nil) }, "pod default/a is gone"},
+		"ended": {func(w *fixture, p *musterv1.Pod, epoch int64) {
 			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}})
 		}, "pod default/a has ended: Succeeded"},
 	} {
@@ -85,9 +85,9 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 			epoch := w.bind(p, "n1")
 			w.put(store.StatusKey(key), &spec.ReportedStatus{UID: p.GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}})
 			w.connected["n1"] = true
-			w.following = func(ctx context.Context, take func(*agentv1.AnswerRequest) error) error {
+			w.onAsk = func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error {
 				for _, m := range []*agentv1.AnswerRequest{followedPiece(0), followedPiece(0, "one", "two"), followedPiece(3, "six")} {
-					if err := take(m); err != nil {
+					if err := receive(m); err != nil {
 						return err
 					}
 				}
@@ -121,10 +121,10 @@ func TestProbesAreFollowedUntilTheirPodEndsOrMoves(t *testing.T) {
 func TestWatchProbeResultsErrors(t *testing.T) {
 	w := serve(t)
 	_, err := w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "no pod", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "no pod", err, codes.NotFound, "NOT_FOUND")
 	p := w.probedPod("a")
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(p, "n1")
 	w.connected["n1"] = true
 	for field, req := range map[string]*musterv1.WatchProbeResultsRequest{
@@ -133,26 +133,26 @@ func TestWatchProbeResultsErrors(t *testing.T) {
 		"kind":      {Pod: "a", Kind: 99},
 	} {
 		_, err = w.follow(t, req, nil)
-		refused(t, field, err, codes.InvalidArgument, "INVALID")
+		wantStatus(t, field, err, codes.InvalidArgument, "INVALID")
 		if got := violations(err); len(got) != 1 || got[0] != field {
 			t.Errorf("%v: fields %q, want %s", req, got, field)
 		}
 	}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a", Kind: musterv1.ProbeKind_PROBE_KIND_STARTUP}, nil)
-	refused(t, "no such probe", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "no such probe", err, codes.InvalidArgument, "INVALID")
 
 	w.answers = []*agentv1.AnswerRequest{{Answer: &agentv1.AnswerRequest_Error{Error: &agentv1.AnswerError{Reason: reason.NotFound, Message: "no such"}}}}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "the agent refuses", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "the agent refuses", err, codes.NotFound, "NOT_FOUND")
 	w.answers = nil
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "the agent ends it", err, codes.Unavailable, "")
+	wantStatus(t, "the agent ends it", err, codes.Unavailable, "")
 	w.answers = []*agentv1.AnswerRequest{followedPiece(0, make([]string, maxFollowed+1)...)}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "too much at once", err, codes.Internal, "INTERNAL")
-	w.following = func(context.Context, func(*agentv1.AnswerRequest) error) error {
+	wantStatus(t, "too much at once", err, codes.Internal, "INTERNAL")
+	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error {
 		return fmt.Errorf("ask node n1: %w", dispatch.ErrNoSession)
 	}
 	_, err = w.follow(t, &musterv1.WatchProbeResultsRequest{Pod: "a"}, nil)
-	refused(t, "the session ends", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "the session ends", err, codes.Unavailable, "NODE_UNREACHABLE")
 }

@@ -29,7 +29,7 @@ func (s *podService) PortForwardPod(stream musterv1.PodService_PortForwardPodSer
 }
 
 func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, start *musterv1.PortForwardStart) error {
-	p, err := s.held(start.GetNamespace(), start.GetName())
+	p, err := s.reachablePod(start.GetNamespace(), start.GetName())
 	if err != nil {
 		return err
 	}
@@ -56,7 +56,7 @@ func (s *podService) forward(stream musterv1.PodService_PortForwardPodServer, st
 			closed = true
 			out.Output = &musterv1.PortForwardPodResponse_DataClosed{DataClosed: true}
 		case *agentv1.InteractRequest_Error:
-			return answered(o.Error)
+			return fromAgentError(o.Error)
 		default:
 			return nil
 		}

@@ -14,13 +14,13 @@ import (
 )
 
 // forward calls PortForwardPod with the given messages. It returns the responses and the error that ended the stream.
-func (w *world) forward(t *testing.T, said ...*musterv1.PortForwardPodRequest) (got []*musterv1.PortForwardPodResponse, err error) {
+func (w *fixture) forward(t *testing.T, input ...*musterv1.PortForwardPodRequest) (got []*musterv1.PortForwardPodResponse, err error) {
 	t.Helper()
 	s, err := w.pods.PortForwardPod(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, m := range said {
+	for _, m := range input {
 		_ = s.Send(m) // Recv reports the error
 	}
 	for {
@@ -40,16 +40,16 @@ func TestPortForwardRelaysDataAndHalfClose(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	_, err := w.forward(t, toPort("a", 80))
-	refused(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
+	wantStatus(t, "unbound", err, codes.Unavailable, "NODE_UNREACHABLE")
 	w.bind(a, "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, said <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
-		_ = take(&agentv1.InteractRequest{})
-		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Connected{Connected: true}})
-		in := (<-said).GetStdin()
-		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
-		_ = take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
-		if !(<-said).GetStdinClosed() {
+	w.command = func(_ context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+		_ = receive(&agentv1.InteractRequest{})
+		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Connected{Connected: true}})
+		in := (<-input).GetStdin()
+		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: in}})
+		_ = receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
+		if !(<-input).GetStdinClosed() {
 			t.Error("the input was not closed")
 		}
 		return nil
@@ -71,11 +71,11 @@ func TestPortForwardErrors(t *testing.T) {
 	w := serve(t)
 	w.bind(w.create("a"), "n1")
 	w.connected["n1"] = true
-	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
-		return take(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_CONNECT", Message: "nothing listens there"}}})
+	w.command = func(_ context.Context, _ <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error {
+		return receive(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: &agentv1.AnswerError{Reason: "CANNOT_CONNECT", Message: "nothing listens there"}}})
 	}
 	_, err := w.forward(t, toPort("a", 80))
-	refused(t, "a port that refuses", err, codes.FailedPrecondition, "CANNOT_CONNECT")
+	wantStatus(t, "a port that refuses", err, codes.FailedPrecondition, "CANNOT_CONNECT")
 	w.command = func(context.Context, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
 		return nil
 	}
@@ -88,8 +88,8 @@ func TestPortForwardErrors(t *testing.T) {
 	}
 	data := &musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Data{Data: make([]byte, maxInput+1)}}
 	for name, c := range map[string]struct {
-		said []*musterv1.PortForwardPodRequest
-		want string
+		input []*musterv1.PortForwardPodRequest
+		want  string
 	}{
 		"no start":           {[]*musterv1.PortForwardPodRequest{{}}, "start"},
 		"no port":            {[]*musterv1.PortForwardPodRequest{toPort("a", 0)}, "start.port"},
@@ -97,8 +97,8 @@ func TestPortForwardErrors(t *testing.T) {
 		"started twice":      {[]*musterv1.PortForwardPodRequest{toPort("a", 80), toPort("a", 80)}, "start"},
 		"too much at a time": {[]*musterv1.PortForwardPodRequest{toPort("a", 80), data}, "data"},
 	} {
-		_, err := w.forward(t, c.said...)
-		refused(t, name, err, codes.InvalidArgument, "INVALID")
+		_, err := w.forward(t, c.input...)
+		wantStatus(t, name, err, codes.InvalidArgument, "INVALID")
 		if !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want it to name %s", name, err, c.want)
 		}

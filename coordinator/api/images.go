@@ -125,13 +125,13 @@ var noInput = make(<-chan *agentv1.InteractResponse)
 func (s *imageService) ask(
 	ctx context.Context, node string, q *agentv1.ImageAsk, input <-chan *agentv1.InteractResponse,
 ) (images []*musterv1.Image, err error) {
-	switch facts, _, ok := store.Get[*spec.NodeInfo](s.deps.Cache.View(), store.Key{Family: store.NodeFacts, Name: node}); {
+	switch info, _, ok := store.Get[*spec.NodeInfo](s.deps.Cache.View(), store.Key{Family: store.NodeFacts, Name: node}); {
 	case node == "":
 		return nil, invalid("node", "required")
 	case !ok:
 		return nil, fmt.Errorf("node %s: %w", node, store.ErrNotFound)
-	case facts.Images != spec.ImagesRun: // this includes all agents that are too old for an ImageAsk
-		return nil, fmt.Errorf("images are %w: %s", ErrUnsupported, cmp.Or(facts.NoImages, "its agent runs with --images "+facts.Images))
+	case info.Images != spec.ImagesRun: // this includes all agents that are too old for an ImageAsk
+		return nil, fmt.Errorf("images are %w: %s", ErrUnsupported, cmp.Or(info.NoImages, "its agent runs with --images "+info.Images))
 	}
 	size, done := 0, false
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Image{Image: q}}
@@ -143,7 +143,7 @@ func (s *imageService) ask(
 			}
 			images = append(images, out.Image)
 		case *agentv1.InteractRequest_Error:
-			return answered(out.Error)
+			return fromAgentError(out.Error)
 		case *agentv1.InteractRequest_ExitCode:
 			done = true
 		}

@@ -24,7 +24,7 @@ type nodeService struct {
 	*API
 }
 
-func (s *nodeService) shown(n *fleet.Node, pods int32) *musterv1.Node {
+func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	pb := &musterv1.Node{Meta: wire.MetaToProto(n.Meta()), SessionUp: s.deps.Sessions.Connected(n.Name), Pods: pods}
 	pb.Meta.Revision = n.Revision
 	if n.User != nil {
@@ -69,7 +69,7 @@ func (s *nodeService) get(_ context.Context, req kind.Request) (resp kind.Respon
 	if !ok {
 		return resp, fmt.Errorf("node %s: %w", req.Name, store.ErrNotFound)
 	}
-	return kind.Response{Object: s.shown(&n, s.podsOn(n.Name))}, nil
+	return kind.Response{Object: s.toProto(&n, s.podsOn(n.Name))}, nil
 }
 
 func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
@@ -92,7 +92,7 @@ func (s *nodeService) list(_ context.Context, req kind.Request) (resp kind.Respo
 	}
 	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
 	for i := range nodes {
-		resp.Objects = append(resp.Objects, s.shown(&nodes[i], counts[i]))
+		resp.Objects = append(resp.Objects, s.toProto(&nodes[i], counts[i]))
 	}
 	return resp, nil
 }
@@ -102,7 +102,7 @@ func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kin
 	if err != nil {
 		return err
 	}
-	return watched{
+	return watcher{
 		kind:     kind.Node,
 		families: fleet.NodeFamilies,
 		all: func(*store.View) (names []spec.ObjectName) {
@@ -113,12 +113,12 @@ func (s *nodeService) watch(ctx context.Context, req kind.Request, send func(kin
 			})
 			return names
 		},
-		look: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
 			n, ok := fleet.LookupNode(v, name.Name)
 			if !ok || !matchesName(req, name) || !sel.Matches(n.Meta().Labels) {
 				return nil
 			}
-			return s.shown(&n, s.podsOn(n.Name))
+			return s.toProto(&n, s.podsOn(n.Name))
 		},
 	}.run(ctx, s.deps.Cache, req, send)
 }
@@ -141,7 +141,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		Unschedulable: req.GetNode().GetUnschedulable(), Taints: taints,
 	}
 	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
-		return nil, &InvalidError{Object: "node/" + meta.Name, Findings: bad}
+		return nil, &InvalidError{Object: "node/" + meta.Name, Fields: bad}
 	}
 	// Store only labels that differ from the agent's, so that the agent can still change its own labels.
 	if n.Info != nil {
@@ -174,7 +174,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	}
 	v := s.deps.Cache.View()
 	n, _ = fleet.LookupNode(v, meta.Name)
-	resp.Node = s.shown(&n, s.podsOn(n.Name))
+	resp.Node = s.toProto(&n, s.podsOn(n.Name))
 	return resp, nil
 }
 
@@ -215,7 +215,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	if err != nil {
 		return nil, fmt.Errorf("delete node %s: %w", name, err)
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), putBackLimit) // finish even if the client disconnects
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undeleteTimeout) // finish even if the client disconnects
 	defer cancel()
 	if err := s.deps.Cache.Wait(ctx, rev); err != nil {
 		return nil, err
@@ -225,14 +225,14 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		if was := v.Lookup(revocation.Key); was != nil {
 			undo.Then[0].Value = was.Value
 		}
-		return nil, s.putBack(ctx, &n, undo)
+		return nil, s.undelete(ctx, &n, undo)
 	}
-	return &musterv1.DeleteNodeResponse{}, s.forgetOld(ctx, name)
+	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
 // deleteOldBindings deletes the old bindings of Deployments' pods on a deleted node. Old bindings of bare pods remain until a
 // user releases them, because their names are reused and the machine may only be partitioned.
-func (s *nodeService) forgetOld(ctx context.Context, node string) error {
+func (s *nodeService) deleteOldBindings(ctx context.Context, node string) error {
 	var gone []store.Write
 	s.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, old := range f.OldBindings {
@@ -256,11 +256,11 @@ func (s *nodeService) forgetOld(ctx context.Context, node string) error {
 }
 
 // undeleteTimeout limits the time to check a node's deletion and to undo it if necessary.
-const putBackLimit = 10 * time.Second
+const undeleteTimeout = 10 * time.Second
 
 // undelete restores a node that received a pod while it was being deleted, unless its agent has joined again. t undoes the
 // revocation of the node's certificate.
-func (s *nodeService) putBack(ctx context.Context, n *fleet.Node, t store.Txn) error {
+func (s *nodeService) undelete(ctx context.Context, n *fleet.Node, t store.Txn) error {
 	put := func(f store.Family, v store.Value) {
 		k := store.Key{Family: f, Name: n.Name}
 		t.If, t.Then = append(t.If, store.Cond{Key: k}), append(t.Then, store.Write{Key: k, Value: v})

@@ -19,7 +19,7 @@ type podService struct {
 }
 
 // podToProto returns a pod as clients see it, with its status and binding.
-func shownPod(v *store.View, p *fleet.Pod) *musterv1.Pod {
+func podToProto(v *store.View, p *fleet.Pod) *musterv1.Pod {
 	shown := *p.Pod
 	shown.Revision = p.Revision
 	pb := wire.PodToProto(&shown)
@@ -46,7 +46,7 @@ func (s *podService) get(_ context.Context, req kind.Request) (resp kind.Respons
 	if !ok {
 		return resp, notFound("pod", name)
 	}
-	return kind.Response{Object: shownPod(v, &p)}, nil
+	return kind.Response{Object: podToProto(v, &p)}, nil
 }
 
 // podMatcher returns a predicate for the filter of a request.
@@ -72,7 +72,7 @@ func (s *podService) list(_ context.Context, req kind.Request) (resp kind.Respon
 	}
 	resp = kind.Response{NextPageToken: next, Revision: v.Revision()}
 	for i := range pods {
-		resp.Objects = append(resp.Objects, shownPod(v, &pods[i]))
+		resp.Objects = append(resp.Objects, podToProto(v, &pods[i]))
 	}
 	return resp, nil
 }
@@ -82,7 +82,7 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 	if err != nil {
 		return err
 	}
-	return watched{
+	return watcher{
 		kind:     kind.Pod,
 		families: append([]store.Family{store.NodeStatus}, fleet.PodFamilies...),
 		all: func(*store.View) (names []spec.ObjectName) {
@@ -95,9 +95,9 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			})
 			return names
 		},
-		concerned: func(v *store.View, c store.Change, known sentObjects) []spec.ObjectName {
+		affected: func(v *store.View, c store.Change, known sentObjects) []spec.ObjectName {
 			if c.Key.Family != store.NodeStatus || known == nil {
-				return podsConcerned(v, c)
+				return affectedPods(v, c)
 			}
 			var names []spec.ObjectName // filters ignore verdicts, so only pods that were already sent are affected
 			for name, p := range known {
@@ -107,18 +107,18 @@ func (s *podService) watch(ctx context.Context, req kind.Request, send func(kind
 			}
 			return names
 		},
-		look: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
 			p, ok := fleet.LookupPod(v, name)
 			if !ok || !match(&p) {
 				return nil
 			}
-			return shownPod(v, &p)
+			return podToProto(v, &p)
 		},
 	}.run(ctx, s.deps.Cache, req, send)
 }
 
 // affectedPods returns the pods that a change may have modified. A node's verdict affects the status of all its pods.
-func podsConcerned(v *store.View, c store.Change) []spec.ObjectName {
+func affectedPods(v *store.View, c store.Change) []spec.ObjectName {
 	if _, _, old := c.Key.OldBinding(); old {
 		return nil
 	}
@@ -157,7 +157,7 @@ func (a *API) completePodResponse(req kind.Request, old, object spec.Object, res
 	pod, v := object.(*spec.Pod), a.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, pod.Key())
 	if ok && !req.ValidateOnly {
-		resp.Object = shownPod(v, &p)
+		resp.Object = podToProto(v, &p)
 	}
 	if old == nil && req.ValidateOnly {
 		node, why := a.deps.Leader.DryRun(pod)
@@ -177,12 +177,12 @@ func (s *podService) DeletePod(ctx context.Context, req *musterv1.DeletePodReque
 	if err != nil {
 		return nil, err
 	}
-	pod, err := insist(func() (*spec.Pod, error) { return s.markDeleted(ctx, name, req) })
+	pod, err := retryOnConflict(func() (*spec.Pod, error) { return s.markDeleted(ctx, name, req) })
 	if err != nil {
 		return nil, err
 	}
 	if req.GetAllowSecondCopy() {
-		if _, err := insist(func() (any, error) { return nil, s.deps.Leader.Forget(ctx, name) }); err != nil {
+		if _, err := retryOnConflict(func() (any, error) { return nil, s.deps.Leader.Forget(ctx, name) }); err != nil {
 			return nil, err
 		}
 	}
@@ -227,11 +227,11 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 	if !ok {
 		return nil, notFound("pod", name)
 	}
-	return &musterv1.MovePodResponse{Pod: shownPod(v, &p)}, nil
+	return &musterv1.MovePodResponse{Pod: podToProto(v, &p)}, nil
 }
 
 // reachablePod looks up a pod. It returns ErrNodeUnreachable unless the pod is bound to a node with a session.
-func (s *API) held(namespace, name string) (fleet.Pod, error) {
+func (s *API) reachablePod(namespace, name string) (fleet.Pod, error) {
 	n, err := objectName(namespace, name)
 	if err != nil {
 		return fleet.Pod{}, err
@@ -250,7 +250,7 @@ func (s *API) held(namespace, name string) (fleet.Pod, error) {
 }
 
 func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream musterv1.PodService_ReadPodLogsServer) error {
-	p, err := s.held(req.GetNamespace(), req.GetName())
+	p, err := s.reachablePod(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 	}}}
 	return s.deps.Sessions.Ask(stream.Context(), p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			return answered(e)
+			return fromAgentError(e)
 		}
 		if len(a.GetData()) == 0 {
 			return nil
@@ -286,8 +286,8 @@ func (e *agentError) Error() string { return e.text }
 func (e *agentError) Unwrap() error { return e.err }
 
 // fromAgentError converts an agent's error, so that the client receives the same reason and message.
-func answered(e *agentv1.AnswerError) error {
-	for _, row := range table {
+func fromAgentError(e *agentv1.AnswerError) error {
+	for _, row := range errorTable {
 		if row.reason == e.GetReason() {
 			return &agentError{e.GetMessage(), row.err}
 		}

@@ -21,7 +21,7 @@ type probeService struct {
 const maxResults, defaultResults = 10000, 100
 
 // probeBatch is the number of changes that WatchProbes takes from the probe table at a time.
-const takeAtOnce = 64
+const probeBatch = 64
 
 // filter converts a request's filter. The label selector is matched against the pod's current labels.
 func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err error) {
@@ -60,7 +60,7 @@ func (s *probeService) page(f *musterv1.ProbeFilter, size int32, token string) (
 	if err != nil {
 		return nil, "", err
 	}
-	n, after, err := pageAfter(size, token)
+	n, after, err := parsePage(size, token)
 	if err != nil {
 		return nil, "", err
 	}
@@ -68,11 +68,11 @@ func (s *probeService) page(f *musterv1.ProbeFilter, size int32, token string) (
 	if token != "" {
 		noLater = func(r *probes.Row) bool { return probeKey(r) <= after }
 	}
-	rows, next := cut(s.deps.Probes.Page(filter, noLater, n+1), probeKey, n)
+	rows, next := truncatePage(s.deps.Probes.Page(filter, noLater, n+1), probeKey, n)
 	return rows, next, nil
 }
 
-func shownProbe(r *probes.Row) *musterv1.ProbeState {
+func probeToProto(r *probes.Row) *musterv1.ProbeState {
 	pb := wire.ProbeStateToProto(&r.ProbeState)
 	pb.Node = r.Node
 	return pb
@@ -89,7 +89,7 @@ func (s *probeService) ListProbes(_ context.Context, req *musterv1.ListProbesReq
 	}
 	resp := &musterv1.ListProbesResponse{NextPageToken: next}
 	for i := range rows {
-		resp.Probes = append(resp.Probes, shownProbe(&rows[i]))
+		resp.Probes = append(resp.Probes, probeToProto(&rows[i]))
 	}
 	return resp, nil
 }
@@ -107,14 +107,14 @@ func (s *probeService) WatchProbes(req *musterv1.WatchProbesRequest, stream must
 	send := func(t musterv1.ChangeType, r *probes.Row) error {
 		m := &musterv1.WatchProbesResponse{Type: t}
 		if r != nil {
-			m.Probe = shownProbe(r)
+			m.Probe = probeToProto(r)
 		}
 		return stream.Send(m)
 	}
 	sub := s.deps.Probes.Subscribe(filter)
 	defer sub.Close()
 	for synced := false; ; {
-		changes := sub.Take(takeAtOnce)
+		changes := sub.Take(probeBatch)
 		for i := range changes {
 			if err := send(changeTypes[changes[i].Type], &changes[i].Row); err != nil {
 				return err
@@ -145,7 +145,7 @@ func (s *probeService) ListProbeResults(ctx context.Context, req *musterv1.ListP
 	case limit == 0:
 		limit = defaultResults
 	}
-	p, err := s.held(req.GetNamespace(), req.GetPod())
+	p, err := s.reachablePod(req.GetNamespace(), req.GetPod())
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +155,7 @@ func (s *probeService) ListProbeResults(ctx context.Context, req *musterv1.ListP
 	resp := &musterv1.ListProbeResultsResponse{}
 	err = s.deps.Sessions.Ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
-			return answered(e)
+			return fromAgentError(e)
 		}
 		resp.Results = append(resp.Results, a.GetResults().GetResults()...)
 		if len(resp.Results) > int(limit) {

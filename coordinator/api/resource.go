@@ -123,10 +123,10 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 	if err != nil {
 		return err
 	}
-	w := watched{
+	w := watcher{
 		kind: r.kind, families: append([]store.Family{r.family()}, r.statusFamilies...),
 		all: func(v *store.View) []spec.ObjectName { return r.names(v, match) },
-		look: func(v *store.View, name spec.ObjectName) kind.Message {
+		lookup: func(v *store.View, name spec.ObjectName) kind.Message {
 			if object, revision, ok := store.Get[spec.Object](v, r.key(name)); ok && match(object.ObjectMeta()) {
 				return r.toProto(v, object, revision)
 			}
@@ -134,7 +134,7 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 		},
 	}
 	if r.affected != nil {
-		w.concerned = func(v *store.View, c store.Change, _ sentObjects) []spec.ObjectName { return r.affected(v, c) }
+		w.affected = func(v *store.View, c store.Change, _ sentObjects) []spec.ObjectName { return r.affected(v, c) }
 	}
 	return w.run(ctx, r.deps.Cache, req, send)
 }
@@ -154,7 +154,7 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 		errs = append(errs, r.warn(object)...)
 	}
 	if warnings, errs = spec.SplitWarnings(errs); len(errs) > 0 {
-		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Findings: errs}
+		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
 	}
 	return object, warnings, nil
 }
@@ -210,7 +210,7 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 		r.beforeWrite(req, old, object, &resp)
 	}
 	if _, errs := spec.SplitWarnings(r.kind.AdmitUpdate(old, object)); len(errs) > 0 {
-		return resp, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Findings: errs}
+		return resp, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
 	}
 	keepIdentity(m, old.ObjectMeta())
 	if !proto.Equal(r.kind.ToProto(old), r.kind.ToProto(object)) {
@@ -285,7 +285,7 @@ func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response,
 	if err != nil {
 		return kind.Response{}, err
 	}
-	return insist(func() (resp kind.Response, err error) {
+	return retryOnConflict(func() (resp kind.Response, err error) {
 		object, revision, err := r.read(ctx, name, req.UID)
 		if err != nil {
 			return resp, err

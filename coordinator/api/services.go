@@ -23,7 +23,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 	s := object.(*spec.Service)
 	release, refused := a.allocator.Reserve(s)
 	if refused != nil {
-		return nil, &InvalidError{Object: "service/" + s.Name, Findings: []spec.FieldError{*refused}}
+		return nil, &InvalidError{Object: "service/" + s.Name, Fields: []spec.FieldError{*refused}}
 	}
 	return func(err error) {
 		if err == nil || errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrFull) || errors.Is(err, store.ErrTooLarge) {

@@ -16,7 +16,7 @@ import (
 )
 
 // restartWith returns the Service resource of a new API on the same store.
-func (w *world) restartWith(cidr string) *resource {
+func (w *fixture) restartWith(cidr string) *resource {
 	deps := Deps{Store: w.faults, Cache: w.cache, Log: w.log, Now: time.Now}
 	return New(Config{ServiceCIDR: netip.MustParsePrefix(cidr)}, deps).services()
 }

@@ -9,19 +9,19 @@ import (
 
 const (
 	// maxChunk limits the data in one message of a snapshot, in bytes.
-	maxPiece = 64 << 10
+	maxChunk = 64 << 10
 	// maxSnapshots limits the number of concurrent snapshots.
-	maxCopies = 2
+	maxSnapshots = 2
 )
 
 // chunkWriter is an io.Writer that sends a snapshot in messages of at most maxChunk bytes.
-type pieces struct {
+type chunkWriter struct {
 	stream musterv1.ClusterService_SaveSnapshotServer
 }
 
-func (p *pieces) Write(b []byte) (int, error) {
+func (p *chunkWriter) Write(b []byte) (int, error) {
 	for sent := 0; sent < len(b); {
-		n := min(maxPiece, len(b)-sent)
+		n := min(maxChunk, len(b)-sent)
 		if err := p.stream.Send(&musterv1.SaveSnapshotResponse{Data: b[sent : sent+n]}); err != nil {
 			return sent, err
 		}
@@ -35,12 +35,12 @@ func (s *clusterService) SaveSnapshot(_ *musterv1.SaveSnapshotRequest, stream mu
 		return fmt.Errorf("snapshot of a store in memory: %w", ErrNotBuilt)
 	}
 	select {
-	case s.copying <- struct{}{}:
-		defer func() { <-s.copying }()
+	case s.snapshotSlots <- struct{}{}:
+		defer func() { <-s.snapshotSlots }()
 	default:
-		return ErrTooManyCopies
+		return ErrTooManySnapshots
 	}
-	out := bufio.NewWriterSize(&pieces{stream}, maxPiece)
+	out := bufio.NewWriterSize(&chunkWriter{stream}, maxChunk)
 	if err := s.deps.Snapshot(stream.Context(), out); err != nil {
 		return err
 	}

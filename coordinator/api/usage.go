@@ -29,8 +29,8 @@ func (s *usageService) ListPodUsages(_ context.Context, req *musterv1.ListPodUsa
 		return nil, err
 	}
 	uses := func(p *fleet.Pod) bool {
-		held := p.Current()
-		return match(p) && (held == nil || !held.Status.Phase.Final())
+		reported := p.Current()
+		return match(p) && (reported == nil || !reported.Status.Phase.Final())
 	}
 	var pods []fleet.Pod
 	var next string
@@ -57,13 +57,13 @@ func (s *usageService) podUsage(p *fleet.Pod) *musterv1.PodUsage {
 	if r != nil {
 		pb.Time, pb.Window = timestamppb.New(r.At), durationpb.New(r.Window)
 	}
-	held := p.Current()
-	if held == nil {
+	reported := p.Current()
+	if reported == nil {
 		return pb
 	}
 	var sum spec.Usage
 	for _, c := range p.Spec.AllContainers() {
-		if st := held.Status.Container(c.Name); st == nil || st.State.Running == nil {
+		if st := reported.Status.Container(c.Name); st == nil || st.State.Running == nil {
 			continue
 		}
 		u := r.Container(p.UID, p.Epoch, c.Name)
@@ -128,7 +128,7 @@ func (s *usageService) ListProbeUsages(_ context.Context, req *musterv1.ListProb
 
 // probeUsage returns the CPU cost of a probe. The figures are unset if the node has no session, because the probe may have stopped.
 func (s *usageService) probeUsage(v *store.View, r *probes.Row) *musterv1.ProbeUsage {
-	shown := shownProbe(r)
+	shown := probeToProto(r)
 	pb := &musterv1.ProbeUsage{
 		Pod: shown.GetPod(), Container: shown.GetContainer(), Kind: shown.GetKind(), Handler: shown.GetHandler(), Node: shown.GetNode(),
 	}

@@ -14,12 +14,12 @@ import (
 )
 
 // observe records one probe attempt, as if an agent had reported it.
-func (w *world) observe(k probes.Key, a spec.Attempt) {
+func (w *fixture) observe(k probes.Key, a spec.Attempt) {
 	h := w.probes.Handle(k)
 	w.probes.Observe(func(yield func(probes.Handle, *spec.Attempt) bool) { yield(h, &a) })
 }
 
-func (w *world) runs(p *musterv1.Pod, node string, phase spec.Phase, containers ...string) int64 {
+func (w *fixture) runs(p *musterv1.Pod, node string, phase spec.Phase, containers ...string) int64 {
 	epoch := w.bind(p, node)
 	st := spec.PodStatus{Phase: phase}
 	for _, c := range containers {
@@ -30,7 +30,7 @@ func (w *world) runs(p *musterv1.Pod, node string, phase spec.Phase, containers 
 	return epoch
 }
 
-func (w *world) createPod(name string, limit int64, containers ...string) *musterv1.Pod {
+func (w *fixture) createPod(name string, limit int64, containers ...string) *musterv1.Pod {
 	w.t.Helper()
 	p := pod(name)
 	p.Spec.Containers = nil
@@ -46,7 +46,7 @@ func (w *world) createPod(name string, limit int64, containers ...string) *muste
 	return r.GetPod()
 }
 
-func (w *world) podUsage(name string) *musterv1.PodUsage {
+func (w *fixture) podUsage(name string) *musterv1.PodUsage {
 	w.t.Helper()
 	r, err := w.usages.ListPodUsages(w.t.Context(), &musterv1.ListPodUsagesRequest{Filter: &musterv1.PodFilter{Name: name}})
 	if err != nil || len(r.GetPods()) != 1 {
@@ -87,7 +87,7 @@ func TestPodUsageSumsRunningContainers(t *testing.T) {
 		t.Errorf("the first page, without finished pods: %v, %v", r, err)
 	}
 	_, err = w.usages.ListPodUsages(t.Context(), &musterv1.ListPodUsagesRequest{Filter: &musterv1.PodFilter{LabelSelector: "("}})
-	refused(t, "invalid selector", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "invalid selector", err, codes.InvalidArgument, "INVALID")
 
 	w.runs(two, "n2", spec.PhaseRunning, "a", "b")
 	if u := w.podUsage("two"); u.GetUsage().MicroCpu != nil {

@@ -16,18 +16,18 @@ import (
 // watchBuffer is the number of change batches by which a client may lag before its watch fails with ErrWatchTooSlow.
 const watchBuffer = 1024
 
-// watched turns changes in the store into watch responses for one kind.
-type watched struct {
+// watcher turns changes in the store into watch responses for one kind.
+type watcher struct {
 	kind *kind.Kind
 	// families are the store families from which the objects are built.
 	families []store.Family
 	// all returns the names of at least the matching objects, in the order in which they are sent.
 	all func(*store.View) []spec.ObjectName
-	// look returns an object, or nil if it does not exist or does not match the filter.
-	look func(*store.View, spec.ObjectName) kind.Message
-	// concerned returns the objects that a change may have modified. By default it is the object with the changed key's name.
+	// lookup returns an object, or nil if it does not exist or does not match the filter.
+	lookup func(*store.View, spec.ObjectName) kind.Message
+	// affected returns the objects that a change may have modified. By default it is the object with the changed key's name.
 	// sent is nil in a resumed watch, because the client may have objects from an earlier stream.
-	concerned func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
+	affected func(v *store.View, c store.Change, sent sentObjects) []spec.ObjectName
 }
 
 // sentObjects has the last version of each object that a client has received.
@@ -52,7 +52,7 @@ func (s sentObjects) update(name spec.ObjectName, current kind.Message) kind.Res
 }
 
 // run sends the existing objects, unless req resumes after a revision. It then sends changes until ctx ends or the client lags.
-func (w watched) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
+func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
 	interest, sent := store.Interest{Families: w.families, Namespace: req.Namespace}, sentObjects{}
 	last := req.Revision // the client has all changes up to this revision
 	var sub *store.Subscription
@@ -90,9 +90,9 @@ func (w watched) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	return ctx.Err()
 }
 
-func (w watched) sendExisting(v *store.View, sent sentObjects, send func(kind.Response) error) error {
+func (w watcher) sendExisting(v *store.View, sent sentObjects, send func(kind.Response) error) error {
 	for _, name := range w.all(v) {
-		if object := w.look(v, name); object != nil {
+		if object := w.lookup(v, name); object != nil {
 			if err := send(sent.update(name, object)); err != nil {
 				return err
 			}
@@ -102,15 +102,15 @@ func (w watched) sendExisting(v *store.View, sent sentObjects, send func(kind.Re
 }
 
 // responses returns at most one response for each object that a batch of changes has modified.
-func (w watched) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
+func (w watcher) responses(v *store.View, req kind.Request, changes []store.Change, sent sentObjects) (out []kind.Response) {
 	resumed, seen, known := req.Revision > 0, map[spec.ObjectName]bool{}, sent
 	if resumed {
 		known = nil
 	}
 	for _, c := range changes {
 		names := []spec.ObjectName{{Namespace: c.Key.Namespace, Name: c.Key.Name}}
-		if w.concerned != nil {
-			names = w.concerned(v, c, known)
+		if w.affected != nil {
+			names = w.affected(v, c, known)
 		}
 		for _, name := range names {
 			if seen[name] {
@@ -120,7 +120,7 @@ func (w watched) responses(v *store.View, req kind.Request, changes []store.Chan
 			if resumed && sent[name] == nil && matchesName(req, name) {
 				sent[name] = w.kind.NewMessage(name) // the client may have the object from an earlier stream
 			}
-			if resp := sent.update(name, w.look(v, name)); resp.Object != nil {
+			if resp := sent.update(name, w.lookup(v, name)); resp.Object != nil {
 				out = append(out, resp)
 			}
 		}

@@ -25,26 +25,26 @@ type class int
 
 const (
 	// public methods need no certificate. Clients use them to obtain one.
-	open class = iota + 1
+	public class = iota + 1
 	// authenticated methods accept any certificate of the cluster.
-	known
+	authenticated
 	// read, write and administer need a user with at least the role viewer, editor and admin, respectively.
 	read
 	write
 	administer
 	// nodesOnly methods need a node's certificate. This class must be higher than that of every user role.
-	nodes
+	nodesOnly
 )
 
 // methods has the class of each method, except for those in kindMethods. A * matches all other methods of a service. Methods in
 // neither table are denied.
 var methods = map[string]class{
-	"/grpc.health.v1.Health/*":                    known,
-	"/grpc.reflection.v1.ServerReflection/*":      known,
-	"/grpc.reflection.v1alpha.ServerReflection/*": known,
+	"/grpc.health.v1.Health/*":                    authenticated,
+	"/grpc.reflection.v1.ServerReflection/*":      authenticated,
+	"/grpc.reflection.v1alpha.ServerReflection/*": authenticated,
 
-	"/muster.agent.v1.AgentService/Join": open,
-	"/muster.agent.v1.AgentService/*":    nodes,
+	"/muster.agent.v1.AgentService/Join": public,
+	"/muster.agent.v1.AgentService/*":    nodesOnly,
 
 	"/muster.v1.PodService/ReadPodLogs": read,
 	"/muster.v1.PodService/GetPodStory": read,
@@ -80,7 +80,7 @@ var methods = map[string]class{
 	"/muster.v1.ClusterService/CreateToken":   administer,
 	"/muster.v1.ClusterService/ListTokens":    administer,
 	"/muster.v1.ClusterService/RevokeToken":   administer,
-	"/muster.v1.ClusterService/Login":         open,
+	"/muster.v1.ClusterService/Login":         public,
 	"/muster.v1.ClusterService/SaveSnapshot":  administer,
 }
 
@@ -118,12 +118,12 @@ func Allow(p identity.Principal, method string) error {
 	switch {
 	case c == 0:
 		return fmt.Errorf("%s: %w: no role may call this method", method, ErrDenied)
-	case c == open:
+	case c == public:
 		return nil
 	case p.Kind == "":
 		return fmt.Errorf("%s: %w: a client certificate is needed", method, ErrDenied)
-	case c == known,
-		c == nodes && p.Kind == identity.KindNode,
+	case c == authenticated,
+		c == nodesOnly && p.Kind == identity.KindNode,
 		p.Kind == identity.KindUser && rank[p.Role] >= c:
 		return nil
 	}
@@ -145,7 +145,7 @@ func (a *Authority) Caller(ctx context.Context) (node string, err error) {
 	if p.Kind != identity.KindNode {
 		return "", fmt.Errorf("%w: only nodes may do this", ErrDenied)
 	}
-	return p.Name, a.valid(p)
+	return p.Name, a.checkRevoked(p)
 }
 
 // principal returns the caller from ctx, or else from the connection's client certificate.
@@ -169,7 +169,7 @@ func principal(ctx context.Context) identity.Principal {
 }
 
 // authorize checks that the caller may call method, and returns a context with its principal.
-func enter(ctx context.Context, method string) (context.Context, error) {
+func authorize(ctx context.Context, method string) (context.Context, error) {
 	p := principal(ctx)
 	if err := Allow(p, method); err != nil {
 		return ctx, err
@@ -185,23 +185,23 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 		refused.Write(func(leftOut int) { Audit(ctx, log.With("left_out", leftOut), method, req, err) })
 	}
 	unary := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-		ctx, err := enter(ctx, info.FullMethod)
+		ctx, err := authorize(ctx, info.FullMethod)
 		if err != nil {
 			failed(ctx, info.FullMethod, req, err)
 			return nil, err
 		}
 		resp, err := handler(ctx, req)
 		switch c := classOf(info.FullMethod); {
-		case c == open && err != nil:
+		case c == public && err != nil:
 			failed(ctx, info.FullMethod, req, err)
-		case c == open || c == write || c == administer:
+		case c == public || c == write || c == administer:
 			Audit(ctx, log, info.FullMethod, req, err)
 		}
 		return resp, err
 	}
 	// Streaming handlers that change state call Audit themselves.
 	streams := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-		ctx, err := enter(ss.Context(), info.FullMethod)
+		ctx, err := authorize(ss.Context(), info.FullMethod)
 		if err != nil {
 			failed(ctx, info.FullMethod, nil, err)
 			return err

@@ -23,7 +23,7 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 	}
 	attrs = append(attrs, slog.String("method", method))
 	if m, ok := req.(proto.Message); ok {
-		attrs = append(attrs, object(method, m.ProtoReflect())...)
+		attrs = append(attrs, requestAttrs(method, m.ProtoReflect())...)
 	}
 	if err != nil {
 		attrs = append(attrs, slog.Any("err", err))
@@ -32,13 +32,13 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 }
 
 // auditedFields are the request fields that Audit logs if they are set.
-var audited = []protoreflect.Name{
+var auditedFields = []protoreflect.Name{
 	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk",
 }
 
 // requestAttrs returns log attributes that identify the target of a request. The kind comes from the service name. The other
 // attributes come from the request or from the metadata of the object in it.
-func object(method string, req protoreflect.Message) []slog.Attr {
+func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")
 	kind := strings.TrimSuffix(service[strings.LastIndexByte(service, '.')+1:], "Service")
@@ -46,7 +46,7 @@ func object(method string, req protoreflect.Message) []slog.Attr {
 		attrs = append(attrs, slog.String("kind", kind))
 	}
 	add := func(m protoreflect.Message) {
-		for _, name := range audited {
+		for _, name := range auditedFields {
 			f := m.Descriptor().Fields().ByName(name)
 			switch {
 			case f == nil || !m.Has(f) || f.Message() != nil:

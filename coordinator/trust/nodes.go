@@ -79,7 +79,7 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 func (a *Authority) Follow(view func() *store.View) { a.view = view }
 
 // checkRevoked returns ErrRevoked if p is a node with a revoked certificate.
-func (a *Authority) valid(p identity.Principal) error {
+func (a *Authority) checkRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode || a.view == nil {
 		return nil
 	}
@@ -104,11 +104,11 @@ func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	if err != nil {
 		return nil //nolint:nilerr // Allow handles callers without a certificate
 	}
-	return a.valid(p)
+	return a.checkRevoked(p)
 }
 
-// node reads a node's record, and reports whether the node exists.
-func (a *Authority) node(ctx context.Context, name string) (r nodeRecord, revision int64, exists bool, err error) {
+// readNode reads a node's record, and reports whether the node exists.
+func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, revision int64, exists bool, err error) {
 	for _, k := range nodeObjects(name) {
 		switch _, err := a.store.Get(ctx, k); {
 		case err == nil:
@@ -134,8 +134,8 @@ func nodeObjects(name string) []store.Key {
 }
 
 // startSeries adds the start of a new certificate series to t. It returns ErrNodeExists if the name is in use.
-func (a *Authority) begin(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
-	r, revision, exists, err := a.node(ctx, node)
+func (a *Authority) startSeries(ctx context.Context, node string, t *store.Txn) (series int64, err error) {
+	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
 	}
@@ -154,7 +154,7 @@ func (a *Authority) begin(ctx context.Context, node string, t *store.Txn) (serie
 // Readmit replaces a node's expired certificate without a token. csr must be signed with the key of the old certificate. The node
 // must still exist, and the old certificate must not be revoked.
 func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (cert, ca []byte, err error) {
-	req, err := request(csr)
+	req, err := parseCSR(csr)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -167,7 +167,7 @@ func (a *Authority) Readmit(ctx context.Context, node string, old, csr []byte) (
 	if err != nil || p.Kind != identity.KindNode || p.Name != node || !ok || !key.Equal(req.PublicKey) {
 		return nil, nil, fmt.Errorf("%w: not signed with the key of a certificate of node %.80q", ErrRequest, node)
 	}
-	r, _, exists, err := a.node(ctx, node)
+	r, _, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return nil, nil, err
 	}

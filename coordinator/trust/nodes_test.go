@@ -52,7 +52,7 @@ func (c *cluster) commit(writes ...store.Write) {
 }
 
 // register stores a node's record, as its first session would.
-func (c *cluster) appear(node string) {
+func (c *cluster) register(node string) {
 	c.commit(store.Write{Key: store.Key{Family: store.Nodes, Name: node}, Value: &spec.Node{Meta: spec.Meta{Name: node}}})
 }
 
@@ -67,9 +67,9 @@ func (c *cluster) delete(node string) {
 
 // machine has the credentials of a node that has joined.
 type machine struct {
-	key  *ecdsa.PrivateKey
-	cert *x509.Certificate
-	is   identity.Principal
+	key       *ecdsa.PrivateKey
+	cert      *x509.Certificate
+	principal identity.Principal
 }
 
 func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
@@ -86,7 +86,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 		return m, err
 	}
 	if m.cert, err = x509.ParseCertificate(der); err == nil {
-		m.is, err = identity.FromCertificate(m.cert)
+		m.principal, err = identity.FromCertificate(m.cert)
 	}
 	if err != nil {
 		c.t.Fatal(err)
@@ -101,7 +101,7 @@ func (c *cluster) join(tok identity.Token, node string) (m machine, err error) {
 
 // caller returns the error of Caller for a call from m.
 func (c *cluster) caller(m machine) error {
-	_, err := c.Caller(context.WithValue(c.t.Context(), principalKey{}, m.is))
+	_, err := c.Caller(context.WithValue(c.t.Context(), principalKey{}, m.principal))
 	return err
 }
 
@@ -111,7 +111,7 @@ func TestJoinRejectsNameOfExistingNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.appear("n1")
+	c.register("n1")
 	tok := token(t, c.Authority, identity.RoleNode, 0, 1)
 	if _, err := c.join(tok, "n1"); !errors.Is(err, ErrNodeExists) || !strings.Contains(err.Error(), "muster delete node n1") {
 		t.Errorf("%v, want %v and what to do", err, ErrNodeExists)
@@ -133,7 +133,7 @@ func TestJoinRejectsNameOfExistingNode(t *testing.T) {
 	if err := c.caller(first); !errors.Is(err, ErrRevoked) {
 		t.Errorf("after another machine has the name: %v, want %v", err, ErrRevoked)
 	}
-	if _, err := c.Rotate(context.WithValue(t.Context(), principalKey{}, first.is), newRequest(t, "")); !errors.Is(err, ErrRevoked) {
+	if _, err := c.Rotate(context.WithValue(t.Context(), principalKey{}, first.principal), newRequest(t, "")); !errors.Is(err, ErrRevoked) {
 		t.Errorf("a revoked certificate is renewed: %v", err)
 	}
 }
@@ -179,7 +179,7 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.appear("n1")
+	c.register("n1")
 	c.clock.add(2 * nodeLife)
 	signed := func(key *ecdsa.PrivateKey) []byte {
 		csr, err := identity.Request(key, "n1")
@@ -192,11 +192,11 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if p, _ := verify(t, c.Authority, fresh, c.clock.now(), x509.ExtKeyUsageClientAuth); p != m.is {
-		t.Errorf("it speaks for %v, want %v", p, m.is)
+	if p, _ := verify(t, c.Authority, fresh, c.clock.now(), x509.ExtKeyUsageClientAuth); p != m.principal {
+		t.Errorf("it speaks for %v, want %v", p, m.principal)
 	}
-	stranger, _ := authority(t, memory.New())
-	forged, err := stranger.signNode(m.is, &x509.CertificateRequest{PublicKey: m.key.Public()})
+	otherCA, _ := authority(t, memory.New())
+	forged, err := otherCA.signNode(m.principal, &x509.CertificateRequest{PublicKey: m.key.Public()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -224,7 +224,7 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 	if _, err := c.join(token(t, c.Authority, identity.RoleNode, 0, 1), "n1"); err != nil {
 		t.Fatal(err)
 	}
-	c.appear("n1")
+	c.register("n1")
 	if _, _, err := c.Readmit(ctx, "n1", m.cert.Raw, signed(m.key)); !errors.Is(err, ErrRevoked) {
 		t.Errorf("after another machine has the name: %v, want %v", err, ErrRevoked)
 	}
@@ -232,8 +232,8 @@ func TestReadmitReplacesExpiredCertificate(t *testing.T) {
 
 func TestCertificateWithoutSeriesIsValidUntilNodeIsDeleted(t *testing.T) {
 	c := newCluster(t)
-	old := machine{is: identity.Principal{Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode}}
-	c.appear("n1")
+	old := machine{principal: identity.Principal{Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode}}
+	c.register("n1")
 	if err := c.caller(old); err != nil {
 		t.Error(err)
 	}

@@ -48,7 +48,7 @@ var (
 )
 
 // maxAttempts limits the attempts to update a token that other requests are also updating.
-const attempts = 50
+const maxAttempts = 50
 
 // Token is a join token without its secret.
 type Token struct {
@@ -72,7 +72,7 @@ type tokenRecord struct {
 	Users []string `json:"users,omitempty"`
 }
 
-func (r *tokenRecord) left() int { return r.Uses - len(r.Users) }
+func (r *tokenRecord) usesLeft() int { return r.Uses - len(r.Users) }
 
 const tokenPrefix = "token."
 
@@ -90,12 +90,12 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	case uses < 1 || uses > MaxUses:
 		return "", fmt.Errorf("%w: uses %d: want 1 to %d", ErrTokenBounds, uses, MaxUses)
 	}
-	there, err := a.sweep(ctx)
+	count, err := a.sweep(ctx)
 	if err != nil {
 		return "", err
 	}
-	if there >= MaxTokens {
-		return "", fmt.Errorf("create token: %w: %d exist: wait until some expire", ErrTooManyTokens, there)
+	if count >= MaxTokens {
+		return "", fmt.Errorf("create token: %w: %d exist: wait until some expire", ErrTooManyTokens, count)
 	}
 	var random [6 + identity.SecretBytes]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -107,7 +107,7 @@ func (a *Authority) Create(ctx context.Context, role identity.Role, ttl time.Dur
 	now := a.now()
 	hash := sha256.Sum256([]byte(t.Secret))
 	r := &tokenRecord{Role: role, Created: now, Expires: now.Add(ttl), Uses: uses, SecretHash: hash[:]}
-	if err := a.put(ctx, t.ID, 0, r, store.Txn{}); err != nil {
+	if err := a.putToken(ctx, t.ID, 0, r, store.Txn{}); err != nil {
 		return "", fmt.Errorf("create token: %w", err)
 	}
 	return t.String(), nil
@@ -121,9 +121,9 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	}
 	var tokens []Token
 	for _, rec := range recs {
-		id, r, err := parse(rec)
-		if err == nil && r != nil && !r.Revoked && r.left() > 0 && a.now().Before(r.Expires) {
-			tokens = append(tokens, Token{ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.left()})
+		id, r, err := parseToken(rec)
+		if err == nil && r != nil && !r.Revoked && r.usesLeft() > 0 && a.now().Before(r.Expires) {
+			tokens = append(tokens, Token{ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft()})
 		}
 	}
 	slices.SortFunc(tokens, func(x, y Token) int { return strings.Compare(x.ID, y.ID) })
@@ -133,7 +133,7 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 // Revoke invalidates a token. It is idempotent and returns store.ErrNotFound for an unknown ID. Certificates that were issued for
 // the token remain valid.
 func (a *Authority) Revoke(ctx context.Context, id string) error {
-	err := a.change(ctx, id, func(r *tokenRecord, _ *store.Txn) (bool, error) {
+	err := a.updateToken(ctx, id, func(r *tokenRecord, _ *store.Txn) (bool, error) {
 		changed := !r.Revoked
 		r.Revoked = true
 		return changed, nil
@@ -148,10 +148,10 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 // DER-encoded. The use is stored before signing, so concurrent joins can't exceed the token's limit. A retry with the same key is
 // allowed.
 func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error) {
-	if err := nodeName(node); err != nil {
+	if err := checkNodeName(node); err != nil {
 		return nil, nil, err
 	}
-	req, err := request(csr)
+	req, err := parseCSR(csr)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -160,7 +160,7 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr 
 	}
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: identity.RoleNode}
 	begin := func(t *store.Txn) (err error) {
-		p.Series, err = a.begin(ctx, node, t)
+		p.Series, err = a.startSeries(ctx, node, t)
 		return err
 	}
 	if _, err := a.redeem(ctx, tokenID, secret, "node/"+node, req, func(r identity.Role) bool { return r == identity.RoleNode }, begin); err != nil {
@@ -172,12 +172,12 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr 
 
 // Login exchanges a token for a user certificate with the token's role. The user's name is the common name in csr.
 func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byte) (cert, ca []byte, err error) {
-	req, err := request(csr)
+	req, err := parseCSR(csr)
 	if err != nil {
 		return nil, nil, err
 	}
 	name := req.Subject.CommonName
-	if err := userName(name); err != nil {
+	if err := checkUserName(name); err != nil {
 		return nil, nil, err
 	}
 	role, err := a.redeem(ctx, tokenID, secret, "user/"+name, req, func(r identity.Role) bool { return r != identity.RoleNode }, nil)
@@ -193,7 +193,7 @@ func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert []byte, err er
 	if _, err := a.Caller(ctx); err != nil {
 		return nil, err
 	}
-	req, err := request(csr)
+	req, err := parseCSR(csr)
 	if err != nil {
 		return nil, err
 	}
@@ -232,14 +232,14 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 	if err != nil {
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, err)
 	}
-	_, r, err := parse(rec)
+	_, r, err := parseToken(rec)
 	if err != nil {
 		return identity.Principal{}, err
 	}
-	if err := a.check(r, t.Secret); err != nil {
+	if err := a.checkToken(r, t.Secret); err != nil {
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, err)
 	}
-	if r.left() <= 0 {
+	if r.usesLeft() <= 0 {
 		return identity.Principal{}, fmt.Errorf("token %s: %w", t.ID, ErrTokenUsed)
 	}
 	if r.Role == identity.RoleNode {
@@ -248,7 +248,7 @@ func (a *Authority) Bearer(ctx context.Context, token string) (identity.Principa
 	return identity.Principal{Kind: identity.KindUser, Name: "token-" + t.ID, Role: r.Role}, nil
 }
 
-func request(csr []byte) (*x509.CertificateRequest, error) {
+func parseCSR(csr []byte) (*x509.CertificateRequest, error) {
 	r, err := identity.ParseRequest(csr)
 	if err != nil {
 		return nil, fmt.Errorf("%w: csr: %w", ErrRequest, err)
@@ -259,13 +259,13 @@ func request(csr []byte) (*x509.CertificateRequest, error) {
 // redeem consumes one use of a token for the key in csr, and returns the token's role. If extend is not nil, it can add to the
 // transaction or reject the request.
 func (a *Authority) redeem(
-	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, also func(*store.Txn) error,
+	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool, extend func(*store.Txn) error,
 ) (identity.Role, error) {
 	sum := sha256.Sum256(append([]byte(who+"\x00"), csr.RawSubjectPublicKeyInfo...))
 	user := base64.RawURLEncoding.EncodeToString(sum[:16])
 	var role identity.Role
-	err := a.change(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
-		if err := a.check(r, secret); err != nil {
+	err := a.updateToken(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
+		if err := a.checkToken(r, secret); err != nil {
 			return false, err
 		}
 		if !fits(r.Role) {
@@ -273,15 +273,15 @@ func (a *Authority) redeem(
 		}
 		role = r.Role
 		if !slices.Contains(r.Users, user) {
-			if r.left() <= 0 {
+			if r.usesLeft() <= 0 {
 				return false, ErrTokenUsed
 			}
 			r.Users = append(r.Users, user)
-		} else if also == nil {
+		} else if extend == nil {
 			return false, nil
 		}
-		if also != nil {
-			return true, also(t)
+		if extend != nil {
+			return true, extend(t)
 		}
 		return true, nil
 	})
@@ -290,7 +290,7 @@ func (a *Authority) redeem(
 
 // checkToken verifies the secret and that the token is neither revoked nor expired. It checks the secret first, to hide the
 // token's state from unauthenticated callers.
-func (a *Authority) check(r *tokenRecord, secret string) error {
+func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	sum := sha256.Sum256([]byte(secret))
 	switch {
 	case subtle.ConstantTimeCompare(sum[:], r.SecretHash) != 1:
@@ -305,11 +305,11 @@ func (a *Authority) check(r *tokenRecord, secret string) error {
 
 // updateToken reads a token, lets f modify it and add to the transaction, and writes it back. It starts over after a conflict or
 // an unknown outcome, so f must be idempotent.
-func (a *Authority) change(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
+func (a *Authority) updateToken(ctx context.Context, id string, f func(*tokenRecord, *store.Txn) (write bool, err error)) error {
 	if !identity.ValidTokenID(id) {
 		return ErrTokenUnknown
 	}
-	for range attempts {
+	for range maxAttempts {
 		rec, err := a.store.Get(ctx, tokenKey(id))
 		if errors.Is(err, store.ErrNotFound) {
 			return fmt.Errorf("token %s: %w", id, ErrTokenUnknown)
@@ -317,7 +317,7 @@ func (a *Authority) change(ctx context.Context, id string, f func(*tokenRecord, 
 		if err != nil {
 			return fmt.Errorf("token %s: %w", id, err)
 		}
-		_, r, err := parse(rec)
+		_, r, err := parseToken(rec)
 		if err != nil {
 			return err
 		}
@@ -329,7 +329,7 @@ func (a *Authority) change(ctx context.Context, id string, f func(*tokenRecord, 
 		if !write {
 			return nil
 		}
-		err = a.put(ctx, id, rec.Revision, r, t)
+		err = a.putToken(ctx, id, rec.Revision, r, t)
 		if err == nil {
 			return nil
 		}
@@ -337,17 +337,17 @@ func (a *Authority) change(ctx context.Context, id string, f func(*tokenRecord, 
 			return fmt.Errorf("token %s: %w", id, err)
 		}
 	}
-	return fmt.Errorf("token %s: %w %d times", id, store.ErrConflict, attempts)
+	return fmt.Errorf("token %s: %w %d times", id, store.ErrConflict, maxAttempts)
 }
 
-func (a *Authority) put(ctx context.Context, id string, revision int64, r *tokenRecord, also store.Txn) error {
+func (a *Authority) putToken(ctx context.Context, id string, revision int64, r *tokenRecord, extend store.Txn) error {
 	data, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
 	_, err = a.store.Commit(ctx, store.Txn{
-		If:   append(also.If, store.Cond{Key: tokenKey(id), Revision: revision}),
-		Then: append(also.Then, store.Write{Key: tokenKey(id), Value: &spec.Blob{Data: data}}),
+		If:   append(extend.If, store.Cond{Key: tokenKey(id), Revision: revision}),
+		Then: append(extend.Then, store.Write{Key: tokenKey(id), Value: &spec.Blob{Data: data}}),
 	})
 	return err
 }
@@ -359,16 +359,16 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		return 0, fmt.Errorf("list tokens: %w", err)
 	}
 	for _, rec := range recs {
-		_, token, err := parse(rec)
-		over := err != nil
+		_, token, err := parseToken(rec)
+		obsolete := err != nil
 		if token != nil {
-			over = !a.now().Before(token.Expires)
+			obsolete = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
 			node, err := parseNode(&rec) // keep a damaged record, because it may be a revocation
-			over = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
+			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {
-		case over:
+		case obsolete:
 			_, err := a.store.Commit(ctx, store.Txn{If: []store.Cond{{Key: rec.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: rec.Key}}})
 			if err != nil && !errors.Is(err, store.ErrConflict) {
 				return 0, fmt.Errorf("delete %s: %w", rec.Key, err)
@@ -381,7 +381,7 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 }
 
 // parseToken decodes a record of the config family. r is nil if the record is not a token.
-func parse(rec store.Record) (id string, r *tokenRecord, err error) {
+func parseToken(rec store.Record) (id string, r *tokenRecord, err error) {
 	id, ok := strings.CutPrefix(rec.Key.Name, tokenPrefix)
 	if !ok {
 		return "", nil, nil

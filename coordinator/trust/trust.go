@@ -174,7 +174,7 @@ func (a *Authority) ClusterID() string { return identity.CAHash(a.ca)[:16] }
 // IssueCoordinator creates a key and a 90-day certificate for a coordinator. The certificate is valid for hosts (DNS names or IP
 // addresses), "localhost" and the loopback addresses.
 func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Credentials, error) {
-	if err := nodeName(name); err != nil {
+	if err := checkNodeName(name); err != nil {
 		return nil, fmt.Errorf("coordinator %q: %w", name, err)
 	}
 	template := &x509.Certificate{
@@ -195,7 +195,7 @@ func (a *Authority) IssueCoordinator(name string, hosts []string) (*identity.Cre
 
 // IssueUser creates a key and a one-year certificate for a user, such as the initial admin.
 func (a *Authority) IssueUser(name string, role identity.Role) (*identity.Credentials, error) {
-	if err := userName(name); err != nil {
+	if err := checkUserName(name); err != nil {
 		return nil, err
 	}
 	if !role.Valid() || role == identity.RoleNode {
@@ -245,7 +245,7 @@ func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, 
 }
 
 // checkNodeName checks that the name of a node or coordinator is a DNS-1123 subdomain.
-func nodeName(name string) error {
+func checkNodeName(name string) error {
 	if why := spec.CheckNodeName(name); why != "" {
 		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, why)
 	}
@@ -253,7 +253,7 @@ func nodeName(name string) error {
 }
 
 // checkUserName allows only names that are safe to print and log.
-func userName(name string) error {
+func checkUserName(name string) error {
 	ok := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.@+", r)
 	}

@@ -343,7 +343,7 @@ func TestTokensAreBounded(t *testing.T) {
 func TestTheNumberOfTokensIsBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 	a, c := authority(t, memory.New())
 	for i := range MaxTokens - 1 {
-		if err := a.put(t.Context(), fmt.Sprint(i), 0, &tokenRecord{Role: identity.RoleNode, Expires: c.now().Add(time.Hour), Uses: 1}, store.Txn{}); err != nil {
+		if err := a.putToken(t.Context(), fmt.Sprint(i), 0, &tokenRecord{Role: identity.RoleNode, Expires: c.now().Add(time.Hour), Uses: 1}, store.Txn{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -553,7 +553,7 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
 			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode PullImage`,
 		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot`,
-		open:       `Login`,
+		public:     `Login`,
 	} {
 		for name := range strings.FieldsSeq(names) {
 			if got[name] != want {
@@ -636,7 +636,7 @@ func TestLogOfDeniedCallsIsRateLimited(t *testing.T) {
 				return nil, ErrTokenUnknown
 			})
 			_, _ = unary(t.Context(), &musterv1.GetPodRequest{}, &grpc.UnaryServerInfo{FullMethod: "/muster.v1.PodService/GetPod"}, nil)
-			_ = streams(nil, nobody{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: "/muster.agent.v1.AgentService/Connect"}, nil)
+			_ = streams(nil, anonymousStream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: "/muster.agent.v1.AgentService/Connect"}, nil)
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -658,9 +658,9 @@ func TestAuditLogsAnUnknownRoleByItsNumber(t *testing.T) {
 }
 
 // anonymousStream is a stream without a client certificate.
-type nobody struct {
+type anonymousStream struct {
 	grpc.ServerStream
 	ctx context.Context
 }
 
-func (n nobody) Context() context.Context { return n.ctx }
+func (n anonymousStream) Context() context.Context { return n.ctx }

@@ -20,7 +20,7 @@ import (
 )
 
 // historyTimeout limits the wait for an agent's container history. After it, the diagnosis uses only the coordinator's data.
-const evidenceTimeout = 5 * time.Second
+const historyTimeout = 5 * time.Second
 
 // GetPodStory explains how a pod reached its current state, for "muster why".
 func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryRequest) (*musterv1.GetPodStoryResponse, error) {
@@ -53,15 +53,15 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		for i := range rows {
 			f.Probes = append(f.Probes, rows[i].ProbeState)
 		}
-		if f.Histories, f.AgentError, err = s.evidence(ctx, &p, req.GetContainer()); err != nil {
+		if f.Histories, f.AgentError, err = s.fetchHistories(ctx, &p, req.GetContainer()); err != nil {
 			return nil, err
 		}
 		if f.FromAgent = f.AgentError == ""; !f.FromAgent {
-			f.Histories = s.recentEvidence(rows)
+			f.Histories = s.cachedHistories(rows)
 		}
 	}
-	told := diagnosis.Diagnose(f)
-	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&told)}, nil
+	result := diagnosis.Diagnose(f)
+	return &musterv1.GetPodStoryResponse{Story: wire.DiagnosisToProto(&result)}, nil
 }
 
 // movesOf returns a pod's failovers, oldest first.
@@ -77,16 +77,16 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 
 // fetchHistories requests the container histories of a pod from its agent. If the request fails, unavailable has the reason for
 // the user. err is set only if ctx ends.
-func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerHistory, unasked string, err error) {
+func (s *podService) fetchHistories(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerHistory, unavailable string, err error) {
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: p.UID, Container: container}}}
-	actx, cancel := context.WithTimeout(ctx, evidenceTimeout)
+	actx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
 	err = s.deps.Sessions.Ask(actx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
 			if strings.HasSuffix(e.GetMessage(), "not built yet") { // the response of agents that predate this request
 				return ErrUnsupported
 			}
-			return answered(e)
+			return fromAgentError(e)
 		}
 		if a.GetEvidence() == nil {
 			return nil
@@ -108,7 +108,7 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 	case errors.Is(err, dispatch.ErrNoSession):
 		return nil, "it has no session", nil
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, fmt.Sprintf("it did not respond within %s", evidenceTimeout), nil
+		return nil, fmt.Sprintf("it did not respond within %s", historyTimeout), nil
 	case errors.Is(err, ErrUnsupported):
 		return nil, "the request is not supported by its version", nil
 	}
@@ -116,7 +116,7 @@ func (s *podService) evidence(ctx context.Context, p *fleet.Pod, container strin
 }
 
 // cachedHistories builds container histories from the recent probe results that the coordinator keeps.
-func (s *podService) recentEvidence(rows []probes.Row) (all []spec.ContainerHistory) {
+func (s *podService) cachedHistories(rows []probes.Row) (all []spec.ContainerHistory) {
 	for i := range rows {
 		id := rows[i].ID
 		n := slices.IndexFunc(all, func(e spec.ContainerHistory) bool { return e.Container == id.Container })

@@ -28,15 +28,15 @@ func TestAPlainObjectIsCreatedListedChangedAndDeleted(t *testing.T) {
 		t.Fatalf("tried: %v, %v", tried, err)
 	}
 	_, err = c.GetService(ctx, &musterv1.GetServiceRequest{Name: "web"})
-	refused(t, "only tried", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "only tried", err, codes.NotFound, "NOT_FOUND")
 	made, err := c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service("web")})
 	if err != nil || made.GetService().GetMeta().GetUid() == "" || made.GetService().GetMeta().GetRevision() == 0 {
 		t.Fatalf("created: %v, %v", made, err)
 	}
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service("web")})
-	refused(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
+	wantStatus(t, "created again", err, codes.AlreadyExists, "ALREADY_EXISTS")
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{})
-	refused(t, "nothing", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "nothing", err, codes.InvalidArgument, "INVALID")
 	bad := service("9")
 	bad.Spec.Ports[0].Port = 0
 	_, err = c.CreateService(ctx, &musterv1.CreateServiceRequest{Service: bad})
@@ -57,7 +57,7 @@ func TestAPlainObjectIsCreatedListedChangedAndDeleted(t *testing.T) {
 		t.Errorf("changed: %v, %v, %v", did, now, err)
 	}
 	_, _, err = update(made.GetService())
-	refused(t, "from what was read before", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "from what was read before", err, codes.Aborted, "REVISION_CONFLICT")
 	if did, _, err := update(service("more")); err != nil || did != musterv1.WriteResult_WRITE_RESULT_CREATED {
 		t.Errorf("missing: %v, %v", did, err)
 	}
@@ -70,12 +70,12 @@ func TestAPlainObjectIsCreatedListedChangedAndDeleted(t *testing.T) {
 		t.Errorf("by label: %v, %v", list, err)
 	}
 	_, err = c.DeleteService(ctx, &musterv1.DeleteServiceRequest{Name: "web", Uid: "another"})
-	refused(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
+	wantStatus(t, "another uid", err, codes.Aborted, "REVISION_CONFLICT")
 	if _, err := c.DeleteService(ctx, &musterv1.DeleteServiceRequest{Name: "web"}); err != nil {
 		t.Error(err)
 	}
 	_, err = c.DeleteService(ctx, &musterv1.DeleteServiceRequest{Name: "web"})
-	refused(t, "deleted again", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "deleted again", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestAPlainObjectIsWatched(t *testing.T) {
@@ -83,14 +83,14 @@ func TestAPlainObjectIsWatched(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	c := musterv1.NewConfigMapServiceClient(w.conn)
-	make1 := func(name, value string) {
+	apply := func(name, value string) {
 		t.Helper()
 		m := &musterv1.ConfigMap{Meta: &musterv1.ObjectMeta{Namespace: "default", Name: name}, Data: map[string]string{"k": value}}
 		if _, err := c.UpdateConfigMap(ctx, &musterv1.UpdateConfigMapRequest{ConfigMap: m, AllowMissing: true}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	make1("a", "1")
+	apply("a", "1")
 	stream, err := c.WatchConfigMaps(ctx, &musterv1.WatchConfigMapsRequest{})
 	if err != nil {
 		t.Fatal(err)
@@ -106,9 +106,9 @@ func TestAPlainObjectIsWatched(t *testing.T) {
 	}
 	next(musterv1.ChangeType_CHANGE_TYPE_ADDED, "a", "1")
 	next(musterv1.ChangeType_CHANGE_TYPE_SYNCED, "", "")
-	make1("a", "2")
+	apply("a", "2")
 	next(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, "a", "2")
-	make1("b", "1")
+	apply("b", "1")
 	next(musterv1.ChangeType_CHANGE_TYPE_ADDED, "b", "1")
 	if _, err := c.DeleteConfigMap(ctx, &musterv1.DeleteConfigMapRequest{Name: "a"}); err != nil {
 		t.Fatal(err)
@@ -193,13 +193,13 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 	defer cancel()
 	services, c := musterv1.NewServiceServiceClient(w.conn), musterv1.NewEndpointsServiceClient(w.conn)
 	_, err := c.GetEndpoints(ctx, &musterv1.GetEndpointsRequest{Name: "web"})
-	refused(t, "no service", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "no service", err, codes.NotFound, "NOT_FOUND")
 	stream, err := c.WatchEndpoints(ctx, &musterv1.WatchEndpointsRequest{Filter: &musterv1.ServiceFilter{LabelSelector: "tier=web"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	// waitFor skips responses until one matches, because the watch may merge changes.
-	hears := func(what musterv1.ChangeType, ips ...string) {
+	waitFor := func(what musterv1.ChangeType, ips ...string) {
 		t.Helper()
 		for {
 			m, err := stream.Recv()
@@ -217,13 +217,13 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 			}
 		}
 	}
-	hears(musterv1.ChangeType_CHANGE_TYPE_SYNCED)
+	waitFor(musterv1.ChangeType_CHANGE_TYPE_SYNCED)
 	for _, name := range []string{"web", "other"} {
 		if _, err := services.CreateService(ctx, &musterv1.CreateServiceRequest{Service: service(name)}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	hears(musterv1.ChangeType_CHANGE_TYPE_ADDED)
+	waitFor(musterv1.ChangeType_CHANGE_TYPE_ADDED)
 	p := pod("a")
 	p.Meta.Labels = map[string]string{"app": "web"}
 	created, err := w.pods.CreatePod(ctx, &musterv1.CreatePodRequest{Pod: p})
@@ -234,7 +234,7 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 	w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: "a"}), &spec.ReportedStatus{UID: created.GetPod().GetMeta().GetUid(), Epoch: epoch, Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, PodIP: "10.0.0.1", Conditions: []spec.Condition{{Type: "Ready", Status: spec.ConditionTrue}},
 	}})
-	hears(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, "10.0.0.1")
+	waitFor(musterv1.ChangeType_CHANGE_TYPE_MODIFIED, "10.0.0.1")
 	list, err := c.ListEndpoints(ctx, &musterv1.ListEndpointsRequest{})
 	if err != nil || len(list.GetEndpoints()) != 2 || list.GetRevision() == 0 {
 		t.Fatalf("%v, %v", list, err)
@@ -249,7 +249,7 @@ func TestEndpointsAreReadListedAndWatched(t *testing.T) {
 	if _, err := services.DeleteService(ctx, &musterv1.DeleteServiceRequest{Name: "web"}); err != nil {
 		t.Fatal(err)
 	}
-	hears(musterv1.ChangeType_CHANGE_TYPE_DELETED, "10.0.0.1")
+	waitFor(musterv1.ChangeType_CHANGE_TYPE_DELETED, "10.0.0.1")
 }
 
 func TestAPodIsExplainedNodeByNode(t *testing.T) {
@@ -262,5 +262,5 @@ func TestAPodIsExplainedNodeByNode(t *testing.T) {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = c.ExplainPod(t.Context(), &musterv1.ExplainPodRequest{Name: "gone"})
-	refused(t, "no pod", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "no pod", err, codes.NotFound, "NOT_FOUND")
 }

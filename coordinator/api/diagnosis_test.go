@@ -68,16 +68,16 @@ func TestDiagnosisUsesAgentHistoryIfAvailable(t *testing.T) {
 		t.Errorf("too many termination records were accepted: %v", s)
 	}
 	_, err := w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "a", Container: "nope"})
-	refused(t, "no such container", err, codes.InvalidArgument, "INVALID")
+	wantStatus(t, "no such container", err, codes.InvalidArgument, "INVALID")
 	_, err = w.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Name: "b"})
-	refused(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
+	wantStatus(t, "no such pod", err, codes.NotFound, "NOT_FOUND")
 }
 
 func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
 	w := serve(t)
 	a := w.create("a")
 	epoch := w.bind(a, "n1")
-	w.following = func(context.Context, func(*agentv1.AnswerRequest) error) error { return dispatch.ErrNoSession }
+	w.onAsk = func(context.Context, func(*agentv1.AnswerRequest) error) error { return dispatch.ErrNoSession }
 	id := spec.ProbeID{PodUID: a.GetMeta().GetUid(), Container: "c", Kind: spec.Liveness}
 	name := spec.ObjectName{Namespace: "default", Name: "a"}
 	w.probes.Declare(id.PodUID, name, "n1", 5, []spec.ProbeState{{ID: id, Pod: name}})
@@ -96,13 +96,13 @@ func TestDiagnosisWithoutAgentUsesCachedAttempts(t *testing.T) {
 	if s.GetFromAgent() || len(s.GetNotes()) != 1 || !strings.Contains(s.GetNotes()[0], "no session") {
 		t.Errorf("no note about the missing session: %v", s.GetNotes())
 	}
-	var told []int64
+	var result []int64
 	for _, step := range s.GetSteps() {
 		if step.GetAttempt() != nil {
-			told = append(told, step.GetAttempt().GetTime().GetSeconds())
+			result = append(result, step.GetAttempt().GetTime().GetSeconds())
 		}
 	}
-	if len(told) != probes.RingSize || told[0] != 4 || told[7] != 11 {
-		t.Errorf("attempts %v are told", told)
+	if len(result) != probes.RingSize || result[0] != 4 || result[7] != 11 {
+		t.Errorf("attempts %v are told", result)
 	}
 }
