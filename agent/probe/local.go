@@ -1,7 +1,6 @@
 package probe
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -64,7 +63,7 @@ func (l Local) Exec(ctx context.Context, _ container.ContainerID, cmd container.
 		code = 128 + int(ws.Signal())
 	}
 	return container.ExecResult{
-		ExitCode: int32(code), Stdout: stdout.Bytes(), Stderr: stderr.Bytes(), Duration: time.Since(start),
+		ExitCode: int32(code), Stdout: stdout.buf, Stderr: stderr.buf, Duration: time.Since(start),
 		CPU: c.ProcessState.UserTime() + c.ProcessState.SystemTime(),
 	}, nil
 }
@@ -94,11 +93,11 @@ func (l Local) find(name string) (string, error) {
 
 // capture keeps the first limit bytes written and discards the rest.
 type capture struct {
-	bytes.Buffer
+	buf   []byte
 	limit int
 }
 
 func (c *capture) Write(p []byte) (int, error) {
-	c.Buffer.Write(p[:min(len(p), max(0, c.limit-c.Len()))])
+	c.buf = append(c.buf, p[:min(len(p), max(0, c.limit-len(c.buf)))]...)
 	return len(p), nil
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -79,4 +80,11 @@ func lives(pid string) bool {
 	}
 	state := strings.TrimSpace(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	return !strings.HasPrefix(state, "Z") && !strings.HasPrefix(state, "X")
+}
+
+func TestLocalExecLimitsOutput(t *testing.T) {
+	cmd := container.ExecConfig{Argv: []string{"echo", "0123456789"}, OutputLimit: 4}
+	if res, err := (Local{Env: os.Environ(), Dir: "/"}).Exec(t.Context(), "", cmd); err != nil || string(res.Stdout) != "0123" {
+		t.Errorf("got %q, %v, want 0123", res.Stdout, err)
+	}
 }
