@@ -3,6 +3,7 @@ package session
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/runner"
@@ -29,25 +30,16 @@ func (w *responseWriter) send(m *agentv1.AnswerRequest) error {
 	return w.stream.Send(m)
 }
 
-func (w *responseWriter) Write(p []byte) (int, error) {
-	for n := 0; n < len(p); {
-		end := min(n+chunkBytes, len(p))
-		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Data{Data: p[n:end]}}); err != nil {
-			return n, err
-		}
-		n = end
-	}
-	return len(p), nil
+func (w *responseWriter) data(p []byte) error {
+	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Data{Data: p}})
 }
 
 func (w *responseWriter) results(all []*musterv1.ProbeAttempt) error {
-	for len(all) > 0 {
-		n := min(chunkResults, len(all))
-		piece := &agentv1.ProbeResults{Results: all[:n]}
+	for chunk := range slices.Chunk(all, chunkResults) {
+		piece := &agentv1.ProbeResults{Results: chunk}
 		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Results{Results: piece}}); err != nil {
 			return err
 		}
-		all = all[n:]
 	}
 	return nil
 }
@@ -89,4 +81,17 @@ func (w *responseWriter) end(err error) {
 	}
 	_ = w.stream.CloseSend()
 	<-w.done
+}
+
+// chunkWriter is an io.Writer that passes its input to a send function, in chunks of at most chunkBytes.
+type chunkWriter func([]byte) error
+
+func (send chunkWriter) Write(p []byte) (n int, err error) {
+	for chunk := range slices.Chunk(p, chunkBytes) {
+		if err := send(chunk); err != nil {
+			return n, err
+		}
+		n += len(chunk)
+	}
+	return n, nil
 }

@@ -2,87 +2,103 @@ package session
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"sync"
 
 	"github.com/musterhq/muster/agent/container"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // maxInbox is the number of unacknowledged input bytes that the coordinator may send.
 const maxInbox = 64 << 10
 
-// interact runs one command on the streams of whoever has asked, through a stream of its own. What is not read or written by
-// one end holds up the other.
-func (o *connection) interact(ctx context.Context, id uint64, q *agentv1.ExecAsk) {
+// interact serves an exec, image or port-forward request on a separate bidirectional stream, with flow control in both directions.
+func (o *connection) interact(ctx context.Context, ask *agentv1.Ask) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := o.client.Interact(ctx)
 	if err != nil {
-		return // the session is over, and the question with it
+		return // the session has ended
 	}
-	w := &interactWriter{stream: stream, id: id}
-	over := make(chan struct{})
-	cmd := container.Interaction{
-		Argv: q.GetCommand(), TTY: q.GetTty(),
-		Stdout: outputWriter{w, func(p []byte) *agentv1.InteractRequest {
-			return &agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: p}}
-		}},
-		Stderr: outputWriter{w, func(p []byte) *agentv1.InteractRequest {
-			return &agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stderr{Stderr: p}}
-		}},
-	}
-	in := &inbox{more: make(chan struct{}, 1), ack: func(n int) {
-		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Taken{Taken: uint32(n)}}) // Recv sees the end
+	// Send errors can be ignored below, because in.receive also sees a broken stream and cancels ctx.
+	w := &interactWriter{stream: stream, id: ask.GetId()}
+	in := &inbox{more: make(chan struct{}, 1), sizes: make(chan container.TerminalSize, 1), ack: func(n int) {
+		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Taken{Taken: uint32(n)}})
 	}}
+	if size := ask.GetExec().GetSize(); size != nil {
+		in.resize(size)
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		in.receive(stream)
+		cancel()
+	})
+	_ = w.send(&agentv1.InteractRequest{}) // the first message carries only the request ID
+	switch q := ask.GetQuestion().(type) {
+	case *agentv1.Ask_Exec:
+		err = o.exec(ctx, q.Exec, in, w)
+	case *agentv1.Ask_Image:
+		err = o.image(ctx, q.Image, in, w)
+	case *agentv1.Ask_Forward:
+		err = o.portForward(ctx, q.Forward, in, w)
+	}
+	if err != nil {
+		_ = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Error{Error: errorToProto(err)}})
+	}
+	w.close()
+	wg.Wait()
+}
+
+// exec runs a command in a container and sends its output and exit code.
+func (o *connection) exec(ctx context.Context, q *agentv1.ExecAsk, in *inbox, w *interactWriter) error {
+	cmd := container.Interaction{
+		Argv: q.GetCommand(), TTY: q.GetTty(), Sizes: in.sizes, Stdout: chunkWriter(w.stdout), Stderr: chunkWriter(w.stderr),
+	}
 	if q.GetStdin() {
 		cmd.Stdin = in
 	}
-	sizes := make(chan container.TerminalSize, 1)
-	cmd.Sizes = sizes
-	if q.GetSize() != nil {
-		sizes <- terminalSize(q.GetSize())
-	}
-	go func() {
-		defer close(over)
-		defer cancel()
-		for {
-			m, err := stream.Recv()
-			if err != nil {
-				in.close(io.ErrUnexpectedEOF)
-				return
-			}
-			switch m := m.GetInput().(type) {
-			case *agentv1.InteractResponse_Stdin:
-				if !in.put(m.Stdin) {
-					return // more than it was asked for
-				}
-			case *agentv1.InteractResponse_StdinClosed:
-				in.close(io.EOF)
-			case *agentv1.InteractResponse_Size:
-				select { // the newest is what counts
-				case <-sizes:
-				default:
-				}
-				sizes <- terminalSize(m.Size)
-			}
-		}
-	}()
-	_ = w.send(&agentv1.InteractRequest{}) // names the question
 	code, err := o.deps.Pods.Exec(ctx, q.GetUid(), q.GetContainer(), cmd)
-	last := &agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: code}}
+	in.close(io.ErrClosedPipe) // discard further input
 	if err != nil {
-		last.Output = &agentv1.InteractRequest_Error{Error: errorToProto(err)}
+		return err
 	}
-	in.close(io.ErrClosedPipe) // nobody reads it any more
-	_ = w.send(last)
-	w.close()
-	<-over
+	return w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_ExitCode{ExitCode: code}})
 }
 
-func terminalSize(pb *musterv1.TerminalSize) container.TerminalSize {
-	return container.TerminalSize{Columns: uint16(min(pb.GetColumns(), 1<<16-1)), Rows: uint16(min(pb.GetRows(), 1<<16-1))}
+// portForward copies data between the client and a pod's port until both directions are closed, one fails, or ctx ends.
+func (o *connection) portForward(ctx context.Context, q *agentv1.ForwardAsk, in *inbox, w *interactWriter) error {
+	conn, err := o.deps.Pods.Dial(ctx, q.GetUid(), int(q.GetPort()))
+	if err != nil {
+		in.close(io.ErrClosedPipe)
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if err := w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Connected{Connected: true}}); err != nil {
+		return err
+	}
+	sent := make(chan struct{})
+	go func() {
+		defer close(sent)
+		if _, err := io.Copy(conn, in); err == nil {
+			_ = conn.CloseWrite() // fails only if conn is already closed
+		}
+		in.close(io.ErrClosedPipe) // discard further input
+	}()
+	_, err = io.Copy(chunkWriter(w.stdout), conn)
+	if err == nil {
+		err = w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_StdoutClosed{StdoutClosed: true}})
+	}
+	if err != nil {
+		in.close(io.ErrClosedPipe)
+		conn.Close()
+		err = fmt.Errorf("%w any longer: %w", container.ErrCannotConnect, err)
+	}
+	<-sent
+	return err
 }
 
 // interactWriter is the sending side of an Interact stream. It is safe for concurrent use.
@@ -99,6 +115,14 @@ func (w *interactWriter) send(m *agentv1.InteractRequest) error {
 	return w.stream.Send(m)
 }
 
+func (w *interactWriter) stdout(p []byte) error {
+	return w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stdout{Stdout: p}})
+}
+
+func (w *interactWriter) stderr(p []byte) error {
+	return w.send(&agentv1.InteractRequest{Output: &agentv1.InteractRequest_Stderr{Stderr: p}})
+}
+
 func (w *interactWriter) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -107,19 +131,39 @@ func (w *interactWriter) close() {
 
 // inbox buffers a client's input for a single reader. It acknowledges bytes as they are read, which lets the coordinator send more.
 type inbox struct {
-	more chan struct{}
-	ack  func(n int)
+	more  chan struct{}
+	sizes chan container.TerminalSize // the latest terminal size that exec has not applied yet
+	ack   func(n int)
 
 	mu  sync.Mutex
 	buf []byte
 	err error // returned by Read once buf is empty
 }
 
-func (b *inbox) signal() {
-	select {
-	case b.more <- struct{}{}:
-	default:
+// receive reads the client's input until the stream ends or the coordinator exceeds maxInbox.
+func (b *inbox) receive(stream agentv1.AgentService_InteractClient) {
+	for {
+		m, err := stream.Recv()
+		if err != nil {
+			b.close(io.ErrUnexpectedEOF)
+			return
+		}
+		switch m := m.GetInput().(type) {
+		case *agentv1.InteractResponse_Stdin:
+			if !b.put(m.Stdin) {
+				return
+			}
+		case *agentv1.InteractResponse_StdinClosed:
+			b.close(io.EOF)
+		case *agentv1.InteractResponse_Size:
+			b.resize(m.Size)
+		}
 	}
+}
+
+func (b *inbox) resize(pb *musterv1.TerminalSize) {
+	wake.Clear(b.sizes)
+	b.sizes <- container.TerminalSize{Columns: uint16(min(pb.GetColumns(), 1<<16-1)), Rows: uint16(min(pb.GetRows(), 1<<16-1))}
 }
 
 // put appends input. It returns false if the input would exceed maxInbox.
@@ -133,7 +177,7 @@ func (b *inbox) put(p []byte) bool {
 		return false
 	}
 	b.buf = append(b.buf, p...)
-	b.signal()
+	wake.Notify(b.more)
 	return true
 }
 
@@ -144,7 +188,7 @@ func (b *inbox) close(err error) {
 	if b.err == nil {
 		b.err = err
 	}
-	b.signal()
+	wake.Notify(b.more)
 }
 
 // Read implements io.Reader.
@@ -164,21 +208,4 @@ func (b *inbox) Read(p []byte) (int, error) {
 		}
 		<-b.more
 	}
-}
-
-// outputWriter sends what is written to it in pieces.
-type outputWriter struct {
-	*interactWriter
-	message func([]byte) *agentv1.InteractRequest
-}
-
-func (w outputWriter) Write(p []byte) (int, error) {
-	for n := 0; n < len(p); {
-		end := min(n+chunkBytes, len(p))
-		if err := w.send(w.message(p[n:end])); err != nil {
-			return n, err
-		}
-		n = end
-	}
-	return len(p), nil
 }

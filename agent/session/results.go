@@ -1,12 +1,11 @@
 package session
 
 import (
-	"slices"
 	"sync"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -58,7 +57,7 @@ func (r *Results) SetState(s spec.ProbeState) {
 	r.mu.Lock()
 	r.verdicts[s.ID] = s
 	r.mu.Unlock()
-	r.signal()
+	wake.Notify(r.changed)
 }
 
 // resync queues the current state of every probe for a new session.
@@ -74,14 +73,7 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 		}
 	}
 	r.mu.Unlock()
-	r.signal()
-}
-
-func (r *Results) signal() {
-	select {
-	case r.changed <- struct{}{}:
-	default:
-	}
+	wake.Notify(r.changed)
 }
 
 // queued returns the number of unsent attempts.
@@ -113,7 +105,7 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	if verdicts {
 		for id, s := range r.verdicts {
 			if len(out.Changes) == maxChanges {
-				r.signal() // the rest goes into the next batch
+				wake.Notify(r.changed) // the rest goes into the next batch
 				break
 			}
 			if h, ok := o.handles[id]; ok {
@@ -127,10 +119,4 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	}
 	out.Dropped, r.dropped = r.dropped, 0
 	return wire.ResultsToProto(&out)
-}
-
-func sortAttempts(as []*musterv1.ProbeAttempt) {
-	slices.SortStableFunc(as, func(a, b *musterv1.ProbeAttempt) int {
-		return a.GetTime().AsTime().Compare(b.GetTime().AsTime())
-	})
 }

@@ -37,6 +37,7 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -103,10 +104,8 @@ type Events interface {
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID   string
-	Generation  int64
 	GossipKey   []byte
 	GossipSeeds []string
-	LeaseTTL    time.Duration
 }
 
 // Config identifies the agent and provides its callbacks.
@@ -149,11 +148,12 @@ type Deps struct {
 type Session struct {
 	cfg  Config
 	deps Deps
-
-	mu         sync.Mutex
-	up         bool
+	// generation is the cluster generation from the last Welcome. Only Run accesses it.
 	generation int64
-	lastErr    error
+
+	mu      sync.Mutex
+	up      bool
+	lastErr error
 }
 
 // New returns a Session. It does not connect before Run.
@@ -195,18 +195,12 @@ func (s *Session) Run(ctx context.Context) error {
 		if temporaryRefusal(err) {
 			bound = refusedRetry
 		}
-		switch {
-		case opened && time.Since(begun) >= stableAfter:
+		pause = min(max(2*pause, minRetry), maxRetry)
+		if opened && time.Since(begun) >= stableAfter {
 			pause = 0
-		case pause == 0:
-			pause = minRetry
-		default:
-			pause = min(2*pause, maxRetry)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, min(bound, time.Duration(rand.Int64N(int64(pause)+1)))) {
 			return nil
-		case <-time.After(min(bound, time.Duration(rand.Int64N(int64(pause)+1)))):
 		}
 	}
 }
@@ -248,18 +242,16 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		return false, err
 	}
 	stopOpening := context.AfterFunc(ctx, cancel)
-	info := s.cfg.NodeInfo()
-	s.mu.Lock()
-	generation := s.generation
-	s.mu.Unlock()
+	info, self := s.cfg.NodeInfo(), s.cfg.Incarnation
 	s.deps.Lease.Sent(number, 0)
 	hello := &agentv1.Hello{
-		Node: s.cfg.Node, Session: number,
-		Instance: s.cfg.Incarnation.Instance, BootId: s.cfg.Incarnation.Boot, Directory: s.cfg.Incarnation.Directory, Machine: s.cfg.Incarnation.Machine,
-		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&info), Generation: generation,
-		SaysHoldings: true,
+		Node: s.cfg.Node, Session: number, Instance: self.Instance, BootId: self.Boot, Directory: self.Directory, Machine: self.Machine,
+		Version: s.cfg.Version, Facts: wire.NodeInfoToProto(&info), Generation: s.generation, SaysHoldings: true,
 	}
-	o := &connection{Session: s, number: number, client: client, stream: stream, cancel: cancel, sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1)}
+	o := &connection{
+		Session: s, number: number, client: client, stream: stream, cancel: cancel,
+		sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1), handles: map[spec.ProbeID]uint32{},
+	}
 	if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Hello{Hello: hello}}); err != nil {
 		return false, recvError(stream, err)
 	}
@@ -273,20 +265,16 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 		return false, errors.New("the coordinator's first message is not welcome")
 	}
 	watchdog.Reset(fullSetTimeout)
-	s.mu.Lock()
 	s.generation = welcome.GetGeneration()
-	s.mu.Unlock()
-	s.cfg.Welcomed(Welcome{
-		ClusterID: welcome.GetClusterId(), Generation: welcome.GetGeneration(), GossipKey: welcome.GetGossipKey(),
-		GossipSeeds: welcome.GetGossipSeeds(), LeaseTTL: welcome.GetLeaseTtl().AsDuration(),
-	})
+	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
 	if s.deps.Images != nil && !welcome.GetSupportsImages() {
 		s.deps.Log.Warn("the coordinator is too old for images and places no pods with an image here: upgrade it")
 	}
 	s.setStandby(nil)
 	if welcome.GetAskHoldings() {
 		// List the pods only now. A list from before Welcome could predate this coordinator's start.
-		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: localPodsToProto(s.deps.Pods.LocalPods(ctx))}}); err != nil {
+		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
+		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: pods}}); err != nil {
 			return false, recvError(stream, err)
 		}
 	}
@@ -353,8 +341,7 @@ func (o *connection) push(ctx context.Context, m *agentv1.ConnectRequest) error 
 // run runs the session's goroutines until one fails or ctx ends.
 func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcome, watchdog *time.Timer) error {
 	defer watchdog.Stop()
-	o.handles = map[spec.ProbeID]uint32{}
-	held := make(chan struct{})
+	synced := make(chan struct{})
 	g, gctx := errgroup.WithContext(ctx)
 	// Canceling the streams unblocks the goroutines that are in Recv.
 	context.AfterFunc(gctx, func() {
@@ -363,26 +350,18 @@ func (o *connection) run(ctx, streamCtx context.Context, welcome *agentv1.Welcom
 		}
 		o.cancel()
 	})
-	g.Go(func() error { return o.receive(gctx, held, watchdog) })
+	g.Go(func() error { return o.receive(gctx, synced, watchdog) })
 	g.Go(func() error { return o.renew(gctx, streamCtx, welcome.GetRenewEvery().AsDuration()) })
-	g.Go(func() error {
-		select {
-		case <-gctx.Done():
-			return gctx.Err()
-		case <-held:
-		}
-		return o.report(gctx)
-	})
 	g.Go(func() error { return o.reportEvents(gctx) })
 	if welcome.GetTakesFacts() { // an older coordinator reads the node info only from Hello
 		g.Go(func() error { return o.reportNodeInfo(gctx) })
 	}
 	g.Go(func() error {
-		select { // the full sync restarts pods that were fenced earlier
-		case <-gctx.Done():
+		if !wake.Wait(gctx, synced) {
 			return gctx.Err()
-		case <-held:
 		}
+		g.Go(func() error { return o.report(gctx) })
+		// Watch Reopen only now, because the full sync restarts the pods that were fenced earlier.
 		select {
 		case <-gctx.Done():
 			return gctx.Err()
@@ -411,20 +390,17 @@ func (o *connection) bye() {
 	select {
 	case <-done:
 		// The coordinator closes the stream after it has read Bye.
-		select {
-		case <-o.stream.Context().Done():
-		case <-time.After(500 * time.Millisecond):
-		}
+		wake.Sleep(o.stream.Context(), 500*time.Millisecond)
 	case <-time.After(time.Second):
 	}
 }
 
 // receive dispatches the coordinator's messages until the stream ends.
-func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *time.Timer) error {
+func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog *time.Timer) error {
 	var set runner.Assignments
 	var parts networkParts
-	var services servicesParts
-	var configs configsParts
+	var services spec.ServiceUpdate
+	var configs runner.Configs
 	for {
 		m, err := o.stream.Recv()
 		if err != nil {
@@ -444,13 +420,10 @@ func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *
 				o.mu.Lock()
 				o.synced = true
 				o.mu.Unlock()
-				close(held)
+				close(synced)
 			}
 			set = runner.Assignments{}
-			select {
-			case o.assigned <- struct{}{}:
-			default:
-			}
+			wake.Notify(o.assigned)
 		case *agentv1.ConnectResponse_Network:
 			whole, err := parts.gather(m.Network)
 			if err != nil {
@@ -460,12 +433,17 @@ func (o *connection) receive(ctx context.Context, held chan struct{}, watchdog *
 				o.cfg.Network(parts.network())
 			}
 		case *agentv1.ConnectResponse_Services:
-			if services.gather(m.Services) && o.cfg.Services != nil {
-				o.cfg.Services(services.take())
+			if o.cfg.Services == nil {
+				continue
+			}
+			if mergeServices(&services, m.Services); !m.Services.GetMore() {
+				o.cfg.Services(services)
+				services = spec.ServiceUpdate{}
 			}
 		case *agentv1.ConnectResponse_Configs:
-			if configs.gather(m.Configs) {
-				o.deps.Pods.Configure(configs.take())
+			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
+				o.deps.Pods.Configure(configs)
+				configs = runner.Configs{}
 			}
 		case *agentv1.ConnectResponse_RestartGuards:
 			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
@@ -564,7 +542,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, every time.Duration) 
 			if o.deps.Results.queued() <= maxRenewalResults {
 				m.Results = o.batch(false)
 			} else {
-				o.deps.Results.signal()
+				wake.Notify(o.deps.Results.changed)
 			}
 			o.deps.Lease.Sent(o.number, n)
 			if stream.Send(m) != nil {
@@ -604,12 +582,7 @@ func (o *connection) report(ctx context.Context) error {
 		}
 	})
 	g.Go(func() error {
-		for {
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-o.deps.Results.changed:
-			}
+		for wake.Wait(ctx, o.deps.Results.changed) {
 			// Verdicts do not wait for the next renewal.
 			if batch := o.batch(true); batch != nil {
 				if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Results{Results: batch}}); err != nil {
@@ -617,6 +590,7 @@ func (o *connection) report(ctx context.Context) error {
 				}
 			}
 		}
+		return ctx.Err()
 	})
 	return g.Wait()
 }
@@ -653,17 +627,13 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 
 // reportNodeInfo sends the node info whenever it changes.
 func (o *connection) reportNodeInfo(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-o.cfg.NodeInfoChanged:
-		}
+	for wake.Wait(ctx, o.cfg.NodeInfoChanged) {
 		info := o.cfg.NodeInfo()
 		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&info)}}); err != nil {
 			return err
 		}
 	}
+	return ctx.Err()
 }
 
 func (o *connection) reportEvents(ctx context.Context) error {
@@ -684,16 +654,8 @@ func (o *connection) reportEvents(ctx context.Context) error {
 
 // serveRequest serves one request from the coordinator on a separate stream.
 func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
-	if q := ask.GetExec(); q != nil {
-		o.interact(ctx, ask.GetId(), q)
-		return
-	}
-	if q := ask.GetImage(); q != nil {
-		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.image(ctx, q, in, w) })
-		return
-	}
-	if q := ask.GetForward(); q != nil {
-		o.exchange(ctx, ask.GetId(), func(ctx context.Context, in *inbox, w *interactWriter) error { return o.portForward(ctx, q, in, w) })
+	if ask.GetExec() != nil || ask.GetImage() != nil || ask.GetForward() != nil {
+		o.interact(ctx, ask)
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -719,7 +681,7 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		if q.Logs.GetSince() != nil {
 			opts.Since = time.Now().Add(-q.Logs.GetSince().AsDuration())
 		}
-		err = o.deps.Pods.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, w)
+		err = o.deps.Pods.Logs(ctx, q.Logs.GetUid(), q.Logs.GetContainer(), q.Logs.GetPrevious(), opts, chunkWriter(w.data))
 	case *agentv1.Ask_Results:
 		err = w.results(o.probeHistory(q.Results))
 	case *agentv1.Ask_Evidence:
@@ -756,7 +718,7 @@ func (o *connection) probeHistory(q *agentv1.ResultsAsk) []*musterv1.ProbeAttemp
 			out = append(out, wire.ProbeAttemptToProto(st.ID, &a))
 		}
 	}
-	sortAttempts(out)
+	slices.SortStableFunc(out, func(a, b *musterv1.ProbeAttempt) int { return a.GetTime().AsTime().Compare(b.GetTime().AsTime()) })
 	return out[max(0, len(out)-limit):]
 }
 

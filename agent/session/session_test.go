@@ -476,8 +476,7 @@ func TestASessionSaysWhoItIsAndThenEverythingItHolds(t *testing.T) {
 		if up, err := w.s.Up(); !up || err != nil {
 			t.Errorf("up %v, %v", up, err)
 		}
-		if want := (Welcome{ClusterID: "c1", Generation: 4, LeaseTTL: 5 * time.Second}); len(w.welcomes) != 1 ||
-			w.welcomes[0].ClusterID != want.ClusterID || w.welcomes[0].LeaseTTL != want.LeaseTTL || string(w.welcomes[0].GossipKey) != "key" {
+		if len(w.welcomes) != 1 || w.welcomes[0].ClusterID != "c1" || string(w.welcomes[0].GossipKey) != "key" {
 			t.Errorf("welcomed %+v", w.welcomes)
 		}
 		said := w.took(l)
