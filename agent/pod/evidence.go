@@ -1,6 +1,7 @@
 package pod
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -45,7 +46,7 @@ func (c *container) recordTermination(in *Instance) {
 	}
 	c.Stop, c.needsMemory = nil, in.Reason == reasonOOMKilled
 	// Copy the slice, because a Checkpoint may share the old one.
-	c.Terminations = append(append([]spec.TerminationRecord(nil), c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]...), end)
+	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
 
 // AddDetails fulfills a DetailRequest, either with probe attempts (oldest first) or with the memory use measured at the given time.
@@ -63,7 +64,7 @@ func (m *Machine) AddDetails(a DetailRequest, attempts []spec.Attempt, memory in
 		return
 	}
 	if n := len(c.Terminations); n > 0 && c.Terminations[n-1].ID == a.Instance && memory > 0 {
-		c.Terminations = append([]spec.TerminationRecord(nil), c.Terminations...)
+		c.Terminations = slices.Clone(c.Terminations)
 		c.Terminations[n-1].MemoryBytes, c.Terminations[n-1].MemoryTime = memory, wall(at)
 	}
 }
@@ -91,7 +92,7 @@ func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 	if c.running() && now.Sub(c.Backoff.Stamp) > BackoffReset {
 		e.Backoff = 0
 	}
-	if c.Instance != nil && !c.Instance.Running {
+	if c.exited() {
 		if w := c.Backoff.wait(now, c.endTime(now), c.nextAttempt()); w > 0 {
 			e.RestartTime = wall(now.Add(w))
 		}
@@ -102,7 +103,7 @@ func (m *Machine) History(now time.Time, name string) *spec.ContainerHistory {
 // DropAttempts removes the recorded probe attempts, to shrink a checkpoint that is too large to store.
 func (m *Checkpoint) DropAttempts() {
 	for name, cm := range m.Containers {
-		ends := append([]spec.TerminationRecord(nil), cm.Terminations...)
+		ends := slices.Clone(cm.Terminations)
 		for i := range ends {
 			ends[i].Attempts = nil
 		}

@@ -102,19 +102,8 @@ func deferralReason(w *Desired) (reason, text string) {
 // livenessUnknown reports whether an adopted container has no liveness verdict yet. Its restart may have been deferred before the
 // agent restarted, so the RestartHeld condition must stay unchanged.
 func (m *Machine) livenessUnknown(w *Desired) bool {
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c != nil && sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {
-			return true
-		}
-	}
-	return false
-}
-
-// deferralReported reports whether any restart has been deferred for at least deferralReportDelay.
-func (m *Machine) deferralReported() bool {
-	for _, c := range m.containers {
-		if c.deferralReported {
+	for sc, c := range m.inOrder(w) {
+		if sc.Liveness != nil && c.running() && c.restored.ID == c.Instance.ID && c.verdicts[spec.Liveness].result == spec.ResultUnknown {
 			return true
 		}
 	}

@@ -16,9 +16,8 @@ func (c *container) hookFailed() bool {
 // planHooks runs the postStart hooks of new instances. A hook that was interrupted by an agent restart runs again, since its
 // result is unknown.
 func (m *Machine) planHooks(w *Desired, plan *Plan) {
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c != nil && c.waitsForHook(sc) && c.stopping != c.Instance.ID && !m.pending(RunPostStart, sc.Name) {
+	for sc, c := range m.inOrder(w) {
+		if c.waitsForHook(sc) && c.stopping != c.Instance.ID && !m.pending(RunPostStart, sc.Name) {
 			m.act(plan, Action{Kind: RunPostStart, Container: sc.Name, ID: c.Instance.ID})
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 // done reports whether an init container has completed in the current sandbox. Init containers run again in each new sandbox.
 func (c *container) done(s *Observed) bool {
-	return c.Instance != nil && !c.Instance.Running && c.Instance.ExitCode == 0 && c.inSandbox(s) && !c.reset()
+	return c.succeeded() && c.inSandbox(s) && !c.reset()
 }
 
 // inSandbox reports whether the newest instance belongs to the current sandbox.
@@ -32,10 +32,8 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 		return nil
 	}
 	var names []string
-	for i := range w.Pod.Spec.InitContainers {
-		sc := &w.Pod.Spec.InitContainers[i]
-		c := m.containers[sc.Name]
-		if c != nil && !c.done(s) && (c.role == plainInit || !c.started(sc)) {
+	for sc, c := range m.inOrder(w) {
+		if c.role != regular && !c.done(s) && (c.role == plainInit || !c.started(sc)) {
 			names = append(names, sc.Name)
 		}
 	}
@@ -44,10 +42,8 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 
 // initFailed reports whether an init container has failed and will not restart (rule 9.4).
 func (m *Machine) initFailed(w *Desired) bool {
-	for i := range w.Pod.Spec.InitContainers {
-		sc := &w.Pod.Spec.InitContainers[i]
-		c := m.containers[sc.Name]
-		if c != nil && c.role == plainInit && c.Instance != nil && !c.Instance.Running && c.Instance.ExitCode != 0 && !c.willStart(w, sc) {
+	for sc, c := range m.inOrder(w) {
+		if c.role == plainInit && c.exited() && c.Instance.ExitCode != 0 && !c.willStart(w, sc) {
 			return true
 		}
 	}
@@ -90,11 +86,7 @@ func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due [
 		due = append(due, sc)
 	}
 	initialized := m.initialized(w, s)
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c == nil {
-			continue
-		}
+	for sc, c := range m.inOrder(w) {
 		if c.waitsForHook(sc) && c.stopping != c.Instance.ID {
 			return due
 		}

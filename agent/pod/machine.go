@@ -2,6 +2,7 @@ package pod
 
 import (
 	"fmt"
+	"iter"
 	"reflect"
 	"slices"
 	"strings"
@@ -157,12 +158,10 @@ func (m *Machine) Checkpoint() Checkpoint {
 	for name, c := range m.containers {
 		cm := c.ContainerCheckpoint
 		if cm.Instance != nil {
-			in := *cm.Instance
-			cm.Instance = &in
+			cm.Instance = new(*cm.Instance)
 		}
 		if cm.Stop != nil {
-			stop := *cm.Stop
-			cm.Stop = &stop
+			cm.Stop = new(*cm.Stop)
 		}
 		mem.Containers[name] = cm
 	}
@@ -473,6 +472,10 @@ func (c *container) endTime(now time.Time) time.Time {
 
 func (c *container) running() bool { return c.Instance != nil && c.Instance.Running }
 
+func (c *container) exited() bool { return c.Instance != nil && !c.Instance.Running }
+
+func (c *container) succeeded() bool { return c.exited() && c.Instance.ExitCode == 0 }
+
 func (c *container) nextAttempt() int32 {
 	if c.Instance == nil {
 		return c.First
@@ -482,7 +485,7 @@ func (c *container) nextAttempt() int32 {
 
 // expired reports whether the newest instance was killed because the lease expired. The restart policy does not apply to such an exit.
 func (c *container) expired() bool {
-	return c.Instance != nil && !c.Instance.Running && c.Instance.Reason == ReasonLeaseExpired
+	return c.exited() && c.Instance.Reason == ReasonLeaseExpired
 }
 
 // willStart reports whether a container that is not running will be started, now or after a back-off.
@@ -567,8 +570,8 @@ func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 
 // planEviction stops all running containers with the minimum grace period.
 func (m *Machine) planEviction(now time.Time, w *Desired, plan *Plan) {
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		if c := m.containers[sc.Name]; c != nil && c.running() {
+	for sc, c := range m.inOrder(w) {
+		if c.running() {
 			m.stop(now, w, sc, c, 0, MinGrace, "Stopping container "+sc.Name, plan)
 		}
 	}
@@ -582,11 +585,7 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 	}
 	var kills []kill
 	anyLeft := false
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c == nil {
-			continue
-		}
+	for sc, c := range m.inOrder(w) {
 		kind := spec.ProbeKind(0)
 		if c.running() {
 			switch spec.ResultFailure {
@@ -677,9 +676,8 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 		return
 	}
 	last, alive := m.stopSince, false
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c == nil || s.Dead || !c.running() || c.role == sidecar {
+	for sc, c := range m.inOrder(w) {
+		if s.Dead || !c.running() || c.role == sidecar {
 			continue
 		}
 		alive = true
@@ -710,6 +708,27 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.mayRetry(now, &m.retry, plan) {
 		m.act(plan, Action{Kind: RemoveSandbox, Why: "the pod is stopped"})
 	}
+}
+
+// inOrder yields the spec and state of each container, init containers first.
+func (m *Machine) inOrder(w *Desired) iter.Seq2[*spec.Container, *container] {
+	return func(yield func(*spec.Container, *container) bool) {
+		for _, sc := range w.Pod.Spec.AllContainers() {
+			if c := m.containers[sc.Name]; c != nil && !yield(sc, c) {
+				return
+			}
+		}
+	}
+}
+
+// any reports whether match is true for at least one container.
+func (m *Machine) any(match func(*container) bool) bool {
+	for _, c := range m.containers {
+		if match(c) {
+			return true
+		}
+	}
+	return false
 }
 
 func (m *Machine) act(plan *Plan, a Action) {
@@ -750,9 +769,8 @@ func (p *Plan) recheck(t time.Time) {
 // planProbes lists the probes that should run, and triggers the readiness probes of unready containers (rule 5.5.1).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	trigger := m.changed || now.Sub(m.triggered) >= resync
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		if c == nil || c.Instance == nil || c.Instance.ID == "" {
+	for sc, c := range m.inOrder(w) {
+		if c.Instance == nil || c.Instance.ID == "" {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
@@ -795,7 +813,7 @@ func (c *container) started(sc *spec.Container) bool {
 func (c *container) ready(sc *spec.Container) bool {
 	switch {
 	case c.role == plainInit:
-		return c.Instance != nil && !c.Instance.Running && c.Instance.ExitCode == 0 // rule 7.3
+		return c.succeeded() // rule 7.3
 	case !c.running() || !c.started(sc):
 		return false
 	case sc.Readiness == nil:

@@ -7,10 +7,7 @@ func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }
 
 // cannotRerun reports whether the pod has restartPolicy Never and may have started. Such a pod never gets a second sandbox.
 func (m *Machine) cannotRerun(w *Desired) bool {
-	started := m.mayHaveStarted
-	for _, c := range m.containers {
-		started = started || c.Instance != nil
-	}
+	started := m.mayHaveStarted || m.any(func(c *container) bool { return c.Instance != nil })
 	return started && w.Pod.Spec.RestartPolicy == spec.RestartNever
 }
 

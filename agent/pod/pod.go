@@ -86,43 +86,24 @@ type ProbeReport struct {
 	Verdict spec.Result
 }
 
-// ActionKind is the type of an Action.
-type ActionKind uint8
+// ActionKind is the type of an Action. Its value appears in logs and events.
+type ActionKind string
 
 // The kinds of action. Their comments refer to the fields of Action.
 const (
 	// EnsureSandbox creates the sandbox.
-	EnsureSandbox ActionKind = iota + 1
+	EnsureSandbox ActionKind = "ensure sandbox"
 	// StartContainer starts instance number Attempt of Container.
-	StartContainer
+	StartContainer ActionKind = "start container"
 	// StopContainer stops instance ID within Grace. A second action for the same instance shortens the grace period.
-	StopContainer
+	StopContainer ActionKind = "stop container"
 	// RemoveSandbox kills any remaining processes and removes the sandbox.
-	RemoveSandbox
+	RemoveSandbox ActionKind = "remove sandbox"
 	// RunPostStart runs the postStart hook of instance ID. The hook is canceled if the instance exits.
-	RunPostStart
+	RunPostStart ActionKind = "run postStart hook"
 	// PullImage provides the image of Container according to its pull policy. Plan.CancelPulls cancels it.
-	PullImage
+	PullImage ActionKind = "pull image"
 )
-
-// String returns the action's name for logs and events.
-func (k ActionKind) String() string {
-	switch k {
-	case EnsureSandbox:
-		return "ensure sandbox"
-	case StartContainer:
-		return "start container"
-	case StopContainer:
-		return "stop container"
-	case RemoveSandbox:
-		return "remove sandbox"
-	case RunPostStart:
-		return "run postStart hook"
-	case PullImage:
-		return "pull image"
-	}
-	return "nothing"
-}
 
 // Action is an operation for the caller to execute. The machine does not repeat it before the caller passes its result to Machine.Done.
 type Action struct {

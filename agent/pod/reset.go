@@ -26,16 +26,6 @@ const (
 // reset reports whether RestartAllContainers is replacing the newest instance.
 func (c *container) reset() bool { return c.Instance != nil && c.Reset == c.Instance.Attempt+1 }
 
-// resets reports whether any container has yet to restart after RestartAllContainers.
-func (m *Machine) resets() bool {
-	for _, c := range m.containers {
-		if c.reset() {
-			return true
-		}
-	}
-	return false
-}
-
 func hasResetRule(c *spec.Container) bool {
 	return slices.ContainsFunc(c.RestartRules, func(r spec.RestartRule) bool { return r.Action == spec.ActionRestartAll })
 }
@@ -46,23 +36,23 @@ func (m *Machine) markResets(w *Desired) {
 	if w.stopping() || m.fenced || m.evicted != "" || m.status.Phase.Final() {
 		return
 	}
-	asked := false
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		if c := m.containers[sc.Name]; c != nil && c.Instance != nil && !c.Instance.Running && !c.reset() && !c.expired() &&
+	triggered := false
+	for sc, c := range m.inOrder(w) {
+		if c.exited() && !c.reset() && !c.expired() &&
 			restartsAll(sc, c.Instance.ExitCode) {
-			asked = true
+			triggered = true
 			if m.pending(StartContainer, "") { // wait for the new instance, which must be marked too
 				continue
 			}
 			c.Reset, c.CausedReset, m.changed = c.Instance.Attempt+1, true, true
 		}
 	}
-	if asked && m.pending(StartContainer, "") {
+	if triggered && m.pending(StartContainer, "") {
 		m.resetting = true
 		return
 	}
 	for _, c := range m.containers {
-		if asked && c.Instance != nil && !c.reset() {
+		if triggered && c.Instance != nil && !c.reset() {
 			c.Reset, c.CausedReset = c.Instance.Attempt+1, false
 		}
 		m.resetting = m.resetting || c.reset() && c.running()
@@ -71,8 +61,8 @@ func (m *Machine) markResets(w *Desired) {
 
 // planResets stops the remaining containers for RestartAllContainers, with the minimum grace period and without preStop hooks.
 func (m *Machine) planResets(now time.Time, w *Desired, plan *Plan) {
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		if c := m.containers[sc.Name]; c != nil && c.reset() && c.running() {
+	for sc, c := range m.inOrder(w) {
+		if c.reset() && c.running() {
 			c.preStopStarted = c.Instance.ID
 			m.stop(now, w, sc, c, 0, MinGrace, "killing", plan)
 		}

@@ -1,6 +1,7 @@
 package pod
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -50,13 +51,7 @@ func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 
 // policy returns the container's restart policy, which defaults to the pod's (rule 8.1).
 func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
-	switch {
-	case c.RestartPolicy != "":
-		return c.RestartPolicy
-	case p.Spec.RestartPolicy != "":
-		return p.Spec.RestartPolicy
-	}
-	return spec.RestartAlways
+	return cmp.Or(c.RestartPolicy, p.Spec.RestartPolicy, spec.RestartAlways)
 }
 
 // restarts reports whether the container restarts after exiting with exitCode (rule 8.4).

@@ -17,13 +17,10 @@ func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodSt
 	if s.Exists {
 		st.PodIP, st.Fence = s.IP, s.Fence
 	}
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		c := m.containers[sc.Name]
-		switch {
-		case c == nil:
-		case c.role == regular:
+	for sc, c := range m.inOrder(w) {
+		if c.role == regular {
 			st.Containers = append(st.Containers, m.containerStatus(now, w, sc, c))
-		default:
+		} else {
 			st.InitContainers = append(st.InitContainers, m.containerStatus(now, w, sc, c))
 		}
 	}
@@ -55,9 +52,7 @@ func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container,
 		return st
 	}
 	st.ID, st.Restarts, st.ImageID = c.Instance.ID, c.Instance.Attempt, c.ImageID
-	if c.Last != nil {
-		st.Last.Terminated = c.Last
-	}
+	st.Last.Terminated = c.Last
 	if c.running() {
 		st.State.Running = &spec.Running{StartedAt: c.Instance.StartedAt}
 		return st
@@ -111,21 +106,14 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 				return spec.PhaseSucceeded
 			}
 			return spec.PhaseFailed
-		case m.status.Phase == "":
-			return spec.PhasePending
 		}
-		return m.status.Phase
+		return cmp.Or(m.status.Phase, spec.PhasePending)
 	}
-	over, running := m.finished(w), m.pending(StartContainer, "")
-	for _, c := range m.containers {
-		running = running || c.running()
-	}
+	over, running := m.finished(w), m.pending(StartContainer, "") || m.any((*container).running)
 	switch {
 	case m.evicted != "" && !running:
 		return spec.PhaseFailed
-	case m.evicted != "":
-		return cmp.Or(m.status.Phase, spec.PhasePending)
-	case over && running:
+	case m.evicted != "", over && running:
 		return cmp.Or(m.status.Phase, spec.PhasePending)
 	case m.initFailed(w):
 		return spec.PhaseFailed
@@ -147,15 +135,7 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 }
 
 func (m *Machine) allExitedZero() bool {
-	for _, c := range m.containers {
-		if c.role != regular {
-			continue
-		}
-		if c.Instance == nil || c.Instance.Running || c.Instance.ExitCode != 0 {
-			return false
-		}
-	}
-	return true
+	return !m.any(func(c *container) bool { return c.role == regular && !c.succeeded() })
 }
 
 // conditions adds the pod's conditions to st (rules 7.3 to 7.6).
@@ -179,7 +159,7 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 		set(spec.ConditionInitialized, spec.ConditionTrue, "PodCompleted", "")
 	case old != nil && (st.Phase.Final() || w.stopping()): // termination does not change Initialized
 		set(spec.ConditionInitialized, old.Status, old.Reason, old.Message)
-	case old != nil && old.Status == spec.ConditionTrue && m.resets(): // RestartAllContainers leaves the pod initialized
+	case old != nil && old.Status == spec.ConditionTrue && m.any((*container).reset): // RestartAllContainers leaves the pod initialized
 		set(spec.ConditionInitialized, old.Status, old.Reason, old.Message)
 	case len(incomplete) > 0:
 		set(spec.ConditionInitialized, spec.ConditionFalse, "ContainersNotInitialized",
@@ -229,7 +209,7 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	} else if m.status.Condition(spec.ConditionProbeErrored) != nil {
 		set(spec.ConditionProbeErrored, spec.ConditionFalse, "", "")
 	}
-	if m.deferralReported() {
+	if m.any(func(c *container) bool { return c.deferralReported }) {
 		reason, text := deferralReason(w)
 		set(spec.ConditionRestartHeld, spec.ConditionTrue, reason, text)
 	} else if m.status.Condition(spec.ConditionRestartHeld) != nil && !m.livenessUnknown(w) {
@@ -263,15 +243,13 @@ func (m *Machine) unmetGates(w *Desired) []string {
 // probeErrors describes the probes of running containers that currently cannot be executed.
 func (m *Machine) probeErrors(w *Desired) string {
 	var all []string
-	for _, sc := range w.Pod.Spec.AllContainers() {
-		name := sc.Name
-		c := m.containers[name]
-		if c == nil || !c.running() {
+	for sc, c := range m.inOrder(w) {
+		if !c.running() {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
 			if e := c.verdicts[kind].errored; e != "" {
-				all = append(all, fmt.Sprintf("%s probe of container %s: %s", kind.Title(), name, e))
+				all = append(all, fmt.Sprintf("%s probe of container %s: %s", kind.Title(), sc.Name, e))
 			}
 		}
 	}

@@ -2,9 +2,9 @@ package runner
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Configs is an update of the ConfigMaps and Secrets that the node's pods use.
@@ -64,7 +65,7 @@ func (r *Runner) Configure(c Configs) {
 	}
 	maps.Copy(r.configs.values, c.Values)
 	r.configs.mu.Unlock()
-	poke(r.filesChanged)
+	wake.Notify(r.filesChanged)
 }
 
 // values returns the data of a referenced ConfigMap or Secret, or nil if it is optional and missing.
@@ -114,10 +115,7 @@ func (r *Runner) envFrom(p *spec.Pod, sc *spec.Container, env *environment) (ski
 
 // resource returns the value of a resourceFieldRef. own is the container to use if the reference names none.
 func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64, error) {
-	name := ref.Container
-	if name == "" {
-		name = own
-	}
+	name := cmp.Or(ref.Container, own)
 	c := p.Spec.Container(name)
 	if c == nil {
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
@@ -135,10 +133,7 @@ func (r *Runner) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int64
 			amount = of(r.cfg.Allocatable)
 		}
 	}
-	divisor := ref.DivisorMilli
-	if divisor == 0 {
-		divisor = 1000
-	}
+	divisor := cmp.Or(ref.DivisorMilli, 1000)
 	if strings.HasSuffix(ref.Resource, ".cpu") {
 		return (amount + divisor - 1) / divisor, nil
 	}
@@ -258,31 +253,18 @@ type volumeVersion struct {
 	sum     [sha256.Size]byte
 }
 
-func sumOf(files []container.File) (sum [sha256.Size]byte) {
+func sumOf(files []container.File) [sha256.Size]byte {
 	hash := sha256.New()
-	part := func(b []byte) {
-		var n [8]byte
-		binary.LittleEndian.PutUint64(n[:], uint64(len(b)))
-		hash.Write(n[:])
-		hash.Write(b)
+	for _, f := range files {
+		hash.Write(fmt.Appendf(nil, "%q %v %d\n", f.Path, f.Mode, len(f.Data)))
+		hash.Write(f.Data)
 	}
-	for i := range files {
-		part([]byte(files[i].Path))
-		part(files[i].Data)
-		part([]byte(files[i].Mode.String()))
-	}
-	hash.Sum(sum[:0])
-	return sum
+	return [sha256.Size]byte(hash.Sum(nil))
 }
 
 // refreshFiles rewrites the volumes of running pods whenever their sources change, until ctx ends.
 func (r *Runner) refreshFiles(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.filesChanged:
-		}
+	for wake.Wait(ctx, r.filesChanged) {
 		type volumeOf struct {
 			pe *podEntry
 			p  *spec.Pod
@@ -291,7 +273,7 @@ func (r *Runner) refreshFiles(ctx context.Context) {
 		var all []volumeOf
 		r.mu.Lock()
 		for _, pe := range r.pods {
-			if pe.pod == nil || pe.stopped || !pe.seen.Exists || pe.status.Phase.Final() {
+			if !pe.active() {
 				continue
 			}
 			for i := range pe.pod.Spec.Volumes {
@@ -316,10 +298,8 @@ const mountWarningDelay = 2 * time.Second
 
 // warnOfMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
 func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
-	select {
-	case <-ctx.Done():
+	if !wake.Sleep(ctx, mountWarningDelay) {
 		return
-	case <-time.After(mountWarningDelay):
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

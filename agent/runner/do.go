@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // runAction executes one action and passes the result to the pod's state machine. The hook context cancels only the action's
@@ -22,7 +23,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	ctx, cancel := context.WithTimeout(r.ctx, callTimeout+a.Grace)
 	defer cancel()
 	if a.Why != "" {
-		r.deps.Log.Info("pod action", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "why", a.Why, "grace", a.Grace)
+		r.deps.Log.Info("pod action", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind, "why", a.Why, "grace", a.Grace)
 	}
 	var err, hookErr error
 	var sandbox container.Pod
@@ -68,7 +69,7 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 		if starts := a.Kind == pod.EnsureSandbox || a.Kind == pod.StartContainer; starts && r.deps.Failed != nil {
 			r.deps.Failed()
 		}
-		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind.String(), "err", err)
+		r.deps.Log.Info("pod action failed", "pod", w.Pod.Key().String(), "container", a.Container, "action", a.Kind, "err", err)
 	case a.Kind == pod.EnsureSandbox:
 		pe.seen = r.observed(pe, &sandbox)
 	case a.Kind == pod.RemoveSandbox:
@@ -80,13 +81,10 @@ func (r *Runner) runAction(hook context.Context, pe *podEntry, w pod.Desired, a 
 	default:
 		pe.stale = true
 	}
-	poke(r.listNow)
+	wake.Notify(r.listNow)
 	pe.machine.Done(time.Now(), w, a.Seq, res)
 	r.syncLocked(pe)
 }
-
-// errMisconfigured marks failures that persist until something outside the pod changes, such as a missing ConfigMap.
-var errMisconfigured = errors.New("misconfigured")
 
 func classifyFailure(err error) pod.Failure {
 	switch {
@@ -94,7 +92,7 @@ func classifyFailure(err error) pod.Failure {
 		return pod.Fenced
 	case errors.Is(err, container.ErrCannotStart):
 		return pod.CannotStart
-	case errors.Is(err, errMisconfigured), errors.Is(err, container.ErrUnsupported):
+	case errors.As(err, new(misconfigured)), errors.Is(err, container.ErrUnsupported):
 		return pod.Misconfigured
 	}
 	return pod.Other
@@ -152,9 +150,7 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 		r.warnOfSharedPorts(pe, w.Pod)
 	}
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
-		r.mu.Lock()
-		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "LimitsNotEnforced", Message: what + " is not enforced: the agent on this node cannot create cgroups"})
-		r.mu.Unlock()
+		r.event(pe, "", spec.EventWarning, "LimitsNotEnforced", what+" is not enforced: the agent on this node cannot create cgroups")
 	}
 	// Take the start slot only now, so that waiting for the lease does not delay other pods.
 	var sandbox container.Pod
@@ -200,7 +196,7 @@ func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, o := range r.pods {
-		if o == pe || o.pod == nil || o.stopped || o.ref.UID == pe.ref.UID || o.status.Phase.Final() || !o.seen.Exists {
+		if o.ref.UID == pe.ref.UID || !o.active() {
 			continue
 		}
 		for _, port := range ports(p) {
@@ -248,10 +244,8 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 		return c, "", fmt.Errorf("container %s: %w", a.Container, misconfigured{err})
 	}
 	if len(skipped) > 0 {
-		r.mu.Lock()
-		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "InvalidEnvironmentVariableNames", Container: a.Container, Message: fmt.Sprintf(
-			"Keys [%s] were skipped: their names or values are not allowed in environment variables", strings.Join(skipped, ", "))})
-		r.mu.Unlock()
+		r.event(pe, a.Container, spec.EventWarning, "InvalidEnvironmentVariableNames", fmt.Sprintf(
+			"Keys [%s] were skipped: their names or values are not allowed in environment variables", strings.Join(skipped, ", ")))
 	}
 	for i := range w.Pod.Spec.Volumes {
 		v := &w.Pod.Spec.Volumes[i]
@@ -275,11 +269,10 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 	return c, hint, err
 }
 
-// misconfigured wraps an error so that it matches errMisconfigured but keeps its message.
+// misconfigured marks an error that persists until something outside the pod changes, such as a missing ConfigMap.
 type misconfigured struct{ error }
 
-func (misconfigured) Is(target error) bool { return target == errMisconfigured }
-func (m misconfigured) Unwrap() error      { return m.error }
+func (m misconfigured) Unwrap() error { return m.error }
 
 // Logs writes the log of a container's current or previous instance to w. If there is no log, it returns ErrNotFound,
 // ErrNotStarted, or container.ErrNotRunning with the reason why the container cannot start.

@@ -252,10 +252,11 @@ func (r *Runner) field(p *spec.Pod, ip, path string) (string, error) {
 	return "", fmt.Errorf("fieldPath %q is not supported", path)
 }
 
-// probe is the question with $(NAME) expanded in an exec command, from the variables that have a literal value.
-func probe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
+// ExpandProbe returns the container's probe of the given kind, or nil. In an exec command it expands $(NAME) from the variables that have
+// a literal value.
+func ExpandProbe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	p := sc.Probe(kind)
-	if p.Exec == nil || !slices.ContainsFunc(p.Exec.Command, func(s string) bool { return strings.Contains(s, "$") }) {
+	if p == nil || p.Exec == nil || !slices.ContainsFunc(p.Exec.Command, func(s string) bool { return strings.Contains(s, "$") }) {
 		return p
 	}
 	get := func(name string) (string, bool) {
@@ -272,4 +273,26 @@ func probe(sc *spec.Container, kind spec.ProbeKind) *spec.Probe {
 	}
 	expanded.Exec = &exec
 	return &expanded
+}
+
+// LocalEnvironment returns base plus the container's variables, for running a probe outside a pod. field resolves fieldRefs.
+// missing lists the variables that were omitted because they are reserved or field cannot resolve them.
+func LocalEnvironment(sc *spec.Container, base []string, field func(path string) (string, bool)) (env, missing []string) {
+	e := newEnvironment(base...)
+	for _, v := range sc.Env {
+		if slices.Contains(reserved, v.Name) {
+			missing = append(missing, v.Name)
+			continue
+		}
+		value := expand(v.Value, e.get)
+		if v.FieldPath != "" {
+			var ok bool
+			if value, ok = field(v.FieldPath); !ok {
+				missing = append(missing, v.Name)
+				continue
+			}
+		}
+		e.set(v.Name, value)
+	}
+	return e.list, missing
 }

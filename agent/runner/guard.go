@@ -7,6 +7,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // limiterState is the agent's side of the restart limiter for one pod: the coordinator's permit and the last report.
@@ -144,7 +145,7 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 		}
 	}
 	if _, _, changed := pe.restartReport(); changed {
-		poke(r.restartsReady)
+		wake.Notify(r.restartsReady)
 	}
 }
 
@@ -166,10 +167,8 @@ func (r *Runner) NextRestarts(ctx context.Context, all bool) ([]spec.RestartRepo
 		if reports := r.takeRestartReports(all); all || len(reports) > 0 {
 			return reports, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, r.restartsReady) {
 			return nil, ctx.Err()
-		case <-r.restartsReady:
 		}
 	}
 }

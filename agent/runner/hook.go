@@ -9,6 +9,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // startHookActionLocked starts an action that may run a lifecycle hook. It first cancels the instance's running hook, which is
@@ -88,14 +89,10 @@ func (r *Runner) runHook(ctx context.Context, pe *podEntry, sc *spec.Container, 
 		}
 		return err
 	case hook.Sleep != nil:
-		timer := time.NewTimer(hook.Sleep.Duration)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-			return nil
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, hook.Sleep.Duration) {
 			return ctx.Err()
 		}
+		return nil
 	case hook.HTTP != nil:
 		if r.deps.HTTPHook == nil {
 			return fmt.Errorf("httpGet hook: %w", container.ErrUnsupported)

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -72,9 +73,7 @@ func (p *puller) update(change func()) {
 }
 
 func (p *puller) event(kind, reason, format string, args ...any) {
-	p.r.mu.Lock()
-	defer p.r.mu.Unlock()
-	p.r.recordEvent(p.entry, pod.Event{Type: kind, Reason: reason, Message: fmt.Sprintf(format, args...), Container: p.sc.Name})
+	p.r.event(p.entry, p.sc.Name, kind, reason, fmt.Sprintf(format, args...))
 }
 
 // ensure applies the pull policy.
@@ -176,12 +175,7 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 
 // awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
-	for {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-time.After(imagePoll):
-		}
+	for wake.Sleep(ctx, imagePoll) {
 		if auth, _ := p.r.pullSecrets(p.pod); !reflect.DeepEqual(auth, p.auth) {
 			return true
 		}
@@ -191,6 +185,7 @@ func (p *puller) awaitChange(ctx context.Context) bool {
 			}
 		}
 	}
+	return false
 }
 
 // pullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.

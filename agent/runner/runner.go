@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/prober"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Runner runs the pods of a node. Its methods are safe for concurrent use and may be called before Run.
@@ -138,13 +139,6 @@ func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.Failover
 	return pe
 }
 
-func poke(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // Run manages the pods until ctx ends. It then waits for its goroutines and saves all state. The pods keep running.
 func (r *Runner) Run(ctx context.Context) error {
 	r.mu.Lock()
@@ -215,8 +209,6 @@ func (r *Runner) syncDue() (next time.Time) {
 
 // listLoop lists the runtime's pods periodically and after changes, until ctx ends.
 func (r *Runner) listLoop(ctx context.Context) {
-	tick := time.NewTimer(listInterval)
-	defer tick.Stop()
 	failed := false
 	for {
 		r.mu.Lock()
@@ -238,17 +230,13 @@ func (r *Runner) listLoop(ctx context.Context) {
 			r.applyListing(n, l)
 		}
 		failed = err != nil
-		tick.Reset(minListGap)
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, minListGap) {
 			return
-		case <-tick.C:
 		}
-		tick.Reset(listInterval)
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(listInterval):
 		case <-r.listNow:
 		case <-r.deps.Runtime.Changes():
 		}
@@ -307,8 +295,8 @@ func (r *Runner) SetHostIP(ip string) {
 	for _, pe := range r.pods { // the address is part of every pod's status
 		pe.recheck = time.Now()
 	}
-	poke(r.listNow)
-	poke(r.wake)
+	wake.Notify(r.listNow)
+	wake.Notify(r.wake)
 }
 
 func (r *Runner) hostIP() string { return *r.host.Load() }
@@ -379,7 +367,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	if fenced {
 		pe.fenced, pe.fencedIn = true, r.session
 		r.deps.Log.Warn("pod stopped because its lease expired", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
-		poke(r.reopen)
+		wake.Notify(r.reopen)
 	}
 	r.addDetailsLocked(pe, plan.DetailRequests)
 	if plan.StatusChanged || fenced || plan.Stopped != pe.stopped {
@@ -396,7 +384,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		if soon := now.Add(minRecheck); pe.recheck.Before(soon) {
 			pe.recheck = soon
 		}
-		poke(r.wake)
+		wake.Notify(r.wake)
 	}
 	cancelStaleHooks(pe, &seen)
 	if plan.CancelPulls {
@@ -437,7 +425,7 @@ func (r *Runner) syncOrphanLocked(pe *podEntry) {
 			if err != nil && r.ctx.Err() == nil {
 				r.deps.Log.Warn("cannot remove the pod", "pod_uid", pe.ref.UID, "err", err)
 			}
-			poke(r.listNow)
+			wake.Notify(r.listNow)
 		})
 	}
 }
@@ -457,7 +445,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		}
 		pe.rows[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
-		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: probe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
+		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
 			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started, Adopted: row.Adopted,
 			ReportFirst: row.ReportFirst, Deferred: row.Deferred})
 	}
@@ -482,6 +470,18 @@ func (r *Runner) recordEvent(pe *podEntry, e pod.Event) {
 	r.deps.Events.Record(ref, e.Type, e.Reason, e.Message)
 }
 
+// event records an event about a pod, or about the named container. Unlike recordEvent, it takes the lock.
+func (r *Runner) event(pe *podEntry, name, kind, reason, message string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.recordEvent(pe, pod.Event{Type: kind, Reason: reason, Message: message, Container: name})
+}
+
+// active reports whether the pod is known, has a sandbox and has neither stopped nor finished.
+func (pe *podEntry) active() bool {
+	return pe.pod != nil && pe.seen.Exists && !pe.stopped && !pe.status.Phase.Final()
+}
+
 // forgetLocked deletes the entry and the state file of a pod that has no processes left.
 func (r *Runner) forgetLocked(pe *podEntry) {
 	for id := range pe.rows {
@@ -495,7 +495,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	for _, o := range r.pods { // wake the pods that this one may have blocked
 		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() {
 			o.recheck = time.Now()
-			poke(r.wake)
+			wake.Notify(r.wake)
 		}
 	}
 }
@@ -527,10 +527,7 @@ func (r *Runner) Assign(set Assignments) {
 		return
 	}
 	if set.Session > r.session { // this session can restart fenced pods, so no other is needed
-		select {
-		case <-r.reopen:
-		default:
-		}
+		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
 	touched := map[*podEntry]bool{}
@@ -570,7 +567,7 @@ func (r *Runner) Assign(set Assignments) {
 		r.saveLocked(pe)
 		r.syncLocked(pe)
 	}
-	poke(r.filesChanged) // downward API volumes may need new labels
+	wake.Notify(r.filesChanged) // downward API volumes may need new labels
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
@@ -592,7 +589,7 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		// After a complete listing, a pod without an entry has no sandbox. Before that, wait for the next listing.
 		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
 		if pe.stale {
-			poke(r.listNow) // a listing in progress is too old
+			wake.Notify(r.listNow) // a listing in progress is too old
 		}
 	}
 	if pe.machine == nil { // a new pod or a former orphan
@@ -627,7 +624,7 @@ func (r *Runner) queueStatusLocked(pe *podEntry) {
 	}
 	pe.queued = true
 	r.statusQueue = append(r.statusQueue, pe)
-	poke(r.statusReady)
+	wake.Notify(r.statusReady)
 }
 
 func (pe *podEntry) reportedStatus() spec.ReportedStatus {
@@ -641,13 +638,7 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 // All returns the status of every local pod and empties the queue of Next. complete means that the runtime has been fully listed,
 // so no other pod runs on the node. All waits up to firstListWait for that.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
-	wait := time.NewTimer(firstListWait)
-	defer wait.Stop()
-	select {
-	case <-r.listedOnce:
-	case <-wait.C:
-	case <-ctx.Done():
-	}
+	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
@@ -667,13 +658,7 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 
 // LocalPods returns the bindings on this node and whether they are live. Like All, it waits for the first complete listing.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
-	wait := time.NewTimer(firstListWait)
-	defer wait.Stop()
-	select {
-	case <-r.listedOnce:
-	case <-wait.C:
-	case <-ctx.Done():
-	}
+	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var all []spec.LocalPod
@@ -699,10 +684,8 @@ func (r *Runner) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error)
 		if s := r.takeStatuses(n); len(s) > 0 {
 			return s, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, r.statusReady) {
 			return nil, ctx.Err()
-		case <-r.statusReady:
 		}
 	}
 }
@@ -722,7 +705,7 @@ func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
 		statuses = append(statuses, pe.reportedStatus())
 	}
 	if len(r.statusQueue) > 0 {
-		poke(r.statusReady)
+		wake.Notify(r.statusReady)
 	}
 	return statuses
 }

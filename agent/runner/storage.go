@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // storageUser is a snapshot of a pod whose disk use is measured.
@@ -22,21 +23,14 @@ type storageUser struct {
 
 // enforceStorageLimits periodically evicts pods that use more disk space than their limits allow, until ctx ends.
 func (r *Runner) enforceStorageLimits(ctx context.Context) {
-	wait := time.NewTimer(storageInterval)
-	defer wait.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-wait.C:
-		}
+	for pause := storageInterval; wake.Sleep(ctx, pause); {
 		begun := time.Now()
 		for _, u := range r.storageUsers() {
 			if why := r.exceededLimit(ctx, u); why != "" {
 				r.evict(u.ref, why)
 			}
 		}
-		wait.Reset(max(storageInterval, 20*time.Since(begun)))
+		pause = max(storageInterval, 20*time.Since(begun))
 	}
 }
 
@@ -44,7 +38,7 @@ func (r *Runner) storageUsers() (all []storageUser) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for ref, pe := range r.pods {
-		if pe.pod != nil && !pe.stopped && pe.seen.Exists && !pe.status.Phase.Final() {
+		if pe.active() {
 			all = append(all, storageUser{ref, &pe.pod.Spec, slices.Clone(pe.seen.Instances)})
 		}
 	}

@@ -145,26 +145,26 @@ func checkHostPath(on fileSystem, path, kind string) error {
 		return err
 	}
 	mode := info.Mode()
-	for _, t := range []struct {
-		is    bool
-		what  string
-		types []string
-	}{
-		{true, "", []string{""}},
-		{mode.IsDir(), "a directory", []string{"Directory", "DirectoryOrCreate"}},
-		{mode.IsRegular(), "a file", []string{"File", "FileOrCreate"}},
-		{mode&fs.ModeSocket != 0, "a socket", []string{"Socket"}},
-		{mode&fs.ModeCharDevice != 0, "a character device", []string{"CharDevice"}},
-		{mode&fs.ModeDevice != 0 && mode&fs.ModeCharDevice == 0, "a block device", []string{"BlockDevice"}},
-	} {
-		if slices.Contains(t.types, kind) {
-			if !t.is {
-				return errors.New("is not " + t.what)
-			}
-			return nil
-		}
+	ok, want := true, ""
+	switch kind {
+	case "":
+	case "Directory", "DirectoryOrCreate":
+		ok, want = mode.IsDir(), "directory"
+	case "File", "FileOrCreate":
+		ok, want = mode.IsRegular(), "file"
+	case "Socket":
+		ok, want = mode&fs.ModeSocket != 0, "socket"
+	case "CharDevice":
+		ok, want = mode&fs.ModeCharDevice != 0, "character device"
+	case "BlockDevice":
+		ok, want = mode.Type() == fs.ModeDevice, "block device"
+	default:
+		return fmt.Errorf("type %s is not supported", kind)
 	}
-	return fmt.Errorf("type %s is not supported", kind)
+	if !ok {
+		return errors.New("is not a " + want)
+	}
+	return nil
 }
 
 // resolve resolves symbolic links in the longest existing prefix of path.
