@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Interval is the time between measurements.
@@ -86,10 +87,8 @@ func (m *Meter) Run(ctx context.Context) error {
 				m.log.Info("measuring container usage works again")
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, m.pause(time.Now())) {
 			return nil
-		case <-time.After(m.pause(time.Now())):
 		}
 	}
 }
@@ -116,10 +115,8 @@ func (m *Meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64,
 		if n > after {
 			return u, n, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, measured) {
 			return spec.NodeUsage{}, 0, ctx.Err()
-		case <-measured:
 		}
 	}
 }

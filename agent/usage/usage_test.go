@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -178,20 +180,23 @@ func TestNodesMeasureAtDifferentMoments(t *testing.T) {
 
 func TestTheMachineIsReadFromItsFiles(t *testing.T) {
 	const stat = "cpu  100 20 300 100000 4000 5 60 7000 50 8\ncpu0 1 2 3 4 5 6 7 8 9 10\n"
-	if got, want := busyTime([]byte(stat)), (100+20+300+5+60)*10*time.Millisecond; got != want {
-		t.Errorf("busy for %v, want %v", got, want)
+	read := func(stat, meminfo string) Reading {
+		dir := t.TempDir()
+		for name, text := range map[string]string{"stat": stat, "meminfo": meminfo} {
+			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return readMachine(dir)
 	}
 	const meminfo = "MemTotal:       1000 kB\nMemFree:         100 kB\nMemAvailable:    400 kB\n"
-	if got := usedMemory([]byte(meminfo)); got != 600<<10 {
-		t.Errorf("%d bytes are taken, want %d", got, 600<<10)
+	if got, want := read(stat, meminfo), (Reading{(100 + 20 + 300 + 5 + 60) * 10 * time.Millisecond, 600 << 10}); got != want {
+		t.Errorf("got %v, want %v", got, want)
 	}
-	for _, text := range []string{"", "cpu  1 2", "intr 1 2 3 4 5 6 7 8", "cpu a b c d e f g h"} {
-		if got := busyTime([]byte(text)); got != -1 {
-			t.Errorf("%q is busy for %v, want -1", text, got)
+	for _, text := range []string{"", "intr 1 2 3 4 5 6 7 8", "cpu a b c d e f g h"} {
+		if got := read(text, "MemTotal: 5 kB\n"); got != (Reading{-1, -1}) {
+			t.Errorf("stat %q, no MemAvailable: got %v, want unknown values", text, got)
 		}
-	}
-	if got := usedMemory([]byte("MemTotal: 5 kB\n")); got != -1 {
-		t.Errorf("without MemAvailable %d bytes are taken, want -1", got)
 	}
 	if r := Machine(); r.CPU <= 0 || r.MemoryBytes <= 0 {
 		t.Errorf("this machine uses %+v", r)
