@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -88,10 +87,7 @@ func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate
 // retryable reports whether the same join request may succeed later.
 func retryable(err error) bool {
 	switch status.Code(err) {
-	case codes.Unavailable, codes.DeadlineExceeded:
-		// gRPC hands on the text of a failed handshake only.
-		return !strings.Contains(err.Error(), identity.ErrWrongCA.Error())
-	case codes.ResourceExhausted, codes.Aborted:
+	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Aborted:
 		return true
 	}
 	return reason.Of(err) == reason.NodeExists
@@ -121,13 +117,26 @@ func (c *certificate) request(ctx context.Context, cfg *tls.Config, key *ecdsa.P
 	}
 	to := c.cfg.Join[c.requests%len(c.cfg.Join)]
 	c.requests++
+	// gRPC reduces a handshake error to text, so catch a wrong CA here. Retrying cannot fix it.
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	verify := cfg.VerifyConnection
+	cfg.VerifyConnection = func(s tls.ConnectionState) error {
+		err := verify(s)
+		if errors.Is(err, identity.ErrWrongCA) {
+			abort(err)
+		}
+		return err
+	}
 	conn, err := grpc.NewClient("passthrough:///"+to, grpc.WithTransportCredentials(credentials.NewTLS(cfg)))
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, req)
-	if err != nil {
+	if cause := context.Cause(ctx); errors.Is(cause, identity.ErrWrongCA) {
+		return cause
+	} else if err != nil {
 		return err
 	}
 	if err := c.install(key, resp.GetCertificate(), resp.GetCa()); err != nil {

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math/big"
 	"net"
@@ -171,6 +172,16 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	c.refuse = []error{refusal(codes.Unauthenticated, "TOKEN_USED")}
 	if _, err := openCertificate(t.Context(), c.config(), t.TempDir()); err == nil {
 		t.Error("an agent goes on with a token that is used up")
+	}
+}
+
+func TestJoinFailsWithoutRetryOnAnotherCluster(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cfg := serveJoins(t).config()
+	cfg.Join = []string{serveJoins(t).address}
+	if _, err := openCertificate(ctx, cfg, t.TempDir()); !strings.Contains(fmt.Sprint(err), identity.ErrWrongCA.Error()) {
+		t.Errorf("got %v, want %v", err, identity.ErrWrongCA)
 	}
 }
 
