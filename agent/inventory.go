@@ -11,9 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -85,11 +84,7 @@ func (v *inventory) forgetLocked(match func(failedPull) bool) {
 // run keeps the inventory up to date until ctx ends. onStandby reports whether an image is kept for pods that may fail over to this node.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
 	for wake.Sleep(ctx, inventoryPause) {
-		select {
-		case <-ctx.Done():
-		case <-store.Changes():
-		case <-time.After(recheckInterval):
-		}
+		wake.WaitAtMost(ctx, store.Changes(), recheckInterval)
 		v.refresh(ctx, store, onStandby)
 	}
 	return nil
@@ -138,9 +133,6 @@ func reportedImages(images []container.Image, onStandby func(name string) bool) 
 
 // freeImageBytes returns the free space on the image store's file system, or 0 if it is unknown.
 func (a *Agent) freeImageBytes() uint64 {
-	var fs unix.Statfs_t
-	if unix.Statfs(a.path("images"), &fs) != nil {
-		return 0
-	}
-	return fs.Bavail * uint64(fs.Bsize)
+	space, _ := datadir.SpaceOf(a.path("images"))
+	return uint64(space.FreeBytes)
 }

@@ -11,8 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -59,11 +57,8 @@ func (r *diskCheck) Run(ctx context.Context) error {
 		if r.Problem() != "" {
 			pause = recheckInterval
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.WaitAtMost(ctx, r.requested, pause) {
 			return nil
-		case <-r.requested:
-		case <-time.After(pause):
 		}
 		r.check()
 		if !wake.Sleep(ctx, time.Second) { // merge the requests of pods that fail together
@@ -107,24 +102,24 @@ func checkDataDir(dir string, recovering bool) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	var has unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &has); err != nil {
+	space, err := datadir.SpaceOf(dir)
+	if err != nil {
 		return err
 	}
-	return checkSpace(&has, recovering)
+	return checkSpace(space, recovering)
 }
 
 // checkSpace fails with ENOSPC if too few bytes or inodes are free. Some file systems report no inode counts.
-func checkSpace(has *unix.Statfs_t, recovering bool) error {
+func checkSpace(s datadir.Space, recovering bool) error {
 	times := uint64(1)
 	if recovering {
 		times = 2
 	}
-	if free := has.Bavail * uint64(has.Bsize); free < times*minFree {
+	if free := uint64(s.FreeBytes); free < times*minFree {
 		return fmt.Errorf("%d MiB are free: %w", free>>20, syscall.ENOSPC)
 	}
-	if has.Files > 0 && has.Ffree < times*minInodes {
-		return fmt.Errorf("%d inodes are free: %w", has.Ffree, syscall.ENOSPC)
+	if s.Inodes > 0 && s.FreeInodes < times*minInodes {
+		return fmt.Errorf("%d inodes are free: %w", s.FreeInodes, syscall.ENOSPC)
 	}
 	return nil
 }

@@ -9,8 +9,6 @@ import (
 	"syscall"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/musterhq/muster/internal/datadir"
 )
 
@@ -29,7 +27,7 @@ func TestCheckSpace(t *testing.T) {
 		"twice as much after a shortage": {free: 2 * minFree, files: 1e6, inodes: 2 * minInodes, recovering: true, want: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := checkSpace(&unix.Statfs_t{Bsize: block, Bavail: tc.free / block, Files: tc.files, Ffree: tc.inodes}, tc.recovering)
+			err := checkSpace(datadir.Space{FreeBytes: int64(tc.free), Inodes: tc.files, FreeInodes: tc.inodes}, tc.recovering)
 			if got := err == nil; got != tc.want {
 				t.Errorf("enough %v (%v), want %v", got, err, tc.want)
 			}

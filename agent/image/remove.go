@@ -14,6 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 const (
@@ -100,11 +101,11 @@ func (s *Store) deleteImage(rec *record) (freedBytes int64, err error) {
 
 // diskUse returns the used share of the store's file system and its free space. Both are 0 if they are unknown.
 func (s *Store) diskUse() (percent float64, freeBytes int64) {
-	var stat unix.Statfs_t
-	if unix.Statfs(s.layersDir, &stat) != nil || stat.Blocks == 0 {
+	space, err := datadir.SpaceOf(s.layersDir)
+	if err != nil || space.Bytes == 0 {
 		return 0, 0
 	}
-	return 100 - 100*float64(stat.Bavail)/float64(stat.Blocks), int64(stat.Bavail) * int64(stat.Bsize)
+	return 100 - 100*float64(space.FreeBytes)/float64(space.Bytes), space.FreeBytes
 }
 
 func (s *Store) collectIfFull() {

@@ -177,13 +177,27 @@ func (d *Dir) Room(need int64) error {
 	return nil
 }
 
-// Free returns how many bytes can still be written below the directory.
+// Free returns the number of bytes that can still be written in the directory.
 func (d *Dir) Free() (int64, error) {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(d.path, &fs); err != nil {
+	space, err := SpaceOf(d.path)
+	if err != nil {
 		return 0, explain(d.path, err)
 	}
-	return int64(fs.Bavail) * fs.Bsize, nil
+	return space.FreeBytes, nil
+}
+
+// Space is the capacity of a file system. A total of 0 means that the file system has no such limit.
+type Space struct {
+	// FreeBytes excludes the space that is reserved for root.
+	Bytes, FreeBytes   int64
+	Inodes, FreeInodes uint64
+}
+
+// SpaceOf returns the capacity of the file system that contains path. On error, all values are 0.
+func SpaceOf(path string) (Space, error) {
+	var fs unix.Statfs_t
+	err := unix.Statfs(path, &fs)
+	return Space{int64(fs.Blocks) * fs.Frsize, int64(fs.Bavail) * fs.Frsize, fs.Files, fs.Ffree}, err
 }
 
 // Path is the directory's absolute path.

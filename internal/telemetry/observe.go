@@ -6,8 +6,8 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
-	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 )
 
@@ -81,10 +81,9 @@ func (m *Metrics) ObserveServer(certificate *identity.Holder, dataDir string) er
 		if c := certificate.Get(); c != nil {
 			report("muster_certificate_not_after_timestamp_seconds", float64(c.Leaf.NotAfter.Unix()))
 		}
-		var fs unix.Statfs_t
-		if unix.Statfs(dataDir, &fs) == nil {
-			report("muster_data_dir_size_bytes", float64(fs.Blocks)*float64(fs.Frsize))
-			report("muster_data_dir_available_bytes", float64(fs.Bavail)*float64(fs.Frsize))
+		if space, err := datadir.SpaceOf(dataDir); err == nil {
+			report("muster_data_dir_size_bytes", float64(space.Bytes))
+			report("muster_data_dir_available_bytes", float64(space.FreeBytes))
 		}
 	})
 }

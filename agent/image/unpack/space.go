@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 // Images leave a tenth of the disk to logs, volumes and the agent's state. These constants cap that reserve on large disks.
@@ -14,20 +16,18 @@ const (
 
 // CheckSpace fails with syscall.ENOSPC if writing that many bytes in dir would use the disk's reserve.
 func CheckSpace(dir string, bytes int64) error {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(dir, &fs); err != nil {
+	space, err := datadir.SpaceOf(dir)
+	if err != nil {
 		return fmt.Errorf("read free space of %s: %w", dir, err)
 	}
-	if !fits(&fs, bytes) {
+	if !fits(space, bytes) {
 		return unix.ENOSPC
 	}
 	return nil
 }
 
-func fits(fs *unix.Statfs_t, bytes int64) bool {
-	total, free := int64(fs.Blocks)*int64(fs.Bsize), int64(fs.Bavail)*int64(fs.Bsize)
-	// A file system without a limit reports a total of 0.
-	return (total == 0 || bytes <= free-min(total/10, maxReserveBytes)) && fs.Ffree >= min(fs.Files/10, maxReserveInodes)
+func fits(s datadir.Space, bytes int64) bool {
+	return (s.Bytes == 0 || bytes <= s.FreeBytes-min(s.Bytes/10, maxReserveBytes)) && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
 }
 
 // SpaceGuard counts the bytes that are written in Dir, and calls CheckSpace once per MiB.

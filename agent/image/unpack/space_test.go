@@ -3,23 +3,22 @@ package unpack
 import (
 	"testing"
 
-	"golang.org/x/sys/unix"
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 func TestReserveIsATenthOfTheDiskWithACap(t *testing.T) {
 	for name, c := range map[string]struct {
-		fs   unix.Statfs_t
+		fs   datadir.Space
 		want bool
 	}{
-		"small disk with space":     {unix.Statfs_t{Blocks: 1000, Bavail: 200}, true},
-		"small disk at its reserve": {unix.Statfs_t{Blocks: 1000, Bavail: 199}, false},
-		"large disk, 99% full":      {unix.Statfs_t{Blocks: 1e6, Bavail: 1e4}, true},
-		"large disk at its reserve": {unix.Statfs_t{Blocks: 1e6, Bavail: 2100}, false},
-		"few inodes":                {unix.Statfs_t{Blocks: 1000, Bavail: 900, Files: 1000, Ffree: 99}, false},
-		"no limit":                  {unix.Statfs_t{}, true},
+		"small disk with space":     {datadir.Space{Bytes: 1000 << 20, FreeBytes: 200 << 20}, true},
+		"small disk at its reserve": {datadir.Space{Bytes: 1000 << 20, FreeBytes: 199 << 20}, false},
+		"large disk, 99% full":      {datadir.Space{Bytes: 1e6 << 20, FreeBytes: 1e4 << 20}, true},
+		"large disk at its reserve": {datadir.Space{Bytes: 1e6 << 20, FreeBytes: 2100 << 20}, false},
+		"few inodes":                {datadir.Space{Bytes: 1000 << 20, FreeBytes: 900 << 20, Inodes: 1000, FreeInodes: 99}, false},
+		"no limit":                  {datadir.Space{}, true},
 	} {
-		c.fs.Bsize = 1 << 20
-		if got := fits(&c.fs, 100<<20); got != c.want {
+		if got := fits(c.fs, 100<<20); got != c.want {
 			t.Errorf("%s: 100 MiB fit: got %v, want %v", name, got, c.want)
 		}
 	}
