@@ -41,10 +41,8 @@ const rebindInterval = 10 * time.Second
 
 // Run waits for the key, then gossips until ctx ends. A member cannot change its address, so each address change starts a new member.
 func (g *gossip) Run(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
+	if !wake.Wait(ctx, g.keyReceived) {
 		return nil
-	case <-g.keyReceived:
 	}
 	for {
 		if err := g.runMember(ctx); err != nil || ctx.Err() != nil {

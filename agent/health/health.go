@@ -37,7 +37,6 @@ type Tracker struct {
 	last      spec.Result
 	verdict   spec.Result
 	paused    bool
-	hasValue  bool
 }
 
 // New returns a Tracker whose verdict is unknown.
@@ -52,11 +51,10 @@ func New(kind spec.ProbeKind, p *spec.Probe) Tracker {
 func (t *Tracker) SetContainer(f Container, now time.Time) (changed bool) {
 	before := t.verdict
 	if f.Instance != t.container.Instance {
-		t.last, t.run, t.paused, t.hasValue = spec.ResultUnknown, 0, false, false
+		t.last, t.run, t.paused = spec.ResultUnknown, 0, false
 		t.verdict = spec.ResultUnknown
 		if f.Instance != "" && !f.Adopted {
 			t.verdict = initial(t.kind)
-			t.hasValue = true
 		}
 		t.since = now
 	}
@@ -81,10 +79,10 @@ func initial(k spec.ProbeKind) spec.Result {
 }
 
 func (t *Tracker) set(v spec.Result, now time.Time) {
-	if !t.hasValue || v != t.verdict {
+	if v != t.verdict {
 		t.since = now
 	}
-	t.verdict, t.hasValue = v, true
+	t.verdict = v
 }
 
 // Open reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8).

@@ -1,11 +1,13 @@
 package history
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"log/slog"
+	"maps"
 	"os"
 	"runtime/debug"
 	"slices"
@@ -175,8 +177,7 @@ func open(path string, log *slog.Logger) (*File, error) {
 		return nil, fmt.Errorf("%s %w: %d, this muster knows %d", path, errNewer, v, fileVersion)
 	}
 	blocks := binary.LittleEndian.Uint32(p[16:])
-	if crc32.Checksum(p[:20], castagnoli) != binary.LittleEndian.Uint32(p[20:]) || binary.LittleEndian.Uint32(p[8:]) != fileVersion ||
-		binary.LittleEndian.Uint32(p[12:]) != blockBytes || blocks == 0 || blocks > MaxFile/blockBytes {
+	if !bytes.Equal(p, header(int(blocks))) || blocks == 0 || blocks > MaxFile/blockBytes {
 		f.Close()
 		return nil, fmt.Errorf("%s %w", path, errDamaged)
 	}
@@ -403,11 +404,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 		found += len(attempts)
 		parts = append(parts, attempts)
 	}
-	out := make([]spec.Attempt, 0, found)
-	for _, part := range slices.Backward(parts) {
-		out = append(out, part...)
-	}
-	return out
+	slices.Reverse(parts)
+	return slices.Concat(parts...)
 }
 
 // older finds the newest block whose sequence number is less than below, where 0 means no limit. It returns the probe's attempts
@@ -508,26 +506,16 @@ func (h *File) resize(blocks int) (*File, error) {
 
 // copyTo adds all attempts to dst, oldest first. It takes no locks, because neither file is shared yet.
 func (h *File) copyTo(dst *File) {
-	numbers := []uint64{}
-	for before := uint64(0); ; {
-		_, n := h.olderLocked(before, &spec.ProbeID{})
-		if n == 0 {
-			break
-		}
-		numbers, before = append(numbers, n), n
+	blocks := map[uint64][]byte{}
+	for i := range h.allocated {
+		blocks[binary.LittleEndian.Uint64(h.block(i))] = h.block(i)
 	}
-	for _, number := range slices.Backward(numbers) {
-		for at := range h.allocated {
-			b := h.block(at)
-			if binary.LittleEndian.Uint64(b) != number {
-				continue
-			}
-			records, _ := verifyBlock(b)
-			read(records, func(p *blockProbe, a func() spec.Attempt) {
-				attempt := a()
-				dst.addLocked(spec.ProbeID{PodUID: string(p.uid), Container: string(p.container), Kind: p.kind}, &attempt)
-			})
-		}
+	delete(blocks, 0) // unused blocks have sequence number 0
+	for _, number := range slices.Sorted(maps.Keys(blocks)) {
+		records, _ := verifyBlock(blocks[number])
+		read(records, func(p *blockProbe, a func() spec.Attempt) {
+			dst.addLocked(spec.ProbeID{PodUID: string(p.uid), Container: string(p.container), Kind: p.kind}, new(a()))
+		})
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // QueueSize limits the attempts that are queued for one follower. Beyond it, the oldest are dropped.
@@ -34,10 +35,8 @@ func (h *History) Follow(ctx context.Context, match func(spec.ProbeID) bool, tak
 		if err != nil {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, f.more) {
 			return ctx.Err()
-		case <-f.more:
 		}
 		h.mu.Lock()
 		attempts, dropped := f.waiting, f.dropped
@@ -58,9 +57,6 @@ func (h *History) notifyFollowersLocked(id spec.ProbeID, a *spec.Attempt) {
 			f.dropped++
 		}
 		f.waiting = append(f.waiting, spec.ProbeAttempt{ID: id, Attempt: *a})
-		select {
-		case f.more <- struct{}{}:
-		default:
-		}
+		wake.Notify(f.more)
 	}
 }

@@ -11,8 +11,6 @@ import (
 	"sync"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // This file has the HTTP part of the fast path. It parses only simple responses. For any other response it hands the open
@@ -154,20 +152,11 @@ func (h *resumedConn) opError(op string, err error) error {
 }
 
 func (h *resumedConn) LocalAddr() net.Addr {
-	out := &net.TCPAddr{}
-	raw, err := h.file.SyscallConn()
-	if err != nil {
-		return out
+	var at netip.AddrPort
+	if raw, err := h.file.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { at = localAddr(int(fd)) })
 	}
-	_ = raw.Control(func(fd uintptr) {
-		switch at, _ := unix.Getsockname(int(fd)); at := at.(type) {
-		case *unix.SockaddrInet4:
-			out.IP, out.Port = at.Addr[:], at.Port
-		case *unix.SockaddrInet6:
-			out.IP, out.Port = at.Addr[:], at.Port
-		}
-	})
-	return out
+	return net.TCPAddrFromAddrPort(at)
 }
 
 func (h *resumedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(h.to) }

@@ -6,10 +6,12 @@
 package probe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -89,58 +91,53 @@ func (a *Attempter) Attempt(ctx context.Context, q *Request) Result {
 	if result, ok := a.attemptFast(ctx, q); ok {
 		return result
 	}
-	switch {
-	case q.Probe.Exec != nil:
+	if q.Probe.Exec != nil {
 		return a.execute(ctx, q)
-	case q.Probe.HTTP != nil:
-		port, err := resolvePort(q.Probe.HTTP.Port, q.Ports)
-		if err != nil {
-			return errored(err)
-		}
-		ctx, cancel := context.WithTimeout(ctx, q.Probe.Timeout)
-		defer cancel()
-		return a.http.get(ctx, q.Probe.HTTP, hostOf(q.Probe.HTTP.Host, q.Address), port)
-	case q.Probe.TCP != nil:
-		port, err := resolvePort(q.Probe.TCP.Port, q.Ports)
-		if err != nil {
-			return errored(err)
-		}
-		ctx, cancel := context.WithTimeout(ctx, q.Probe.Timeout)
-		defer cancel()
-		return a.connect(ctx, net.JoinHostPort(hostOf(q.Probe.TCP.Host, q.Address), strconv.Itoa(port)))
-	case q.Probe.GRPC != nil:
-		port, err := resolvePort(spec.PortRef{Number: q.Probe.GRPC.Port}, nil)
-		if err != nil {
-			return errored(err)
-		}
-		ctx, cancel := context.WithTimeout(ctx, q.Probe.Timeout)
-		defer cancel()
-		return a.health(ctx, net.JoinHostPort(q.Address, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
 	}
-	return errored(errors.New("missing probe handler"))
+	host, port, err := q.endpoint()
+	if err != nil {
+		return errored(err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, q.Probe.Timeout)
+	defer cancel()
+	switch {
+	case q.Probe.HTTP != nil:
+		return a.http.get(ctx, q.Probe.HTTP, host, port)
+	case q.Probe.TCP != nil:
+		return a.connect(ctx, net.JoinHostPort(host, strconv.Itoa(port)))
+	}
+	return a.health(ctx, net.JoinHostPort(host, strconv.Itoa(port)), q.Probe.GRPC, q.Probe.Timeout)
 }
 
-func hostOf(given, pod string) string {
-	if given != "" {
-		return given
+// hostOf returns the host from the probe spec, which defaults to the pod's address (rule 3.1.2).
+func hostOf(given, pod string) string { return cmp.Or(given, pod) }
+
+// endpoint returns the host and port of an HTTP, TCP or gRPC probe.
+func (q *Request) endpoint() (host string, port int, err error) {
+	var ref spec.PortRef
+	switch p := q.Probe; {
+	case p.HTTP != nil:
+		host, ref = p.HTTP.Host, p.HTTP.Port
+	case p.TCP != nil:
+		host, ref = p.TCP.Host, p.TCP.Port
+	case p.GRPC != nil:
+		ref.Number = p.GRPC.Port
+	default:
+		return "", 0, errors.New("missing probe handler")
 	}
-	return pod
+	port, err = resolvePort(ref, q.Ports)
+	return hostOf(host, q.Address), port, err
 }
 
 // resolvePort returns the number of a numeric or named port (rule 3.1.3).
 func resolvePort(p spec.PortRef, ports []spec.Port) (int, error) {
 	n := int(p.Number)
 	if p.Name != "" {
-		found := false
-		for i := range ports {
-			if ports[i].Name == p.Name {
-				n, found = int(ports[i].Number), true
-				break
-			}
-		}
-		if !found {
+		i := slices.IndexFunc(ports, func(port spec.Port) bool { return port.Name == p.Name })
+		if i < 0 {
 			return 0, fmt.Errorf("port %q not found", p.Name)
 		}
+		n = int(ports[i].Number)
 	}
 	if n < 1 || n > 65535 {
 		return 0, fmt.Errorf("invalid port number: %d", n)

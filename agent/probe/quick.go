@@ -64,20 +64,10 @@ const (
 
 // target returns the address to connect to, or false if the request cannot use the fast path.
 func (q *Request) target() (netip.AddrPort, bool) {
-	if q.path == standardPath {
+	if p := q.Probe; q.path == standardPath || p.TCP == nil && (p.HTTP == nil || p.HTTP.Protocol != "") {
 		return netip.AddrPort{}, false
 	}
-	var host string
-	var at spec.PortRef
-	switch p := q.Probe; {
-	case p.TCP != nil:
-		host, at = hostOf(p.TCP.Host, q.Address), p.TCP.Port
-	case p.HTTP != nil && p.HTTP.Protocol == "":
-		host, at = hostOf(p.HTTP.Host, q.Address), p.HTTP.Port
-	default:
-		return netip.AddrPort{}, false
-	}
-	port, err := resolvePort(at, q.Ports)
+	host, port, err := q.endpoint()
 	if err != nil {
 		return netip.AddrPort{}, false
 	}
@@ -336,21 +326,7 @@ func (c *conn) finishConnect() stage {
 // selfConnected reports whether the socket is connected to itself. This happens if the kernel picks the unused destination port
 // as the source port.
 func (c *conn) selfConnected() bool {
-	to := c.to
-	if to.Port() < 1024 { // not an ephemeral port
-		return false
-	}
-	own, err := unix.Getsockname(c.fd)
-	if err != nil {
-		return false
-	}
-	switch own := own.(type) {
-	case *unix.SockaddrInet4:
-		return own.Port == int(to.Port()) && netip.AddrFrom4(own.Addr) == to.Addr()
-	case *unix.SockaddrInet6:
-		return own.Port == int(to.Port()) && netip.AddrFrom16(own.Addr) == to.Addr()
-	}
-	return false
+	return c.to.Port() >= 1024 && localAddr(c.fd) == c.to // the kernel never picks a lower port
 }
 
 // write sends the rest of the request. An error before the first byte is a connect error.
@@ -578,14 +554,14 @@ func (w *poller) serve() {
 		panic(err) // only possible if the file was closed
 	}
 	n := 0
-	asked := func(fd uintptr) bool {
+	poll := func(fd uintptr) bool {
 		n = ready(int(fd), w.events[:])
 		return n > 0
 	}
 	var swept time.Time
 	for w.armTimer(time.Now(), swept) {
 		n = 0
-		_ = raw.Read(asked) // the only error is the deadline, which triggers a sweep
+		_ = raw.Read(poll) // the only error is the deadline, which triggers a sweep
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
 		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
 			w.ended, swept = w.sweep(now, w.ended), now
@@ -665,9 +641,8 @@ func (w *poller) sweep(now time.Time, ended []*conn) []*conn {
 			}
 			continue
 		}
-		if c.next = c.expire(); c.next != wait {
-			ended = append(ended, c)
-		}
+		c.next = c.expire()
+		ended = append(ended, c)
 	}
 	return ended
 }

@@ -71,3 +71,14 @@ func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	}
 	return nil
 }
+
+// localAddr returns the local address of a socket, or the zero value on error.
+func localAddr(fd int) netip.AddrPort {
+	switch at, _ := unix.Getsockname(fd); at := at.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(at.Addr), uint16(at.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(at.Addr), uint16(at.Port))
+	}
+	return netip.AddrPort{}
+}

@@ -126,12 +126,12 @@ func significantStall(lateness, timeout time.Duration) bool {
 // inconclusive reports whether a failure should be ignored because it timed out while the agent was stalled. Failures are ignored for at
 // most failureThreshold periods, so detecting a hung container takes at most twice the normal time.
 func (w *row) inconclusive(took, lateness time.Duration, now moment) bool {
-	asked := w.request.Probe
-	if took < asked.Timeout || !significantStall(lateness, asked.Timeout) {
+	cfg := w.request.Probe
+	if took < cfg.Timeout || !significantStall(lateness, cfg.Timeout) {
 		return false
 	}
 	if w.inconclusiveSince == 0 {
 		w.inconclusiveSince = now
 	}
-	return now.sub(w.inconclusiveSince) < time.Duration(max(asked.FailureThreshold, 1))*asked.Period
+	return now.sub(w.inconclusiveSince) < time.Duration(max(cfg.FailureThreshold, 1))*cfg.Period
 }

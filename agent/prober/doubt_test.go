@@ -44,7 +44,7 @@ func TestATimeOutOfALateAgentIsInconclusiveAndTheEndIsFoundInTwiceTheTimeAllTheS
 		doubts := 0
 		for i, r := range reports {
 			if r.Outcome == spec.OutcomeInconclusive {
-				if doubts++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was 100ms late itself: ") {
+				if doubts++; r.Verdict == spec.ResultFailure || !strings.HasPrefix(r.Output, "the agent was stalled for 100ms: ") {
 					t.Errorf("a doubted attempt brings %v %q", r.Verdict, r.Output)
 				}
 			}

@@ -22,6 +22,7 @@ import (
 	"github.com/musterhq/muster/agent/health"
 	"github.com/musterhq/muster/agent/probe"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -280,9 +281,9 @@ func (p *Prober) last(w *row) *spec.Attempt {
 }
 
 func (w *row) state(last *spec.Attempt) spec.ProbeState {
-	asked := w.request.Probe
+	cfg := w.request.Probe
 	return spec.ProbeState{
-		ID: w.id, Pod: w.pod, Handler: asked.HandlerName(), Period: asked.Period, Verdict: w.tracker.Verdict(),
+		ID: w.id, Pod: w.pod, Handler: cfg.HandlerName(), Period: cfg.Period, Verdict: w.tracker.Verdict(),
 		Since: w.tracker.Since(), RunLength: w.tracker.RunLength(), Last: last, ErroredReason: w.errored,
 	}
 }
@@ -291,10 +292,7 @@ func (w *row) state(last *spec.Attempt) spec.ProbeState {
 func (p *Prober) queue(w *row, at, when moment) {
 	w.at, w.queued = at, true
 	if p.wheel.add(w, when, Slot(w.request.Probe.Period)) {
-		select {
-		case p.wake <- struct{}{}:
-		default:
-		}
+		wake.Notify(p.wake)
 	}
 }
 
@@ -307,7 +305,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	for {
 		p.mu.Lock()
 		waiting = p.wheel.take(p.clock.now(), waiting)
-		next, any := p.wheel.next()
+		next, queued := p.wheel.next()
 		p.mu.Unlock()
 		begun := 0
 		for begun < len(waiting) && p.begin(ctx, waiting[begun]) {
@@ -315,7 +313,7 @@ func (p *Prober) Run(ctx context.Context) error {
 		}
 		waiting = slices.Delete(waiting, 0, begun)
 		pause := time.Hour
-		if any {
+		if queued {
 			pause = next.sub(p.clock.now())
 		}
 		timer.Reset(max(0, pause))
@@ -337,9 +335,9 @@ func (p *Prober) Run(ctx context.Context) error {
 // begin starts a run of the row if it is due. It returns false if MaxInFlight is reached.
 func (p *Prober) begin(ctx context.Context, w *row) bool {
 	now := time.Now()
-	r, room := p.admit(w, now)
+	r, ok := p.admit(w, now)
 	if r == nil {
-		return room
+		return ok
 	}
 	r.ctx, r.began = ctx, now
 	if p.cfg.Begin != nil {
@@ -526,12 +524,11 @@ func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag ti
 	changed := w.tracker.Observe(result, now)
 	met := w.thresholdMet
 	w.thresholdMet = w.thresholdMet || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
-	recovered := false
 	switch {
 	case res.Outcome == spec.OutcomeErrored && w.errored == "":
 		w.errored, changed = a.Output, true
 	case res.Outcome != spec.OutcomeErrored && w.errored != "":
-		w.errored, changed, recovered = "", true, true
+		w.errored, changed = "", true
 	}
 	if changed {
 		last := a
@@ -540,7 +537,7 @@ func (p *Prober) record(w *row, res *probe.Result, start time.Time, took, lag ti
 	if result != spec.ResultUnknown {
 		p.cfg.Metrics.Run(w.pod, w.id, result, took)
 	}
-	if changed || recovered || res.Outcome != spec.OutcomeSuccess || w.reportFirst && !met && w.thresholdMet {
+	if changed || res.Outcome != spec.OutcomeSuccess || w.reportFirst && !met && w.thresholdMet {
 		verdict := spec.ResultUnknown
 		if w.thresholdMet {
 			verdict = w.tracker.Verdict()

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -73,10 +74,7 @@ func (p *Puller) Set(images []Image) {
 		}
 	}
 	p.entries = entries
-	select {
-	case p.changed <- struct{}{}:
-	default:
-	}
+	wake.Notify(p.changed)
 }
 
 // Keeps reports whether name, a full image reference, is one of the standby images.

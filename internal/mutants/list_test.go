@@ -21,7 +21,7 @@ var mutants = []mutant{
 	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
 	// Handlers.
-	{"3.1.2", probeGo, `if given != "" {`, `if given == "0" {`},
+	{"3.1.2", probeGo, `cmp.Or(given, pod)`, `cmp.Or(pod, given)`},
 	{"3.1.3", probeGo, `if n < 1 || n > 65535 {`, `if n < 1 {`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},
 	{"3.2.3", probeGo, `string(res.Stdout) + string(res.Stderr)`, `string(res.Stderr) + string(res.Stdout)`},
@@ -43,7 +43,7 @@ var mutants = []mutant{
 	{"5.1.3", proberGo, "if w.running {\n\t\tw.again = true", "if false {\n\t\tw.again = true"},
 	{"5.1.4", machineGo, ` || (!c.running() && !c.willStart(w, sc)) {`, ` {`},
 	{"5.1.5", proberGo, `if r := recover(); r != nil {`, `if r := any(nil); r != nil {`},
-	{"5.2.4", healthGo, `t.last, t.run, t.paused, t.hasValue = spec.ResultUnknown, 0, false, false`, `t.last, t.run, t.hasValue = spec.ResultUnknown, 0, false`},
+	{"5.2.4", healthGo, `t.last, t.run, t.paused = spec.ResultUnknown, 0, false`, `t.last, t.run = spec.ResultUnknown, 0`},
 	{"5.2.5", healthGo, `if t.paused || !t.container.Running`, `if !t.container.Running`},
 	{"5.2.6", healthGo, `if f.Instance != "" && !f.Running && !t.paused {`, `if false {`},
 	{"5.2.8", healthGo, `now.Sub(t.container.StartedAt) >= t.delay`, `now.Sub(t.container.StartedAt) >= 0`},
@@ -53,7 +53,7 @@ var mutants = []mutant{
 	{"5.3", healthGo, "case spec.Readiness:\n\t\treturn spec.ResultFailure", "case spec.Readiness:\n\t\treturn spec.ResultSuccess"},
 	{"5.3.4", machineGo, `c.waitsForHook(sc) || (w.stopping()`, `(w.stopping()`},
 	{"5.4.1", healthGo, `t.last, t.run = r, 0`, `t.last = r`},
-	{"5.4.2", healthGo, `t.last, t.run, t.paused, t.hasValue = spec.ResultUnknown, 0, false, false`, `t.paused, t.hasValue = false, false`},
+	{"5.4.2", healthGo, `t.last, t.run, t.paused = spec.ResultUnknown, 0, false`, `t.paused = false`},
 	{"5.5.1", machineGo, `if kind != spec.Readiness || !row.Started || c.ready(sc) {`, `if kind != spec.Readiness || !row.Started {`},
 	{"5.6.1", proberGo, "if changed {\n\t\tlast := a", "if true {\n\t\tlast := a"},
 	// Standing.
