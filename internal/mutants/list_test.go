@@ -9,7 +9,7 @@ const (
 	proberGo  = "agent/prober/prober.go"
 	probeGo   = "agent/probe/probe.go"
 	httpGo    = "agent/probe/http.go"
-	quickGo   = "agent/probe/quick.go"
+	fastGo    = "agent/probe/fast.go"
 	checkGo   = "internal/spec/validate.go"
 )
 
@@ -31,10 +31,10 @@ var mutants = []mutant{
 	{"3.3.4", httpGo, `if a.Protocol == spec.ProtocolHTTP2 {`, `if false {`},
 	{"3.3.6", httpGo, `const maxRequests = 10`, `const maxRequests = 11`},
 	{"3.3.7", httpGo, `if req.URL.Hostname() != via[0].URL.Hostname() {`, `if false {`},
-	{"3.3.8", quickGo, `case head.status >= 200 && head.status < 300:`, `case head.status >= 200:`},
+	{"3.3.8", fastGo, `case head.status >= 200 && head.status < 300:`, `case head.status >= 200:`},
 	{"3.3.10", httpGo, `return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))`, `return errored(err)`},
-	{"3.3.10", quickGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
-	{"3.4.1", quickGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},
+	{"3.3.10", fastGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
+	{"3.4.1", fastGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},
 	{"3.5", "agent/probe/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`, `result.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING:`},
 	// Runs.
 	{"4.1", proberGo, `maxAttempts = 3`, `maxAttempts = 2`},

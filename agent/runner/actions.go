@@ -1,11 +1,9 @@
 package runner
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -273,33 +271,3 @@ func (r *Runner) start(ctx context.Context, pe *podEntry, w *pod.Desired, a pod.
 type misconfigured struct{ error }
 
 func (m misconfigured) Unwrap() error { return m.error }
-
-// Logs writes the log of a container's current or previous instance to w. If there is no log, it returns ErrNotFound,
-// ErrNotStarted, or container.ErrNotRunning with the reason why the container cannot start.
-func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
-	c, err := r.containerStatus(uid, name)
-	if err != nil {
-		return err
-	}
-	id, end := c.ID, cmp.Or(c.State.Terminated, c.Last.Terminated)
-	if previous {
-		if id, end = "", c.Last.Terminated; end != nil {
-			id = end.ID
-		}
-	}
-	switch waiting := c.State.Waiting; {
-	case id != "":
-		return r.deps.Runtime.Logs(ctx, container.ContainerID(id), o, w)
-	case end != nil && end.Reason == pod.ReasonStartError:
-		return noLogError(fmt.Sprintf("container %s could not be started, so nothing ran and it has no log: %s", name, end.Message))
-	case waiting != nil && waiting.Message != "" && !previous:
-		return noLogError(fmt.Sprintf("container %s is waiting to start: %s: %s", name, waiting.Reason, waiting.Message))
-	}
-	return fmt.Errorf("container %s: %w", name, ErrNotStarted)
-}
-
-// noLogError is container.ErrNotRunning with the reason why a container has not run.
-type noLogError string
-
-func (e noLogError) Error() string { return string(e) }
-func (noLogError) Unwrap() error   { return container.ErrNotRunning }

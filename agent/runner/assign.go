@@ -1,0 +1,110 @@
+package runner
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/pod"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// Assign applies assignments without waiting for the runtime. It ignores assignments from an outdated session.
+func (r *Runner) Assign(set Assignments) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if set.Session < r.session {
+		return
+	}
+	if set.Session > r.session { // this session can restart fenced pods, so no other is needed
+		wake.Clear(r.reopen)
+	}
+	r.session = set.Session
+	touched := map[*podEntry]bool{}
+	named := map[container.PodRef]bool{}
+	for i := range set.Assigned {
+		a := &set.Assigned[i]
+		ref := container.PodRef{UID: a.Pod.UID, Epoch: a.Epoch}
+		named[ref] = true
+		if pe := r.assignLocked(ref, a); pe != nil {
+			touched[pe] = true
+			for _, o := range r.pods { // stop older epochs of this pod, and do not spare an older pod of the same name
+				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
+					o.removed, touched[o] = true, true
+				}
+			}
+		}
+	}
+	for _, ref := range set.Removed {
+		if pe := r.pods[ref]; pe != nil && !named[ref] {
+			pe.removed, touched[pe] = true, true
+		}
+	}
+	for ref, pe := range r.pods {
+		switch {
+		case named[ref]:
+			pe.spared = false
+		case !set.Full && !pe.spared:
+		case set.SpareOthers && pe.pod != nil && pe.class != spec.Fenced && !pe.removed:
+			pe.spared = true
+		default:
+			pe.removed, pe.spared, touched[pe] = true, false, true
+		}
+	}
+	for _, pe := range slices.SortedFunc(maps.Keys(touched), func(a, b *podEntry) int {
+		return cmp.Or(cmp.Compare(a.ref.Epoch, b.ref.Epoch), cmp.Compare(a.ref.UID, b.ref.UID))
+	}) {
+		r.saveLocked(pe)
+		r.syncLocked(pe)
+	}
+	wake.Notify(r.filesChanged) // downward API volumes may need new labels
+}
+
+func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
+	pe := r.pods[ref]
+	switch {
+	case !validUID.MatchString(ref.UID) || ref.Epoch <= 0 || len(a.Pod.Spec.Containers) == 0:
+		r.deps.Log.Error("assignment refused: invalid UID, epoch or container list", "pod", a.Pod.Key().String(), "pod_uid", ref.UID, "epoch", ref.Epoch)
+		return nil
+	case len(a.Pod.Spec.AllContainers()) > container.MaxContainers:
+		r.deps.Log.Error("assignment refused: too many containers", "pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "most", container.MaxContainers)
+		return nil
+	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting(): // do not rerun it; only a stop needs an entry, to report Stopped
+		return nil
+	case pe == nil && len(r.pods) >= maxEntries:
+		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "most", maxEntries)
+		return nil
+	case pe == nil:
+		pe = r.addEntry(ref, a.Pod, a.Class)
+		// After a complete listing, a pod without an entry has no sandbox. Before that, wait for the next listing.
+		pe.seen.Known, pe.minListing, pe.stale = r.complete, r.listing+1, !r.complete
+		if pe.stale {
+			wake.Notify(r.listNow) // a listing in progress is too old
+		}
+	}
+	if pe.machine == nil { // a new pod or a former orphan
+		pe.class, pe.restarts, pe.failover = a.Class, a.Restarts, a.Failover
+		pe.machine = pod.New(a.Pod, nil, a.Restarts, true)
+		if a.MayHaveStarted {
+			pe.machine.AssumeStarted()
+		}
+	}
+	if a.Stop && !pe.stop {
+		r.deps.Log.Info("pod stop requested", "pod", a.Pod.Key().String(), "epoch", a.Epoch, "why", a.StopReason)
+	}
+	pe.pod, pe.stop, pe.stopReason, pe.removed = a.Pod, a.Stop, a.StopReason, false
+	pe.limiter.enable(a.LimitRestarts)
+	if !pe.fenced || r.session > pe.fencedIn {
+		pe.machine.Reassigned()
+		pe.fenced = false
+	}
+	if pe.stopped {
+		r.queueStatusLocked(pe) // stopping is final, so report it again
+	}
+	return pe
+}
+
+// Reopen returns a channel that is notified when a pod's lease has expired. Only a new session can restart that pod.
+func (r *Runner) Reopen() <-chan struct{} { return r.reopen }

@@ -1,0 +1,126 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// queueStatusLocked queues the pod's status for Next.
+func (r *Runner) queueStatusLocked(pe *podEntry) {
+	if pe.pod == nil || pe.queued || r.pods[pe.ref] != pe {
+		return
+	}
+	pe.queued = true
+	r.statusQueue = append(r.statusQueue, pe)
+	wake.Notify(r.statusReady)
+}
+
+func (pe *podEntry) reportedStatus() spec.ReportedStatus {
+	s := spec.ReportedStatus{UID: pe.ref.UID, Epoch: pe.ref.Epoch, Stopped: pe.stopped && pe.durable, Status: pe.status}
+	if pe.pod == nil {
+		s.Status = spec.PodStatus{Phase: spec.PhaseRunning, PodIP: pe.seen.IP, Fence: pe.seen.Fence}
+	}
+	return s
+}
+
+// All returns the status of every local pod and empties the queue of Next. complete means that the runtime has been fully listed,
+// so no other pod runs on the node. All waits up to firstListWait for that.
+func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
+	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Now()
+	for _, pe := range r.statusQueue {
+		pe.queued = false
+	}
+	r.statusQueue = nil
+	for _, pe := range r.pods {
+		statuses = append(statuses, pe.reportedStatus())
+		pe.unacked, pe.sentAt = 1, now
+	}
+	slices.SortFunc(statuses, func(a, b spec.ReportedStatus) int {
+		return cmp.Or(cmp.Compare(a.UID, b.UID), cmp.Compare(a.Epoch, b.Epoch))
+	})
+	return statuses, r.complete
+}
+
+// LocalPods returns the bindings on this node and whether they are live. Like All, it waits for the first complete listing.
+func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
+	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var all []spec.LocalPod
+	for _, pe := range r.pods {
+		one := spec.LocalPod{UID: pe.ref.UID, Epoch: pe.ref.Epoch}
+		if pe.machine != nil && !pe.stopped && !pe.removed && !pe.fenced {
+			one.Final = pe.status.Phase.Final()
+			if pe.class == spec.Fenced {
+				one.Live = r.deps.Lease != nil && r.deps.Lease.Live(pe.ref.UID, pe.ref.Epoch)
+			} else {
+				one.Live = pe.seen.Known && pe.seen.Exists && !pe.seen.Dead
+			}
+		}
+		all = append(all, one)
+	}
+	return all
+}
+
+// Next waits for status changes and returns the latest status of at most n pods. A status is returned again if it is not
+// acknowledged within resendAfter. Next fails only when ctx ends.
+func (r *Runner) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
+	for {
+		if s := r.takeStatuses(n); len(s) > 0 {
+			return s, nil
+		}
+		if !wake.Wait(ctx, r.statusReady) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (r *Runner) takeStatuses(n int) (statuses []spec.ReportedStatus) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Now()
+	for len(r.statusQueue) > 0 && len(statuses) < n {
+		pe := r.statusQueue[0]
+		r.statusQueue, pe.queued = r.statusQueue[1:], false
+		if r.pods[pe.ref] != pe && !pe.durable { // a forgotten pod must still report that it has stopped
+			continue
+		}
+		pe.unacked++
+		pe.sentAt = now
+		statuses = append(statuses, pe.reportedStatus())
+	}
+	if len(r.statusQueue) > 0 {
+		wake.Notify(r.statusReady)
+	}
+	return statuses
+}
+
+// Acked handles the coordinator's reply to statuses. committed lists the stored ones. notYours lists bindings that do not belong
+// to this node; their pods are stopped unless they are spared.
+func (r *Runner) Acked(committed, notYours []container.PodRef) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, ref := range committed {
+		if pe := r.pods[ref]; pe != nil && pe.unacked > 0 {
+			pe.unacked--
+		}
+	}
+	for _, ref := range notYours {
+		if pe := r.pods[ref]; pe != nil && pe.spared {
+			pe.unacked = 0
+		} else if pe != nil {
+			pe.unacked, pe.removed = 0, true
+			r.saveLocked(pe)
+			r.syncLocked(pe)
+		}
+	}
+}

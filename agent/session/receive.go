@@ -1,0 +1,162 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/runner"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// receive dispatches the coordinator's messages until the stream ends.
+func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog *time.Timer) error {
+	var set runner.Assignments
+	var parts networkParts
+	var services spec.ServiceUpdate
+	var configs runner.Configs
+	for {
+		m, err := o.stream.Recv()
+		if err != nil {
+			return err
+		}
+		switch m := m.GetMessage().(type) {
+		case *agentv1.ConnectResponse_Assignments:
+			if err := o.gather(&set, m.Assignments); err != nil {
+				return err
+			}
+			if m.Assignments.GetMore() {
+				continue
+			}
+			o.deps.Pods.Assign(set)
+			if set.Full {
+				watchdog.Stop()
+				o.mu.Lock()
+				o.synced = true
+				o.mu.Unlock()
+				close(synced)
+			}
+			set = runner.Assignments{}
+			wake.Notify(o.assigned)
+		case *agentv1.ConnectResponse_Network:
+			whole, err := parts.gather(m.Network)
+			if err != nil {
+				return err
+			}
+			if whole && o.cfg.Network != nil {
+				o.cfg.Network(parts.network())
+			}
+		case *agentv1.ConnectResponse_Services:
+			if o.cfg.Services == nil {
+				continue
+			}
+			if mergeServices(&services, m.Services); !m.Services.GetMore() {
+				o.cfg.Services(services)
+				services = spec.ServiceUpdate{}
+			}
+		case *agentv1.ConnectResponse_Configs:
+			if mergeConfigs(&configs, m.Configs); !m.Configs.GetMore() {
+				o.deps.Pods.Configure(configs)
+				configs = runner.Configs{}
+			}
+		case *agentv1.ConnectResponse_RestartGuards:
+			permits, err := wire.RestartPermitsFromProto(m.RestartGuards)
+			if err != nil {
+				return fmt.Errorf("restart permits: %w", err)
+			}
+			o.deps.Pods.SetRestartPermits(permits)
+		case *agentv1.ConnectResponse_StandbyImages:
+			o.setStandby(m.StandbyImages)
+		case *agentv1.ConnectResponse_StatusAck:
+			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
+		case *agentv1.ConnectResponse_Ask:
+			go o.serveRequest(ctx, m.Ask) // the coordinator limits concurrent requests, and they end with the session
+		}
+	}
+}
+
+func podRefs(pbs []*agentv1.HeldKey) []container.PodRef {
+	out := make([]container.PodRef, len(pbs))
+	for i, pb := range pbs {
+		out[i] = container.PodRef{UID: pb.GetUid(), Epoch: pb.GetEpoch()}
+	}
+	return out
+}
+
+// gather adds one message to a set of assignments that may span several. It also updates the probe handles, the numbers that
+// identify probes on the wire.
+func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if pb.GetFull() && o.synced {
+		return errors.New("a second full sync in one session")
+	}
+	set.Session, set.Full, set.SpareOthers = o.number, pb.GetFull(), pb.GetSpareOthers()
+	set.Removed = append(set.Removed, podRefs(pb.GetRemoved())...)
+	for _, gone := range pb.GetRemoved() {
+		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
+	}
+	for _, a := range pb.GetAssignments() {
+		pod, err := wire.PodFromProto(a.GetPod())
+		if err != nil {
+			return fmt.Errorf("assignment of pod %s: %w", a.GetPod().GetMeta().GetName(), err)
+		}
+		class, err := wire.FailoverClassFromProto(a.GetClass())
+		if err != nil {
+			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
+		}
+		set.Assigned = append(set.Assigned, runner.Assignment{
+			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: a.GetStopReason(), Restarts: a.GetRestarts(),
+			LimitRestarts: a.GetGuarded(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
+		})
+		handle := a.GetFirstProbeHandle()
+		for _, c := range pod.Spec.AllContainers() {
+			for _, kind := range spec.ProbeKinds {
+				o.handles[spec.ProbeID{PodUID: pod.UID, Container: c.Name, Kind: kind}] = handle
+				handle++
+			}
+		}
+	}
+	return nil
+}
+
+// mergeServices adds one message to an update that may span several. It trusts the coordinator to limit the total size.
+func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
+	if u.Services == nil {
+		u.Services = map[spec.ObjectName]*spec.ServiceRoute{}
+	}
+	u.Full = pb.GetFull()
+	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // an older coordinator sends none
+	for _, s := range pb.GetServices() {
+		name, route := wire.NamedServiceFromProto(s)
+		u.Services[name] = route
+	}
+	for _, k := range pb.GetRemoved() {
+		u.Services[spec.ObjectName{Namespace: k.GetNamespace(), Name: k.GetName()}] = nil
+	}
+}
+
+// mergeConfigs adds one message to an update that may span several.
+func mergeConfigs(u *runner.Configs, pb *agentv1.Configs) {
+	if u.Values == nil {
+		u.Values = map[spec.ConfigKey]map[string][]byte{}
+	}
+	u.Full = pb.GetFull()
+	for _, k := range pb.GetRemoved() {
+		u.Removed = append(u.Removed, wire.ConfigKeyFromProto(k))
+	}
+	for _, o := range pb.GetObjects() {
+		values := o.GetData()
+		if values == nil {
+			values = map[string][]byte{} // nil would mean that the object does not exist
+		}
+		u.Values[wire.ConfigKeyFromProto(o.GetKey())] = values
+	}
+}

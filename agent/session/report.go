@@ -1,0 +1,144 @@
+package session
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// report sends the status of all local pods and probes, and then every change.
+func (o *connection) report(ctx context.Context) error {
+	statuses, complete := o.deps.Pods.All(ctx)
+	if err := o.sendStatuses(ctx, statuses, complete); err != nil {
+		return err
+	}
+	o.deps.Results.resync(o.deps.Probes.States)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return o.reportUsage(ctx) })
+	g.Go(func() error { return o.reportRestarts(ctx) })
+	g.Go(func() error {
+		for {
+			statuses, err := o.deps.Pods.Next(ctx, batchStatuses)
+			if err != nil {
+				return err
+			}
+			if err := o.sendStatuses(ctx, statuses, false); err != nil {
+				return err
+			}
+		}
+	})
+	g.Go(func() error {
+		for wake.Wait(ctx, o.deps.Results.changed) {
+			// Verdicts do not wait for the next renewal.
+			if batch := o.batch(true); batch != nil {
+				if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Results{Results: batch}}); err != nil {
+					return err
+				}
+			}
+		}
+		return ctx.Err()
+	})
+	return g.Wait()
+}
+
+func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
+	for first := true; first || len(statuses) > 0; first = false {
+		batch := &agentv1.StatusBatch{}
+		for size := 0; len(statuses) > 0 && len(batch.GetStatuses()) < batchStatuses && size < batchBytes; statuses = statuses[1:] {
+			pb := wire.ReportedStatusToProto(&statuses[0])
+			batch.Statuses, size = append(batch.Statuses, pb), size+proto.Size(pb)
+		}
+		batch.Complete = complete && len(statuses) == 0
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: batch}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reportRestarts sends the restart state of every pod under a restart limiter, and then every change.
+func (o *connection) reportRestarts(ctx context.Context) error {
+	for all := true; ; all = false {
+		reports, err := o.deps.Pods.NextRestarts(ctx, all)
+		if err != nil {
+			return err
+		}
+		for part := range slices.Chunk(reports, wire.MaxRestartBatch) {
+			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: wire.RestartReportsToProto(part)}}); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// reportNodeInfo sends the node info whenever it changes.
+func (o *connection) reportNodeInfo(ctx context.Context) error {
+	for wake.Wait(ctx, o.cfg.NodeInfoChanged) {
+		info := o.cfg.NodeInfo()
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Facts{Facts: wire.NodeInfoToProto(&info)}}); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+func (o *connection) reportEvents(ctx context.Context) error {
+	for {
+		events, err := o.deps.Events.Next(ctx, batchEvents)
+		if err != nil {
+			return err
+		}
+		batch := &agentv1.EventBatch{}
+		for i := range events {
+			batch.Events = append(batch.Events, wire.EventToProto(&events[i]))
+		}
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: batch}}); err != nil {
+			return err
+		}
+	}
+}
+
+// Usage is the part of usage.Meter that a session uses.
+type Usage interface {
+	Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64, error)
+}
+
+// reportUsage sends the latest measurement of resource usage, and then every new one.
+func (o *connection) reportUsage(ctx context.Context) error {
+	if o.deps.Usage == nil {
+		return nil
+	}
+	for last := uint64(0); ; {
+		u, number, err := o.deps.Usage.Next(ctx, last)
+		if err != nil {
+			return err
+		}
+		last = number
+		batch := wire.UsageBatchToProto(&u, time.Since(u.At), o.withHandles(u.Containers))
+		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Usage{Usage: batch}}); err != nil {
+			return err
+		}
+	}
+}
+
+// withHandles pairs each container's usage with its handle. It omits containers of pods that are not assigned.
+func (o *connection) withHandles(containers []spec.ContainerUsage) []wire.HandleUsage {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var out []wire.HandleUsage
+	for _, c := range containers {
+		h, ok := o.handles[spec.ProbeID{PodUID: c.PodUID, Container: c.Container, Kind: spec.Liveness}]
+		if ok && len(out) < wire.MaxUsages {
+			out = append(out, wire.HandleUsage{Handle: h, Usage: c.Usage})
+		}
+	}
+	return out
+}
