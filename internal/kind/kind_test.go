@@ -86,3 +86,11 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 		}
 	}
 }
+
+func TestObjectWithOnlyANameCanBeEncoded(t *testing.T) {
+	for _, k := range All() {
+		if object, err := k.Encode(k.NewMessage(spec.ObjectName{Name: "a"})); err != nil || object["kind"] != k.Name {
+			t.Errorf("%s: got %v, %v", k.Name, object, err)
+		}
+	}
+}

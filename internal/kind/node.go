@@ -47,6 +47,9 @@ func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 	info, infoErr := wire.NodeInfoFromProto(pb.GetFacts())
 	status, statusErr := wire.NodeStatusFromProto(pb.GetStatus())
 	lease, leaseErr := wire.NodeLeaseFromProto(pb.GetLease())
+	if pb.GetLease() == nil { // the node has no lease before its first session
+		lease, leaseErr = &spec.NodeLease{}, nil
+	}
 	if err := errors.Join(nodeErr, infoErr, statusErr, leaseErr); err != nil {
 		return nil, err
 	}
