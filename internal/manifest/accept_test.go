@@ -26,23 +26,23 @@ var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileK
 // A new field of Kubernetes fails this test until its default is accepted, or it is listed as having none.
 func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 	tested := 0
-	var visit func(typ reflect.Type, pattern string, uses fieldTable)
-	visit = func(typ reflect.Type, pattern string, uses fieldTable) {
+	var visit func(typ reflect.Type, pattern string, table fieldTable)
+	visit = func(typ reflect.Type, pattern string, table fieldTable) {
 		for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
 			typ = typ.Elem()
 		}
-		for f := range visible(typ) {
-			shape, parent := join(pattern, f.name), reflect.New(typ).Elem()
+		for f := range jsonFields(typ) {
+			key, parent := join(pattern, f.name), reflect.New(typ).Elem()
 			v := parent.FieldByIndex(f.index)
-			if uses[shape] == nested {
-				visit(v.Type(), shape, uses)
+			if table[key] == nested {
+				visit(v.Type(), key, table)
 			}
 			if strings.HasSuffix(pattern, ".volumes") || strings.HasSuffix(pattern, ".sources") || slices.Contains(withoutDefault, f.name) {
 				continue
 			}
-			if j, ok := kubernetesDefaults[f.name]; ok && uses[shape] == 0 {
+			if j, ok := kubernetesDefaults[f.name]; ok && table[key] == 0 {
 				if err := json.Unmarshal([]byte(j), v.Addr().Interface()); err != nil {
-					t.Fatal(shape, err)
+					t.Fatal(key, err)
 				}
 			} else if v.Kind() == reflect.Pointer {
 				v.Set(reflect.New(v.Type().Elem()))
@@ -50,8 +50,8 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 				v.Set(reflect.MakeSlice(v.Type(), 0, 0))
 			}
 			d := newDecoder(Options{}, &Object{})
-			if d.walk(pattern, pattern, parent, uses); d.object.Failed() {
-				t.Error(lines(d.object.Findings))
+			if d.walk(pattern, pattern, parent, table); d.object.Failed() {
+				t.Error(lines(d.object.Errors))
 			}
 			tested++
 		}
@@ -65,16 +65,16 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 }
 
 func TestSecurityContextIsRefusedByValue(t *testing.T) {
-	o := one(t, small+"    securityContext: {privileged: false, capabilities: {drop: [all], add: [net_bind_service]}}\n", Options{})
-	if len(o.Findings) > 0 {
-		t.Fatal(lines(o.Findings))
+	o := decodeOne(t, minimalPod+"    securityContext: {privileged: false, capabilities: {drop: [all], add: [net_bind_service]}}\n", Options{})
+	if len(o.Errors) > 0 {
+		t.Fatal(lines(o.Errors))
 	}
 	s := o.Value.(*spec.Pod).Spec.Containers[0].Security
 	if got := spec.EffectiveCapabilities(s.AddCapabilities, s.DropCapabilities).Names(); !slices.Equal(got, []string{"NET_BIND_SERVICE"}) {
 		t.Errorf("capabilities %v", got)
 	}
 	for _, field := range []string{"privileged: true", "procMount: Unmasked", "seLinuxOptions: {type: a}"} {
-		if o := one(t, small+"    securityContext: {"+field+"}\n", Options{}); !o.Failed() {
+		if o := decodeOne(t, minimalPod+"    securityContext: {"+field+"}\n", Options{}); !o.Failed() {
 			t.Errorf("%s is accepted", field)
 		}
 	}
@@ -85,8 +85,8 @@ func TestKindsWithoutEffectGiveOneWarning(t *testing.T) {
 		"ServiceAccount": "v1", "Role": rbacV1 + "beta1", "RoleBinding": rbacV1, "ClusterRole": rbacV1, "ClusterRoleBinding": rbacV1,
 		"NetworkPolicy": "networking.k8s.io/v1",
 	} {
-		o := one(t, fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: a, uid: b}}", version, kind), Options{})
-		if o.Failed() || o.StoredKind || len(o.Findings) != 1 {
+		o := decodeOne(t, fmt.Sprintf("{apiVersion: %s, kind: %s, metadata: {name: a, uid: b}}", version, kind), Options{})
+		if o.Failed() || o.StoredKind || len(o.Errors) != 1 {
 			t.Errorf("%s: %+v", kind, o)
 		}
 	}

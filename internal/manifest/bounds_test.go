@@ -12,7 +12,7 @@ import (
 
 func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
 	for _, form := range []string{"%s", "\ufeff \n%s\n", `{"apiVersion":"v1","kind":"List","items":[%s]}`} {
-		o := one(t, fmt.Sprintf(form, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","annotations":{"a":"\ud83d\ude00 \\ud83d"}},
+		o := decodeOne(t, fmt.Sprintf(form, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","annotations":{"a":"\ud83d\ude00 \\ud83d"}},
 			"spec":{"containers":[{"name":"c","command":["x"]}]}}`), Options{})
 		if o.Value == nil || o.Value.(*spec.Pod).Annotations["a"] != "😀 \\ud83d" {
 			t.Errorf("%s: %+v", form, o)
@@ -21,7 +21,7 @@ func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
 }
 
 func TestWhatOnlyLooksLikeJSONIsReadAsYAML(t *testing.T) {
-	o := one(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, # here\nspec: {containers: [{name: c, command: [x]}]}}", Options{})
+	o := decodeOne(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, # here\nspec: {containers: [{name: c, command: [x]}]}}", Options{})
 	if o.Value == nil {
 		t.Errorf("%+v", o)
 	}
@@ -31,7 +31,7 @@ func TestTheSameInJSONAndYAMLIsTheSame(t *testing.T) {
 	for _, value := range []string{"1", "1.0", "1e2", "1e400", "9223372036854775807", "18446744073709551615", "-0", "true", "null", `"1"`} {
 		text := `"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"terminationGracePeriodSeconds":` + value +
 			`,"containers":[{"name":"c","command":["x"],"resources":{"limits":{"cpu":` + value + `}}}]}`
-		asJSON, asYAML := one(t, "{"+text+"}", Options{}), one(t, "{"+text+",}", Options{})
+		asJSON, asYAML := decodeOne(t, "{"+text+"}", Options{}), decodeOne(t, "{"+text+",}", Options{})
 		j, _ := json.Marshal(asJSON)
 		y, _ := json.Marshal(asYAML)
 		if string(j) != string(y) {
@@ -40,19 +40,19 @@ func TestTheSameInJSONAndYAMLIsTheSame(t *testing.T) {
 	}
 }
 
-// listed counts the findings of objects, and checks that the last one tells how many are not listed.
-func listed(t *testing.T, objects []Object) int {
+// countErrors counts the findings of objects, and checks that the last one tells how many are not listed.
+func countErrors(t *testing.T, objects []Object) int {
 	t.Helper()
 	n := 0
 	for _, o := range objects {
-		n += len(o.Findings)
-		for _, f := range o.Findings {
+		n += len(o.Errors)
+		for _, f := range o.Errors {
 			if text := f.String(); len(text) > 4*maxText {
 				t.Errorf("a finding of %d bytes", len(text))
 			}
 		}
 	}
-	last := objects[len(objects)-1].Findings
+	last := objects[len(objects)-1].Errors
 	if f := last[len(last)-1]; !strings.Contains(f.Message, "more findings are not listed") {
 		t.Errorf("the last finding is %s", f.String())
 	}
@@ -92,7 +92,7 @@ func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
 			if name == "twice" { // the JSON decoder tells the first hundred, and each field once
 				return
 			}
-			if n := listed(t, objects); n > MaxFindings+1 || name != "validation" && n < MaxFindings/2 {
+			if n := countErrors(t, objects); n > MaxErrors+1 || name != "validation" && n < MaxErrors/2 {
 				t.Errorf("%d findings", n)
 			}
 		})
@@ -105,15 +105,15 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 		fmt.Fprintf(&containers, `{"name":"c%d","command":["x"],"resources":{"requests":{"ephemeral-storage":1}}},`, i)
 	}
 	text := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[` + containers.String() + `{"name":"c","command":["x"]%s}]}}`
-	o := one(t, fmt.Sprintf(text, ""), Options{})
-	if o.Failed() || o.Value == nil || len(o.Findings) != MaxFindings/2+1 {
-		t.Errorf("%v, %v", o.Value, lines(o.Findings))
+	o := decodeOne(t, fmt.Sprintf(text, ""), Options{})
+	if o.Failed() || o.Value == nil || len(o.Errors) != MaxErrors/2+1 {
+		t.Errorf("%v, %v", o.Value, lines(o.Errors))
 	}
-	if last := o.Findings[len(o.Findings)-1]; !last.Warning || last.Message != "10 more findings are not listed, 0 of them errors" {
+	if last := o.Errors[len(o.Errors)-1]; !last.Warning || last.Message != "10 more findings are not listed, 0 of them errors" {
 		t.Error(last)
 	}
-	o = one(t, fmt.Sprintf(text, `,"tty":true`), Options{})
-	if got := lines(o.Findings); !o.Failed() || !strings.Contains(strings.Join(got, "\n"), "spec.containers[60].tty: Not built yet") {
+	o = decodeOne(t, fmt.Sprintf(text, `,"tty":true`), Options{})
+	if got := lines(o.Errors); !o.Failed() || !strings.Contains(strings.Join(got, "\n"), "spec.containers[60].tty: Not built yet") {
 		t.Error(got)
 	}
 }
@@ -125,7 +125,7 @@ func TestAnItemBeyondTheListedFindingsFailsAllTheSame(t *testing.T) {
 	if err != nil || len(objects) != 302 {
 		t.Fatal(len(objects), err)
 	}
-	if o := objects[299]; !o.Failed() || o.Name != "bad" || len(o.Findings) != 0 {
+	if o := objects[299]; !o.Failed() || o.Name != "bad" || len(o.Errors) != 0 {
 		t.Errorf("%+v", o)
 	}
 	if o := objects[300]; o.Failed() || o.Value == nil {
@@ -138,11 +138,11 @@ func TestAnItemBeyondTheListedFindingsFailsAllTheSame(t *testing.T) {
 
 func TestLongTextsOfFindingsAreCut(t *testing.T) {
 	long := strings.Repeat("é", 100000)
-	o := one(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})
-	if !o.Failed() || len(o.Findings) < 2 || len(o.Name) > maxText+len("…") || !strings.HasSuffix(o.Name, "é…") {
-		t.Errorf("%d findings, a name of %d bytes", len(o.Findings), len(o.Name))
+	o := decodeOne(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})
+	if !o.Failed() || len(o.Errors) < 2 || len(o.Name) > maxText+len("…") || !strings.HasSuffix(o.Name, "é…") {
+		t.Errorf("%d findings, a name of %d bytes", len(o.Errors), len(o.Name))
 	}
-	for _, l := range lines(o.Findings) {
+	for _, l := range lines(o.Errors) {
 		if len(l) > 4*maxText {
 			t.Errorf("%d bytes: %.60s", len(l), l)
 		}

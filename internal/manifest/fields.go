@@ -40,10 +40,10 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// accepted lists the values, as JSON, with which an unsupported field asks for nothing that muster lacks: mostly Kubernetes' default.
+// acceptedValues lists the values, as JSON, with which an unsupported field asks for nothing that muster lacks: mostly Kubernetes' default.
 // Keys are the last names of a path. For a list, the values are those of its items. A false, 0 or "" that Kubernetes can't tell from a
 // missing field needs no entry.
-var accepted = map[string][]string{
+var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.hostnameOverride":    {`""`},
 	"spec.os":                  {`{"name":"linux"}`},
@@ -70,32 +70,32 @@ var accepted = map[string][]string{
 	},
 }
 
-var index = regexp.MustCompile(`\[[0-9]+\]$`)
+var trailingIndex = regexp.MustCompile(`\[[0-9]+\]$`)
 
-// unsupported finds every field that is set in the object, a Kubernetes value, and that is not converted.
-func (d *decoder) unsupported(object any, uses fieldTable) {
-	d.walk("", "", reflect.ValueOf(object).Elem(), uses)
+// reportUnsupported finds every field that is set in the object, a Kubernetes value, and that is not converted.
+func (d *decoder) reportUnsupported(object any, table fieldTable) {
+	d.walk("", "", reflect.ValueOf(object).Elem(), table)
 }
 
 // walk looks at the fields of a struct. pattern is path without indices.
-func (d *decoder) walk(path, pattern string, v reflect.Value, uses fieldTable) {
-	for f := range visible(v.Type()) {
+func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) {
+	for f := range jsonFields(v.Type()) {
 		fv := v.FieldByIndex(f.index)
 		if isEmpty(fv) {
 			continue
 		}
-		at, shape := join(path, f.name), join(pattern, f.name)
-		switch uses[shape] {
+		at, key := join(path, f.name), join(pattern, f.name)
+		switch table[key] {
 		case supported:
 		case ignored:
 			d.warn(at, "ignored: it has no meaning here")
 		case nested:
-			d.each(at, shape, fv, uses)
+			d.walkNested(at, key, fv, table)
 		default:
-			if isAccepted(shape, fv) {
+			if isAccepted(key, fv) {
 				continue
 			}
-			if strings.Contains(shape, "spec.volumes.") {
+			if strings.Contains(key, "spec.volumes.") {
 				d.add(at, spec.NotBuilt, nil, "")
 			} else {
 				d.notBuilt(at)
@@ -104,17 +104,17 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, uses fieldTable) {
 	}
 }
 
-// each walks a struct, what a pointer leads to, and the items of a list.
-func (d *decoder) each(at, shape string, v reflect.Value, uses fieldTable) {
+// walkNested walks a struct, what a pointer leads to, and the items of a list.
+func (d *decoder) walkNested(at, key string, v reflect.Value, table fieldTable) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		d.each(at, shape, v.Elem(), uses)
+		d.walkNested(at, key, v.Elem(), table)
 	case reflect.Slice:
 		for i := range v.Len() {
-			d.each(fmt.Sprintf("%s[%d]", at, i), shape, v.Index(i), uses)
+			d.walkNested(fmt.Sprintf("%s[%d]", at, i), key, v.Index(i), table)
 		}
 	default:
-		d.walk(at, shape, v, uses)
+		d.walk(at, key, v, table)
 	}
 }
 
@@ -129,17 +129,17 @@ func isEmpty(v reflect.Value) bool {
 }
 
 // isAccepted reports whether an unsupported field has one of its accepted values.
-func isAccepted(shape string, v reflect.Value) bool {
+func isAccepted(key string, v reflect.Value) bool {
 	if v.Kind() == reflect.Slice {
 		for i := range v.Len() {
-			if !isAccepted(shape, v.Index(i)) {
+			if !isAccepted(key, v.Index(i)) {
 				return false
 			}
 		}
 		return true
 	}
-	for suffix, values := range accepted {
-		if strings.HasSuffix("."+shape, "."+suffix) {
+	for suffix, values := range acceptedValues {
+		if strings.HasSuffix("."+key, "."+suffix) {
 			j, err := json.Marshal(v.Interface())
 			return err == nil && slices.Contains(values, string(j))
 		}
@@ -151,5 +151,5 @@ func isAccepted(shape string, v reflect.Value) bool {
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")
-	return ok && of && index.MatchString(volume) && !strings.HasPrefix(rest, "hostPath") && rest != "name"
+	return ok && of && trailingIndex.MatchString(volume) && !strings.HasPrefix(rest, "hostPath") && rest != "name"
 }

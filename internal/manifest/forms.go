@@ -62,11 +62,11 @@ func (f *Form) Encode(o spec.Object) JSON {
 // decode checks a manifest, given both as JSON text and as parsed fields. If it has no errors, decode sets d.object.Value.
 func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 	typed := reflect.New(f.schema).Interface()
-	if !d.strictly(text, fields, typed) {
+	if !d.unmarshalStrict(text, fields, typed) {
 		return
 	}
-	d.unsupported(typed, f.fields())
-	d.merge(f.check(f.read(fields, &pass{decoder: d, validating: true})))
+	d.reportUnsupported(typed, f.fields())
+	d.addValidationErrors(f.check(f.read(fields, &pass{decoder: d, validating: true})))
 	if !d.object.Failed() {
 		d.object.Value = f.read(fields, &pass{decoder: discardErrors()}) // a second copy, without defaults
 	}

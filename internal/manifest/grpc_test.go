@@ -20,9 +20,9 @@ func TestAGRPCProbeHasAPortAndMayHaveAService(t *testing.T) {
 		`{"port":9000,"mode":"Plaintext"}`:     {Port: 9000, Mode: spec.ModePlaintext},
 		`{"port":9000,"mode":"TLS"}`:           {Port: 9000, Mode: spec.ModeTLS},
 	} {
-		o := one(t, pod(text), Options{})
+		o := decodeOne(t, pod(text), Options{})
 		if o.Failed() || o.Value == nil {
-			t.Errorf("%s: %v", text, o.Findings)
+			t.Errorf("%s: %v", text, o.Errors)
 			continue
 		}
 		if diff := cmp.Diff(&want, o.Value.(*spec.Pod).Spec.Containers[0].Readiness.GRPC); diff != "" {
@@ -35,9 +35,9 @@ func TestAGRPCProbeHasAPortAndMayHaveAService(t *testing.T) {
 		`{"port":9000,"mode":"tls"}`:   at + `.mode: Unsupported value: "tls": supported values: "Plaintext", "TLS"`,
 		`{"port":9000,"host":"other"}`: at + ".host: Invalid value: unknown field",
 	} {
-		o := one(t, pod(text), Options{})
-		if !o.Failed() || !strings.Contains(strings.Join(lines(o.Findings), "\n"), want) {
-			t.Errorf("%s: %v, want %s", text, lines(o.Findings), want)
+		o := decodeOne(t, pod(text), Options{})
+		if !o.Failed() || !strings.Contains(strings.Join(lines(o.Errors), "\n"), want) {
+			t.Errorf("%s: %v, want %s", text, lines(o.Errors), want)
 		}
 	}
 }

@@ -23,10 +23,10 @@ func TestHooksRunACommandSendAGETOrWait(t *testing.T) {
 			PreStop: &spec.Hook{HTTP: &spec.HTTPAction{Port: spec.PortRef{Name: "http"}, Path: "/bye", Headers: []spec.Header{{Name: "A", Value: "b"}}}},
 		},
 	} {
-		o := one(t, pod(text), Options{})
+		o := decodeOne(t, pod(text), Options{})
 		want.Name, want.Command = "c", []string{"x"}
 		if o.Failed() || o.Value == nil {
-			t.Errorf("%s: %v", text, o.Findings)
+			t.Errorf("%s: %v", text, o.Errors)
 		} else if diff := cmp.Diff(want, o.Value.(*spec.Pod).Spec.Containers[0]); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}
@@ -38,9 +38,9 @@ func TestHooksRunACommandSendAGETOrWait(t *testing.T) {
 		`{"preStop":{"sleep":{"seconds":9223372036854775807}}}`: at + ".preStop.sleep.seconds: Invalid value",
 		`{"preStart":{}}`:                                       at + ".preStart: Invalid value: unknown field",
 	} {
-		o := one(t, pod(text), Options{})
-		if !o.Failed() || !strings.Contains(strings.Join(lines(o.Findings), "\n"), want) {
-			t.Errorf("%s: %v, want %s", text, lines(o.Findings), want)
+		o := decodeOne(t, pod(text), Options{})
+		if !o.Failed() || !strings.Contains(strings.Join(lines(o.Errors), "\n"), want) {
+			t.Errorf("%s: %v, want %s", text, lines(o.Errors), want)
 		}
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// livePaths are the fields that a coordinator fills in and "get -o yaml" prints, by the kind that has them; "" is every kind.
-var livePaths = map[string][]string{
+// serverPaths are the fields that a coordinator fills in and "get -o yaml" prints, by the kind that has them; "" is every kind.
+var serverPaths = map[string][]string{
 	"": {
 		"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
 		"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.ownerReferences", "status",
@@ -15,18 +15,18 @@ var livePaths = map[string][]string{
 	"Pod": {"spec.nodeName"},
 }
 
-// Claim is what a manifest says of a field that is the coordinator's to fill in.
-type Claim struct {
+// ServerField is what a manifest says of a field that is the coordinator's to fill in.
+type ServerField struct {
 	Path string
 	// Value is as encoding/json decodes it into an any.
 	Value any
 }
 
-// takeClaims takes the fields that a coordinator fills in out of an object, in the order of livePaths.
-func takeClaims(object map[string]any) []Claim {
+// takeServerFields takes the fields that a coordinator fills in out of an object, in the order of serverPaths.
+func takeServerFields(object map[string]any) []ServerField {
 	kind, _ := object["kind"].(string)
-	var claims []Claim
-	for _, path := range slices.Concat(livePaths[""], livePaths[kind]) {
+	var taken []ServerField
+	for _, path := range slices.Concat(serverPaths[""], serverPaths[kind]) {
 		parent, name := object, path
 		if at, last, deep := strings.Cut(path, "."); deep {
 			parent, _ = object[at].(map[string]any)
@@ -37,13 +37,13 @@ func takeClaims(object map[string]any) []Claim {
 			continue
 		}
 		delete(parent, name)
-		claims = append(claims, Claim{path, likeJSON(v)})
+		taken = append(taken, ServerField{path, normalize(v)})
 	}
-	return claims
+	return taken
 }
 
-// likeJSON has every number as encoding/json would.
-func likeJSON(v any) any {
+// normalize has every number as encoding/json would.
+func normalize(v any) any {
 	var plain any
 	if b, err := json.Marshal(v); err == nil {
 		_ = json.Unmarshal(b, &plain) // it has just been written
@@ -51,11 +51,11 @@ func likeJSON(v any) any {
 	return plain
 }
 
-// WithoutClaims is a copy of a value, as encoding/json decodes it into an any, without what a coordinator fills in.
-func WithoutClaims(object any) any {
-	plain := likeJSON(object)
+// WithoutServerFields is a copy of a value, as encoding/json decodes it into an any, without what a coordinator fills in.
+func WithoutServerFields(object any) any {
+	plain := normalize(object)
 	if fields, ok := plain.(map[string]any); ok {
-		takeClaims(fields)
+		takeServerFields(fields)
 	}
 	return plain
 }

@@ -29,8 +29,8 @@ status: {phase: Running, muster: {epoch: 5}}
 `
 
 func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
-	objects, err := Decode([]byte(printed), "test", Options{KeepClaims: true})
-	if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Value == nil {
+	objects, err := Decode([]byte(printed), "test", Options{KeepServerFields: true})
+	if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || objects[0].Value == nil {
 		t.Fatalf("%v, %+v", err, objects)
 	}
 	var live any
@@ -39,7 +39,7 @@ func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
 		t.Fatal(err)
 	}
 	same := map[string]bool{}
-	for _, c := range objects[0].Claims {
+	for _, c := range objects[0].ServerFields {
 		same[c.Path] = cmp.Equal(Lookup(live, c.Path), c.Value)
 	}
 	want := map[string]bool{
@@ -53,10 +53,10 @@ func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
 
 func TestWithoutComparisonWhatACoordinatorFillsInIsAFinding(t *testing.T) {
 	objects, err := Decode([]byte(printed), "test", Options{})
-	if err != nil || !objects[0].Failed() || objects[0].Claims != nil {
+	if err != nil || !objects[0].Failed() || objects[0].ServerFields != nil {
 		t.Fatalf("%v, %+v", err, objects)
 	}
-	if got := strings.Join(lines(objects[0].Findings), "\n"); !strings.Contains(got, "spec.nodeName: Not built yet") || !strings.Contains(got, "status.muster: ") {
+	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Not built yet") || !strings.Contains(got, "status.muster: ") {
 		t.Error(got)
 	}
 }
@@ -64,19 +64,19 @@ func TestWithoutComparisonWhatACoordinatorFillsInIsAFinding(t *testing.T) {
 // A Deployment has no node: what is wrong with it there stays a finding.
 func TestAFieldIsOnlyTakenForThePrintedOneWhereTheKindHasIt(t *testing.T) {
 	text := strings.NewReplacer("kind: Pod", "kind: Deployment", "apiVersion: v1", "apiVersion: apps/v1").Replace(printed)
-	objects, err := Decode([]byte(text), "test", Options{KeepClaims: true})
+	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
 	if err != nil || !objects[0].Failed() {
 		t.Fatalf("%v, %+v", err, objects)
 	}
-	if got := strings.Join(lines(objects[0].Findings), "\n"); !strings.Contains(got, "spec.nodeName: Invalid value: unknown field") {
+	if got := strings.Join(lines(objects[0].Errors), "\n"); !strings.Contains(got, "spec.nodeName: Invalid value: unknown field") {
 		t.Error(got)
 	}
 }
 
 func TestAListIsReadAsItIsPrinted(t *testing.T) {
 	text := `{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"9"},"items":[{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","uid":"u"},"spec":{"containers":[{"name":"c","command":["x"]}]},"status":{"muster":{}}}]}`
-	objects, err := Decode([]byte(text), "test", Options{KeepClaims: true})
-	if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || len(objects[0].Claims) != 2 {
+	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
+	if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || len(objects[0].ServerFields) != 2 {
 		t.Errorf("%v, %+v", err, objects)
 	}
 }
@@ -127,7 +127,7 @@ func TestASecretsDataIsBase64AndNotToldWhereItIsNot(t *testing.T) {
 	}
 	for _, data := range []string{"hidden!", "7", "[1]"} {
 		o := decode(data)
-		if got := strings.Join(lines(o.Findings), "\n"); !strings.HasPrefix(got, "data[a]: Invalid value: must be base64") || strings.Contains(got, "hidden!") {
+		if got := strings.Join(lines(o.Errors), "\n"); !strings.HasPrefix(got, "data[a]: Invalid value: must be base64") || strings.Contains(got, "hidden!") {
 			t.Errorf("%s: %s", data, got)
 		}
 	}

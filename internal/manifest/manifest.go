@@ -36,9 +36,9 @@ const (
 
 // The bounds of what Decode tells of one document, all items of a List together.
 const (
-	// MaxFindings are listed; one more then says how many are not. Warnings take at most half of the places, so that they
+	// MaxErrors are listed; one more then says how many are not. Warnings take at most half of the places, so that they
 	// never hide the first errors.
-	MaxFindings = 100
+	MaxErrors = 100
 	// maxText bounds each text in a finding or a name, in bytes; what is longer is cut, and ends in "…".
 	maxText = 1024
 )
@@ -48,9 +48,9 @@ type Options struct {
 	// IgnoreUnsupported makes fields that Kubernetes knows and muster does not a warning. Sources of volumes stay errors:
 	// a pod without the volume that it mounts is not what was asked for.
 	IgnoreUnsupported bool
-	// KeepClaims puts the fields that a coordinator fills in into Claims, for the caller to compare with the live object.
+	// KeepServerFields puts the fields that a coordinator fills in into Claims, for the caller to compare with the live object.
 	// Otherwise each is a finding: a warning, or an error where it would be a wish.
-	KeepClaims bool
+	KeepServerFields bool
 }
 
 // Object is what one document, or one item of a List, asks for.
@@ -66,12 +66,12 @@ type Object struct {
 	Value spec.Object
 	// AnyReplicas is set where the manifest of a Deployment does not say how many pods it has.
 	AnyReplicas bool
-	// Findings are errors and warnings, by their Kubernetes paths within the object. Those beyond MaxFindings are not
+	// Errors are errors and warnings, by their Kubernetes paths within the object. Those beyond MaxErrors are not
 	// listed; an item of a List may then have failed without a finding of its own, and an object after the items, of the
 	// kind List, says how many there are.
-	Findings []spec.FieldError
-	// Claims are what the manifest says of a live object; nil without KeepClaims.
-	Claims []Claim
+	Errors []spec.FieldError
+	// ServerFields are what the manifest says of a live object; nil without KeepServerFields.
+	ServerFields []ServerField
 
 	failed bool
 }
@@ -89,7 +89,7 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	if len(data) > MaxFile {
 		return nil, fmt.Errorf("%s: %d bytes; at most %d: part it into smaller files", source, len(data), MaxFile)
 	}
-	if at := badUTF8(data); at >= 0 {
+	if at := invalidUTF8Offset(data); at >= 0 {
 		return nil, fmt.Errorf("%s: byte %d is not UTF-8: a manifest is YAML or JSON in UTF-8", source, at)
 	}
 	var objects []Object
@@ -153,8 +153,8 @@ func maxSize(doc []byte) int {
 	return MaxDocument
 }
 
-// badUTF8 is the offset of the first byte that is not UTF-8, -1 without one.
-func badUTF8(data []byte) int {
+// invalidUTF8Offset is the offset of the first byte that is not UTF-8, -1 without one.
+func invalidUTF8Offset(data []byte) int {
 	if utf8.Valid(data) {
 		return -1
 	}
@@ -168,25 +168,25 @@ func badUTF8(data []byte) int {
 	return -1
 }
 
-// refused is a document of which nothing could be read.
-func refused(source string, findings ...spec.FieldError) Object {
+// unreadable is a document of which nothing could be read.
+func unreadable(source string, problems ...spec.FieldError) Object {
 	o := Object{Source: source}
 	d := newDecoder(Options{}, &o)
-	for _, f := range findings {
-		d.keep(f)
+	for _, f := range problems {
+		d.record(f)
 	}
-	d.tellMore()
+	d.reportOmitted()
 	return o
 }
 
 func decodeDocument(doc []byte, source string, opts Options) (objects []Object, empty bool) {
 	if len(doc) > maxSize(doc) {
 		message := fmt.Sprintf("%d bytes; a document has at most %d (2 MiB)", len(doc), MaxDocument)
-		return []Object{refused(source, spec.FieldError{Kind: spec.TooLong, Message: message})}, false
+		return []Object{unreadable(source, spec.FieldError{Kind: spec.TooLong, Message: message})}, false
 	}
 	j, v, bad := parse(doc)
 	if len(bad) > 0 {
-		return []Object{refused(source, bad...)}, false
+		return []Object{unreadable(source, bad...)}, false
 	}
 	if v == nil {
 		return nil, true
@@ -204,23 +204,23 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 	typed := isList && itemKind != "" && hasItems
 	if !typed && (kind != "List" || fields["apiVersion"] != "v1") {
 		d.decode(j, fields)
-		d.tellMore()
+		d.reportOmitted()
 		return []Object{*o}, false
 	}
 	o.Kind = "List"
 	var list corev1.List
-	if !d.strictly(j, fields, &list) {
-		d.tellMore()
+	if !d.unmarshalStrict(j, fields, &list) {
+		d.reportOmitted()
 		return []Object{*o}, false
 	}
-	if opts.KeepClaims {
+	if opts.KeepServerFields {
 		list.ResourceVersion = "" // of the whole list: nothing to compare with
 	}
-	d.unsupported(&list, listFields)
+	d.reportUnsupported(&list, listFields)
 	items, _ := fields["items"].([]any)
 	for i, raw := range list.Items {
 		item := &Object{Source: fmt.Sprintf("%s, item %d", source, i+1)}
-		d := decoder{opts: opts, object: item, told: d.told}
+		d := decoder{opts: opts, object: item, counts: d.counts}
 		if fields, ok := items[i].(map[string]any); ok && len(raw.Raw) > MaxDocument {
 			d.add("", spec.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
@@ -238,8 +238,8 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 	} else if len(objects) == 0 {
 		d.add("items", spec.Required, nil, "")
 	}
-	d.tellMore()
-	if len(o.Findings) > 0 {
+	d.reportOmitted()
+	if len(o.Errors) > 0 {
 		objects = append(objects, *o)
 	}
 	return objects, false
@@ -254,14 +254,14 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 	var notJSON string
 	if text := bytes.TrimSpace(withoutSeparator(doc)); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
 		var raw any
-		twice, err := kjson.UnmarshalStrict(text, &raw)
+		duplicates, err := kjson.UnmarshalStrict(text, &raw)
 		switch {
 		case err != nil:
 			notJSON = "; as JSON: " + err.Error()
-		case loneSurrogate(text):
+		case hasLoneSurrogate(text):
 			return nil, nil, invalid(`a text has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
-		case len(twice) > 0:
-			for _, err := range twice {
+		case len(duplicates) > 0:
+			for _, err := range duplicates {
 				bad = append(bad, spec.FieldError{Kind: spec.Invalid, Message: err.Error()})
 			}
 			return nil, nil, bad
@@ -272,7 +272,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 		}
 	}
 	if j == nil {
-		if why := wellFormed(doc); why != "" {
+		if why := checkYAML(doc); why != "" {
 			return nil, nil, invalid(why + notJSON)
 		}
 		var err error
@@ -286,8 +286,8 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 	return j, v, nil
 }
 
-// loneSurrogate tells whether a text in valid JSON escapes half of a surrogate pair, which stands for no character.
-func loneSurrogate(doc []byte) bool {
+// hasLoneSurrogate tells whether a text in valid JSON escapes half of a surrogate pair, which stands for no character.
+func hasLoneSurrogate(doc []byte) bool {
 	half := func(escape []byte) rune { // of \uXXXX
 		n, _ := strconv.ParseUint(string(escape[2:6]), 16, 16)
 		return rune(n)
@@ -314,9 +314,9 @@ func loneSurrogate(doc []byte) bool {
 	}
 }
 
-// wellFormed says what is wrong with a document that the conversion to JSON would not see or not survive: something that
+// checkYAML says what is wrong with a document that the conversion to JSON would not see or not survive: something that
 // follows its value, and aliases that grow it beyond twice MaxDocument.
-func wellFormed(doc []byte) string {
+func checkYAML(doc []byte) string {
 	values := goyaml.NewDecoder(bytes.NewReader(doc))
 	var v any
 	if err := values.Decode(&v); err != nil {
@@ -325,9 +325,9 @@ func wellFormed(doc []byte) string {
 		}
 		return err.Error()
 	}
-	most := 2 * max(MaxDocument, len(doc))
-	if room := most; !fits(v, &room) {
-		return fmt.Sprintf("more than %d bytes with its aliases written out", most)
+	limit := 2 * max(MaxDocument, len(doc))
+	if budget := limit; !fits(v, &budget) {
+		return fmt.Sprintf("more than %d bytes with its aliases written out", limit)
 	}
 	var more any
 	if err := values.Decode(&more); !errors.Is(err, io.EOF) {
@@ -337,87 +337,87 @@ func wellFormed(doc []byte) string {
 }
 
 // fits takes what a value's text needs at least off room, and tells whether there was enough.
-func fits(v any, room *int) bool {
-	*room--
+func fits(v any, budget *int) bool {
+	*budget--
 	switch v := v.(type) {
 	case string:
-		*room -= len(v)
+		*budget -= len(v)
 	case []any:
-		for i := 0; i < len(v) && *room >= 0; i++ {
-			fits(v[i], room)
+		for i := 0; i < len(v) && *budget >= 0; i++ {
+			fits(v[i], budget)
 		}
 	case map[any]any:
 		for key, value := range v {
-			if *room < 0 {
+			if *budget < 0 {
 				break
 			}
-			fits(key, room)
-			fits(value, room)
+			fits(key, budget)
+			fits(value, budget)
 		}
 	}
-	return *room >= 0
+	return *budget >= 0
 }
 
-// told counts the findings of one document.
-type told struct{ listed, warnings, more, moreErrors int }
+// errorCounts counts the findings of one document.
+type errorCounts struct{ listed, warnings, omitted, omittedErrors int }
 
 // decoder collects the findings of one object.
 type decoder struct {
 	opts   Options
 	object *Object
-	told   *told
+	counts *errorCounts
 }
 
 func newDecoder(opts Options, o *Object) decoder {
-	return decoder{opts: opts, object: o, told: &told{}}
+	return decoder{opts: opts, object: o, counts: &errorCounts{}}
 }
 
 func (d *decoder) add(path string, kind spec.ErrorKind, value any, message string) {
-	d.keep(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
+	d.record(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
 func (d *decoder) warn(path, message string) {
-	d.keep(spec.FieldError{Path: path, Message: message, Warning: true})
+	d.record(spec.FieldError{Path: path, Message: message, Warning: true})
 }
 
 // full tells whether no more errors are listed.
-func (d *decoder) full() bool { return d.told.listed == MaxFindings }
+func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
-// keep lists a finding, or counts it where enough are listed.
-func (d *decoder) keep(f spec.FieldError) {
+// record lists a finding, or counts it where enough are listed.
+func (d *decoder) record(f spec.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
-	if d.full() || f.Warning && d.told.warnings == MaxFindings/2 {
-		d.told.more++
+	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
+		d.counts.omitted++
 		if !f.Warning {
-			d.told.moreErrors++
+			d.counts.omittedErrors++
 		}
 		return
 	}
-	d.told.listed++
+	d.counts.listed++
 	if f.Warning {
-		d.told.warnings++
+		d.counts.warnings++
 	}
-	f.Path, f.Message = cut(f.Path), cut(f.Message)
+	f.Path, f.Message = truncate(f.Path), truncate(f.Message)
 	if s, ok := f.Value.(string); ok {
-		f.Value = cut(s)
+		f.Value = truncate(s)
 	}
-	d.object.Findings = append(d.object.Findings, f)
+	d.object.Errors = append(d.object.Errors, f)
 }
 
-// tellMore says how many findings of the document are not listed.
-func (d *decoder) tellMore() {
-	if d.told.more == 0 {
+// reportOmitted says how many findings of the document are not listed.
+func (d *decoder) reportOmitted() {
+	if d.counts.omitted == 0 {
 		return
 	}
-	d.object.failed = d.object.failed || d.told.moreErrors > 0
-	d.object.Findings = append(d.object.Findings, spec.FieldError{
-		Kind: spec.TooLong, Warning: d.told.moreErrors == 0,
-		Message: fmt.Sprintf("%d more findings are not listed, %d of them errors", d.told.more, d.told.moreErrors),
+	d.object.failed = d.object.failed || d.counts.omittedErrors > 0
+	d.object.Errors = append(d.object.Errors, spec.FieldError{
+		Kind: spec.TooLong, Warning: d.counts.omittedErrors == 0,
+		Message: fmt.Sprintf("%d more findings are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
 	})
 }
 
-// cut is a text of at most maxText bytes and an ellipsis.
-func cut(s string) string {
+// truncate is a text of at most maxText bytes and an ellipsis.
+func truncate(s string) string {
 	if len(s) <= maxText {
 		return s
 	}
@@ -450,8 +450,8 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 	"NetworkPolicy":      {"networking.k8s.io/v1", "is not enforced: all traffic to and from pods is allowed"},
 }
 
-// knownKinds are the others that Kubernetes itself has and people apply.
-var knownKinds = map[string]bool{
+// unsupportedKinds are the others that Kubernetes itself has and people apply.
+var unsupportedKinds = map[string]bool{
 	"ControllerRevision": true, "CronJob": true, "CSIDriver": true,
 	"CustomResourceDefinition": true, "DaemonSet": true, "EndpointSlice": true, "Event": true,
 	"HorizontalPodAutoscaler": true, "Ingress": true, "IngressClass": true, "Job": true, "Lease": true, "LimitRange": true,
@@ -466,7 +466,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 	meta, _ := fields["metadata"].(map[string]any)
 	name, _ := meta["name"].(string)
 	namespace, _ := meta["namespace"].(string)
-	d.object.Name, d.object.Namespace = cut(name), cut(namespace)
+	d.object.Name, d.object.Namespace = truncate(name), truncate(namespace)
 	text := func(name string) (string, bool) {
 		switch v := fields[name].(type) {
 		case nil:
@@ -484,7 +484,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 	}
 	kind, hasKind := text("kind")
 	version, hasVersion := text("apiVersion")
-	d.object.Kind = cut(kind)
+	d.object.Kind = truncate(kind)
 	if !hasKind || !hasVersion {
 		return false
 	}
@@ -493,7 +493,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 		want.version, want.warning, ok = form.APIVersion, "", true
 	}
 	switch {
-	case !ok && knownKinds[kind]:
+	case !ok && unsupportedKinds[kind]:
 		d.add("kind", spec.NotBuilt, kind, "")
 	case !ok:
 		d.add("kind", spec.NotSupported, kind, supportedKinds())
@@ -518,8 +518,8 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	if d.object.StoredKind = d.identify(fields); !d.object.StoredKind {
 		return
 	}
-	if d.opts.KeepClaims {
-		if d.object.Claims = takeClaims(fields); len(d.object.Claims) > 0 {
+	if d.opts.KeepServerFields {
+		if d.object.ServerFields = takeServerFields(fields); len(d.object.ServerFields) > 0 {
 			var err error
 			if j, err = json.Marshal(fields); err != nil {
 				d.add("", spec.Invalid, nil, err.Error())
@@ -530,18 +530,18 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	formOf(d.object.Kind).decode(d, j, fields)
 }
 
-// merge takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.
-func (d *decoder) merge(found []spec.FieldError) {
-	own := len(d.object.Findings)
+// addValidationErrors takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.
+func (d *decoder) addValidationErrors(found []spec.FieldError) {
+	own := len(d.object.Errors)
 	for _, f := range found {
-		f.Path = cut(f.Path)
+		f.Path = truncate(f.Path)
 		known := f.Warning
 		for i := range own {
-			o := &d.object.Findings[i]
+			o := &d.object.Errors[i]
 			known = known || !o.Warning && (o.Path == f.Path || isVolumeSource(o.Path, f.Path))
 		}
 		if !known {
-			d.keep(f)
+			d.record(f)
 		}
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-const small = `
+const minimalPod = `
 apiVersion: v1
 kind: Pod
 metadata: {name: web}
@@ -31,8 +31,8 @@ spec:
     command: [/bin/true]
 `
 
-// one decodes a file of one object.
-func one(t *testing.T, text string, opts Options) Object {
+// decodeOne decodes a file of one object.
+func decodeOne(t *testing.T, text string, opts Options) Object {
 	t.Helper()
 	objects, err := Decode([]byte(text), "f.yaml", opts)
 	if err != nil {
@@ -44,10 +44,10 @@ func one(t *testing.T, text string, opts Options) Object {
 	return objects[0]
 }
 
-func lines(findings []spec.FieldError) []string {
+func lines(problems []spec.FieldError) []string {
 	var out []string
-	for i := range findings {
-		out = append(out, findings[i].String())
+	for i := range problems {
+		out = append(out, problems[i].String())
 	}
 	return out
 }
@@ -72,7 +72,7 @@ func TestEveryFindingOfAManifestIsToldWithItsPath(t *testing.T) {
 			var got strings.Builder
 			for _, o := range objects {
 				fmt.Fprintf(&got, "%s: %s %s/%s\n", o.Source, o.Kind, o.Namespace, o.Name)
-				for _, l := range lines(o.Findings) {
+				for _, l := range lines(o.Errors) {
 					fmt.Fprintf(&got, "  %s\n", l)
 				}
 				if o.Failed() == stored(&o) && o.Kind != "Namespace" && o.Kind != "List" {
@@ -104,7 +104,7 @@ func stored(o *Object) bool {
 }
 
 func TestAFullPodIsConvertedFieldByField(t *testing.T) {
-	o := one(t, `
+	o := decodeOne(t, `
 apiVersion: v1
 kind: Pod
 metadata:
@@ -146,8 +146,8 @@ spec:
     readinessProbe: {tcpSocket: {port: 80, host: localhost}, successThreshold: 2}
     startupProbe: {exec: {command: [test, -f, /x]}}
 `, Options{})
-	if len(o.Findings) > 0 {
-		t.Fatal(lines(o.Findings))
+	if len(o.Errors) > 0 {
+		t.Fatal(lines(o.Errors))
 	}
 	grace := 5 * time.Second
 	want := &spec.Pod{
@@ -184,11 +184,11 @@ spec:
 }
 
 func TestWhatIsLeftOutStaysUnset(t *testing.T) {
-	o := one(t, small, Options{})
+	o := decodeOne(t, minimalPod, Options{})
 	if o.Value == nil || o.Value.(*spec.Pod).Namespace != "" || o.Value.(*spec.Pod).Spec.TerminationGrace != spec.UnsetGrace || o.Value.(*spec.Pod).Spec.RestartPolicy != "" {
 		t.Errorf("%+v", o)
 	}
-	o = one(t, `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},
+	o = decodeOne(t, `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{"selector":{"matchLabels":{"a":"b"}},
 		"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","command":["x"]}]}}}}`, Options{})
 	if o.Value == nil || o.Value.(*spec.Deployment).Spec.Replicas != 1 || o.Value.(*spec.Deployment).Spec.Template.Spec.TerminationGrace != spec.UnsetGrace {
 		t.Errorf("%+v", o)
@@ -202,7 +202,7 @@ func TestAFileThatCannotBeReadIsRefusedWhole(t *testing.T) {
 		{"not UTF-8", "kind: Pod\nname: \xff", "f: byte 16 is not UTF-8"},
 		{"UTF-16", "\xff\xfek\x00", "f: byte 0 is not UTF-8"},
 		{"large file", strings.Repeat("# x\n---\n", MaxFile/8+1), "f: 16777224 bytes; at most 16777216"},
-		{"broken separator", small + "--- {kind: Pod}\n", "f:document 1: after it:"},
+		{"broken separator", minimalPod + "--- {kind: Pod}\n", "f:document 1: after it:"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			objects, err := Decode([]byte(c.text), "f", Options{})
@@ -211,7 +211,7 @@ func TestAFileThatCannotBeReadIsRefusedWhole(t *testing.T) {
 			}
 		})
 	}
-	atBound := small + "# " + strings.Repeat("x", MaxDocument-len(small)-3) + "\n"
+	atBound := minimalPod + "# " + strings.Repeat("x", MaxDocument-len(minimalPod)-3) + "\n"
 	if o, err := Decode([]byte(atBound), "f", Options{}); len(atBound) != MaxDocument || err != nil || o[0].Failed() {
 		t.Errorf("a document of %d bytes: %v", len(atBound), err)
 	}
@@ -222,28 +222,28 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 		{"malformed", "a: [1, 2", "Invalid value: "},
 		{"truncated JSON", `{"apiVersion": "v1", "kind": "Po`, "Invalid value: "},
 		{"a tab", "a:\n\tb: 1", "Invalid value: "},
-		{"duplicate key", strings.Replace(small, "metadata:", "kind: Pod\nmetadata:", 1), `key "kind" already set in map`},
+		{"duplicate key", strings.Replace(minimalPod, "metadata:", "kind: Pod\nmetadata:", 1), `key "kind" already set in map`},
 		{"duplicate key of JSON", `{"kind":"Pod","kind":"Pod"}`, `duplicate field "kind"`},
 		{"duplicate key deep in JSON", `{"kind":"Pod","spec":{"x":[{"a":1,"a":1}]}}`, `duplicate field "spec.x[0].a"`},
 		{"half a surrogate pair", `{"kind":"\ud83d x"}`, "one half of a surrogate pair"},
 		{"the other half", `{"kind":"\\\ude00"}`, "one half of a surrogate pair"},
 		{"surrogates in disorder", `{"kind":"\ud83d\ud83d"}`, "one half of a surrogate pair"},
 		{"a comma too many after a surrogate pair", `{"kind":"\ud83d\ude00",,}`, "; as JSON: invalid character ','"},
-		{"too large", small + "# " + strings.Repeat("x", MaxDocument), fmt.Sprintf("Too long: %d bytes; a document has at most 2097152 (2 MiB)", MaxDocument+len(small)+len("---\n# \n"))},
+		{"too large", minimalPod + "# " + strings.Repeat("x", MaxDocument), fmt.Sprintf("Too long: %d bytes; a document has at most 2097152 (2 MiB)", MaxDocument+len(minimalPod)+len("---\n# \n"))},
 		{"a list", "[1]", "a manifest is an object"},
 		{"a word", "hello", "a manifest is an object"},
 		{"an alias bomb", "a: &a " + strings.Repeat("x", 100000) + "\nb: [" + strings.Repeat("*a,", 100) + "]", "with its aliases written out"},
 		{"after the end", "a: 1\n...\nb: 2", "there is more after the object"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			objects, err := Decode([]byte("---\n"+small+"---\n---\n"+c.bad+"\n---"+small), "f", Options{})
+			objects, err := Decode([]byte("---\n"+minimalPod+"---\n---\n"+c.bad+"\n---"+minimalPod), "f", Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
 			if len(objects) != 3 || objects[0].Value == nil || !objects[1].Failed() || objects[2].Value == nil {
 				t.Fatalf("%+v", objects)
 			}
-			if got := objects[1].Findings[0].String(); !strings.Contains(got, c.want) {
+			if got := objects[1].Errors[0].String(); !strings.Contains(got, c.want) {
 				t.Errorf("%s; want %s", got, c.want)
 			}
 			if objects[1].Source != "f:document 2" || objects[2].Source != "f:document 3" {
@@ -254,7 +254,7 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 }
 
 func TestAliasesAreWrittenOut(t *testing.T) {
-	o := one(t, strings.Replace(small, "[/bin/true]", "&c [/bin/true]\n    args: *c", 1), Options{})
+	o := decodeOne(t, strings.Replace(minimalPod, "[/bin/true]", "&c [/bin/true]\n    args: *c", 1), Options{})
 	if o.Failed() || o.Value.(*spec.Pod).Spec.Containers[0].Args[0] != "/bin/true" {
 		t.Errorf("%+v", o)
 	}
@@ -282,7 +282,7 @@ func leaves(t reflect.Type, path string, depth int, f func(path string, fill fun
 			})
 		})
 	case t.Kind() == reflect.Struct:
-		for x := range visible(t) {
+		for x := range jsonFields(t) {
 			leaves(t.FieldByIndex(x.index).Type, join(path, x.name), depth+1, func(p string, fill func(reflect.Value)) {
 				f(p, func(v reflect.Value) { fill(v.FieldByIndex(x.index)) })
 			})
@@ -351,11 +351,11 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 							e.Subsets[0].Addresses = append(e.Subsets[0].Addresses, corev1.EndpointAddress{}) // ports are stored with each address
 						}
 						d := newDecoder(Options{IgnoreUnsupported: ignore}, &Object{})
-						d.unsupported(v.Interface(), c.fields())
-						return c.read(parsed(t, v.Interface()), &pass{decoder: &d}), d.object.Findings
+						d.reportUnsupported(v.Interface(), c.fields())
+						return c.read(parsed(t, v.Interface()), &pass{decoder: &d}), d.object.Errors
 					}
-					got, findings := convert(fill)
-					for _, f := range findings {
+					got, problems := convert(fill)
+					for _, f := range problems {
 						if rest, ok := strings.CutPrefix(path, f.Path); ok && (rest == "" || rest[0] == '.' || rest[0] == '[') {
 							found++
 							return
@@ -363,14 +363,14 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 					}
 					// The same without the last value: its parents alone make no difference.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
-					if reflect.DeepEqual(got, parents(convert, fill, c.schema)) && !defaultsToTrue {
+					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped in silence", path)
 						return
 					}
 					changed++
 				})
 				t.Logf("%d fields: %d converted, %d found", seen, changed, found)
-				if least := map[string]int{"Pod": 50, "Deployment": 50}[c.Kind]; changed < max(least, 5) || found < max(least, 5) {
+				if threshold := map[string]int{"Pod": 50, "Deployment": 50}[c.Kind]; changed < max(threshold, 5) || found < max(threshold, 5) {
 					t.Error("the walk saw too little")
 				}
 			})
@@ -378,8 +378,8 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 	}
 }
 
-// parents converts an object with the same structs around a field, but that field zero.
-func parents(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
+// convertWithZeroLeaf converts an object with the same structs around a field, but that field zero.
+func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
 		zeroLeaves(v)
@@ -430,7 +430,7 @@ func TestEveryFieldOfTheTableExistsInKubernetes(t *testing.T) {
 				for at.Kind() == reflect.Pointer || at.Kind() == reflect.Slice {
 					at = at.Elem()
 				}
-				next, ok := fieldsOf(at)[name]
+				next, ok := fieldTypes(at)[name]
 				if !ok {
 					t.Fatalf("%v has no %s", root, path)
 				}
@@ -450,7 +450,7 @@ func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
 		fill(reflect.ValueOf(&pod.Spec).Elem())
 		fill(reflect.ValueOf(&old.Spec).Elem())
 		zeroLeaves(reflect.ValueOf(&old.Spec).Elem())
-		old.Spec.Volumes, pod.Spec.Volumes = kinds(old.Spec.Volumes), kinds(pod.Spec.Volumes)
+		old.Spec.Volumes, pod.Spec.Volumes = withValidFileKinds(old.Spec.Volumes), withValidFileKinds(pod.Spec.Volumes)
 		found := spec.ValidatePodUpdate(&old, &pod)
 		if len(found) == 0 { // a few fields may be set once
 			found = spec.ValidatePodUpdate(&pod, &old)
@@ -464,8 +464,8 @@ func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
 	}
 }
 
-// kinds gives volumes of files kinds that there are: others where the kind is the field that is changed.
-func kinds(volumes []spec.Volume) []spec.Volume {
+// withValidFileKinds gives volumes of files kinds that there are: others where the kind is the field that is changed.
+func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	for _, v := range volumes {
 		if v.Files == nil {
 			continue
@@ -492,7 +492,7 @@ func kinds(volumes []spec.Volume) []spec.Volume {
 
 func TestTheNearestNameIsTheOneThatWasMeant(t *testing.T) {
 	known := slices.Sorted(func(yield func(string) bool) {
-		for name := range fieldsOf(reflect.TypeFor[corev1.Container]()) {
+		for name := range fieldTypes(reflect.TypeFor[corev1.Container]()) {
 			yield(name)
 		}
 	})
@@ -500,7 +500,7 @@ func TestTheNearestNameIsTheOneThatWasMeant(t *testing.T) {
 		"livenes": "livenessProbe", "LivenessProbe": "livenessProbe", "redinessProbe": "readinessProbe", "enviroment": "", "comand": "command",
 		"portss": "ports", "x": "", "zzzzzzzz": "", strings.Repeat("a", 1000): "", "agrs": "args",
 	} {
-		if got := nearest(name, known); got != want {
+		if got := closestName(name, known); got != want {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
 	}
@@ -516,7 +516,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		f.Add(text, false)
 	}
-	f.Add([]byte(small), true)
+	f.Add([]byte(minimalPod), true)
 	f.Add([]byte(`{"apiVersion":"v1","kind":"List","items":[null,1,{}]}`), false)
 	f.Fuzz(func(t *testing.T, text []byte, ignore bool) {
 		objects, err := Decode(text, "f", Options{IgnoreUnsupported: ignore})
@@ -524,10 +524,10 @@ func FuzzDecode(f *testing.F) {
 			t.Fatalf("%d objects and %v", len(objects), err)
 		}
 		for _, o := range objects {
-			if is := stored(&o); is == o.Failed() && (is || len(o.Findings) == 0) {
-				t.Fatalf("stored is %v with %v", is, lines(o.Findings))
+			if is := stored(&o); is == o.Failed() && (is || len(o.Errors) == 0) {
+				t.Fatalf("stored is %v with %v", is, lines(o.Errors))
 			}
-			_ = lines(o.Findings)
+			_ = lines(o.Errors)
 		}
 	})
 }
@@ -551,7 +551,7 @@ func TestGeneratedPodsAreJudgedAsKubernetesJudgesThem(t *testing.T) {
 		for _, f := range kept.Findings {
 			want = append(want, f.Path+" "+f.Kind)
 		}
-		_, errs := spec.SplitWarnings(one(t, string(kept.Pod), Options{}).Findings)
+		_, errs := spec.SplitWarnings(decodeOne(t, string(kept.Pod), Options{}).Errors)
 		for _, f := range errs {
 			got = append(got, f.Path+" "+string(f.Kind))
 		}

@@ -12,7 +12,7 @@ import (
 
 var mergeKey = regexp.MustCompile(`<<\s*:`)
 
-// yamlToJSON converts a document that wellFormed has accepted. Duplicate keys are errors, but a mapping may override merged keys.
+// yamlToJSON converts a document that checkYAML has accepted. Duplicate keys are errors, but a mapping may override merged keys.
 func yamlToJSON(doc []byte) ([]byte, error) {
 	j, err := yaml.YAMLToJSONStrict(doc)
 	if err == nil || !mergeKey.Match(doc) {
@@ -27,7 +27,7 @@ func yamlToJSON(doc []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if room := 2 * max(MaxDocument, len(doc)); !fits(v, &room) {
+	if budget := 2 * max(MaxDocument, len(doc)); !fits(v, &budget) {
 		return nil, errors.New("too large with its aliases written out")
 	}
 	if doc, err = goyaml.Marshal(v); err != nil {
@@ -84,7 +84,7 @@ func resolveMapping(n *yamlv3.Node) (map[any]any, error) {
 		}
 	}
 	for _, m := range merged {
-		fields, _ := m.(map[any]any) // wellFormed has refused anything else
+		fields, _ := m.(map[any]any) // checkYAML has refused anything else
 		for name, value := range fields {
 			if _, set := out[name]; !set {
 				out[name] = value

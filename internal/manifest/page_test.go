@@ -26,14 +26,14 @@ type row struct {
 }
 
 // rows describes a struct, and those in it that are looked into.
-func rows(t reflect.Type, path, pattern string, uses fieldTable) []row {
+func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
 	}
 	own, inner := row{path: path}, []row(nil)
-	for f := range visible(t) {
-		shape, ft := join(pattern, f.name), t.FieldByIndex(f.index).Type
-		switch uses[shape] {
+	for f := range jsonFields(t) {
+		key, ft := join(pattern, f.name), t.FieldByIndex(f.index).Type
+		switch table[key] {
 		case supported:
 			own.supported = append(own.supported, f.name)
 		case ignored:
@@ -43,7 +43,7 @@ func rows(t reflect.Type, path, pattern string, uses fieldTable) []row {
 			if ft.Kind() == reflect.Slice {
 				list = "[]"
 			}
-			inner = append(inner, rows(ft, join(path, f.name)+list, shape, uses)...)
+			inner = append(inner, rows(ft, join(path, f.name)+list, key, table)...)
 		default:
 			own.refused = append(own.refused, f.name)
 		}
@@ -108,8 +108,8 @@ func generated() string {
 	}
 	b.WriteString("\n### Accepted values of refused fields\n\nEmpty lists are accepted too, and so are `false` and `\"\"` where they are the default.\n\n")
 	b.WriteString("| field | values |\n|---|---|\n")
-	for _, field := range slices.Sorted(maps.Keys(accepted)) {
-		fmt.Fprintf(&b, "| `%s` | `%s` |\n", field, strings.Join(accepted[field], "`, `"))
+	for _, field := range slices.Sorted(maps.Keys(acceptedValues)) {
+		fmt.Fprintf(&b, "| `%s` | `%s` |\n", field, strings.Join(acceptedValues[field], "`, `"))
 	}
 	return b.String()
 }
@@ -142,7 +142,7 @@ func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
 		n := 0
 		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {
 			n++
-			if _, ok := standing(strings.ReplaceAll(strings.ReplaceAll(path, "[0]", ""), "[]", ""), k.fields()); !ok {
+			if _, ok := supportOf(strings.ReplaceAll(strings.ReplaceAll(path, "[0]", ""), "[]", ""), k.fields()); !ok {
 				t.Errorf("%s: what becomes of %s?", k.Kind, path)
 			}
 		})
@@ -152,11 +152,11 @@ func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
 	}
 }
 
-// standing is what becomes of a field, by its own path or that of what it is in; false when it ends in the middle of one that is
+// supportOf is what becomes of a field, by its own path or that of what it is in; false when it ends in the middle of one that is
 // looked into.
-func standing(path string, uses fieldTable) (fieldSupport, bool) {
+func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
-		switch u := uses[at]; {
+		switch u := table[at]; {
 		case u == supported || u == ignored:
 			return u, true
 		case u == nested:

@@ -9,7 +9,7 @@ import (
 )
 
 func TestWhereAPodWantsToBeIsConvertedFieldByField(t *testing.T) {
-	o := one(t, `
+	o := decodeOne(t, `
 apiVersion: v1
 kind: Pod
 metadata: {name: web}
@@ -41,8 +41,8 @@ spec:
      nodeAffinityPolicy: Ignore, nodeTaintsPolicy: Honor}
   - {maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway}
 `, Options{})
-	if len(o.Findings) > 0 {
-		t.Fatal(lines(o.Findings))
+	if len(o.Errors) > 0 {
+		t.Fatal(lines(o.Errors))
 	}
 	half, three := int64(30), int32(3)
 	want := spec.PodSpec{

@@ -35,7 +35,7 @@ func TestAHugeQuantityIsFoundByItsPathInEveryField(t *testing.T) {
 				`{"apiVersion":"v1","kind":"List","items":[{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{%s}}]}`} {
 				start := time.Now()
 				objects, err := Decode(fmt.Appendf(nil, form, fmt.Sprintf(text, q)), "f", Options{IgnoreUnsupported: true})
-				if err != nil || len(objects) != 1 || len(objects[0].Findings) != 1 || !objects[0].Failed() || objects[0].Findings[0].Path != field {
+				if err != nil || len(objects) != 1 || len(objects[0].Errors) != 1 || !objects[0].Failed() || objects[0].Errors[0].Path != field {
 					t.Errorf("%s: %.20s: %+v, %v", field, q, objects, err)
 				}
 				if took := time.Since(start); took > time.Second {

@@ -42,8 +42,8 @@ func TestADeploymentSaysHowItRolls(t *testing.T) {
 			`spec.revisionHistoryLimit: Invalid value: 101: must be between 0 and 100`,
 		}},
 	} {
-		o := one(t, fmt.Sprintf(text, c.text), Options{})
-		got := lines(o.Findings)
+		o := decodeOne(t, fmt.Sprintf(text, c.text), Options{})
+		got := lines(o.Errors)
 		slices.Sort(got)
 		slices.Sort(c.bad)
 		if diff := cmp.Diff(c.bad, got); diff != "" {
@@ -85,8 +85,8 @@ func TestABudgetIsDecoded(t *testing.T) {
 			"spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'",
 		}},
 	} {
-		o := one(t, fmt.Sprintf(text, c.text), Options{})
-		if diff := cmp.Diff(c.bad, lines(o.Findings)); diff != "" {
+		o := decodeOne(t, fmt.Sprintf(text, c.text), Options{})
+		if diff := cmp.Diff(c.bad, lines(o.Errors)); diff != "" {
 			t.Errorf("%s:\n%s", c.text, diff)
 		}
 		if len(c.bad) > 0 {

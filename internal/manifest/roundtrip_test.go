@@ -31,14 +31,14 @@ func TestEncodeThenDecodeReturnsTheSameObject(t *testing.T) {
 			}
 
 			// Random objects are not valid, so this skips the validation that Decode adds.
-			takeClaims(fields)
+			takeServerFields(fields)
 			text, _ := json.Marshal(fields)
 			d, typed := discardErrors(), reflect.New(form.schema).Interface()
-			d.strictly(text, fields, typed)
-			d.unsupported(typed, form.fields())
+			d.unmarshalStrict(text, fields, typed)
+			d.reportUnsupported(typed, form.fields())
 			got := form.read(fields, &pass{decoder: d})
-			if diff := gocmp.Diff(want, got); diff != "" || len(d.object.Findings) > 0 {
-				t.Fatalf("errors: %v\ndifference (-want +got):\n%s\n%s", d.object.Findings, diff, text)
+			if diff := gocmp.Diff(want, got); diff != "" || len(d.object.Errors) > 0 {
+				t.Fatalf("errors: %v\ndifference (-want +got):\n%s\n%s", d.object.Errors, diff, text)
 			}
 		}))
 	}

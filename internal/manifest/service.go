@@ -79,7 +79,7 @@ func mapEndpoints(m *Mapper, e *spec.Endpoints) {
 	m.emit(JSON{"subsets": []JSON{}})
 	if m.validating {
 		e.Namespace = cmp.Or(e.Namespace, "default")
-		m.decoder.merge(spec.ValidateEndpoints(e, func(i int) (address, ports string) { return addressPaths[i], portPaths[i] }))
+		m.decoder.addValidationErrors(spec.ValidateEndpoints(e, func(i int) (address, ports string) { return addressPaths[i], portPaths[i] }))
 	}
 }
 

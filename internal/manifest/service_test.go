@@ -25,7 +25,7 @@ func TestServicesAndEndpointsAreRefusedByField(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := fmt.Sprint(lines(found[0].Findings)); !strings.Contains(got, want) {
+		if got := fmt.Sprint(lines(found[0].Errors)); !strings.Contains(got, want) {
 			t.Errorf("%s: %s, want %s", body, got, want)
 		}
 	}

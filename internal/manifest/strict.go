@@ -18,11 +18,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// strictly decodes j, which is v as JSON, into target: every unknown field and every value of a wrong type is found with
+// unmarshalStrict decodes j, which is v as JSON, into target: every unknown field and every value of a wrong type is found with
 // its path. It tells whether target can be used.
-func (d *decoder) strictly(j []byte, v map[string]any, target any) bool {
-	before := *d.told
-	if !d.compare("", v, reflect.TypeOf(target).Elem()) {
+func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
+	before := *d.counts
+	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
 		return false
 	}
 	strict, err := kjson.UnmarshalStrict(j, target)
@@ -30,7 +30,7 @@ func (d *decoder) strictly(j []byte, v map[string]any, target any) bool {
 		d.add("", spec.Invalid, nil, err.Error())
 		return false
 	}
-	if *d.told == before { // else the comparison has found the same, with a better text
+	if *d.counts == before { // else the comparison has found the same, with a better text
 		for _, err := range strict {
 			d.add("", spec.Invalid, nil, err.Error())
 		}
@@ -40,16 +40,16 @@ func (d *decoder) strictly(j []byte, v map[string]any, target any) bool {
 
 var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 
-// quantity is what is parsed as one: an exponent of many digits would take minutes.
-var quantity = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
+// quantityPattern is what is parsed as one: an exponent of many digits would take minutes.
+var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// compare finds how a JSON value differs from what t takes; false where decoding it would fail.
-func (d *decoder) compare(path string, v any, t reflect.Type) bool {
+// checkType finds how a JSON value differs from what t takes; false where decoding it would fail.
+func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	if v == nil {
 		return true
 	}
 	if t.Kind() == reflect.Pointer {
-		return d.compare(path, v, t.Elem())
+		return d.checkType(path, v, t.Elem())
 	}
 	wrong := func(want string) bool {
 		value, is := describe(v)
@@ -65,7 +65,7 @@ func (d *decoder) compare(path string, v any, t reflect.Type) bool {
 	}
 	if reflect.PointerTo(t).Implements(unmarshaler) {
 		j, err := json.Marshal(v)
-		if err == nil && t.Name() == "Quantity" && !quantity.MatchString(strings.Trim(string(j), `"`)) {
+		if err == nil && t.Name() == "Quantity" && !quantityPattern.MatchString(strings.Trim(string(j), `"`)) {
 			err = errors.New("no quantity")
 		}
 		if err == nil {
@@ -84,12 +84,12 @@ func (d *decoder) compare(path string, v any, t reflect.Type) bool {
 		if !is {
 			return wrong("an object")
 		}
-		known := fieldsOf(t)
+		known := fieldTypes(t)
 		for _, name := range slices.Sorted(maps.Keys(object)) {
 			if f, has := known[name]; has {
-				ok = d.compare(join(path, name), object[name], f) && ok
+				ok = d.checkType(join(path, name), object[name], f) && ok
 			} else {
-				d.unknown(join(path, name), name, known)
+				d.reportUnknown(join(path, name), name, known)
 			}
 		}
 	case reflect.Map:
@@ -98,18 +98,18 @@ func (d *decoder) compare(path string, v any, t reflect.Type) bool {
 			return wrong("an object")
 		}
 		for _, key := range slices.Sorted(maps.Keys(object)) {
-			ok = d.compare(path+"["+key+"]", object[key], t.Elem()) && ok
+			ok = d.checkType(path+"["+key+"]", object[key], t.Elem()) && ok
 		}
 	case reflect.Slice:
 		if t.Elem().Kind() == reflect.Uint8 {
-			return d.compareBytes(path, v)
+			return d.checkBase64(path, v)
 		}
 		list, is := v.([]any)
 		if !is {
 			return wrong("a list")
 		}
 		for i := range list {
-			ok = d.compare(fmt.Sprintf("%s[%d]", path, i), list[i], t.Elem()) && ok
+			ok = d.checkType(fmt.Sprintf("%s[%d]", path, i), list[i], t.Elem()) && ok
 		}
 	case reflect.String:
 		if _, is := v.(string); !is {
@@ -131,8 +131,8 @@ func (d *decoder) compare(path string, v any, t reflect.Type) bool {
 	return ok
 }
 
-// compareBytes finds what is no base64, which bytes are written in. What it is is not told: it may be secret.
-func (d *decoder) compareBytes(path string, v any) bool {
+// checkBase64 finds what is no base64, which bytes are written in. What it is is not told: it may be secret.
+func (d *decoder) checkBase64(path string, v any) bool {
 	text, is := v.(string)
 	if is {
 		_, err := base64.StdEncoding.DecodeString(text)
@@ -179,10 +179,10 @@ func join(path, name string) string {
 	return path + "." + name
 }
 
-// fieldsOf are the types of a struct's fields by their JSON names, those of inlined structs among them.
-func fieldsOf(t reflect.Type) map[string]reflect.Type {
+// fieldTypes are the types of a struct's fields by their JSON names, those of inlined structs among them.
+func fieldTypes(t reflect.Type) map[string]reflect.Type {
 	fields := map[string]reflect.Type{}
-	for f := range visible(t) {
+	for f := range jsonFields(t) {
 		fields[f.name] = t.FieldByIndex(f.index).Type
 	}
 	return fields
@@ -193,8 +193,8 @@ type field struct {
 	index []int
 }
 
-// visible yields the fields of a struct as JSON has them.
-func visible(t reflect.Type) iter.Seq[field] {
+// jsonFields yields the fields of a struct as JSON has them.
+func jsonFields(t reflect.Type) iter.Seq[field] {
 	return func(yield func(field) bool) { fieldsAt(t, nil, yield) }
 }
 
@@ -218,37 +218,37 @@ func fieldsAt(t reflect.Type, at []int, yield func(field) bool) bool {
 	return true
 }
 
-func (d *decoder) unknown(path, name string, known map[string]reflect.Type) {
+func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type) {
 	message := "unknown field"
 	if d.full() {
 		known = nil // it is only counted
 	}
-	if near := nearest(name, slices.Sorted(maps.Keys(known))); near != "" {
+	if near := closestName(name, slices.Sorted(maps.Keys(known))); near != "" {
 		message += fmt.Sprintf("; did you mean %s?", near)
 	}
 	d.add(path, spec.Invalid, nil, message)
 }
 
-// nearest is the name that was probably meant; empty where none is near.
-func nearest(name string, known []string) string {
-	best, least := "", max(2, len(name)/3)+1
+// closestName is the name that was probably meant; empty where none is near.
+func closestName(name string, known []string) string {
+	best, threshold := "", max(2, len(name)/3)+1
 	for _, k := range known {
 		if strings.EqualFold(k, name) {
 			return k
 		}
-		n := distance(strings.ToLower(name), strings.ToLower(k))
+		n := editDistance(strings.ToLower(name), strings.ToLower(k))
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
 			n = min(n, 1) // a name cut short
 		}
-		if n < least && n < len(k) {
-			best, least = k, n
+		if n < threshold && n < len(k) {
+			best, threshold = k, n
 		}
 	}
 	return best
 }
 
-// distance counts the letters to insert, delete, replace or swap with their neighbour; names over 64 bytes are far.
-func distance(a, b string) int {
+// editDistance counts the letters to insert, delete, replace or swap with their neighbour; names over 64 bytes are far.
+func editDistance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64
 	}

@@ -39,7 +39,7 @@ var differences = []difference{
 }
 
 // Where muster names an element of a list, Kubernetes names the list, or something else.
-var exacter = []struct {
+var pathRewrites = []struct {
 	ours *regexp.Regexp
 	as   string
 }{
@@ -51,25 +51,25 @@ var exacter = []struct {
 	{regexp.MustCompile(`(spec\.initContainers)\[[0-9]+\](\.ports\[[0-9]+\]\.hostPort)$`), "$1[0]$2"},
 }
 
-// theirs is muster's finding with Kubernetes' path.
-func theirs(f Finding) Finding {
-	for _, e := range exacter {
+// withKubernetesPath is muster's finding with Kubernetes' path.
+func withKubernetesPath(f FieldError) FieldError {
+	for _, e := range pathRewrites {
 		if e.as == "$1.downwarAPI" && f.Kind != spec.Forbidden || strings.HasSuffix(e.as, "[0]$2") && f.Kind != spec.Duplicate {
 			continue
 		}
 		f.Path = e.ours.ReplaceAllString(f.Path, e.as)
 	}
-	if at, _, ok := strings.Cut(f.Path, ".projected.sources["); ok && strings.Contains(f.text, doubled) {
+	if at, _, ok := strings.Cut(f.Path, ".projected.sources["); ok && strings.Contains(f.text, duplicatePaths) {
 		f.Path = at + ".projected"
 	}
 	return f
 }
 
-const doubled = "conflicting duplicate paths"
+const duplicatePaths = "conflicting duplicate paths"
 
 // meant tells whether a difference is on the list.
-func meant(ours bool, f Finding) bool {
-	path := general(f.Path)
+func isIntended(ours bool, f FieldError) bool {
+	path := withoutIndexes(f.Path)
 	for i := range differences {
 		d := &differences[i]
 		if d.ours != ours || d.kind != f.Kind {
@@ -90,16 +90,16 @@ var (
 
 // Compare is what muster does not find, and what it finds besides, but for what is meant. Where both agree that something is
 // wrong as a whole, its parts are not compared: each side looks into them as far as it likes.
-func Compare(wanted, got []Finding) (missed, extra []Finding) {
+func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
-		got[i] = theirs(got[i])
+		got[i] = withKubernetesPath(got[i])
 	}
-	got = tidy(got)
-	both := func(match func(Finding) bool) bool {
+	got = sortedUnique(got)
+	both := func(match func(FieldError) bool) bool {
 		return slices.ContainsFunc(wanted, match) && slices.ContainsFunc(got, match)
 	}
-	skip := func(f Finding) bool {
-		if at := owner.FindString(f.Path); at != "" && both(func(g Finding) bool {
+	skip := func(f FieldError) bool {
+		if at := owner.FindString(f.Path); at != "" && both(func(g FieldError) bool {
 			return g.Path == at && g.Kind == spec.Invalid ||
 				owner.FindString(g.Path) == at && g.Kind == spec.Forbidden && strings.Contains(g.text, "may not specify more")
 		}) {
@@ -111,23 +111,23 @@ func Compare(wanted, got []Finding) (missed, extra []Finding) {
 			return true // more findings than muster lists; and an empty text is to muster one that was left out
 		case f.Kind == spec.NotFound, f.Kind == spec.Duplicate && volume.MatchString(f.Path):
 			// Kubernetes forgets volumes that are wrong.
-			return both(func(g Finding) bool { return volume.MatchString(g.Path) })
+			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
 			// Of a wrong limit Kubernetes says it again for the request that follows from it.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
-			return both(func(g Finding) bool { return strings.HasPrefix(g.Path, limits) })
+			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):
-			return slices.ContainsFunc(got, func(g Finding) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
-		case strings.Contains(f.text, doubled):
+			return slices.ContainsFunc(got, func(g FieldError) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
+		case strings.Contains(f.text, duplicatePaths):
 			// Kubernetes lets the last one win, but in a projected volume; there muster looks at what else is wrong of the path first.
-			return !strings.HasSuffix(f.Path, ".projected") || both(func(g Finding) bool { return strings.HasPrefix(g.Path, f.Path+".") })
+			return !strings.HasSuffix(f.Path, ".projected") || both(func(g FieldError) bool { return strings.HasPrefix(g.Path, f.Path+".") })
 		}
 		return false
 	}
-	if slices.ContainsFunc(got, func(f Finding) bool { return f.Path == "" && f.Kind == spec.TooLong }) {
+	if slices.ContainsFunc(got, func(f FieldError) bool { return f.Path == "" && f.Kind == spec.TooLong }) {
 		return nil, nil
 	}
-	missed = slices.DeleteFunc(slices.Clone(wanted), func(f Finding) bool { return slices.ContainsFunc(got, f.same) || meant(false, f) || skip(f) })
-	extra = slices.DeleteFunc(slices.Clone(got), func(f Finding) bool { return slices.ContainsFunc(wanted, f.same) || meant(true, f) || skip(f) })
+	missed = slices.DeleteFunc(slices.Clone(wanted), func(f FieldError) bool { return slices.ContainsFunc(got, f.same) || isIntended(false, f) || skip(f) })
+	extra = slices.DeleteFunc(slices.Clone(got), func(f FieldError) bool { return slices.ContainsFunc(wanted, f.same) || isIntended(true, f) || skip(f) })
 	return missed, extra
 }

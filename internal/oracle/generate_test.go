@@ -18,7 +18,7 @@ type draw struct {
 }
 
 // some tells with that many chances in a hundred.
-func (t draw) some(percent int) bool { return t.upTo(100) < percent }
+func (t draw) chance(percent int) bool { return t.upTo(100) < percent }
 
 // upTo is a number below n, each as likely as any other: rapid's own ranges prefer the small ones.
 func (t draw) upTo(n int) int { return rapid.SampledFrom(numbers[:n]).Draw(t.T, "") }
@@ -40,7 +40,7 @@ func pick[V any](t draw, right, odd []V) V {
 
 // maybe is a pointer to a value, or nil.
 func maybe[V any](t draw, percent int, v func() V) *V {
-	if !t.some(percent) {
+	if !t.chance(percent) {
 		return nil
 	}
 	x := v()
@@ -48,9 +48,9 @@ func maybe[V any](t draw, percent int, v func() V) *V {
 }
 
 // many is a short list.
-func many[V any](t draw, most int, v func(i int) V) []V {
+func many[V any](t draw, limit int, v func(i int) V) []V {
 	var all []V
-	for i := range t.upTo(most + 1) {
+	for i := range t.upTo(limit + 1) {
 		all = append(all, v(i))
 	}
 	return all
@@ -64,27 +64,27 @@ func (t draw) pod() *corev1.Pod {
 	p := &corev1.Pod{}
 	p.Name = pick(t, []string{"web", "web.example", "a-1"}, []string{"", "Web", "-a", strings.Repeat("a", 254), "a_b", "a..b"})
 	p.Namespace = pick(t, []string{"", "default", "team-1"}, []string{"Team", "a.b", strings.Repeat("n", 64)})
-	if t.some(30) {
+	if t.chance(30) {
 		p.Labels = map[string]string{
 			pick(t, []string{"app", "example.com/app"}, []string{"", "a b", "/x", "Example.com/x", strings.Repeat("l", 64)}): pick(t, []string{"web", ""}, []string{"a b", "-", strings.Repeat("v", 64)}),
 		}
 	}
-	if t.some(20) {
+	if t.chance(20) {
 		p.Annotations = map[string]string{pick(t, []string{"note", "example.com/Note"}, []string{"", "a b", "x/y/z"}): "any thing"}
 	}
 	p.Spec = t.podSpec()
-	p.Spec.EnableServiceLinks = maybe(t, 30, func() bool { return t.some(50) })
-	if t.some(30) {
+	p.Spec.EnableServiceLinks = maybe(t, 30, func() bool { return t.chance(50) })
+	if t.chance(30) {
 		p.Spec.ImagePullSecrets = []corev1.LocalObjectReference{t.reference()}
 	}
 	if t.flaws == 0 {
-		mend(&p.Spec)
+		repair(&p.Spec)
 	}
 	return p
 }
 
-// mend takes out what does not go together; a pod without flaws is mostly right then.
-func mend(s *corev1.PodSpec) {
+// repair takes out what does not go together; a pod without flaws is mostly right then.
+func repair(s *corev1.PodSpec) {
 	if s.HostPID {
 		s.ShareProcessNamespace = nil
 	}
@@ -128,7 +128,7 @@ func mend(s *corev1.PodSpec) {
 		}
 	}
 	port := int32(20000)
-	mendContainer := func(c *corev1.Container, initial bool) {
+	repairContainer := func(c *corev1.Container, initial bool) {
 		for i := range c.Ports {
 			p := &c.Ports[i]
 			if p.HostPort != 0 || s.HostNetwork {
@@ -184,10 +184,10 @@ func mend(s *corev1.PodSpec) {
 		}
 	}
 	for i := range s.InitContainers {
-		mendContainer(&s.InitContainers[i], true)
+		repairContainer(&s.InitContainers[i], true)
 	}
 	for i := range s.Containers {
-		mendContainer(&s.Containers[i], false)
+		repairContainer(&s.Containers[i], false)
 	}
 }
 
@@ -195,45 +195,45 @@ func (t draw) podSpec() corev1.PodSpec {
 	s := corev1.PodSpec{
 		RestartPolicy: pick(t, []corev1.RestartPolicy{"", "Always", "OnFailure", "Never"}, []corev1.RestartPolicy{"always", "Sometimes"}),
 		Hostname:      pick(t, []string{"", "", "web"}, []string{"Web", "a.b", strings.Repeat("h", 64)}),
-		HostNetwork:   t.some(12), HostPID: t.some(12), HostIPC: t.some(12),
+		HostNetwork:   t.chance(12), HostPID: t.chance(12), HostIPC: t.chance(12),
 	}
 	s.TerminationGracePeriodSeconds = maybe(t, 30, func() int64 { return pick(t, []int64{0, 1, 30, 3600}, []int64{-1, -30}) })
-	s.ShareProcessNamespace = maybe(t, 20, func() bool { return t.some(60) })
-	if t.some(20) {
+	s.ShareProcessNamespace = maybe(t, 20, func() bool { return t.chance(60) })
+	if t.chance(20) {
 		s.NodeSelector = map[string]string{pick(t, []string{"disk", "example.com/disk"}, []string{"a b", ""}): pick(t, []string{"ssd", ""}, []string{"a b"})}
 	}
-	if t.some(25) {
+	if t.chance(25) {
 		s.ReadinessGates = many(t, 2, func(int) corev1.PodReadinessGate {
 			return corev1.PodReadinessGate{ConditionType: pick(t, []corev1.PodConditionType{"ready", "example.com/Gate"}, []corev1.PodConditionType{"", "a b"})}
 		})
 	}
-	if t.some(80) {
+	if t.chance(80) {
 		s.Volumes = many(t, 7, t.volume)
 	}
-	if t.some(30) {
+	if t.chance(30) {
 		s.SecurityContext = t.podSecurity()
 	}
 	s.Tolerations = many(t, 1, func(int) corev1.Toleration { return t.toleration() })
-	if t.some(20) {
+	if t.chance(20) {
 		s.Affinity = t.affinity()
 	}
-	if t.some(20) {
+	if t.chance(20) {
 		s.TopologySpreadConstraints = many(t, 2, func(int) corev1.TopologySpreadConstraint { return t.spread() })
 	}
 	s.DNSPolicy = pick(t, []corev1.DNSPolicy{"", "", "ClusterFirst", "Default", "ClusterFirstWithHostNet", "None"}, []corev1.DNSPolicy{"none"})
-	if s.DNSPolicy == corev1.DNSNone || t.some(15) {
+	if s.DNSPolicy == corev1.DNSNone || t.chance(15) {
 		s.DNSConfig = t.dns()
 	}
-	if t.some(60) {
+	if t.chance(60) {
 		s.InitContainers = many(t, 2, func(i int) corev1.Container {
 			return t.container(pick(t, []string{"init", "setup"}, nil)+string(rune('0'+i)), true)
 		})
 	}
 	s.Containers = []corev1.Container{t.container(pick(t, []string{"web"}, []string{"", "Web", "init0", strings.Repeat("c", 64)}), false)}
-	if t.some(50) {
+	if t.chance(50) {
 		s.Containers = append(s.Containers, t.container(pick(t, []string{"log"}, []string{"web", "a_b"}), false))
 	}
-	if pick(t, []bool{false}, []bool{true}) && t.some(20) {
+	if pick(t, []bool{false}, []bool{true}) && t.chance(20) {
 		s.Containers = nil
 	}
 	return s
@@ -249,16 +249,16 @@ func (t draw) container(name string, initial bool) corev1.Container {
 		TerminationMessagePolicy: pick(t, []corev1.TerminationMessagePolicy{"", "File", "FallbackToLogsOnError"},
 			[]corev1.TerminationMessagePolicy{"Logs"}),
 	}
-	if t.some(30) {
+	if t.chance(30) {
 		c.Args = []string{"--port", "80"}
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		c.Env = many(t, 2, func(int) corev1.EnvVar { return t.env() })
 	}
-	if t.some(25) {
+	if t.chance(25) {
 		c.EnvFrom = many(t, 2, func(int) corev1.EnvFromSource { return t.envFrom() })
 	}
-	if t.some(50) {
+	if t.chance(50) {
 		c.Ports = many(t, 2, func(i int) corev1.ContainerPort {
 			return corev1.ContainerPort{
 				Name:          pick(t, []string{"", []string{"http", "admin"}[i]}, []string{"http", "8080", "Http", "a--b", "waytoolongaportname"}),
@@ -268,19 +268,19 @@ func (t draw) container(name string, initial bool) corev1.Container {
 			}
 		})
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		c.Resources = t.resources()
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		c.VolumeMounts = many(t, 2, func(i int) corev1.VolumeMount {
 			return corev1.VolumeMount{
 				Name:      pick(t, []string{"v0", "v1"}, []string{"", "gone"}),
 				MountPath: pick(t, []string{[]string{"/data", "/cache"}[i]}, []string{"", "/data", "data", "/a:b"}),
-				SubPath:   pick(t, []string{"", "", "a/b"}, []string{"/a", "../a", "a/../b"}), ReadOnly: t.some(30),
+				SubPath:   pick(t, []string{"", "", "a/b"}, []string{"/a", "../a", "a/../b"}), ReadOnly: t.chance(30),
 			}
 		})
 	}
-	if t.some(30) {
+	if t.chance(30) {
 		c.SecurityContext = t.security()
 	}
 	if initial {
@@ -292,15 +292,15 @@ func (t draw) container(name string, initial bool) corev1.Container {
 			return pick(t, []corev1.ContainerRestartPolicy{"Always", "OnFailure", "Never"}, []corev1.ContainerRestartPolicy{"always", ""})
 		})
 	}
-	if c.RestartPolicy != nil && t.some(50) || t.some(1) {
+	if c.RestartPolicy != nil && t.chance(50) || t.chance(1) {
 		c.RestartPolicyRules = many(t, 2, func(int) corev1.ContainerRestartRule { return t.rule() })
 	}
 	sidecar := initial && c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways
-	if !initial || sidecar || t.some(3) {
+	if !initial || sidecar || t.chance(3) {
 		c.LivenessProbe = maybe(t, 50, func() corev1.Probe { return t.probe(false) })
 		c.ReadinessProbe = maybe(t, 50, func() corev1.Probe { return t.probe(true) })
 		c.StartupProbe = maybe(t, 50, func() corev1.Probe { return t.probe(false) })
-		if t.some(35) {
+		if t.chance(35) {
 			if c.Lifecycle = (&corev1.Lifecycle{PostStart: maybe(t, 60, t.hook), PreStop: maybe(t, 60, t.hook)}); *c.Lifecycle == (corev1.Lifecycle{}) {
 				c.Lifecycle = nil
 			}
@@ -311,7 +311,7 @@ func (t draw) container(name string, initial bool) corev1.Container {
 
 func (t draw) rule() corev1.ContainerRestartRule {
 	r := corev1.ContainerRestartRule{Action: pick(t, []corev1.ContainerRestartRuleAction{"Restart", "RestartAllContainers"}, []corev1.ContainerRestartRuleAction{"", "Stop"})}
-	if t.some(95) {
+	if t.chance(95) {
 		r.ExitCodes = &corev1.ContainerRestartRuleOnExitCodes{
 			Operator: pick(t, []corev1.ContainerRestartRuleOnExitCodesOperator{"In", "NotIn"}, []corev1.ContainerRestartRuleOnExitCodesOperator{"", "in"}),
 			Values:   pick(t, [][]int32{{1}, {42, 137}, {0}}, [][]int32{{}, make([]int32, 256), {-1}}),
@@ -322,25 +322,25 @@ func (t draw) rule() corev1.ContainerRestartRule {
 
 func (t draw) probe(readiness bool) corev1.Probe {
 	p := corev1.Probe{ProbeHandler: t.handler()}
-	if t.some(50) {
+	if t.chance(50) {
 		p.InitialDelaySeconds = t.int32s(0, 5)
 	}
-	if t.some(50) {
+	if t.chance(50) {
 		p.PeriodSeconds = t.int32s(0, 1, 10)
 	}
-	if t.some(50) {
+	if t.chance(50) {
 		p.TimeoutSeconds = t.int32s(0, 1, 10)
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		p.SuccessThreshold = pick(t, []int32{0, 1}, []int32{-1, 2})
 	}
-	if readiness && t.some(20) {
+	if readiness && t.chance(20) {
 		p.SuccessThreshold = 3
 	}
-	if t.some(50) {
+	if t.chance(50) {
 		p.FailureThreshold = t.int32s(0, 1, 30)
 	}
-	if !readiness && t.some(30) || t.flaws > 0 && t.some(15) {
+	if !readiness && t.chance(30) || t.flaws > 0 && t.chance(15) {
 		p.TerminationGracePeriodSeconds = maybe(t, 100, func() int64 { return pick(t, []int64{1, 60}, []int64{0, -1}) })
 	}
 	return p
@@ -358,7 +358,7 @@ func (t draw) get() *corev1.HTTPGetAction {
 		Scheme: pick(t, []corev1.URIScheme{"", "HTTP", "HTTPS"}, []corev1.URIScheme{"http", "FTP"}),
 		Host:   pick(t, []string{"", "", "", "127.0.0.1"}, nil),
 	}
-	if t.some(30) {
+	if t.chance(30) {
 		a.HTTPHeaders = many(t, 2, func(int) corev1.HTTPHeader {
 			return corev1.HTTPHeader{Name: pick(t, []string{"X-A", "Host"}, []string{"", "a b", "a_b", "ä"}), Value: "v"}
 		})
@@ -366,7 +366,7 @@ func (t draw) get() *corev1.HTTPGetAction {
 	a.Protocol = maybe(t, 20, func() corev1.HTTPProtocol {
 		return pick(t, []corev1.HTTPProtocol{"HTTP1", "HTTP2"}, []corev1.HTTPProtocol{"", "HTTP3"})
 	})
-	if a.Protocol != nil && *a.Protocol == "HTTP2" && t.some(80) {
+	if a.Protocol != nil && *a.Protocol == "HTTP2" && t.chance(80) {
 		a.Scheme, a.Host = "HTTP", ""
 	}
 	return a
@@ -422,7 +422,7 @@ func (t draw) hook() (h corev1.LifecycleHandler) {
 
 func (t draw) env() corev1.EnvVar {
 	e := corev1.EnvVar{Name: pick(t, []string{"A", "b.c", "X_1"}, []string{"", "1A", "a b", "A=B", "..", "."}), Value: pick(t, []string{"", "v", "$(A)"}, nil)}
-	if t.some(50) {
+	if t.chance(50) {
 		e.ValueFrom, e.Value = &corev1.EnvVarSource{}, pick(t, []string{""}, []string{"v"})
 		set := func(which int) {
 			switch which {
@@ -459,7 +459,7 @@ func (t draw) resourceRef(container string) *corev1.ResourceFieldSelector {
 		ContainerName: container,
 		Resource:      pick(t, []string{"limits.cpu", "requests.memory", "limits.memory", "requests.cpu"}, []string{"", "cpu", "limits.disk"}),
 	}
-	if t.some(50) {
+	if t.chance(50) {
 		r.Divisor = resource.MustParse(pick(t, []string{"1"}, []string{"1m", "1Mi", "1k"}))
 	}
 	if pick(t, []bool{false}, []bool{true}) {
@@ -486,10 +486,10 @@ func (t draw) envFrom() (s corev1.EnvFromSource) {
 		}
 	}
 	if pick(t, []bool{true}, []bool{false}) {
-		set(t.some(50))
+		set(t.chance(50))
 	}
 	if pick(t, []bool{false}, []bool{true}) {
-		set(t.some(50))
+		set(t.chance(50))
 	}
 	return s
 }
@@ -497,18 +497,18 @@ func (t draw) envFrom() (s corev1.EnvFromSource) {
 func (t draw) resources() (r corev1.ResourceRequirements) {
 	list := func() corev1.ResourceList {
 		l := corev1.ResourceList{}
-		if t.some(70) {
+		if t.chance(70) {
 			l[corev1.ResourceCPU] = resource.MustParse(pick(t, []string{"100m", "1", "250m"}, []string{"-1", "0", "1e-6"}))
 		}
-		if t.some(70) {
+		if t.chance(70) {
 			l[corev1.ResourceMemory] = resource.MustParse(pick(t, []string{"64Mi", "1Gi", "100M"}, []string{"-1", "0", "1.5"}))
 		}
 		return l
 	}
-	if t.some(60) {
+	if t.chance(60) {
 		r.Requests = list()
 	}
-	if t.some(60) {
+	if t.chance(60) {
 		r.Limits = list()
 	}
 	return r
@@ -516,13 +516,13 @@ func (t draw) resources() (r corev1.ResourceRequirements) {
 
 func (t draw) podSecurity() *corev1.PodSecurityContext {
 	s := &corev1.PodSecurityContext{
-		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.some(50) }),
+		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.chance(50) }),
 		FSGroup: maybe(t, 40, t.id),
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		s.SupplementalGroups = many(t, 2, func(int) int64 { return t.id() })
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		s.SeccompProfile = t.seccomp()
 	}
 	return s
@@ -536,10 +536,10 @@ func (t draw) seccomp() *corev1.SeccompProfile {
 
 func (t draw) security() *corev1.SecurityContext {
 	s := &corev1.SecurityContext{
-		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.some(50) }),
-		ReadOnlyRootFilesystem: maybe(t, 40, func() bool { return t.some(50) }), AllowPrivilegeEscalation: maybe(t, 40, func() bool { return t.some(50) }),
+		RunAsUser: maybe(t, 40, t.id), RunAsGroup: maybe(t, 40, t.id), RunAsNonRoot: maybe(t, 30, func() bool { return t.chance(50) }),
+		ReadOnlyRootFilesystem: maybe(t, 40, func() bool { return t.chance(50) }), AllowPrivilegeEscalation: maybe(t, 40, func() bool { return t.chance(50) }),
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		s.Capabilities = &corev1.Capabilities{
 			Add: many(t, 2, func(int) corev1.Capability {
 				return pick(t, []corev1.Capability{"NET_ADMIN", "CHOWN", "KILL"}, []corev1.Capability{"SYS_ADMIN"})
@@ -547,7 +547,7 @@ func (t draw) security() *corev1.SecurityContext {
 			Drop: many(t, 2, func(int) corev1.Capability { return pick(t, []corev1.Capability{"ALL", "CHOWN", "KILL"}, nil) }),
 		}
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		s.SeccompProfile = t.seccomp()
 	}
 	return s
@@ -559,7 +559,7 @@ func (t draw) volume(i int) corev1.Volume {
 		switch which {
 		case 0:
 			v.EmptyDir = &corev1.EmptyDirVolumeSource{Medium: pick(t, []corev1.StorageMedium{"", "Memory"}, nil)}
-			if t.some(50) {
+			if t.chance(50) {
 				q := resource.MustParse(pick(t, []string{"1Gi", "10Mi"}, []string{"-1"}))
 				v.EmptyDir.SizeLimit = &q
 			}
@@ -611,7 +611,7 @@ func (t draw) items() []corev1.KeyToPath {
 
 func (t draw) downward(int) corev1.DownwardAPIVolumeFile {
 	f := corev1.DownwardAPIVolumeFile{Path: t.path(), Mode: t.mode()}
-	if t.some(60) {
+	if t.chance(60) {
 		f.FieldRef = t.fieldRef()
 		f.FieldRef.FieldPath = pick(t, []string{"metadata.name", "metadata.labels", "metadata.annotations", "metadata.labels['a']"}, []string{"", "spec.nodeName", "status.podIP"})
 	} else {
@@ -651,7 +651,7 @@ func (t draw) requirement() corev1.NodeSelectorRequirement {
 
 func (t draw) nodeTerm() corev1.NodeSelectorTerm {
 	n := corev1.NodeSelectorTerm{MatchExpressions: many(t, 2, func(int) corev1.NodeSelectorRequirement { return t.requirement() })}
-	if t.some(40) {
+	if t.chance(40) {
 		n.MatchFields = []corev1.NodeSelectorRequirement{{
 			Key: pick(t, []string{"metadata.name"}, []string{"metadata.uid", ""}), Operator: pick(t, []corev1.NodeSelectorOperator{"In", "NotIn"}, []corev1.NodeSelectorOperator{"Exists"}),
 			Values: pick(t, [][]string{{"node-1"}}, [][]string{nil, {"a", "b"}}),
@@ -662,10 +662,10 @@ func (t draw) nodeTerm() corev1.NodeSelectorTerm {
 
 func (t draw) selector() *metav1.LabelSelector {
 	s := &metav1.LabelSelector{}
-	if t.some(60) {
+	if t.chance(60) {
 		s.MatchLabels = map[string]string{pick(t, []string{"app"}, []string{"a b"}): pick(t, []string{"web"}, []string{"a b"})}
 	}
-	if t.some(40) {
+	if t.chance(40) {
 		e := metav1.LabelSelectorRequirement{Key: pick(t, []string{"tier"}, []string{"", "a b"}),
 			Operator: pick(t, []metav1.LabelSelectorOperator{"In", "NotIn", "Exists", "DoesNotExist"}, []metav1.LabelSelectorOperator{"", "Gt"})}
 		switch e.Operator {
@@ -681,13 +681,13 @@ func (t draw) selector() *metav1.LabelSelector {
 
 func (t draw) podTerm() corev1.PodAffinityTerm {
 	p := corev1.PodAffinityTerm{TopologyKey: pick(t, []string{"kubernetes.io/hostname", "zone"}, []string{"", "a b"})}
-	if t.some(85) {
+	if t.chance(85) {
 		p.LabelSelector = t.selector()
 	}
-	if t.some(30) {
+	if t.chance(30) {
 		p.Namespaces = []string{pick(t, []string{"default"}, []string{"A", ""})}
 	}
-	if t.some(20) {
+	if t.chance(20) {
 		p.NamespaceSelector = &metav1.LabelSelector{}
 	}
 	return p
@@ -696,13 +696,13 @@ func (t draw) podTerm() corev1.PodAffinityTerm {
 func (t draw) affinity() *corev1.Affinity {
 	a := &corev1.Affinity{}
 	weight := func() int32 { return pick(t, []int32{1, 50, 100}, []int32{0, 101, -1}) }
-	if t.some(60) {
+	if t.chance(60) {
 		a.NodeAffinity = &corev1.NodeAffinity{
 			PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, func(int) corev1.PreferredSchedulingTerm {
 				return corev1.PreferredSchedulingTerm{Weight: weight(), Preference: t.nodeTerm()}
 			}),
 		}
-		if t.some(60) {
+		if t.chance(60) {
 			a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution = &corev1.NodeSelector{
 				NodeSelectorTerms: pick(t, [][]corev1.NodeSelectorTerm{{t.nodeTerm()}, {t.nodeTerm(), t.nodeTerm()}}, [][]corev1.NodeSelectorTerm{nil})}
 		}
@@ -711,10 +711,10 @@ func (t draw) affinity() *corev1.Affinity {
 		return corev1.WeightedPodAffinityTerm{Weight: weight(), PodAffinityTerm: t.podTerm()}
 	}
 	term := func(int) corev1.PodAffinityTerm { return t.podTerm() }
-	if t.some(60) {
+	if t.chance(60) {
 		a.PodAffinity = &corev1.PodAffinity{PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term)}
 	}
-	if t.some(60) {
+	if t.chance(60) {
 		a.PodAntiAffinity = &corev1.PodAntiAffinity{PreferredDuringSchedulingIgnoredDuringExecution: many(t, 2, weighted), RequiredDuringSchedulingIgnoredDuringExecution: many(t, 2, term)}
 	}
 	return a
@@ -725,7 +725,7 @@ func (t draw) spread() corev1.TopologySpreadConstraint {
 		MaxSkew: pick(t, []int32{1, 2}, []int32{0, -1}), TopologyKey: pick(t, []string{"zone", "kubernetes.io/hostname"}, []string{"", "a b"}),
 		WhenUnsatisfiable: pick(t, []corev1.UnsatisfiableConstraintAction{"DoNotSchedule", "ScheduleAnyway"}, []corev1.UnsatisfiableConstraintAction{"", "Never"}),
 	}
-	if t.some(90) {
+	if t.chance(90) {
 		s.LabelSelector = t.selector()
 	}
 	return s

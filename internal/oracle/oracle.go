@@ -31,18 +31,18 @@ func init() {
 	}
 }
 
-// Finding is one error by its path and kind: what it says in words is each side's own.
-type Finding struct {
+// FieldError is one error by its path and kind: what it says in words is each side's own.
+type FieldError struct {
 	Path string         `json:"path"`
 	Kind spec.ErrorKind `json:"kind"`
 	// text is what the side says itself, for people.
 	text string
 }
 
-func (f Finding) same(g Finding) bool { return f.Path == g.Path && f.Kind == g.Kind }
+func (f FieldError) same(g FieldError) bool { return f.Path == g.Path && f.Kind == g.Kind }
 
 // Kubernetes defaults and validates a pod as its API server does at its creation, and returns the pod with its defaults.
-func Kubernetes(p *corev1.Pod) (*corev1.Pod, []Finding, error) {
+func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	corev1api.SetObjectDefaults_Pod(p)
 	if p.Namespace == "" {
@@ -54,15 +54,15 @@ func Kubernetes(p *corev1.Pod) (*corev1.Pod, []Finding, error) {
 	}
 	opts := podutil.GetValidationOptionsFromPodSpecAndMeta(&in.Spec, nil, &in.ObjectMeta, nil)
 	opts.ResourceIsPod = true
-	var all []Finding
+	var all []FieldError
 	for _, e := range validation.ValidatePodCreate(&in, opts) {
 		kind, known := kinds[e.Type]
 		if !known {
 			return nil, nil, fmt.Errorf("an error of the kind %s: %w", e.Type, e)
 		}
-		all = append(all, Finding{Path: e.Field, Kind: kind, text: e.Error()})
+		all = append(all, FieldError{Path: e.Field, Kind: kind, text: e.Error()})
 	}
-	return p, tidy(all), nil
+	return p, sortedUnique(all), nil
 }
 
 var kinds = map[field.ErrorType]spec.ErrorKind{
@@ -72,7 +72,7 @@ var kinds = map[field.ErrorType]spec.ErrorKind{
 }
 
 // Muster decodes, defaults and validates the same pod.
-func Muster(p *corev1.Pod) (*spec.Pod, []Finding, error) {
+func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	p.APIVersion, p.Kind = "v1", "Pod"
 	data, err := json.Marshal(p)
@@ -86,21 +86,21 @@ func Muster(p *corev1.Pod) (*spec.Pod, []Finding, error) {
 	if len(objects) != 1 {
 		return nil, nil, fmt.Errorf("%d objects of one", len(objects))
 	}
-	var all []Finding
-	_, errs := spec.SplitWarnings(objects[0].Findings)
+	var all []FieldError
+	_, errs := spec.SplitWarnings(objects[0].Errors)
 	for _, f := range errs {
-		all = append(all, Finding{Path: f.Path, Kind: f.Kind, text: f.String()})
+		all = append(all, FieldError{Path: f.Path, Kind: f.Kind, text: f.String()})
 	}
 	pod, _ := objects[0].Value.(*spec.Pod)
 	if pod != nil {
 		spec.DefaultPod(pod)
 	}
-	return pod, tidy(all), nil
+	return pod, sortedUnique(all), nil
 }
 
 // tidy sorts findings, and leaves one of those that are alike.
-func tidy(all []Finding) []Finding {
-	slices.SortFunc(all, func(a, b Finding) int {
+func sortedUnique(all []FieldError) []FieldError {
+	slices.SortFunc(all, func(a, b FieldError) int {
 		if a.Path != b.Path {
 			if a.Path < b.Path {
 				return -1
@@ -115,10 +115,10 @@ func tidy(all []Finding) []Finding {
 		}
 		return 0
 	})
-	return slices.CompactFunc(all, Finding.same)
+	return slices.CompactFunc(all, FieldError.same)
 }
 
 var indices = regexp.MustCompile(`\[[0-9]+\]`)
 
 // general is a path without its indices.
-func general(path string) string { return indices.ReplaceAllString(path, "") }
+func withoutIndexes(path string) string { return indices.ReplaceAllString(path, "") }

@@ -100,7 +100,7 @@ func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
 		lines++
 		var kept struct {
 			Pod      corev1.Pod
-			Findings []Finding
+			Findings []FieldError
 		}
 		if err := json.Unmarshal([]byte(line), &kept); err != nil {
 			t.Fatal(err)
@@ -113,7 +113,7 @@ func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !slices.EqualFunc(got, kept.Findings, Finding.same) {
+		if !slices.EqualFunc(got, kept.Findings, FieldError.same) {
 			t.Errorf("line %d: muster finds %v; go test -update writes the file anew", lines, got)
 		}
 		if missed, extra := Compare(wanted, got); len(missed)+len(extra) > 0 {
@@ -126,22 +126,22 @@ func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
 }
 
 func TestADifferenceThatIsNotNamedIsFound(t *testing.T) {
-	found := Finding{Path: "spec.containers[0].livenessProbe.periodSeconds", Kind: spec.Invalid}
-	if missed, extra := Compare([]Finding{found}, nil); len(missed) != 1 || len(extra) != 0 {
+	found := FieldError{Path: "spec.containers[0].livenessProbe.periodSeconds", Kind: spec.Invalid}
+	if missed, extra := Compare([]FieldError{found}, nil); len(missed) != 1 || len(extra) != 0 {
 		t.Errorf("missed %v, besides %v", missed, extra)
 	}
-	if missed, extra := Compare(nil, []Finding{found}); len(missed) != 0 || len(extra) != 1 {
+	if missed, extra := Compare(nil, []FieldError{found}); len(missed) != 0 || len(extra) != 1 {
 		t.Errorf("missed %v, besides %v", missed, extra)
 	}
 	other := found
 	other.Kind = spec.Required
-	if missed, extra := Compare([]Finding{found}, []Finding{other}); len(missed) != 1 || len(extra) != 1 {
+	if missed, extra := Compare([]FieldError{found}, []FieldError{other}); len(missed) != 1 || len(extra) != 1 {
 		t.Errorf("missed %v, besides %v", missed, extra)
 	}
 }
 
 // free are maps whose keys are no fields.
-var free = map[string]bool{"labels": true, "annotations": true, "nodeSelector": true, "matchLabels": true}
+var userMaps = map[string]bool{"labels": true, "annotations": true, "nodeSelector": true, "matchLabels": true}
 
 // count counts the fields that are set in a pod, each once. An init container's are those of a container.
 func count(p *corev1.Pod, counts map[string]int) {
@@ -154,7 +154,7 @@ func count(p *corev1.Pod, counts map[string]int) {
 		switch v := v.(type) {
 		case map[string]any:
 			for k, x := range v {
-				if path := strings.TrimPrefix(at+"."+strings.Replace(k, "initContainers", "containers", 1), "."); free[k] {
+				if path := strings.TrimPrefix(at+"."+strings.Replace(k, "initContainers", "containers", 1), "."); userMaps[k] {
 					seen[path] = true
 				} else {
 					walk(path, x)
@@ -175,4 +175,4 @@ func count(p *corev1.Pod, counts map[string]int) {
 }
 
 // String is what a failing test shows.
-func (f Finding) String() string { return fmt.Sprintf("%s %s", f.Path, f.Kind) }
+func (f FieldError) String() string { return fmt.Sprintf("%s %s", f.Path, f.Kind) }

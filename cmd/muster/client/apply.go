@@ -144,7 +144,7 @@ func runApply(ctx context.Context, o *options, a applyFlags) error {
 		return cli.Usagef("--dry-run=%s: want none, server or client", a.dryRun)
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepClaims: true})
+		objects, failed, err := o.readManifests(ctx, a.files, manifest.Options{IgnoreUnsupported: a.ignoreUnsupported, KeepServerFields: true})
 		if err != nil {
 			return err
 		}
@@ -255,7 +255,7 @@ type object struct {
 	namespace, name string
 	value           kind.Message
 	// serverFields are the manifest's values for server-set fields. lenient is true with --ignore-unsupported.
-	serverFields []manifest.Claim
+	serverFields []manifest.ServerField
 	lenient      bool
 }
 

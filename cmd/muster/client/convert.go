@@ -38,10 +38,10 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 		if f.Name != "" {
 			ref += ": " + strings.ToLower(f.Kind) + "/" + f.Name
 		}
-		for i := range f.Findings {
-			line := f.Findings[i].String()
-			if f.Findings[i].Warning {
-				line = "warning: " + strings.TrimPrefix(f.Findings[i].Path+": ", ": ") + f.Findings[i].Message
+		for i := range f.Errors {
+			line := f.Errors[i].String()
+			if f.Errors[i].Warning {
+				line = "warning: " + strings.TrimPrefix(f.Errors[i].Path+": ", ": ") + f.Errors[i].Message
 			}
 			fmt.Fprintf(o.env.Stderr, "%s: %s\n", ref, oneLine(line))
 		}
@@ -53,7 +53,7 @@ func (o *options) readManifests(ctx context.Context, files []string, opts manife
 			bad = true
 			continue
 		}
-		x := object{source: f.Source, namespace: namespace, name: f.Name, serverFields: f.Claims, lenient: opts.IgnoreUnsupported}
+		x := object{source: f.Source, namespace: namespace, name: f.Name, serverFields: f.ServerFields, lenient: opts.IgnoreUnsupported}
 		if f.Value == nil {
 			continue // the kind is ignored, with a warning
 		}

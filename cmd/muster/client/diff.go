@@ -76,7 +76,7 @@ type comparison struct {
 
 func runDiff(ctx context.Context, o *options, d diffFlags) error {
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepClaims: true})
+		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepServerFields: true})
 		if err != nil {
 			return err
 		}
@@ -149,7 +149,7 @@ func userFields(value any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return manifest.WithoutClaims(object), nil
+	return manifest.WithoutServerFields(object), nil
 }
 
 // mask replaces a Secret's values with asterisks. Changed values still show up as a difference.

@@ -126,8 +126,8 @@ func TestDeploymentsAndBudgetsRoundTrip(t *testing.T) {
 func TestPodManifestRoundTrips(t *testing.T) {
 	decode := func(text []byte) *spec.Pod {
 		t.Helper()
-		objects, err := manifest.Decode(text, "test", manifest.Options{KeepClaims: true})
-		if err != nil || len(objects) != 1 || len(objects[0].Findings) > 0 || objects[0].Value == nil {
+		objects, err := manifest.Decode(text, "test", manifest.Options{KeepServerFields: true})
+		if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || objects[0].Value == nil {
 			t.Fatalf("manifest: %v, %+v", err, objects)
 		}
 		p := objects[0].Value.(*spec.Pod)
