@@ -99,7 +99,7 @@ func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) 
 		case req.GetNamespace() == "":
 			return nil, invalid("namespace", "required with target")
 		}
-		d, _, ok := store.Get[*spec.Deployment](s.deps.Cache.View(), store.Key{Family: store.Deployments, Namespace: req.GetNamespace(), Name: name})
+		d, _, ok := store.Get[*spec.Deployment](s.deps.Cache.View(), deploymentKey(spec.ObjectName{Namespace: req.GetNamespace(), Name: name}))
 		if !ok {
 			return nil, fmt.Errorf("deployment %s/%s: %w", req.GetNamespace(), name, store.ErrNotFound)
 		}
@@ -115,29 +115,17 @@ func (s *clusterService) Resume(_ context.Context, req *musterv1.ResumeRequest) 
 }
 
 func (s *clusterService) CreateToken(ctx context.Context, req *musterv1.CreateTokenRequest) (*musterv1.CreateTokenResponse, error) {
-	role, ttl, uses := req.GetRole(), time.Hour, 1
-	if role == musterv1.Role_ROLE_UNSPECIFIED {
-		role = musterv1.Role_ROLE_NODE
-	}
+	role, ttl, uses := cmp.Or(req.GetRole(), musterv1.Role_ROLE_NODE), time.Hour, int(cmp.Or(req.GetUses(), 1))
 	if req.GetTtl() != nil {
 		ttl = req.GetTtl().AsDuration()
 	}
-	if req.GetUses() != 0 {
-		uses = int(req.GetUses())
-	}
 	token, err := s.deps.Tokens.Create(ctx, role, ttl, uses)
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.CreateTokenResponse{Token: token}, nil
+	return &musterv1.CreateTokenResponse{Token: token}, err
 }
 
 func (s *clusterService) ListTokens(ctx context.Context, _ *musterv1.ListTokensRequest) (*musterv1.ListTokensResponse, error) {
 	tokens, err := s.deps.Tokens.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.ListTokensResponse{Tokens: tokens}, nil
+	return &musterv1.ListTokensResponse{Tokens: tokens}, err
 }
 
 func (s *clusterService) RevokeToken(ctx context.Context, req *musterv1.RevokeTokenRequest) (*musterv1.RevokeTokenResponse, error) {
@@ -149,8 +137,5 @@ func (s *clusterService) RevokeToken(ctx context.Context, req *musterv1.RevokeTo
 
 func (s *clusterService) Login(ctx context.Context, req *musterv1.LoginRequest) (*musterv1.LoginResponse, error) {
 	cert, ca, err := s.deps.Tokens.Login(ctx, req.GetTokenId(), req.GetSecret(), req.GetCsr())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.LoginResponse{Certificate: cert, Ca: ca}, nil
+	return &musterv1.LoginResponse{Certificate: cert, Ca: ca}, err
 }

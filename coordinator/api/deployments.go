@@ -65,7 +65,9 @@ func (a *API) markDeploymentDeleted(old spec.Object) ([]store.Write, spec.Object
 	return []store.Write{{Key: deploymentKey(d.Key()), Value: &d}}, &d
 }
 
-func (s *deploymentService) ListDeploymentRevisions(_ context.Context, req *musterv1.ListDeploymentRevisionsRequest) (*musterv1.ListDeploymentRevisionsResponse, error) {
+func (s *deploymentService) ListDeploymentRevisions(
+	_ context.Context, req *musterv1.ListDeploymentRevisionsRequest,
+) (*musterv1.ListDeploymentRevisionsResponse, error) {
 	name, err := objectName(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, err

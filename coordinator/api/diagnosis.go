@@ -24,21 +24,12 @@ const historyTimeout = 5 * time.Second
 
 // GetPodStory explains how a pod reached its current state, for "muster why".
 func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryRequest) (*musterv1.GetPodStoryResponse, error) {
-	name, err := objectName(req.GetNamespace(), req.GetName())
+	p, v, err := s.lookupPod(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, err
 	}
-	v := s.deps.Cache.View()
-	p, ok := fleet.LookupPod(v, name)
-	if !ok {
-		return nil, notFound("pod", name)
-	}
-	if c := req.GetContainer(); c != "" && p.Spec.Container(c) == nil {
-		var has []string
-		for _, sc := range p.Spec.AllContainers() {
-			has = append(has, sc.Name)
-		}
-		return nil, invalid("container", fmt.Sprintf("pod %s has no container %q: it has %s", name, c, strings.Join(has, ", ")))
+	if err := checkContainer(&p, "container", req.GetContainer()); err != nil {
+		return nil, err
 	}
 	f := &diagnosis.Input{Now: s.deps.Now(), Pod: p.Pod, Node: p.Node(), Status: fleet.PodStatus(v, &p), Container: req.GetContainer()}
 	f.NodeStatus, _, _ = store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: p.Node()})
@@ -49,7 +40,8 @@ func (s *podService) GetPodStory(ctx context.Context, req *musterv1.GetPodStoryR
 		if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
 			f.Refusal = s.whyNotMoved(&p)
 		}
-		rows := s.deps.Probes.List(probes.Filter{Namespace: p.Namespace, Pod: p.Name, Match: func(r *probes.Row) bool { return r.ID.PodUID == p.UID }})
+		samePod := func(r *probes.Row) bool { return r.ID.PodUID == p.UID }
+		rows := s.deps.Probes.List(probes.Filter{Namespace: p.Namespace, Pod: p.Name, Match: samePod})
 		for i := range rows {
 			f.Probes = append(f.Probes, rows[i].ProbeState)
 		}
@@ -77,7 +69,9 @@ func movesOf(v *store.View, uid string) (all []spec.Failover) {
 
 // fetchHistories requests the container histories of a pod from its agent. If the request fails, unavailable has the reason for
 // the user. err is set only if ctx ends.
-func (s *podService) fetchHistories(ctx context.Context, p *fleet.Pod, container string) (all []spec.ContainerHistory, unavailable string, err error) {
+func (s *podService) fetchHistories(
+	ctx context.Context, p *fleet.Pod, container string,
+) (all []spec.ContainerHistory, unavailable string, err error) {
 	ask := &agentv1.Ask{Question: &agentv1.Ask_Evidence{Evidence: &agentv1.EvidenceAsk{Uid: p.UID, Container: container}}}
 	actx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/serving"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -151,17 +153,18 @@ func Status(err error) *status.Status {
 				Field: f.Path, Description: f.Detail(), Reason: string(f.Kind),
 			})
 		}
-		return statusWithDetails(codes.InvalidArgument, bad.Error(), &errdetails.ErrorInfo{Reason: reason.Invalid, Domain: reason.Domain}, request)
+		return statusWithDetails(codes.InvalidArgument, bad.Error(), reason.Invalid, request)
 	}
 	for _, row := range errorTable {
 		if errors.Is(err, row.err) {
-			return statusWithDetails(row.code, err.Error(), &errdetails.ErrorInfo{Reason: row.reason, Domain: reason.Domain})
+			return statusWithDetails(row.code, err.Error(), row.reason)
 		}
 	}
-	return statusWithDetails(codes.Internal, "internal error", &errdetails.ErrorInfo{Reason: reason.Internal, Domain: reason.Domain})
+	return statusWithDetails(codes.Internal, "internal error", reason.Internal)
 }
 
-func statusWithDetails(code codes.Code, msg string, details ...protoadapt.MessageV1) *status.Status {
+func statusWithDetails(code codes.Code, msg, why string, details ...protoadapt.MessageV1) *status.Status {
+	details = append([]protoadapt.MessageV1{&errdetails.ErrorInfo{Reason: why, Domain: reason.Domain}}, details...)
 	s := status.New(code, msg)
 	if d, err := s.WithDetails(details...); err == nil {
 		return d
@@ -196,4 +199,23 @@ func convertError(log *slog.Logger, method string, err error) error {
 		log.Error("request failed", "method", method, "err", err)
 	}
 	return s.Err()
+}
+
+// agentError has the message of an agent and wraps the matching error from errorTable.
+type agentError struct {
+	text string
+	err  error
+}
+
+func (e *agentError) Error() string { return e.text }
+func (e *agentError) Unwrap() error { return e.err }
+
+// fromAgentError converts an agent's error, so that the client receives the same reason and message.
+func fromAgentError(e *agentv1.AnswerError) error {
+	for _, row := range errorTable {
+		if row.reason == e.GetReason() {
+			return &agentError{e.GetMessage(), row.err}
+		}
+	}
+	return fmt.Errorf("agent answered %s: %s", e.GetReason(), e.GetMessage())
 }

@@ -54,7 +54,9 @@ func (s *podService) EvictPod(ctx context.Context, req *musterv1.EvictPodRequest
 //
 // The transaction rewrites the state record of each budget, on the condition that the record is unchanged. Concurrent evictions
 // under one budget therefore conflict, and each decision accounts for all earlier evictions.
-func (s *podService) evict(ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName) (done musterv1.Eviction, retry bool, err error) {
+func (s *podService) evict(
+	ctx context.Context, req *musterv1.EvictPodRequest, name spec.ObjectName,
+) (done musterv1.Eviction, retry bool, err error) {
 	const none = musterv1.Eviction_EVICTION_UNSPECIFIED
 	v, err := s.currentView(ctx)
 	if err != nil {

@@ -1,13 +1,13 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -32,8 +32,8 @@ func (s *podService) exec(stream musterv1.PodService_ExecPodServer, start *muste
 	if err != nil {
 		return err
 	}
-	container, err := execContainer(&p, start.GetContainer())
-	if err != nil {
+	container := cmp.Or(start.GetContainer(), p.Spec.Containers[0].Name)
+	if err := checkContainer(&p, "start.container", container); err != nil {
 		return err
 	}
 	if err := stream.Send(&musterv1.ExecPodResponse{Output: &musterv1.ExecPodResponse_Container{Container: container}}); err != nil {
@@ -88,20 +88,6 @@ func execStart(stream musterv1.PodService_ExecPodServer) (*musterv1.ExecStart, e
 		return nil, invalid("start.command", fmt.Sprintf("%d arguments, at most %d", n, maxCommand))
 	}
 	return start, nil
-}
-
-func execContainer(p *fleet.Pod, name string) (string, error) {
-	if name == "" {
-		return p.Spec.Containers[0].Name, nil
-	}
-	if p.Spec.Container(name) == nil {
-		var have []string
-		for _, c := range p.Spec.AllContainers() {
-			have = append(have, c.Name)
-		}
-		return "", invalid("start.container", fmt.Sprintf("pod %s has no container %q, it has %v", p.Key(), name, have))
-	}
-	return name, nil
 }
 
 func execInput(m *musterv1.ExecPodRequest) (*agentv1.InteractResponse, error) {

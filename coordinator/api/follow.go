@@ -26,7 +26,9 @@ const (
 
 // WatchProbeResults relays a pod's new probe results from its agent. The coordinator buffers nothing. If the client is slow, the
 // agent drops results and reports their number.
-func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer) error {
+func (s *probeService) WatchProbeResults(
+	req *musterv1.WatchProbeResultsRequest, stream musterv1.ProbeService_WatchProbeResultsServer,
+) error {
 	p, err := s.reachablePod(req.GetNamespace(), req.GetPod())
 	if err != nil {
 		return err
@@ -41,7 +43,9 @@ func (s *probeService) WatchProbeResults(req *musterv1.WatchProbeResultsRequest,
 		ended <- s.waitForProbesToEnd(ctx, &p)
 		cancel()
 	}()
-	ask := &agentv1.Ask{Question: &agentv1.Ask_Follow{Follow: &agentv1.FollowAsk{Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind()}}}
+	ask := &agentv1.Ask{Question: &agentv1.Ask_Follow{Follow: &agentv1.FollowAsk{
+		Uid: p.UID, Container: req.GetContainer(), Kind: req.GetKind(),
+	}}}
 	err = s.deps.Sessions.Ask(ctx, p.Node(), ask, func(a *agentv1.AnswerRequest) error {
 		if e := a.GetError(); e != nil {
 			return fromAgentError(e)
@@ -72,12 +76,8 @@ func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) erro
 		}
 		kinds = []spec.ProbeKind{k}
 	}
-	if container != "" && p.Spec.Container(container) == nil {
-		var have []string
-		for _, c := range p.Spec.AllContainers() {
-			have = append(have, c.Name)
-		}
-		return invalid("container", fmt.Sprintf("pod %s has no container %q, it has %v", p.Key(), container, have))
+	if err := checkContainer(p, "container", container); err != nil {
+		return err
 	}
 	for _, c := range p.Spec.AllContainers() {
 		if (container == "" || container == c.Name) && slices.ContainsFunc(kinds, func(k spec.ProbeKind) bool { return c.Probe(k) != nil }) {

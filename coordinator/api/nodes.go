@@ -196,7 +196,7 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 		if _, err := s.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{revocation}}); err != nil {
 			return nil, fmt.Errorf("revoke the certificate of node %s: %w", name, err)
 		}
-		return nil, fmt.Errorf("the certificate of node %s is revoked, but %d pods remain: delete it again after they move: %w", name, pods, ErrNodeInUse)
+		return nil, fmt.Errorf("node %s: certificate revoked; delete it again after its %d pods have moved: %w", name, pods, ErrNodeInUse)
 	case pods > 0:
 		return nil, fmt.Errorf("node %s has %d pods: delete or move them first: %w", name, pods, ErrNodeInUse)
 	}

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 
-	"github.com/musterhq/muster/coordinator/fleet"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -13,13 +12,9 @@ type placementService struct {
 }
 
 func (s *placementService) ExplainPod(_ context.Context, req *musterv1.ExplainPodRequest) (*musterv1.ExplainPodResponse, error) {
-	name, err := objectName(req.GetNamespace(), req.GetName())
+	p, _, err := s.lookupPod(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return nil, err
-	}
-	p, ok := fleet.LookupPod(s.deps.Cache.View(), name)
-	if !ok {
-		return nil, notFound("pod", name)
 	}
 	resp := &musterv1.ExplainPodResponse{}
 	for _, r := range s.deps.Leader.ExplainNodes(p.Pod) {

@@ -36,15 +36,33 @@ func podToProto(v *store.View, p *fleet.Pod) *musterv1.Pod {
 
 func podSortKey(p *fleet.Pod) string { return sortKey(p.Namespace, p.Name) }
 
+// lookupPod returns the pod that a request names, and the view in which it was found.
+func (a *API) lookupPod(namespace, name string) (fleet.Pod, *store.View, error) {
+	n, err := objectName(namespace, name)
+	v := a.deps.Cache.View()
+	p, ok := fleet.LookupPod(v, n)
+	if err == nil && !ok {
+		err = notFound("pod", n)
+	}
+	return p, v, err
+}
+
+// checkContainer returns an error for the request field unless name is empty or names a container of p.
+func checkContainer(p *fleet.Pod, field, name string) error {
+	if name == "" || p.Spec.Container(name) != nil {
+		return nil
+	}
+	var names []string
+	for _, c := range p.Spec.AllContainers() {
+		names = append(names, c.Name)
+	}
+	return invalid(field, fmt.Sprintf("pod %s has no container %q, it has %v", p.Key(), name, names))
+}
+
 func (s *podService) get(_ context.Context, req kind.Request) (resp kind.Response, err error) {
-	name, err := objectName(req.Namespace, req.Name)
+	p, v, err := s.lookupPod(req.Namespace, req.Name)
 	if err != nil {
 		return resp, err
-	}
-	v := s.deps.Cache.View()
-	p, ok := fleet.LookupPod(v, name)
-	if !ok {
-		return resp, notFound("pod", name)
 	}
 	return kind.Response{Object: podToProto(v, &p)}, nil
 }
@@ -167,7 +185,7 @@ func (a *API) completePodResponse(req kind.Request, old, object spec.Object, res
 	}
 	if ok && old != nil && p.Binding != nil && p.Binding.Class != spec.Fenced &&
 		pod.FailoverClass() == spec.Fenced && old.(*spec.Pod).FailoverClass() != spec.Fenced {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the running instance is still %s: if its node is lost, you must move the pod yourself; "+
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the running instance is still %s: if its node is lost, you must move it yourself; "+
 			"\"muster move %s\" starts it elsewhere as fenced", p.Binding.Class, pod.Name))
 	}
 }
@@ -231,22 +249,16 @@ func (s *podService) MovePod(ctx context.Context, req *musterv1.MovePodRequest) 
 }
 
 // reachablePod looks up a pod. It returns ErrNodeUnreachable unless the pod is bound to a node with a session.
-func (s *API) reachablePod(namespace, name string) (fleet.Pod, error) {
-	n, err := objectName(namespace, name)
-	if err != nil {
-		return fleet.Pod{}, err
+func (a *API) reachablePod(namespace, name string) (fleet.Pod, error) {
+	p, _, err := a.lookupPod(namespace, name)
+	switch {
+	case err != nil:
+	case p.Binding == nil:
+		err = fmt.Errorf("pod %s is bound to no node: %w", p.Key(), ErrNodeUnreachable)
+	case !a.deps.Sessions.Connected(p.Node()):
+		err = fmt.Errorf("pod %s on node %q: %w", p.Key(), p.Node(), ErrNodeUnreachable)
 	}
-	p, ok := fleet.LookupPod(s.deps.Cache.View(), n)
-	if !ok {
-		return fleet.Pod{}, notFound("pod", n)
-	}
-	if p.Binding == nil {
-		return fleet.Pod{}, fmt.Errorf("pod %s is bound to no node: %w", n, ErrNodeUnreachable)
-	}
-	if !s.deps.Sessions.Connected(p.Node()) {
-		return fleet.Pod{}, fmt.Errorf("pod %s on node %q: %w", n, p.Node(), ErrNodeUnreachable)
-	}
-	return p, nil
+	return p, err
 }
 
 func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream musterv1.PodService_ReadPodLogsServer) error {
@@ -274,23 +286,4 @@ func (s *podService) ReadPodLogs(req *musterv1.ReadPodLogsRequest, stream muster
 		}
 		return stream.Send(&musterv1.ReadPodLogsResponse{Data: a.GetData()})
 	})
-}
-
-// agentError has the message of an agent and wraps the matching error from errorTable.
-type agentError struct {
-	text string
-	err  error
-}
-
-func (e *agentError) Error() string { return e.text }
-func (e *agentError) Unwrap() error { return e.err }
-
-// fromAgentError converts an agent's error, so that the client receives the same reason and message.
-func fromAgentError(e *agentv1.AnswerError) error {
-	for _, row := range errorTable {
-		if row.reason == e.GetReason() {
-			return &agentError{e.GetMessage(), row.err}
-		}
-	}
-	return fmt.Errorf("agent answered %s: %s", e.GetReason(), e.GetMessage())
 }

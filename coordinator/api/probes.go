@@ -137,7 +137,9 @@ func (s *probeService) WatchProbes(req *musterv1.WatchProbesRequest, stream must
 	}
 }
 
-func (s *probeService) ListProbeResults(ctx context.Context, req *musterv1.ListProbeResultsRequest) (*musterv1.ListProbeResultsResponse, error) {
+func (s *probeService) ListProbeResults(
+	ctx context.Context, req *musterv1.ListProbeResultsRequest,
+) (*musterv1.ListProbeResultsResponse, error) {
 	limit := req.GetLimit()
 	switch {
 	case limit < 0 || limit > maxResults:

@@ -47,11 +47,16 @@ func (r *resource) handlers() kind.Handlers {
 
 func (r *resource) family() store.Family { return store.Family(r.kind.Family) }
 
-func (r *resource) key(n spec.ObjectName) store.Key {
+// namespace returns the namespace from a request, or "" if the kind is cluster-wide.
+func (r *resource) namespace(requested string) string {
 	if !r.kind.Namespaced {
-		n.Namespace = ""
+		return ""
 	}
-	return store.Key{Family: r.family(), Namespace: n.Namespace, Name: n.Name}
+	return requested
+}
+
+func (r *resource) key(n spec.ObjectName) store.Key {
+	return store.Key{Family: r.family(), Namespace: r.namespace(n.Namespace), Name: n.Name}
 }
 
 // toProto returns an object as clients see it. revision is that of the object's record.
@@ -104,6 +109,7 @@ func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []sp
 }
 
 func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
+	req.Namespace = r.namespace(req.Namespace)
 	match, err := metaMatcher(req)
 	if err != nil {
 		return resp, err
@@ -119,6 +125,7 @@ func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response
 }
 
 func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.Response) error) error {
+	req.Namespace = r.namespace(req.Namespace)
 	match, err := metaMatcher(req)
 	if err != nil {
 		return err
@@ -148,7 +155,7 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 		return nil, nil, invalid(r.kind.Singular(), err.Error())
 	}
 	m := object.ObjectMeta()
-	*m = spec.Meta{Namespace: r.key(m.Key()).Namespace, Name: m.Name, UID: m.UID, Labels: m.Labels, Annotations: m.Annotations}
+	*m = spec.Meta{Namespace: r.namespace(m.Namespace), Name: m.Name, UID: m.UID, Labels: m.Labels, Annotations: m.Annotations}
 	errs := r.kind.Admit(object, r.cfg.Validation)
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)

@@ -163,7 +163,8 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, csr 
 		p.Series, err = a.startSeries(ctx, node, t)
 		return err
 	}
-	if _, err := a.redeem(ctx, tokenID, secret, "node/"+node, req, func(r identity.Role) bool { return r == identity.RoleNode }, begin); err != nil {
+	isNode := func(r identity.Role) bool { return r == identity.RoleNode }
+	if _, err := a.redeem(ctx, tokenID, secret, "node/"+node, req, isNode, begin); err != nil {
 		return nil, nil, err
 	}
 	cert, err = a.signNode(p, req)

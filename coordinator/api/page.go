@@ -1,0 +1,70 @@
+package api
+
+import (
+	"encoding/base64"
+	"fmt"
+	"sort"
+	"strings"
+)
+
+// page returns one page of items, which must be sorted by key, and the token of the next page.
+func page[T any](items []T, key func(*T) string, size int32, token string) ([]T, string, error) {
+	return pageAt(len(items), func(i int) *T { return &items[i] }, func(*T) bool { return true }, key, size, token)
+}
+
+// pageWhere is like page but skips items that do not match. It stops scanning when the page is full.
+func pageWhere[T any](items []*T, match func(*T) bool, key func(*T) string, size int32, token string) ([]T, string, error) {
+	return pageAt(len(items), func(i int) *T { return items[i] }, match, key, size, token)
+}
+
+func pageAt[T any](
+	all int, at func(int) *T, match func(*T) bool, key func(*T) string, size int32, token string,
+) (page []T, next string, err error) {
+	n, after, err := parsePage(size, token)
+	if err != nil {
+		return nil, "", err
+	}
+	begin := 0
+	if token != "" {
+		begin = sort.Search(all, func(i int) bool { return key(at(i)) > after })
+	}
+	for i := begin; i < all && len(page) <= n; i++ {
+		if item := at(i); match(item) {
+			page = append(page, *item)
+		}
+	}
+	page, next = truncatePage(page, key, n)
+	return page, next, nil
+}
+
+// parsePage validates a request's paging fields. It returns the page size and the last key of the previous page.
+func parsePage(size int32, token string) (n int, after string, err error) {
+	switch {
+	case size < 0 || size > maxPage:
+		return 0, "", invalid("page_size", fmt.Sprintf("%d, must be 0 to %d", size, maxPage))
+	case size == 0:
+		size = defaultPage
+	}
+	key, err := base64.RawURLEncoding.DecodeString(token)
+	if err != nil {
+		return 0, "", invalid("page_token", "must be the next_page_token of an earlier response")
+	}
+	return int(size), string(key), nil
+}
+
+// truncatePage returns the first n items, and a token for the next page if there are more.
+func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next string) {
+	if len(items) <= n {
+		return items, ""
+	}
+	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
+}
+
+// sortKey joins parts into a string that sorts by each part in turn. The separator NUL sorts before all valid characters.
+func sortKey(parts ...string) string {
+	var key strings.Builder
+	for _, p := range parts {
+		key.WriteString(p + "\x00")
+	}
+	return key.String()
+}
