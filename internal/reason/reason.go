@@ -1,5 +1,5 @@
-// Package reason has the words that errors travel under: the reason of the ErrorInfo in a gRPC status. They are part of
-// the API, and are matched on by both ends.
+// Package reason defines the machine-readable error reasons that travel in the ErrorInfo of a gRPC status. Clients match on them,
+// so they are part of the API and must not change.
 package reason
 
 import (
@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The reasons that more than one side knows.
+// The reasons that more than one component uses.
 const (
 	NotFound     = "NOT_FOUND"
 	Internal     = "INTERNAL"
@@ -17,15 +17,15 @@ const (
 	NodeBarred   = "NODE_BARRED"
 	LeaseSealed  = "LEASE_SEALED"
 	SessionStale = "SESSION_STALE"
-	// NodeExists refuses a token for a node's name, Revoked the certificate of a node that was deleted.
+	// NodeExists rejects a join token for an existing node. Revoked rejects the certificate of a deleted node.
 	NodeExists = "NODE_EXISTS"
 	Revoked    = "CERTIFICATE_REVOKED"
-	// NotRunning and CannotStart are of commands in containers, CannotConnect of connections to pods.
+	// NotRunning and CannotStart are errors of exec. CannotConnect is an error of port forwarding.
 	NotRunning    = "NOT_RUNNING"
 	CannotStart   = "CANNOT_START"
 	CannotConnect = "CANNOT_CONNECT"
 	Unsupported   = "UNSUPPORTED"
-	// DisruptionBudget, NoOtherNode and Finished are of evictions: why a pod stays where it is.
+	// DisruptionBudget, NoOtherNode and Finished explain why a pod cannot be evicted.
 	DisruptionBudget = "DISRUPTION_BUDGET"
 	NoOtherNode      = "NO_OTHER_NODE"
 	Finished         = "FINISHED"
@@ -37,10 +37,10 @@ const (
 	ImageInUse    = "IMAGE_IN_USE"
 )
 
-// Domain is the domain of muster's reasons.
+// Domain is the ErrorInfo domain of muster's reasons.
 const Domain = "muster.dev"
 
-// Of returns the reason that err travelled under, empty when it has none.
+// Of returns the reason in err's gRPC status, or "" if there is none.
 func Of(err error) string {
 	s, ok := status.FromError(err)
 	if !ok {

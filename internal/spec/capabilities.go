@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// capabilityNames are the capabilities of Linux without CAP_, each at its number (linux/capability.h).
+// capabilityNames lists the Linux capabilities without the CAP_ prefix, indexed by their numbers in linux/capability.h.
 var capabilityNames = []string{
 	"CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "LINUX_IMMUTABLE",
 	"NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER", "SYS_MODULE", "SYS_RAWIO", "SYS_CHROOT",
@@ -15,13 +15,13 @@ var capabilityNames = []string{
 	"PERFMON", "BPF", "CHECKPOINT_RESTORE",
 }
 
-// allCapabilities stands for every capability in what a container adds or drops.
+// allCapabilities is the wildcard in a container's lists of added and dropped capabilities.
 const allCapabilities = "ALL"
 
-// CapabilitySet are capabilities, one a bit: 1 << number.
+// CapabilitySet is a bit mask in which bit n represents capability number n.
 type CapabilitySet uint64
 
-// capabilitySet is the set of those names; unknown ones are passed over, validation refuses them.
+// capabilitySet converts names to a set. It skips unknown names, which validation rejects.
 func capabilitySet(names []string) (set CapabilitySet) {
 	for _, name := range names {
 		if name == allCapabilities {
@@ -34,8 +34,8 @@ func capabilitySet(names []string) (set CapabilitySet) {
 	return set
 }
 
-// EffectiveCapabilities are what a container may have at most: the usual Capabilities, with ALL added or dropped first, then
-// with the rest that it adds, less the rest that it drops.
+// EffectiveCapabilities returns a container's bounding set. Starting from DefaultCapabilities, it first applies ALL in either
+// list, then adds the named capabilities, then drops the named ones.
 func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	set := capabilitySet(DefaultCapabilities)
 	if slices.Contains(add, allCapabilities) {
@@ -50,7 +50,6 @@ func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	return (set | capabilitySet(named(add))) &^ capabilitySet(named(drop))
 }
 
-// capabilities checks the names that a container adds or drops.
 func (c *checker) capabilities(at string, names []string) {
 	c.atMost(at, len(names), 2*len(capabilityNames))
 	for i, name := range names {
@@ -61,7 +60,7 @@ func (c *checker) capabilities(at string, names []string) {
 	}
 }
 
-// Names are the capabilities as a container names them, without CAP_.
+// Names returns the names of the capabilities in s, without the CAP_ prefix.
 func (s CapabilitySet) Names() []string {
 	var names []string
 	for i, n := range capabilityNames {

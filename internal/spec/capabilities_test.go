@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestCapabilitiesAreTheUsualOnesMoreAndLess(t *testing.T) {
+func TestEffectiveCapabilitiesApplyAddAndDropToDefaults(t *testing.T) {
 	const (
 		usual = 0xa80425fb
 		all   = 1<<41 - 1
@@ -18,7 +18,7 @@ func TestCapabilitiesAreTheUsualOnesMoreAndLess(t *testing.T) {
 		add, drop string
 		want      spec.CapabilitySet
 	}{
-		"nothing said":                {"", "", usual},
+		"defaults":                    {"", "", usual},
 		"one more":                    {"SYS_ADMIN", "", usual | admin},
 		"one less":                    {"", "CHOWN", usual &^ chown},
 		"none":                        {"", "ALL", 0},
@@ -34,7 +34,7 @@ func TestCapabilitiesAreTheUsualOnesMoreAndLess(t *testing.T) {
 	}
 }
 
-func TestUnknownCapabilitiesAreNamed(t *testing.T) {
+func TestUnknownCapabilitiesAreRejected(t *testing.T) {
 	const why = `: must be "ALL" or the name of a capability without CAP_, such as "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW"`
 	checkPod(t, func(p *spec.Pod) {
 		s := &p.Spec.Containers[0].Security

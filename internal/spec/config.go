@@ -9,39 +9,39 @@ import (
 	"strings"
 )
 
-// The kinds of objects that variables and files are made from.
+// The kinds of objects that provide environment variables and files to pods.
 const (
 	KindConfigMap = "ConfigMap"
 	KindSecret    = "Secret"
 )
 
-// ConfigMap has values that pods take as variables or files.
+// ConfigMap contains values that pods consume as environment variables or files.
 type ConfigMap struct {
 	Meta
-	// Data and Binary have at most 512 KiB together, and no key in common.
+	// Data and Binary are limited to 512 KiB in total and must not share a key.
 	Data   map[string]string
 	Binary map[string][]byte
-	// Immutable refuses changes of the data; once true it stays.
+	// Immutable prevents changes to the data. It cannot be reset to false.
 	Immutable bool
 }
 
-// Secret has values that are encrypted in the store and sent only to the nodes whose pods use them.
+// Secret contains values that are encrypted in the store and sent only to the nodes whose pods use them.
 type Secret struct {
 	Meta
-	// Data has at most 512 KiB.
+	// Data is limited to 512 KiB.
 	Data map[string][]byte
 	// Type is Opaque by default, and cannot be changed.
 	Type string
-	// Immutable refuses changes of the data; once true it stays.
+	// Immutable prevents changes to the data. It cannot be reset to false.
 	Immutable bool
-	// Unreadable says why a stored Secret could not be decrypted: then it has no data. It is never stored.
+	// Unreadable is the error message if the stored Secret could not be decrypted, in which case Data is nil. It is never stored.
 	Unreadable string
 }
 
-// AnnotationUnreadable says why the stored data of a ConfigMap or Secret can't be read. It is never stored.
+// AnnotationUnreadable explains to clients why the data of a ConfigMap or Secret cannot be read. It is never stored.
 const AnnotationUnreadable = "muster.dev/unreadable"
 
-// Unreadable says why the stored record could not be read: then m has no data. It is empty for all others.
+// Unreadable returns the error message if the stored record could not be read, in which case m has no data. Otherwise it returns "".
 func (m *ConfigMap) Unreadable() string { return m.Annotations[AnnotationUnreadable] }
 
 // ConfigKey names a ConfigMap or Secret.
@@ -50,14 +50,14 @@ type ConfigKey struct {
 	Kind, Namespace, Name string
 }
 
-// String is "ConfigMap default/web".
+// String formats the key as in "ConfigMap default/web".
 func (k ConfigKey) String() string { return k.Kind + " " + k.Namespace + "/" + k.Name }
 
-// maxConfigBytes bounds the data of one ConfigMap or Secret. Kubernetes' bound is twice that; with it a record would not fit a
-// transaction beside others.
+// maxConfigBytes limits the data of a ConfigMap or Secret. Kubernetes allows twice as much, but such a record would not fit into
+// a store transaction together with other records.
 const maxConfigBytes = 512 << 10
 
-// Values are the values of all keys, texts and bytes. The map is the caller's, the bytes are not.
+// Values merges Data and Binary into a new map. The caller may modify the map, but not the byte slices.
 func (m *ConfigMap) Values() map[string][]byte {
 	all := make(map[string][]byte, len(m.Data)+len(m.Binary))
 	for k, v := range m.Data {
@@ -67,14 +67,14 @@ func (m *ConfigMap) Values() map[string][]byte {
 	return all
 }
 
-// DefaultConfigMap fills in what was left out.
+// DefaultConfigMap sets the defaults of unset fields.
 func DefaultConfigMap(m *ConfigMap) {
 	if m.Namespace == "" {
 		m.Namespace = "default"
 	}
 }
 
-// DefaultSecret fills in what was left out.
+// DefaultSecret sets the defaults of unset fields.
 func DefaultSecret(s *Secret) {
 	if s.Namespace == "" {
 		s.Namespace = "default"
@@ -84,7 +84,7 @@ func DefaultSecret(s *Secret) {
 	}
 }
 
-// ValidateConfigMap finds what is wrong with a ConfigMap whose defaults are filled in.
+// ValidateConfigMap validates a ConfigMap after defaulting.
 func ValidateConfigMap(m *ConfigMap) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &m.Meta, true)
@@ -101,7 +101,7 @@ func ValidateConfigMap(m *ConfigMap) []FieldError {
 	return c.findings
 }
 
-// ValidateSecret finds what is wrong with a Secret whose defaults are filled in.
+// ValidateSecret validates a Secret after defaulting.
 func ValidateSecret(s *Secret) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &s.Meta, true)
@@ -128,7 +128,7 @@ func ValidateSecret(s *Secret) []FieldError {
 	return c.findings
 }
 
-// configValues checks the keys of a map and returns the size of it.
+// configValues validates the keys of a map and returns the total size of its keys and values.
 func (c *checker) configValues(at string, values map[string][]byte) (size int) {
 	for _, k := range slices.Sorted(maps.Keys(values)) {
 		c.configKey(at, k)
@@ -149,7 +149,7 @@ func (c *checker) configKey(at, key string) {
 	}
 }
 
-// configKey says why s is no key of a ConfigMap or Secret.
+// configKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
 func configKey(s string) string {
 	switch {
 	case len(s) > 253:
@@ -165,12 +165,12 @@ func configKey(s string) string {
 	return ""
 }
 
-// ValidateConfigMapUpdate finds changes of an immutable ConfigMap.
+// ValidateConfigMapUpdate rejects changes to an immutable ConfigMap.
 func ValidateConfigMapUpdate(old, m *ConfigMap) []FieldError {
 	return immutable(old.Immutable, m.Immutable, sameBytes(old.Values(), m.Values()))
 }
 
-// ValidateSecretUpdate finds changes of a Secret's type, and of an immutable one.
+// ValidateSecretUpdate rejects changes to a Secret's type and to an immutable Secret.
 func ValidateSecretUpdate(old, s *Secret) []FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
@@ -195,31 +195,31 @@ func sameBytes(a, b map[string][]byte) bool { return maps.EqualFunc(a, b, slices
 type KeyRef struct {
 	// Kind is KindConfigMap or KindSecret.
 	Kind, Name, Key string
-	// Optional makes the absence of either no error.
+	// Optional allows the object or the key to be missing.
 	Optional bool
 }
 
-// ResourceRef is an amount that a container asks for or is held to.
+// ResourceRef refers to a container's resource request or limit.
 type ResourceRef struct {
-	// Container is empty for the one whose variable this is.
+	// Container defaults to the container that declares the environment variable.
 	Container string
 	// Resource is limits.cpu, limits.memory, requests.cpu or requests.memory.
 	Resource string
-	// DivisorMilli is the unit that it is counted in, rounded up, in thousandths of a core or byte; 0 means 1000.
+	// DivisorMilli is the unit of the result, in thousandths of a core or byte. The result is rounded up. Zero means 1000.
 	DivisorMilli int64
 }
 
-// EnvFrom makes variables of the keys of a ConfigMap or Secret in the pod's namespace.
+// EnvFrom imports all keys of a ConfigMap or Secret in the pod's namespace as environment variables.
 type EnvFrom struct {
-	// Prefix is put before each key.
+	// Prefix is prepended to each key.
 	Prefix string
 	// Kind is KindConfigMap or KindSecret.
 	Kind, Name string
-	// Optional makes the absence of it no error.
+	// Optional allows the object to be missing.
 	Optional bool
 }
 
-// The kinds of a volume of files and of its sources, in Kubernetes' words.
+// The kinds of Files and FileSource. They match the field names of a Kubernetes volume.
 const (
 	FilesConfigMap   = "configMap"
 	FilesSecret      = "secret"
@@ -227,40 +227,40 @@ const (
 	FilesProjected   = "projected"
 )
 
-// DefaultFileMode is the mode of a volume's files unless it is given.
+// DefaultFileMode is the default mode of the files in a Files volume.
 const DefaultFileMode = 0o644
 
-// Files is a volume whose files follow their sources: a change appears in all of them at once.
+// Files is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically when a source changes.
 type Files struct {
 	// Kind is FilesConfigMap, FilesSecret or FilesDownwardAPI, each with one source of that kind, or FilesProjected.
 	Kind string
 	// DefaultMode is the files' mode, 0 to 0777; 0 means DefaultFileMode.
 	DefaultMode int32
-	// Sources are at most 64.
+	// Sources is limited to 64 entries.
 	Sources []FileSource
 }
 
-// FileSource is where files of a volume come from.
+// FileSource provides some of the files in a Files volume.
 type FileSource struct {
 	// Kind is FilesConfigMap, FilesSecret or FilesDownwardAPI.
 	Kind string
-	// Name is the object's.
+	// Name is the name of the ConfigMap or Secret.
 	Name string
-	// Optional makes the absence of the object, or of a key in Items, no error.
+	// Optional allows the object, or a key listed in Items, to be missing.
 	Optional bool
-	// Items are the keys that are wanted, by default all; of FilesDownwardAPI they have to be given. At most 1,000.
+	// Items selects up to 1,000 keys. The default is all keys, except that FilesDownwardAPI has no default.
 	Items []FileItem
 }
 
 // FileItem is one file of a volume.
 type FileItem struct {
-	// Key is that of a ConfigMap or Secret.
+	// Key is a key of the ConfigMap or Secret.
 	Key string
-	// Path is below the volume's root, relative and without "..".
+	// Path is relative to the volume's root and must not contain "..".
 	Path string
-	// Mode is 0 to 0777, nil for the volume's.
+	// Mode is between 0 and 0777. Nil means the volume's DefaultMode.
 	Mode *int32
-	// FieldPath or Resource is what the file of FilesDownwardAPI has.
+	// Either FieldPath or Resource selects the content of a downward API file.
 	FieldPath string
 	Resource  *ResourceRef
 }
@@ -271,12 +271,12 @@ const (
 	maxFileItems   = 1000
 )
 
-// HasSecret tells whether anything of the volume is secret.
+// HasSecret reports whether any source of the volume is a Secret.
 func (f *Files) HasSecret() bool {
 	return slices.ContainsFunc(f.Sources, func(s FileSource) bool { return s.Kind == FilesSecret })
 }
 
-// configKind is the kind of object behind a source, empty for the pod itself.
+// configKind returns the kind of object that the source reads, or "" for the downward API.
 func (s *FileSource) configKind() string {
 	switch s.Kind {
 	case FilesConfigMap:
@@ -287,13 +287,13 @@ func (s *FileSource) configKind() string {
 	return ""
 }
 
-// Object names the object behind a source of a pod in a namespace; false for the pod itself.
+// Object returns the key of the object that the source reads, given the pod's namespace. It returns false for the downward API.
 func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 	kind := s.configKind()
 	return ConfigKey{Kind: kind, Namespace: namespace, Name: s.Name}, kind != ""
 }
 
-// Configs are the ConfigMaps and Secrets that the pod uses, each once, sorted.
+// Configs returns the ConfigMaps and Secrets that the pod uses, sorted and without duplicates.
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
@@ -324,7 +324,6 @@ func (p *Pod) Configs() []ConfigKey {
 	return slices.SortedFunc(maps.Keys(seen), func(a, b ConfigKey) int { return strings.Compare(a.String(), b.String()) })
 }
 
-// objectName checks the name of an object that is referred to.
 func (c *checker) objectName(at, name string) {
 	if name == "" {
 		c.add(at, Required, nil, "")
@@ -356,7 +355,7 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 	switch r.Kind {
 	case KindConfigMap, KindSecret:
 	default:
-		c.add(at, Invalid, r.Kind, "must be of a ConfigMap or a Secret")
+		c.add(at, Invalid, r.Kind, "must refer to a ConfigMap or a Secret")
 		return
 	}
 	at += "." + refName(r.Kind) + "KeyRef"
@@ -370,7 +369,7 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 	}
 }
 
-// resourceRef checks a reference to a resource; own is whether it stands in a container that it means by default.
+// resourceRef validates a resourceFieldRef. The container name is optional if the reference is part of a container.
 func (c *checker) resourceRef(at string, r *ResourceRef, own bool) {
 	at += ".resourceFieldRef"
 	var of []int64
@@ -390,7 +389,7 @@ func (c *checker) resourceRef(at string, r *ResourceRef, own bool) {
 	}
 }
 
-// divisors are those that a resource may be told in, in thousandths.
+// divisors lists the valid values of ResourceRef.DivisorMilli for each resource.
 var divisors = func() map[string][]int64 {
 	memory := []int64{1000}
 	for k, ki := int64(1000), int64(1024); k <= 1e15; k, ki = k*1000, ki*1024 {
@@ -413,11 +412,11 @@ func (c *checker) files(at string, f *Files) {
 		c.atMost(at+".sources", len(f.Sources), maxFileSources)
 	case FilesConfigMap, FilesSecret, FilesDownwardAPI:
 		if len(f.Sources) != 1 || f.Sources[0].Kind != f.Kind {
-			c.add(at, Invalid, nil, "must have one source of its own kind")
+			c.add(at, Invalid, nil, "must have exactly one source, of the same kind as the volume")
 			return
 		}
 	default:
-		c.add(at, Invalid, f.Kind, "is no kind of volume")
+		c.add(at, Invalid, f.Kind, "unknown volume kind")
 		return
 	}
 	paths := map[string]bool{}
@@ -442,7 +441,7 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 		c.objectName(at+".name", s.Name)
 	case FilesDownwardAPI:
 	default:
-		c.add(at, Invalid, s.Kind, "is no kind of source")
+		c.add(at, Invalid, s.Kind, "unknown source kind")
 		return
 	}
 	c.atMost(at+".items", len(s.Items), maxFileItems)

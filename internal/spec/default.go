@@ -9,21 +9,20 @@ import (
 	"time"
 )
 
-// LabelTemplateHash is the label of a Deployment's pods that says which template they were made from.
+// LabelTemplateHash is the label that identifies the template from which a Deployment's pod was created.
 const LabelTemplateHash = "pod-template-hash"
 
-// The defaults of a probe and of a pod, equal to Kubernetes'.
+// The defaults of probes and pods, as in Kubernetes.
 const (
 	DefaultPeriod           = 10 * time.Second
 	DefaultTimeout          = time.Second
 	DefaultFailureThreshold = 3
 	DefaultGrace            = 30 * time.Second
-	// UnsetGrace is what a pod's TerminationGrace is before defaulting when nobody has set it.
+	// UnsetGrace marks a pod's TerminationGrace as unset, since zero is a valid value. Defaulting replaces it with DefaultGrace.
 	UnsetGrace = -1
 )
 
-// DefaultPod fills in what was left out and applies the probe overrides of the pod's annotation. The findings are about
-// that annotation.
+// DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the errors in that annotation.
 func DefaultPod(p *Pod) []FieldError {
 	if p.Namespace == "" {
 		p.Namespace = "default"
@@ -32,7 +31,7 @@ func DefaultPod(p *Pod) []FieldError {
 	return applyOverrides("metadata.annotations", p.Annotations, &p.Spec)
 }
 
-// DefaultDeployment does the same for a Deployment and its template.
+// DefaultDeployment is like DefaultPod, for a Deployment and its template.
 func DefaultDeployment(d *Deployment) []FieldError {
 	if d.Namespace == "" {
 		d.Namespace = "default"
@@ -49,7 +48,7 @@ func defaultPodSpec(s *PodSpec) {
 	if s.TerminationGrace == UnsetGrace {
 		s.TerminationGrace = DefaultGrace
 	}
-	if s.DNSPolicy == DNSClusterFirst { // what is left out means the same
+	if s.DNSPolicy == DNSClusterFirst { // the default is stored as the empty string
 		s.DNSPolicy = ""
 	}
 	for i := range s.Volumes {
@@ -78,7 +77,7 @@ func defaultPodSpec(s *PodSpec) {
 				h.HTTP.setDefaults()
 			}
 		}
-		// A request that was left out is the limit, as in Kubernetes.
+		// A missing request defaults to the limit, as in Kubernetes.
 		r := &c.Resources
 		if r.Requests.MilliCPU == 0 {
 			r.Requests.MilliCPU = r.Limits.MilliCPU
@@ -108,8 +107,8 @@ func defaultProbe(p *Probe) {
 	}
 }
 
-// applyOverrides gives probes the sub-second times that a manifest's whole seconds cannot say:
-// "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
+// applyOverrides applies AnnotationProbeOverride, which exists because the probe fields of a manifest accept only whole seconds.
+// An example value is "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
 func applyOverrides(path string, annotations map[string]string, s *PodSpec) []FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {
@@ -165,11 +164,12 @@ func findProbe(s *PodSpec, container, kind string) *Probe {
 	return nil
 }
 
-// TemplateHash is a short name of a template: equal templates have equal hashes.
+// TemplateHash returns a short hash of a template's JSON encoding. The hash is stored in pod labels. Renaming or reordering a
+// field of PodSpec or its nested types changes the hash, and an upgrade would then roll every Deployment.
 func TemplateHash(t *PodTemplate) string {
 	h := fnv.New64a()
 	if err := json.NewEncoder(h).Encode(t); err != nil {
-		panic("a template is plain values: " + err.Error())
+		panic("encode pod template: " + err.Error())
 	}
 	return strconv.FormatUint(h.Sum64()%(1<<45), 36)
 }

@@ -1,49 +1,49 @@
 package spec
 
-// PodDisruptionBudget bounds how many of a group of pods evictions may take at a time.
+// PodDisruptionBudget limits how many pods of a group may be unavailable because of evictions.
 type PodDisruptionBudget struct {
 	Meta
 	Spec PodDisruptionBudgetSpec
 }
 
-// PodDisruptionBudgetSpec is what the user wants: exactly one of MinAvailable and MaxUnavailable is set.
+// PodDisruptionBudgetSpec is the desired state of a budget. Exactly one of MinAvailable and MaxUnavailable is set.
 type PodDisruptionBudgetSpec struct {
 	MinAvailable, MaxUnavailable *IntOrPercent
-	// Selector chooses pods of the budget's namespace; nil chooses none, an empty one all.
+	// Selector selects pods in the budget's namespace. A nil selector matches no pods, and an empty one matches all.
 	Selector           *Selector
 	UnhealthyPodPolicy UnhealthyPodPolicy
 }
 
-// UnhealthyPodPolicy says when a pod that is not ready may be evicted.
+// UnhealthyPodPolicy defines when a pod that is not ready may be evicted.
 type UnhealthyPodPolicy string
 
-// The policies; the default is IfHealthyBudget.
+// The eviction policies for unhealthy pods. The default is IfHealthyBudget.
 const (
-	// IfHealthyBudget lets it go only while enough others are healthy.
+	// IfHealthyBudget allows the eviction only while enough other pods are healthy.
 	IfHealthyBudget UnhealthyPodPolicy = "IfHealthyBudget"
-	// AlwaysAllow lets it go.
+	// AlwaysAllow allows the eviction regardless of the budget.
 	AlwaysAllow UnhealthyPodPolicy = "AlwaysAllow"
 )
 
-// PodDisruptionBudgetStatus is how a budget stands; it is counted, never stored.
+// PodDisruptionBudgetStatus contains the current pod counts of a budget. It is computed on demand and never stored.
 type PodDisruptionBudgetStatus struct {
 	CurrentHealthy, DesiredHealthy, DisruptionsAllowed, ExpectedPods int32
 }
 
-// BudgetState is rewritten by every eviction that its budget allowed, so that of two at the same moment one conflicts.
+// BudgetState serializes the evictions under a budget. Every eviction rewrites this record, so concurrent evictions conflict.
 type BudgetState struct {
-	// UID is the budget's.
+	// UID identifies the budget.
 	UID string
-	// Evictions is how many it has allowed.
+	// Evictions counts the evictions that the budget has allowed.
 	Evictions int64
 }
 
-// Selects tells whether the budget is about a pod.
+// Selects reports whether the budget applies to p.
 func (b *PodDisruptionBudget) Selects(p *Pod) bool {
 	return b.Namespace == p.Namespace && b.Spec.Selector != nil && b.Spec.Selector.Matches(p.Labels)
 }
 
-// DefaultPodDisruptionBudget fills in what was left out.
+// DefaultPodDisruptionBudget sets the defaults of unset fields.
 func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 	if b.Namespace == "" {
 		b.Namespace = "default"
@@ -53,8 +53,8 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 	}
 }
 
-// ValidatePodDisruptionBudget finds what is wrong with a budget whose defaults are filled in. A budget of neither bound,
-// which in Kubernetes refuses every eviction, is an error.
+// ValidatePodDisruptionBudget validates a budget after defaulting. It requires minAvailable or maxUnavailable. Kubernetes accepts
+// a budget without either and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
 	c := &checker{findings: ValidateMeta(&b.Meta, true)}
 	least, most := b.Spec.MinAvailable, b.Spec.MaxUnavailable

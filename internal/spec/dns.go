@@ -12,7 +12,6 @@ const (
 	maxDNSOptions  = 32
 )
 
-// dns checks whom the pod's programs ask for names.
 func (c *checker) dns(at string, s *PodSpec) {
 	switch s.DNSPolicy {
 	case "", DNSClusterFirst, DNSClusterFirstWithHostNet, DNSDefault:
@@ -46,12 +45,12 @@ func (c *checker) dns(at string, s *PodSpec) {
 			c.add(at, Required, nil, "must not be empty")
 		}
 		if strings.ContainsAny(o.Name+o.Value, " \t\n\r\x00") || len(o.Name)+len(o.Value) > 255 {
-			c.add(at, Invalid, o.Name, "must be at most 255 characters without blanks")
+			c.add(at, Invalid, o.Name, "must be at most 255 characters and contain no whitespace")
 		}
 	}
 }
 
-// The policies of whom a pod's programs ask for names.
+// The values of PodSpec.DNSPolicy, as in Kubernetes.
 const (
 	DNSClusterFirst            = "ClusterFirst"
 	DNSClusterFirstWithHostNet = "ClusterFirstWithHostNet"
@@ -59,17 +58,17 @@ const (
 	DNSNone                    = "None"
 )
 
-// DNSConfig is added to what a pod's /etc/resolv.conf says.
+// DNSConfig contains additional entries for a pod's /etc/resolv.conf.
 type DNSConfig struct {
-	// Nameservers are IP addresses, at most 3; Searches and Options are at most 32.
+	// Nameservers lists up to 3 IP addresses. Searches and Options are limited to 32 entries each.
 	Nameservers, Searches []string
 	Options               []DNSOption
 }
 
-// DNSOption is an option of a resolver; its value may be empty.
+// DNSOption is a resolver option such as ndots. Value may be empty.
 type DNSOption struct{ Name, Value string }
 
-// ClusterDNS tells whether the pod's programs ask the cluster for names.
+// ClusterDNS reports whether the pod uses the cluster's DNS server.
 func (s *PodSpec) ClusterDNS() bool {
 	switch s.DNSPolicy {
 	case DNSClusterFirstWithHostNet:

@@ -1,10 +1,11 @@
-// Package spec has the plain values of muster: what a user asks for (Pod, Deployment, Node), what is seen of it
-// (PodStatus, NodeInfo), and the records that the coordinator keeps (Binding, NodeLease and their kin), each with
-// its defaults and its validation.
+// Package spec defines muster's data model as plain Go values: the objects that users create (Pod, Deployment, Service), their
+// observed state (PodStatus, NodeInfo) and the coordinator's records (Binding, NodeLease).
 //
-// It knows neither Kubernetes YAML (internal/manifest converts that) nor protobuf (internal/wire converts that), has
-// no clock, no goroutine and no logger, and imports the standard library only, so that every pure package may use it.
+// The Default functions fill in unset fields. The Validate functions then return a FieldError for each problem, with Kubernetes'
+// field paths and wording. For pods, see pod.go, default.go and validate.go. Most other topics have one file, such as service.go.
 //
-// Values are treated as immutable once they have been handed to another package: whoever wants to change one clones
-// it first.
+// The package does no I/O and imports only the standard library, so every package may use it. internal/manifest converts the
+// values to and from Kubernetes YAML, and internal/wire to and from protobuf. Run "make gen" after changing a struct.
+//
+// A value is immutable once it has been passed to another package. Call Clone before modifying it.
 package spec

@@ -2,48 +2,49 @@ package spec
 
 import "time"
 
-// The bounds of what an agent keeps of how containers have ended.
+// Limits of an agent's termination records.
 const (
-	// MaxTerminationRecords is how many ends are kept of a container.
+	// MaxTerminationRecords is the number of records kept per container.
 	MaxTerminationRecords = 3
-	// MaxRecordedAttempts is how many attempts of a probe are kept with an end.
+	// MaxRecordedAttempts is the number of probe attempts kept in each record.
 	MaxRecordedAttempts = 8
 )
 
-// TerminationRecord is how one instance of a container ended, and what led to it.
+// TerminationRecord describes how and why a container instance terminated. Agents store it as JSON, so its field names must not change.
 type TerminationRecord struct {
 	Terminated
 	// Attempt is the instance's number, 0 for the first.
 	Attempt int32
-	// Probe is the kind that had it killed, 0 for none.
+	// Probe is the kind of probe whose failure caused the termination, or 0.
 	Probe ProbeKind `json:",omitempty"`
-	// HookFailed tells of a postStart hook.
+	// HookFailed is true if the postStart hook failed.
 	HookFailed bool `json:",omitempty"`
-	// Why it was asked to end; empty when it ended by itself.
+	// Why is the reason for stopping the instance. It is empty if the instance exited by itself.
 	Why string `json:",omitempty"`
-	// Hint is the agent's advice on a likely cause; mostly empty.
+	// Hint suggests a likely cause. It is usually empty.
 	Hint string `json:",omitempty"`
-	// StopTime is when it was asked to end, Grace what it was given; zero when it ended by itself.
+	// StopTime is when the agent began to stop the instance, and Grace is the grace period. Both are zero if the instance exited
+	// by itself.
 	StopTime time.Time     `json:",omitzero"`
 	Grace    time.Duration `json:",omitempty"`
-	// Attempts are those of the probe that led to it, oldest first, at most MaxRecordedAttempts.
+	// Attempts lists up to MaxRecordedAttempts attempts of the failed probe, oldest first.
 	Attempts []Attempt `json:",omitempty"`
-	// MemoryBytes is what it was last seen with, at MemoryTime; 0 when that is not known.
+	// MemoryBytes is the last measured memory usage, taken at MemoryTime. It is 0 if unknown.
 	MemoryBytes int64     `json:",omitempty"`
 	MemoryTime  time.Time `json:",omitzero"`
 }
 
-// ContainerHistory is what an agent keeps of one container.
+// ContainerHistory is the recent history that an agent keeps of a container. "muster why" bases its diagnosis on it.
 type ContainerHistory struct {
 	Container string
-	// Terminations are the last ones, oldest first, at most MaxTerminationRecords.
+	// Terminations lists up to MaxTerminationRecords recent terminations, oldest first.
 	Terminations []TerminationRecord
-	// RestartTime is when the next instance may start; zero while none waits.
+	// RestartTime is when the next instance may start. It is zero if no restart is pending.
 	RestartTime time.Time
-	// Backoff is how long after its end the next failure waits.
+	// Backoff is the restart delay that will follow the next failure.
 	Backoff time.Duration
-	// Results are the newest of its probes, oldest first.
+	// Results lists the container's most recent probe attempts, oldest first.
 	Results []ProbeAttempt
-	// Log is the end of what the instance wrote that ended last.
+	// Log is the tail of the log of the last terminated instance.
 	Log []byte
 }

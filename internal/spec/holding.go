@@ -1,11 +1,11 @@
 package spec
 
-// LocalPod is one binding that a node holds, in its own words.
+// LocalPod is a pod that an agent reports as present on its node. After a restore, the coordinator compares these with its bindings.
 type LocalPod struct {
 	UID   string
 	Epoch int64
-	// Live: it may go on under this epoch: it runs, nobody has said that it ends, and if it is fenced its deadline has not passed.
+	// Live means that the pod may keep running in this epoch. It is running, is not being stopped, and has not passed a fence deadline.
 	Live bool
-	// Final: it has finished, and nothing of it runs or will.
+	// Final means that the pod has finished. None of its containers is running or will restart.
 	Final bool
 }

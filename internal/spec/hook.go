@@ -2,17 +2,16 @@ package spec
 
 import "time"
 
-// Hook is what is done at a moment of a container's life; exactly one is set.
+// Hook is a postStart or preStop lifecycle hook. Exactly one field is set.
 type Hook struct {
 	// Exec runs a command in the container; $(NAME) is not expanded.
 	Exec *ExecAction
-	// HTTP sends a GET, to which any answer will do.
-	HTTP *HTTPAction
-	// Sleep waits.
+	// HTTP sends a GET request. Any response counts as success.
+	HTTP  *HTTPAction
 	Sleep *SleepAction
 }
 
-// SleepAction waits.
+// SleepAction is a hook that waits for a fixed time.
 type SleepAction struct {
 	// Duration is at least 0 and at most the pod's grace period.
 	Duration time.Duration

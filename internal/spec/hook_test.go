@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestHooksAreRefusedByKubernetesRules(t *testing.T) {
+func TestHookValidationMatchesKubernetes(t *testing.T) {
 	const c = "spec.containers[0].lifecycle."
 	sleep := func(d time.Duration) *spec.Hook { return &spec.Hook{Sleep: &spec.SleepAction{Duration: d}} }
 	postStart := func(h *spec.Hook) func(*spec.Pod) { return func(p *spec.Pod) { p.Spec.Containers[0].PostStart = h } }
@@ -30,11 +30,11 @@ func TestHooksAreRefusedByKubernetesRules(t *testing.T) {
 		"path and scheme":      {preStop(&spec.Hook{HTTP: &get}), nil},
 		"two handlers":         {preStop(&spec.Hook{Exec: &spec.ExecAction{Command: []string{"x"}}, Sleep: &spec.SleepAction{}}), []string{c + "preStop.sleep: Forbidden: may not specify more than 1 handler type"}},
 		"no port":              {postStart(&spec.Hook{HTTP: &spec.HTTPAction{}}), []string{c + "postStart.httpGet.port: Invalid value: 0: must be between 1 and 65535, inclusive"}},
-		"another host":         {postStart(&spec.Hook{HTTP: &spec.HTTPAction{Port: get.Port, Host: "10.0.0.1"}}), []string{c + `postStart.httpGet.host: Forbidden: "10.0.0.1": a probe may ask the pod's own address or loopback only; the coordinator's --allow-probe-host allows more`}},
+		"another host":         {postStart(&spec.Hook{HTTP: &spec.HTTPAction{Port: get.Port, Host: "10.0.0.1"}}), []string{c + `postStart.httpGet.host: Forbidden: "10.0.0.1": must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host`}},
 		"all of the grace":     {preStop(sleep(30 * time.Second)), nil},
 		"no sleep":             {postStart(sleep(0)), nil},
 		"more than the grace":  {preStop(sleep(31 * time.Second)), []string{c + "preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)"}},
-		"less than nothing":    {postStart(sleep(-time.Second)), []string{c + "postStart.sleep: Invalid value: -1: must be non-negative and less than terminationGracePeriodSeconds (30)"}},
+		"negative sleep":       {postStart(sleep(-time.Second)), []string{c + "postStart.sleep: Invalid value: -1: must be non-negative and less than terminationGracePeriodSeconds (30)"}},
 		"of an init container": {initial(""), []string{"spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers without restartPolicy=Always"}},
 		"of a sidecar":         {initial(spec.RestartAlways), nil},
 	} {

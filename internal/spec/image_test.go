@@ -31,7 +31,7 @@ func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
 	}
 }
 
-func TestRootIsNoPrivilegeInAnImageThatRuns(t *testing.T) {
+func TestRootInsideAnImageIsNotPrivileged(t *testing.T) {
 	root := PodSecurity{RunAsUser: new(int64), FSGroup: new(int64)}
 	adds := func(image, capability string) Container {
 		return Container{Image: image, Security: ContainerSecurity{RunAsUser: new(int64), AddCapabilities: []string{capability}}}

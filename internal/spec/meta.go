@@ -2,27 +2,27 @@ package spec
 
 import "time"
 
-// Meta is what every object carries.
+// Meta is the metadata common to all objects.
 type Meta struct {
-	// Namespace is a DNS-1123 label, "default" when left out. Empty for nodes.
+	// Namespace is a DNS-1123 label and defaults to "default". It is empty for nodes.
 	Namespace string
 	// Name is a DNS-1123 subdomain, unique in its namespace and kind.
 	Name string
-	// UID is given by the coordinator at creation (a random UUID) and never changes.
+	// UID is a random UUID that the coordinator assigns at creation. It never changes.
 	UID string
 	// Labels and Annotations are as in Kubernetes.
 	Labels, Annotations map[string]string
 	// CreateTime is set by the coordinator.
 	CreateTime time.Time
-	// DeleteTime is when deletion was asked for; zero while the object is wanted.
+	// DeleteTime is when deletion was requested, or zero.
 	DeleteTime time.Time
-	// DeleteGrace is the grace period of the deletion; meaningless while DeleteTime is zero.
+	// DeleteGrace is the grace period of the deletion. It is valid only if DeleteTime is set.
 	DeleteGrace time.Duration
-	// Owner is the workload that made the object, nil for what a user made.
+	// Owner is the workload that created the object, or nil if a user created it.
 	Owner *OwnerRef
-	// Generation counts the changes of the spec, from 1.
+	// Generation starts at 1 and increases with every change to the spec.
 	Generation int64
-	// Revision is the newest store revision of the keys the object is joined from. It is never stored.
+	// Revision is the highest store revision among the records that make up the object. It is never stored.
 	Revision int64
 }
 
@@ -39,15 +39,15 @@ func ValidateMeta(m *Meta, namespaced bool) []FieldError {
 	return c.findings
 }
 
-// OwnerRef names the workload that an object belongs to; the namespace is the object's own.
+// OwnerRef identifies the workload that owns an object. Both are in the same namespace.
 type OwnerRef struct {
 	Kind, Name, UID string
 }
 
-// Deleting tells whether deletion was asked for.
+// Deleting reports whether deletion has been requested.
 func (m *Meta) Deleting() bool { return !m.DeleteTime.IsZero() }
 
-// ObjectName is namespace and name, the identity of a pod across delete and re-create.
+// ObjectName is a namespaced name. Unlike the UID, it stays the same when an object is deleted and created again.
 type ObjectName struct {
 	Namespace, Name string
 }
@@ -55,10 +55,10 @@ type ObjectName struct {
 // Key returns the object's name with its namespace.
 func (m *Meta) Key() ObjectName { return ObjectName{m.Namespace, m.Name} }
 
-// String is "namespace/name", as logs and messages show it.
+// String returns "namespace/name".
 func (n ObjectName) String() string { return n.Namespace + "/" + n.Name }
 
-// Selector is a conjunction of label requirements. The zero Selector matches everything.
+// Selector is a set of label requirements that must all be met. The zero Selector matches everything.
 type Selector struct {
 	Labels      map[string]string
 	Expressions []SelectorExpression
@@ -72,7 +72,7 @@ type SelectorExpression struct {
 	Values []string
 }
 
-// SelectorOperator is how an expression compares.
+// SelectorOperator is the comparison that a SelectorExpression performs.
 type SelectorOperator string
 
 // The operators of a selector.

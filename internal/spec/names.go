@@ -6,7 +6,7 @@ func lowerOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <=
 
 func alphanumeric(c byte) bool { return lowerOrDigit(c) || c >= 'A' && c <= 'Z' }
 
-// label says why s is no DNS-1123 label; empty when it is one.
+// label returns the reason why s is not a DNS-1123 label, or "" if it is valid.
 func label(s string) string {
 	if len(s) > 63 {
 		return "must be no more than 63 characters"
@@ -29,7 +29,7 @@ func dns(s string) bool {
 	return true
 }
 
-// subdomain says why s is no DNS-1123 subdomain.
+// subdomain returns the reason why s is not a DNS-1123 subdomain, or "" if it is valid.
 func subdomain(s string) string {
 	if len(s) > 253 {
 		return "must be no more than 253 characters"
@@ -42,10 +42,10 @@ func subdomain(s string) string {
 	return ""
 }
 
-// CheckNodeName says why s is no name of a node, which is a DNS-1123 subdomain; empty when it is one.
+// CheckNodeName returns the reason why s is not a valid node name, or "" if it is valid.
 func CheckNodeName(s string) string { return subdomain(s) }
 
-// qualified tells whether s is what the name part of a label's key, or a label's value, may be.
+// qualified reports whether s is valid as the name part of a label key or as a non-empty label value.
 func qualified(s string) bool {
 	if s == "" || len(s) > 63 || !alphanumeric(s[0]) || !alphanumeric(s[len(s)-1]) {
 		return false
@@ -64,7 +64,7 @@ func CheckLabelKey(s string) string { return labelKey(s) }
 // CheckLabelValue says why s is no value of a label; empty when it is one.
 func CheckLabelValue(s string) string { return labelValue(s) }
 
-// labelKey says why s is no key of a label.
+// CheckLabelKey returns the reason why s is not a valid label key, or "" if it is valid. To check an annotation key, lower-case it first.
 func labelKey(s string) string {
 	name := s
 	if prefix, rest, ok := strings.Cut(s, "/"); ok {
@@ -79,7 +79,7 @@ func labelKey(s string) string {
 	return ""
 }
 
-// labelValue says why s is no value of a label.
+// CheckLabelValue returns the reason why s is not a valid label value, or "" if it is valid.
 func labelValue(s string) string {
 	if s == "" || qualified(s) {
 		return ""
@@ -87,7 +87,7 @@ func labelValue(s string) string {
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character"
 }
 
-// portName says why s is no name of a port (rule 2.4).
+// portName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
 func portName(s string) string {
 	letter := false
 	for i := range len(s) {
@@ -109,7 +109,7 @@ func portName(s string) string {
 	return ""
 }
 
-// envName says why s is no name of an environment variable: printable ASCII without '='.
+// envName returns the reason why s is not a valid environment variable name, or "" if it is valid.
 func envName(s string) string {
 	for i := range len(s) {
 		if s[i] < ' ' || s[i] > '~' || s[i] == '=' {

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Node is a machine with an agent, as the coordinator knows it. All of it is the user's.
+// Node is a machine that runs an agent. It contains only the fields that users set. See also NodeInfo and NodeStatus.
 type Node struct {
 	Meta
 	Unschedulable bool
-	// Taints keep pods off that do not tolerate them; at most 64.
+	// Taints repel pods that do not tolerate them. A node has at most 64.
 	Taints []Taint
 }
 
-// NodeInfo is what an agent says of its node.
+// NodeInfo is the information that an agent reports about its node.
 type NodeInfo struct {
-	// Address is where pods of other nodes, coordinators and witnesses reach the node.
+	// Address is the IP address at which coordinators, witnesses and pods on other nodes reach the node.
 	Address string
 	// GuardAddress and GossipAddress are HOST:PORT.
 	GuardAddress, GossipAddress string
@@ -25,7 +25,7 @@ type NodeInfo struct {
 	Allocatable ResourceList
 	// MaxPods is at most 1000.
 	MaxPods int32
-	// Runtimes is "process" for now.
+	// Runtimes lists the node's container runtimes. Only "process" exists.
 	Runtimes []string
 	// Isolation is full, user or none.
 	Isolation string
@@ -33,31 +33,31 @@ type NodeInfo struct {
 	Images string
 	// NoImages is the reason why the node can't run images, with the remedy; empty if it can, or if a setting turns them off.
 	NoImages string
-	// StoredImages are the node's images, by name, within MaxNodeImages and MaxNodeImageBytes.
+	// StoredImages lists the node's images, sorted by name and limited by MaxNodeImages and MaxNodeImageBytes.
 	StoredImages []NodeImage
 	// NoSpaceFor are the full references of images whose pull recently failed on a full disk; at most MaxNoSpaceFor.
 	NoSpaceFor []string
-	// PrivilegedPods is whether pods may ask for what PodSpec.Privilege names, and mount any path of the node.
+	// PrivilegedPods allows pods to mount any host path and to use the privileges that PodSpec.Privilege detects.
 	PrivilegedPods bool
-	// HostPathAllow are the paths that pods may mount, with what is below them, where PrivilegedPods is not.
+	// HostPathAllow lists the directory trees that pods may mount if PrivilegedPods is false.
 	HostPathAllow []string
-	// CannotStart says why no pod can start on the node; empty when pods can.
+	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
-	// PodNet is the 127.77.NODE.0 network of the node; empty where pods use the node's address.
+	// PodNet is the node's loopback network for pods, 127.77.NODE.0. It is empty if pods use the node's address.
 	PodNet string
-	// Network is host-gw where pods have addresses in the cluster's flat network; none or empty where they don't.
+	// Network is NetworkHostGW if the node is part of the cluster's flat pod network. Otherwise it is NetworkNone or empty.
 	Network string
 	// ServiceProxy is ServiceProxyReady, or the reason why virtual addresses do not work on the node. Older agents leave it empty.
 	ServiceProxy string
 	BootID       string
-	// Instance is made with the data directory.
+	// Instance is an ID that is generated when the agent's data directory is created.
 	Instance string
 	Version  string
 	OS, Arch string
 	Kernel   string
 }
 
-// What a node does with a container's image.
+// The values of NodeInfo.Images, which define how a node treats containers that have an image.
 const (
 	// ImagesRun pulls the image and runs the container in it.
 	ImagesRun = "run"
@@ -67,7 +67,7 @@ const (
 	ImagesRefuse = "refuse"
 )
 
-// Limits of the images in NodeInfo. The coordinator keeps the facts of all nodes in memory: 80 MiB of names at most for 5,000 nodes.
+// Limits of the images in NodeInfo. The coordinator keeps every NodeInfo in memory, which takes up to 80 MiB of names for 5,000 nodes.
 const (
 	MaxNodeImages     = 128
 	MaxNodeImageBytes = 16 << 10
@@ -76,12 +76,12 @@ const (
 
 // NodeImage is an image that is stored on a node, as in status.images of a Kubernetes node.
 type NodeImage struct {
-	// Names are its full references, by digest and by tag.
+	// Names lists the image's full references, by digest and by tag.
 	Names     []string
 	SizeBytes int64
 }
 
-// MaxStandbyImages limits the images that one node pulls ahead. The other half of MaxNodeImages is for its own pods.
+// MaxStandbyImages limits the images that a node pulls in advance. The other half of MaxNodeImages is reserved for the node's own pods.
 const MaxStandbyImages = MaxNodeImages / 2
 
 // StandbyImage is an image that a node keeps for a pod on another node.
@@ -90,14 +90,14 @@ type StandbyImage struct {
 	Name string
 	// ImageID is the pod's imageID if its pull policy is Always, since such a tag is expected to change.
 	ImageID string
-	// PullSecrets are the pod's.
+	// PullSecrets are the pod's image pull secrets.
 	PullSecrets []ConfigKey
 }
 
-// Verdict is what the leader believes of a node.
+// Verdict is the leader's assessment of a node's health.
 type Verdict string
 
-// The verdicts of fence and failover; see docs/failover.md.
+// The node verdicts. docs/failover.md describes them.
 const (
 	VerdictReady       Verdict = "Ready"
 	VerdictUnreachable Verdict = "Unreachable"
@@ -105,54 +105,53 @@ const (
 	VerdictLost        Verdict = "Lost"
 )
 
-// NodeStatus is what the leader writes of a node: one write a change.
+// NodeStatus is the leader's record of a node's health. It is written only when it changes.
 type NodeStatus struct {
 	Verdict Verdict
 	// Since is when the verdict was reached.
 	Since time.Time
-	// Cause says in a few words what led to the verdict.
+	// Cause briefly explains the verdict.
 	Cause string
-	// PodsNotReady tells every reader to show the node's pods Ready=False, reason NodeUnreachable.
+	// PodsNotReady means that the node's pods must be shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool
-	// Member is the gossip's word: alive, dead, left.
+	// Member is the node's state in the gossip: alive, dead or left.
 	Member string
-	// Frozen is whether its loss is one of those for which failover is frozen: the next leader goes on from there.
+	// Frozen marks the node as one of those whose loss froze failover. A new leader restores the frozen state from this field.
 	Frozen bool
 }
 
-// Binding is the stored fact "this pod on this node". Its epoch is the store revision at which it was written; the
-// epoch is not part of the value.
+// Binding is the record that assigns a pod to a node. Its epoch is not a field, but the store revision at which the record was written.
 type Binding struct {
 	UID, Node string
-	// Class holds for the binding's life.
+	// Class is fixed for the lifetime of the binding.
 	Class FailoverClass
-	// Cause says why the pod was bound here: scheduled, or the failover's id after a move.
+	// Cause is CauseScheduled, or the ID of the failover that moved the pod to this node.
 	Cause string
-	// Instance is that of the node's agent when the pod was bound, Owner the uid of the pod's owner. Both are empty in records of
-	// older versions.
+	// Instance is the node's NodeInfo.Instance at the time of binding. Owner is the UID of the pod's owner. Both are empty in
+	// records written by older versions.
 	Instance, Owner string
 }
 
 // CauseScheduled is the Cause of a pod's first binding.
 const CauseScheduled = "scheduled"
 
-// Stop asks the holder of a binding to stop the pod and say so.
+// Stop is the record that requests an agent to stop a pod. The agent confirms with ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason is drain, delete, replace, move, taint, cannot-start: for events.
+	// Reason appears in events. It is drain, delete, replace, move, taint or cannot-start.
 	Reason string
 }
 
-// ReportedStatus is a pod's status with the epoch it speaks for.
+// ReportedStatus is the status that an agent reported for one binding of a pod.
 type ReportedStatus struct {
 	UID   string
 	Epoch int64
-	// Stopped is final: no process of that epoch lives, none will start.
+	// Stopped means that no process of this epoch is running or will start. It never reverts to false.
 	Stopped bool
 	Status  PodStatus
 }
 
-// LeaseState is where a node's lease stands.
+// LeaseState is the progress of sealing a node's lease.
 type LeaseState string
 
 // The states of a lease record.
@@ -162,27 +161,28 @@ const (
 	LeaseSealed  LeaseState = "sealed"
 )
 
-// NodeLease is the record of a node's claim. It is written once a session, never by a renewal.
+// NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
 type NodeLease struct {
 	State LeaseState
-	// Grantor is one run of a coordinator, never its name.
+	// Grantor identifies the coordinator process that acknowledges renewals. It changes when the coordinator restarts.
 	Grantor string
 	// Session is the agent's session number.
 	Session int64
-	// Instance and Boot are the agent's; Directory and Machine identify its data directory: see fence.Life.
+	// Instance and Boot are the agent's instance ID and boot ID. Directory and Machine identify its data directory. See internal/fence.
 	Instance, Boot, Directory, Machine string
-	// TTL is T; Certainty is S.
+	// TTL is how long an acknowledged renewal lasts. Certainty is how long a coordinator may assume that it is still the grantor
+	// after reading this record. It is zero with a single active coordinator.
 	TTL, Certainty time.Duration
-	// Remaining is what a sealed lease still has to wait, from the moment it is seen sealed.
+	// Remaining is how long the leader must wait for the lease to expire, counted from when it sees the lease sealed.
 	Remaining time.Duration
-	// Quarantined refuses every open until its wait and 5 s for the moves are over.
+	// Quarantined rejects new sessions until the lease has expired and the pods have had another 5 s to move.
 	Quarantined bool
 }
 
-// Failover is the record of one pod's move, by phase.
+// Failover records the move of a pod to another node.
 type Failover struct {
 	ID string
-	// Cause is the verdict that led to it, or what did: Lost, AgentDown, drain, move, taint.
+	// Cause is the node verdict or the action that triggered the move: Lost, AgentDown, drain, move or taint.
 	Cause    string
 	Class    FailoverClass
 	Pod      ObjectName
@@ -193,37 +193,37 @@ type Failover struct {
 	Phases   FailoverPhases
 }
 
-// FailoverPhases are how long each phase took; negative means not reached.
+// FailoverPhases contains the duration of each phase of a failover. A phase that was not reached is negative.
 type FailoverPhases struct {
 	Detect, Confirm, Fence, Place, Deliver, Start, Ready time.Duration
 }
 
-// NetworkHostGW and NetworkNone are what a node's Network may be.
+// The values of NodeInfo.Network.
 const (
 	NetworkHostGW = "host-gw"
 	NetworkNone   = "none"
 )
 
-// NodeNetwork is what a node has been given of the pod network. It keeps it for as long as it is known.
+// NodeNetwork is the part of the pod network that is allocated to a node. The node keeps it until it is deleted.
 type NodeNetwork struct {
-	// PodCIDR overlaps with no other node's.
+	// PodCIDR does not overlap with that of any other node.
 	PodCIDR netip.Prefix
 }
 
-// NetworkNode is a node of the flat pod network as the others see it: its pods are behind its address.
+// NetworkNode is a route in the flat pod network. The pods in PodCIDR are reachable through Address.
 type NetworkNode struct {
 	Node    string
 	Address netip.Addr
 	PodCIDR netip.Prefix
 }
 
-// Leadership is the record of the leader.
+// Leadership is the record that identifies the current leader.
 type Leadership struct {
-	// Owner is the run of a coordinator.
+	// Owner identifies a coordinator process. It changes when the coordinator restarts.
 	Owner string
 }
 
-// Blob is a record that only its writer understands.
+// Blob is an opaque record whose format is defined by the package that writes it.
 type Blob struct {
 	Data []byte
 }

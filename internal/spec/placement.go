@@ -6,27 +6,27 @@ import (
 	"strconv"
 )
 
-// TaintEffect is what a taint does to pods that do not tolerate it.
+// TaintEffect defines how a taint affects pods that do not tolerate it.
 type TaintEffect string
 
 // The effects of taints.
 const (
-	// NoSchedule lets no new ones in.
+	// NoSchedule keeps new pods off the node.
 	NoSchedule TaintEffect = "NoSchedule"
-	// PreferNoSchedule lets them in where no other node takes them.
+	// PreferNoSchedule admits new pods only if they fit on no other node.
 	PreferNoSchedule TaintEffect = "PreferNoSchedule"
-	// NoExecute lets no new ones in, and makes those that are there leave.
+	// NoExecute keeps new pods off the node and evicts running pods.
 	NoExecute TaintEffect = "NoExecute"
 )
 
-// Taint keeps pods off a node, but for those that tolerate it. A node has one at most of each key and effect.
+// Taint keeps pods off a node unless they tolerate it. The pair of key and effect is unique on a node.
 type Taint struct {
-	// Key is as a label's key; Value, which may be empty, as a label's value.
+	// Key and Value follow the syntax of labels. Value may be empty.
 	Key, Value string
 	Effect     TaintEffect
 }
 
-// String is KEY=VALUE:EFFECT, or KEY:EFFECT without a value.
+// String returns KEY=VALUE:EFFECT, or KEY:EFFECT if the value is empty.
 func (t Taint) String() string {
 	if t.Value == "" {
 		return t.Key + ":" + string(t.Effect)
@@ -34,10 +34,10 @@ func (t Taint) String() string {
 	return t.Key + "=" + t.Value + ":" + string(t.Effect)
 }
 
-// TaintUnschedulable is the taint that a cordoned node counts as having.
+// TaintUnschedulable is the implicit taint of a cordoned node.
 var TaintUnschedulable = Taint{Key: "node.kubernetes.io/unschedulable", Effect: NoSchedule}
 
-// TolerationOperator is how a toleration compares values.
+// TolerationOperator defines how a toleration matches the value of a taint.
 type TolerationOperator string
 
 // The operators of a toleration.
@@ -46,50 +46,50 @@ const (
 	TolerationExists TolerationOperator = "Exists"
 )
 
-// Toleration lets a pod onto nodes that have a taint.
+// Toleration allows a pod to run on nodes with a matching taint.
 type Toleration struct {
-	// Key is empty for every key; the operator is Exists then.
+	// An empty Key matches all keys and requires the operator Exists.
 	Key string
-	// Operator is Equal by default; Exists takes every value.
+	// Operator defaults to Equal. Exists matches any value.
 	Operator TolerationOperator
 	Value    string
-	// Effect is empty for every effect.
+	// An empty Effect matches all effects.
 	Effect TaintEffect
-	// Seconds is how long a NoExecute taint is tolerated: nil for ever, zero or less not at all.
+	// Seconds is how long a NoExecute taint is tolerated. Nil means forever, and zero or less means immediate eviction.
 	Seconds *int64
 }
 
-// Tolerates tells whether the toleration is one for the taint.
+// Tolerates reports whether the toleration matches the taint.
 func (t *Toleration) Tolerates(taint *Taint) bool {
 	return (t.Effect == "" || t.Effect == taint.Effect) && (t.Key == "" || t.Key == taint.Key) &&
 		(t.Operator == TolerationExists || t.Value == taint.Value)
 }
 
-// Affinity is where a pod wants to be: by the labels of nodes, and by the pods that are near.
+// Affinity constrains a pod's placement by node labels and by the location of other pods.
 type Affinity struct {
 	Node NodeAffinity `json:",omitzero"`
-	// Pod draws the pod to others, PodAnti keeps it away from them.
+	// Pod attracts the pod to matching pods, and PodAnti keeps it away from them.
 	Pod     PodAffinity `json:",omitzero"`
 	PodAnti PodAffinity `json:",omitzero"`
 }
 
-// NodeAffinity chooses nodes.
+// NodeAffinity selects the nodes that a pod requires or prefers.
 type NodeAffinity struct {
-	// Required is nil where every node will do.
+	// Required is nil if any node is acceptable.
 	Required  *NodeSelector       `json:",omitzero"`
 	Preferred []PreferredNodeTerm `json:",omitempty"`
 }
 
-// NodeSelector matches the nodes that one of its terms matches. It has at least one.
+// NodeSelector matches a node if any of its terms does. It needs at least one term.
 type NodeSelector struct{ Terms []NodeTerm }
 
-// NodeTerm matches a node that meets all of its requirements; without any it matches no node.
+// NodeTerm matches a node that meets all of its requirements. An empty term matches no node.
 type NodeTerm struct {
-	// Labels are on the node's labels, Fields on its fields, of which metadata.name is the only one.
+	// Labels and Fields are Kubernetes' matchExpressions and matchFields. The only supported field is metadata.name.
 	Labels, Fields []NodeRequirement
 }
 
-// PreferredNodeTerm prefers the nodes that Term matches, by Weight: 1 to 100.
+// PreferredNodeTerm adds Weight, from 1 to 100, to the score of the nodes that match Term.
 type PreferredNodeTerm struct {
 	Weight int32
 	Term   NodeTerm
@@ -99,14 +99,14 @@ type PreferredNodeTerm struct {
 type NodeRequirement struct {
 	Key      string
 	Operator NodeOperator
-	// Values has at least one for In and NotIn, one whole number for Gt and Lt, otherwise none.
+	// Values needs at least one entry for In and NotIn, and exactly one integer for Gt and Lt. Otherwise it must be empty.
 	Values []string
 }
 
-// NodeOperator is how a requirement on a node compares.
+// NodeOperator is the comparison that a NodeRequirement performs.
 type NodeOperator string
 
-// The operators of a requirement on a node. Gt and Lt compare whole numbers.
+// The operators of a NodeRequirement. Gt and Lt compare integers.
 const (
 	NodeIn           NodeOperator = "In"
 	NodeNotIn        NodeOperator = "NotIn"
@@ -116,15 +116,15 @@ const (
 	NodeLt           NodeOperator = "Lt"
 )
 
-// FieldNodeName is the field that a NodeTerm may ask for.
+// FieldNodeName is the only valid key in NodeTerm.Fields.
 const FieldNodeName = "metadata.name"
 
-// Matches tells whether one of the terms matches the node.
+// Matches reports whether any term matches the node.
 func (s *NodeSelector) Matches(node string, labels map[string]string) bool {
 	return slices.ContainsFunc(s.Terms, func(t NodeTerm) bool { return t.Matches(node, labels) })
 }
 
-// Matches tells whether the node meets every requirement, of which there must be one.
+// Matches reports whether the node meets every requirement. It returns false for an empty term.
 func (t *NodeTerm) Matches(node string, labels map[string]string) bool {
 	if len(t.Labels)+len(t.Fields) == 0 {
 		return false
@@ -164,30 +164,30 @@ func (r *NodeRequirement) met(value string, there bool) bool {
 	return false
 }
 
-// PodAffinity is about the pods that are near.
+// PodAffinity contains the terms of an inter-pod affinity or anti-affinity.
 type PodAffinity struct {
 	Required  []PodTerm         `json:",omitempty"`
 	Preferred []WeightedPodTerm `json:",omitempty"`
 }
 
-// PodTerm means pods, and says what is near: nodes with the same value of a label.
+// PodTerm selects a set of pods and defines which nodes count as co-located with them.
 type PodTerm struct {
-	// Selector chooses pods by their labels; nil chooses none.
+	// Selector selects pods by label. Nil matches no pods.
 	Selector *Selector
-	// AllNamespaces is the empty namespaceSelector. Otherwise Namespaces are meant, and where there are none the pod's own.
+	// AllNamespaces represents an empty namespaceSelector. If it is false, Namespaces applies, which defaults to the pod's own namespace.
 	AllNamespaces bool
 	Namespaces    []string
-	// TopologyKey is the label of nodes; a node without it is near nothing.
+	// TopologyKey is a node label. Nodes with the same value form a topology domain, and a node without the label is in no domain.
 	TopologyKey string
 }
 
-// WeightedPodTerm is a PodTerm that counts for Weight: 1 to 100.
+// WeightedPodTerm is a preferred PodTerm with a weight from 1 to 100.
 type WeightedPodTerm struct {
 	Weight int32
 	Term   PodTerm
 }
 
-// Matches tells whether the term, of a pod in the namespace home, means a pod.
+// Matches reports whether the term selects a pod with the given namespace and labels. home is the namespace of the term's own pod.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:
@@ -203,43 +203,43 @@ func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool
 	return t.Selector.Matches(labels)
 }
 
-// SpreadConstraint keeps like pods evenly spread over domains: the values of a label of nodes.
+// SpreadConstraint spreads matching pods evenly across topology domains, which are the values of the node label TopologyKey.
 type SpreadConstraint struct {
-	// MaxSkew is by how many pods a domain may be above the emptiest; at least 1.
+	// MaxSkew is how many more pods a domain may have than the domain with the fewest. It is at least 1.
 	MaxSkew     int32
 	TopologyKey string
 	// WhenUnsatisfiable is DoNotSchedule or ScheduleAnyway.
 	WhenUnsatisfiable WhenUnsatisfiable
-	// Selector chooses the pods that are counted, of the pod's namespace; nil chooses none.
+	// Selector selects the pods to count, within the pod's namespace. Nil matches no pods.
 	Selector *Selector
-	// MinDomains: with fewer domains the emptiest counts as empty. Nil for 1; at least 1; with DoNotSchedule only.
+	// With fewer than MinDomains domains, the skew is measured against zero pods. It is at least 1, defaults to 1 and needs
+	// DoNotSchedule.
 	MinDomains *int32
-	// NodeAffinityPolicy says whether nodes that the pod's nodeSelector and node affinity leave out count for nothing:
-	// Honor by default. NodeTaintsPolicy says it of those with taints that it does not tolerate: Ignore by default.
+	// NodeAffinityPolicy applies to nodes that do not match the pod's node selector or node affinity, and defaults to Honor.
+	// NodeTaintsPolicy applies to nodes with taints that the pod does not tolerate, and defaults to Ignore.
 	NodeAffinityPolicy, NodeTaintsPolicy NodePolicy
-	// MatchLabelKeys are labels of the pod itself that the counted pods must have with the same value.
+	// MatchLabelKeys restricts the count to pods that have the same values for these labels as the pod being placed.
 	MatchLabelKeys []string
 }
 
-// WhenUnsatisfiable is what a SpreadConstraint does with a pod that it can't take.
+// WhenUnsatisfiable defines whether a SpreadConstraint is a requirement or a preference.
 type WhenUnsatisfiable string
 
-// What a SpreadConstraint does.
+// The values of WhenUnsatisfiable.
 const (
 	DoNotSchedule  WhenUnsatisfiable = "DoNotSchedule"
 	ScheduleAnyway WhenUnsatisfiable = "ScheduleAnyway"
 )
 
-// NodePolicy says whether what keeps a pod off a node counts: empty means the field's default.
+// NodePolicy defines whether nodes on which a pod cannot run are included when computing skew. Empty means the field's default.
 type NodePolicy string
 
-// The policies.
+// PolicyHonor excludes the nodes on which the pod cannot run, and PolicyIgnore includes them.
 const (
 	PolicyHonor  NodePolicy = "Honor"
 	PolicyIgnore NodePolicy = "Ignore"
 )
 
-// defaultPlacement fills in what was left out of a pod's tolerations.
 func defaultPlacement(s *PodSpec) {
 	for i := range s.Tolerations {
 		if t := &s.Tolerations[i]; t.Operator == "" {
@@ -248,7 +248,7 @@ func defaultPlacement(s *PodSpec) {
 	}
 }
 
-// The bounds of what a pod says of its place, and of a node's taints.
+// Limits of a pod's placement constraints and of a node's taints.
 const (
 	maxTaints       = 64
 	maxTolerations  = 64
@@ -292,7 +292,7 @@ func (c *checker) effect(at string, e TaintEffect) {
 	}
 }
 
-// placement checks what a pod says of its place.
+// placement validates a pod's tolerations, affinity and spread constraints.
 func (c *checker) placement(at string, s *PodSpec) {
 	c.atMost(at+".tolerations", len(s.Tolerations), maxTolerations)
 	for i := range s.Tolerations {
@@ -453,7 +453,6 @@ func (c *checker) podTerm(at string, t *PodTerm) {
 	}
 }
 
-// chosen checks a selector that may be missing.
 func (c *checker) chosen(at string, s *Selector) {
 	if s == nil {
 		return

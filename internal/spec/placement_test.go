@@ -6,7 +6,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestATolerationTakesTheTaintsThatItMeans(t *testing.T) {
+func TestTolerationMatchesByKeyValueAndEffect(t *testing.T) {
 	gpu := spec.Taint{Key: "gpu", Value: "yes", Effect: spec.NoSchedule}
 	for _, tc := range []struct {
 		toleration spec.Toleration
@@ -31,7 +31,7 @@ func TestATolerationTakesTheTaintsThatItMeans(t *testing.T) {
 	}
 }
 
-func TestANodeSelectorMatchesByOneOfItsTerms(t *testing.T) {
+func TestNodeSelectorMatchesIfAnyTermDoes(t *testing.T) {
 	labels := map[string]string{"disk": "ssd", "cores": "8", "name": "x"}
 	is := func(key string, op spec.NodeOperator, values ...string) spec.NodeTerm {
 		return spec.NodeTerm{Labels: []spec.NodeRequirement{{Key: key, Operator: op, Values: values}}}
@@ -55,8 +55,8 @@ func TestANodeSelectorMatchesByOneOfItsTerms(t *testing.T) {
 		"greater":                          {[]spec.NodeTerm{is("cores", spec.NodeGt, "7")}, true},
 		"not greater":                      {[]spec.NodeTerm{is("cores", spec.NodeGt, "8")}, false},
 		"less":                             {[]spec.NodeTerm{is("cores", spec.NodeLt, "9")}, true},
-		"less than what is no number":      {[]spec.NodeTerm{is("cores", spec.NodeLt, "many")}, false},
-		"a label that is no number":        {[]spec.NodeTerm{is("disk", spec.NodeGt, "1")}, false},
+		"non-numeric bound":                {[]spec.NodeTerm{is("cores", spec.NodeLt, "many")}, false},
+		"non-numeric label":                {[]spec.NodeTerm{is("disk", spec.NodeGt, "1")}, false},
 		"the name":                         {[]spec.NodeTerm{field(spec.NodeIn, "n1")}, true},
 		"another name":                     {[]spec.NodeTerm{field(spec.NodeNotIn, "n1")}, false},
 		"all of a term":                    {[]spec.NodeTerm{both}, false},
@@ -73,7 +73,7 @@ func TestANodeSelectorMatchesByOneOfItsTerms(t *testing.T) {
 	}
 }
 
-func TestATermOfPodsMeansThoseOfItsNamespaces(t *testing.T) {
+func TestPodTermMatchesOnlyItsNamespaces(t *testing.T) {
 	all := &spec.Selector{}
 	for name, tc := range map[string]struct {
 		term      spec.PodTerm
@@ -94,7 +94,7 @@ func TestATermOfPodsMeansThoseOfItsNamespaces(t *testing.T) {
 	}
 }
 
-func TestWhereAPodWantsToBeIsRefusedFieldByField(t *testing.T) {
+func TestPlacementErrorsNameTheField(t *testing.T) {
 	const (
 		node   = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms"
 		wish   = "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution"
@@ -131,7 +131,7 @@ func TestWhereAPodWantsToBeIsRefusedFieldByField(t *testing.T) {
 		want   []string
 	}{
 		"a toleration":                  {tolerates(spec.Toleration{Key: "a/b", Value: "c", Effect: spec.NoSchedule}), nil},
-		"one of everything":             {tolerates(spec.Toleration{Operator: spec.TolerationExists}), nil},
+		"tolerate everything":           {tolerates(spec.Toleration{Operator: spec.TolerationExists}), nil},
 		"seconds":                       {tolerates(spec.Toleration{Operator: spec.TolerationExists, Effect: spec.NoExecute, Seconds: &second}), nil},
 		"seconds of another effect":     {tolerates(spec.Toleration{Operator: spec.TolerationExists, Seconds: &second}), []string{`spec.tolerations[0].effect: Invalid value: "": effect must be 'NoExecute' when ` + "`tolerationSeconds` is set"}},
 		"a value with Exists":           {tolerates(spec.Toleration{Key: "a", Operator: spec.TolerationExists, Value: "b"}), []string{`spec.tolerations[0].operator: Invalid value: "b": value must be empty when ` + "`operator` is 'Exists'"}},
@@ -154,15 +154,15 @@ func TestWhereAPodWantsToBeIsRefusedFieldByField(t *testing.T) {
 		"a selector and a weight": {func(p *spec.Pod) {
 			p.Spec.Affinity.PodAnti.Preferred = []spec.WeightedPodTerm{{Term: spec.PodTerm{TopologyKey: "zone", Selector: &spec.Selector{Expressions: []spec.SelectorExpression{{Key: "a", Operator: "Gt"}}}}}}
 		}, []string{apart + "[0].weight: Invalid value: 0: must be in the range 1-100", apart + `[0].podAffinityTerm.labelSelector.matchExpressions[0].operator: Invalid value: "Gt": not a valid selector operator`}},
-		"a constraint":            {spreads(even), nil},
-		"the same one twice":      {spreads(even, even), []string{spread + `[0].{topologyKey, whenUnsatisfiable}: Duplicate value: "{zone, DoNotSchedule}"`}},
-		"nothing of a constraint": {spreads(spec.SpreadConstraint{}), []string{spread + "[0].maxSkew: Invalid value: 0: must be greater than zero", spread + "[0].topologyKey: Required value: can not be empty", spread + `[0].whenUnsatisfiable: Unsupported value: "": supported values: "DoNotSchedule", "ScheduleAnyway"`}},
-		"domains":                 {uneven(func(c *spec.SpreadConstraint) { c.MinDomains = &zero }), []string{spread + "[0].minDomains: Invalid value: 0: must be greater than zero"}},
-		"domains of a wish": {uneven(func(c *spec.SpreadConstraint) { c.MinDomains, c.WhenUnsatisfiable = new(int32(2)), spec.ScheduleAnyway }),
+		"a constraint":       {spreads(even), nil},
+		"the same one twice": {spreads(even, even), []string{spread + `[0].{topologyKey, whenUnsatisfiable}: Duplicate value: "{zone, DoNotSchedule}"`}},
+		"empty constraint":   {spreads(spec.SpreadConstraint{}), []string{spread + "[0].maxSkew: Invalid value: 0: must be greater than zero", spread + "[0].topologyKey: Required value: can not be empty", spread + `[0].whenUnsatisfiable: Unsupported value: "": supported values: "DoNotSchedule", "ScheduleAnyway"`}},
+		"domains":            {uneven(func(c *spec.SpreadConstraint) { c.MinDomains = &zero }), []string{spread + "[0].minDomains: Invalid value: 0: must be greater than zero"}},
+		"minDomains with ScheduleAnyway": {uneven(func(c *spec.SpreadConstraint) { c.MinDomains, c.WhenUnsatisfiable = new(int32(2)), spec.ScheduleAnyway }),
 			[]string{spread + "[0].minDomains: Invalid value: 2: can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway"}},
 		"a policy":                {uneven(func(c *spec.SpreadConstraint) { c.NodeTaintsPolicy = "Fear" }), []string{spread + `[0].nodeTaintsPolicy: Unsupported value: "Fear": supported values: "Honor", "Ignore"`}},
 		"keys without a selector": {uneven(func(c *spec.SpreadConstraint) { c.Selector, c.MatchLabelKeys = nil, []string{"a"} }), []string{spread + "[0].matchLabelKeys: Forbidden: must not be specified when labelSelector is not set"}},
-		"keys that are asked twice": {uneven(func(c *spec.SpreadConstraint) {
+		"key also in the selector": {uneven(func(c *spec.SpreadConstraint) {
 			c.Selector, c.MatchLabelKeys = &spec.Selector{Labels: map[string]string{"a": "b"}}, []string{"a"}
 		}), []string{spread + `[0].matchLabelKeys[0]: Invalid value: "a": exists in both matchLabelKeys and labelSelector`}},
 		"too many": {func(p *spec.Pod) {
@@ -177,7 +177,7 @@ func TestWhereAPodWantsToBeIsRefusedFieldByField(t *testing.T) {
 	}
 }
 
-func TestTaintsOfANodeAreRefusedFieldByField(t *testing.T) {
+func TestTaintErrorsNameTheField(t *testing.T) {
 	n := &spec.Node{Meta: spec.Meta{Name: "n1"}, Taints: []spec.Taint{
 		{Key: "gpu", Value: "yes", Effect: spec.NoSchedule}, {Key: "gpu", Effect: spec.NoExecute},
 		{Key: "gpu", Value: "no", Effect: spec.NoSchedule}, {Key: "", Value: "!"}, {Key: "a", Effect: "Never"},

@@ -21,11 +21,11 @@ type Pod struct {
 	Spec PodSpec
 }
 
-// PodSpec is what the user wants of a pod. Fields that came later are left out of its JSON while they are zero, so that
-// TemplateHash goes on giving the templates that do not use them the same names.
+// PodSpec is the desired state of a pod. A new field, here or in a nested type, needs the JSON tag omitzero or omitempty.
+// Otherwise it changes the TemplateHash of existing templates.
 type PodSpec struct {
-	// InitContainers run one after the other before Containers. One with RestartPolicy Always is a sidecar: the next
-	// follows once it has started, and it runs on beside Containers.
+	// InitContainers run in order before Containers. An init container with RestartPolicy Always is a sidecar, which keeps
+	// running and delays the next container only until it has started.
 	InitContainers []Container `json:",omitempty"`
 	Containers     []Container
 	Volumes        []Volume
@@ -33,11 +33,11 @@ type PodSpec struct {
 	RestartPolicy RestartPolicy
 	// TerminationGrace is the time between SIGTERM and SIGKILL; default 30 s, at least 0.
 	TerminationGrace time.Duration
-	// NodeSelector has labels that the node must carry.
+	// NodeSelector lists labels that the node must have.
 	NodeSelector map[string]string
-	// ReadinessGates are condition types that must be True besides ContainersReady for the pod to be Ready.
+	// ReadinessGates lists the conditions that must be True, in addition to ContainersReady, for the pod to be Ready.
 	ReadinessGates []string
-	// Hostname is the pod's name unless set.
+	// Hostname defaults to the pod's name.
 	Hostname string
 	// ShareProcessNamespace puts all containers into one PID namespace.
 	ShareProcessNamespace bool `json:",omitzero"`
@@ -46,9 +46,9 @@ type PodSpec struct {
 	Security                      PodSecurity `json:",omitzero"`
 	// DNSPolicy is one of the DNS constants; empty means DNSClusterFirst.
 	DNSPolicy string `json:",omitzero"`
-	// DNS is added to what follows from it; nil adds nothing.
+	// DNS extends the resolver configuration that DNSPolicy selects. It may be nil.
 	DNS *DNSConfig `json:",omitzero"`
-	// Affinity, Tolerations and TopologySpreadConstraints say, besides NodeSelector, where the pod may be and wants to be.
+	// Affinity, Tolerations and TopologySpreadConstraints control placement, together with NodeSelector.
 	Affinity                  Affinity           `json:",omitzero"`
 	Tolerations               []Toleration       `json:",omitempty"`
 	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
@@ -58,7 +58,7 @@ type PodSpec struct {
 	DisableServiceLinks bool `json:",omitzero"`
 }
 
-// PodSecurity has what all containers of a pod run as, unless they say otherwise.
+// PodSecurity is a pod's security context. Containers may override it with ContainerSecurity.
 type PodSecurity struct {
 	// RunAsUser and RunAsGroup are nil for the node's default.
 	RunAsUser, RunAsGroup *int64
@@ -72,23 +72,23 @@ type PodSecurity struct {
 	Seccomp string
 }
 
-// ContainerSecurity has what a container may do.
+// ContainerSecurity is a container's security context.
 type ContainerSecurity struct {
-	// RunAsUser and RunAsGroup are nil for the pod's.
+	// RunAsUser and RunAsGroup default to the pod's settings.
 	RunAsUser, RunAsGroup *int64
-	// RunAsNonRoot refuses to start as user 0; nil means the pod's.
+	// RunAsNonRoot prevents the container from starting as user 0. It defaults to the pod's setting.
 	RunAsNonRoot *bool
 	// AddCapabilities and DropCapabilities are names without CAP_, or ALL.
 	AddCapabilities, DropCapabilities []string
-	// ReadOnlyRootFilesystem makes everything read-only but the volumes, /tmp and the pod's own directory.
+	// ReadOnlyRootFilesystem makes all paths read-only except volumes, /tmp and the pod's directory.
 	ReadOnlyRootFilesystem bool
-	// AllowPrivilegeEscalation false sets no_new_privs; nil means true. Nodes without privileged pods always set it.
+	// AllowPrivilegeEscalation defaults to true. False sets no_new_privs, which nodes that forbid privileged pods always set.
 	AllowPrivilegeEscalation *bool
-	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined; empty means the pod's.
+	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. It defaults to the pod's setting.
 	Seccomp string
 }
 
-// RestartPolicy says which exits lead to a restart.
+// RestartPolicy defines whether a container is restarted after it exits.
 type RestartPolicy string
 
 // The restart policies.
@@ -102,36 +102,36 @@ const (
 type Container struct {
 	// Name is a DNS-1123 label, unique in the pod.
 	Name string
-	// Image is empty for a command of the host.
+	// Image is empty if the command runs directly on the host.
 	Image string
 	// ImagePullPolicy is empty for the default; see PullPolicy.
 	ImagePullPolicy PullPolicy `json:",omitzero"`
 	// Command and Args form the argv; $(NAME) is expanded from Env.
 	Command, Args []string
-	// WorkingDir defaults to the image's, then to "/".
+	// WorkingDir defaults to the image's working directory, then to "/".
 	WorkingDir string
-	// EnvFrom are variables that Env overrides; a later one overrides an earlier one. At most 64.
+	// EnvFrom lists up to 64 sources of variables. Later sources override earlier ones, and Env overrides them all.
 	EnvFrom   []EnvFrom `json:",omitempty"`
 	Env       []EnvVar
 	Ports     []Port
 	Resources Resources
 	Mounts    []Mount
-	// Liveness, Readiness and Startup are nil where the container has no such probe.
+	// Liveness, Readiness and Startup are nil if the container has no such probe.
 	Liveness, Readiness, Startup *Probe
-	// PostStart is done when an instance has started, PreStop before it is asked to end; nil for nothing.
+	// PostStart runs after an instance starts, and PreStop runs before it is sent the stop signal. Both may be nil.
 	PostStart, PreStop *Hook `json:",omitempty"`
-	// RestartPolicy overrides the pod's; empty means the pod's.
+	// RestartPolicy, if set, overrides the pod's policy.
 	RestartPolicy RestartPolicy
-	// RestartRules are looked at before RestartPolicy, which must then be set. At most 20.
+	// RestartRules lists up to 20 rules that take precedence over RestartPolicy. They require RestartPolicy to be set.
 	RestartRules []RestartRule
 	Security     ContainerSecurity `json:",omitzero"`
-	// StopSignal is a name such as "SIGQUIT". It defaults to the image's, then to SIGTERM.
+	// StopSignal is a name such as "SIGQUIT". It defaults to the image's stop signal, then to SIGTERM.
 	StopSignal string `json:",omitzero"`
-	// TerminationMessagePath is empty for DefaultTerminationMessagePath, TerminationMessagePolicy for TerminationMessageFile.
+	// Empty values mean DefaultTerminationMessagePath and TerminationMessageFile.
 	TerminationMessagePath, TerminationMessagePolicy string `json:",omitzero"`
 }
 
-// Probe returns the container's probe of that kind, nil where it has none.
+// Probe returns the container's probe of the given kind, or nil.
 func (c *Container) Probe(k ProbeKind) *Probe {
 	switch k {
 	case Liveness:
@@ -144,7 +144,7 @@ func (c *Container) Probe(k ProbeKind) *Probe {
 	return nil
 }
 
-// RestartRule restarts after certain exit codes.
+// RestartRule triggers a restart when a container exits with certain codes.
 type RestartRule struct {
 	// Action is ActionRestart or ActionRestartAll.
 	Action string
@@ -154,13 +154,13 @@ type RestartRule struct {
 	ExitCodes []int32
 }
 
-// What a RestartRule does: it restarts the container, or ends and restarts all containers of the pod.
+// The actions of a RestartRule. They restart either the container or all containers of the pod.
 const (
 	ActionRestart    = "Restart"
 	ActionRestartAll = "RestartAllContainers"
 )
 
-// EnvVar is one environment variable: Value, or what one of FieldPath, Key and Resource names.
+// EnvVar is an environment variable. Its value comes from one of Value, FieldPath, Key and Resource.
 type EnvVar struct {
 	Name  string
 	Value string
@@ -178,26 +178,25 @@ type Port struct {
 	Number int32
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
-	// HostPort is a port of the node that leads to this one; 0 for none. With HostNetwork it is Number.
+	// HostPort is the node's port that is forwarded to this port, or 0. With HostNetwork it equals Number.
 	HostPort int32
 }
 
-// Resources are requests; placement counts them against the node's allocatable. Limits are kept, and warned about.
+// Resources contains a container's requests and limits. Placement counts the requests against the node's allocatable resources.
 type Resources struct {
 	Requests, Limits ResourceList
 	// EphemeralStorageLimit limits the logs and the writable layer, in bytes; 0 means no limit. A pod that exceeds it is evicted.
 	EphemeralStorageLimit int64 `json:",omitzero"`
 }
 
-// ResourceList has the amounts of what a node gives. Zero means none asked for.
+// ResourceList is an amount of CPU and memory. Zero means unset.
 type ResourceList struct {
 	// MilliCPU is in thousandths of a core.
-	MilliCPU int64
-	// MemoryBytes is in bytes.
+	MilliCPU    int64
 	MemoryBytes int64
 }
 
-// Volume is a source of files: exactly one of HostPath, EmptyDir and Files.
+// Volume is storage that containers can mount. Exactly one of HostPath, EmptyDir and Files is set.
 type Volume struct {
 	Name     string
 	HostPath string
@@ -207,37 +206,36 @@ type Volume struct {
 	Files        *Files    `json:",omitzero"`
 }
 
-// EmptyDir is a directory that lives as long as the pod on its node.
+// EmptyDir is a scratch directory that is removed when the pod leaves its node.
 type EmptyDir struct {
-	// Memory keeps it in memory, counted against the pod's memory limit.
+	// Memory stores the directory in memory, where it counts against the pod's memory limit.
 	Memory bool
 	// SizeLimit is in bytes; 0 means none. A pod that writes more is evicted.
 	SizeLimit int64
 }
 
-// Mount puts a volume at a path. Where there are no mount namespaces Path must equal the volume's path.
+// Mount mounts a volume in a container. On nodes without mount namespaces, Path must equal the volume's host path.
 type Mount struct {
 	Volume, Path string
-	// SubPath is a path below the volume's root, relative and without "..".
+	// SubPath is relative to the volume's root and must not contain "..".
 	SubPath  string `json:",omitzero"`
 	ReadOnly bool
 }
 
-// FailoverClass says what happens to a pod whose node is lost.
+// FailoverClass defines what happens to a pod when its node is lost.
 type FailoverClass string
 
 // The failover classes.
 const (
-	// Fast moves at once and may run twice for a moment; the default of Deployments.
+	// Fast pods move immediately and may briefly run twice. This is the default for Deployments.
 	Fast FailoverClass = "fast"
-	// Fenced moves when the old instance is certainly dead; the default of bare pods.
+	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods.
 	Fenced FailoverClass = "fenced"
-	// Stay waits for a person.
+	// Stay pods move only at a user's request.
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass is the class that the pod's next binding gets: the annotation's, else fenced for a bare pod and fast
-// for a Deployment's.
+// FailoverClass returns the class for the pod's next binding. Without AnnotationFailover, it is Fenced for a bare pod and otherwise Fast.
 func (p *Pod) FailoverClass() FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
@@ -249,10 +247,10 @@ func (p *Pod) FailoverClass() FailoverClass {
 	return Fenced
 }
 
-// Sidecar tells whether c, one of the InitContainers, runs on beside the regular containers.
+// Sidecar reports whether the init container c keeps running alongside the regular containers.
 func (c *Container) Sidecar() bool { return c.RestartPolicy == RestartAlways }
 
-// AllContainers are the init containers, in their order, and then the regular ones. The values are those of s.
+// AllContainers returns the init containers followed by the regular containers. The pointers point into s.
 func (s *PodSpec) AllContainers() []*Container {
 	all := make([]*Container, 0, len(s.InitContainers)+len(s.Containers))
 	for i := range s.InitContainers {
@@ -264,7 +262,7 @@ func (s *PodSpec) AllContainers() []*Container {
 	return all
 }
 
-// each calls f with each of AllContainers and its path, at being that of s.
+// each calls f with every container and its field path. at is the field path of s.
 func (s *PodSpec) each(at string, f func(path string, c *Container)) {
 	for i := range s.InitContainers {
 		f(fmt.Sprintf("%s.initContainers[%d]", at, i), &s.InitContainers[i])
@@ -284,8 +282,8 @@ func (s *PodSpec) Container(name string) *Container {
 	return nil
 }
 
-// Requests is what the pod asks for at most at any one time, as Kubernetes counts it: all regular containers with all
-// sidecars, or one plain init container with the sidecars before it, whichever is more.
+// Requests returns the pod's effective requests, as Kubernetes computes them. For each resource, this is the peak over the pod's
+// stages: each init container with the sidecars started before it, and finally all regular containers with all sidecars.
 func (s *PodSpec) Requests() ResourceList {
 	var sidecars, most ResourceList
 	for i := range s.InitContainers {
@@ -314,7 +312,7 @@ type HostPort struct {
 	Number   int32
 }
 
-// HostPorts are the ports of its node that the pod holds.
+// HostPorts returns the host ports that the pod reserves on its node.
 func (s *PodSpec) HostPorts() (all []HostPort) {
 	for _, c := range s.AllContainers() {
 		for _, p := range c.Ports {
@@ -326,8 +324,7 @@ func (s *PodSpec) HostPorts() (all []HostPort) {
 	return all
 }
 
-// NeedsMounts tells whether a container's files are not where the node has them, or not as it has them: then it needs a
-// mount namespace.
+// NeedsMounts reports whether the pod needs a mount namespace, because a container's view of the file system differs from the node's.
 func (s *PodSpec) NeedsMounts() bool {
 	for _, c := range s.AllContainers() {
 		if c.Security.ReadOnlyRootFilesystem {
@@ -343,7 +340,7 @@ func (s *PodSpec) NeedsMounts() bool {
 	return false
 }
 
-// NeedsRoot says, by its path, the first thing that only an agent that runs as root gives. Empty if there is none.
+// NeedsRoot returns the path of the first field that requires the agent to run as root, or "" if there is none.
 func (s *PodSpec) NeedsRoot() string {
 	switch {
 	case s.ShareProcessNamespace:
@@ -359,7 +356,7 @@ func (s *PodSpec) NeedsRoot() string {
 	return ""
 }
 
-// HostPaths are the paths of the node that the pod mounts.
+// HostPaths returns the cleaned paths of the pod's hostPath volumes.
 func (s *PodSpec) HostPaths() (all []string) {
 	for _, v := range s.Volumes {
 		if v.HostPath != "" {
@@ -369,7 +366,7 @@ func (s *PodSpec) HostPaths() (all []string) {
 	return all
 }
 
-// HasImage tells whether any container names an image.
+// HasImage reports whether any container specifies an image.
 func (s *PodSpec) HasImage() bool {
 	return slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image != "" })
 }

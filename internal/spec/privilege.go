@@ -5,24 +5,23 @@ import (
 	"slices"
 )
 
-// DefaultCapabilities are what a container that runs as user 0 has unless it drops them, without CAP_. Other users have those of
-// them that the container adds by name, and can gain the rest through programs that give them.
+// DefaultCapabilities are the capabilities of a container that runs as user 0, unless it drops them. A container that runs as
+// another user starts with only those that it adds by name, but can gain the others by executing privileged programs.
 var DefaultCapabilities = []string{
 	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "MKNOD", "NET_BIND_SERVICE", "NET_RAW", "SETFCAP",
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
-// freeCapability is the only one that pods may add on any node. Containers see the node's files, on some nodes its processes and
-// its network too, and have what they add whoever they run as: of the usual ones, DAC_OVERRIDE reads /etc/shadow there, SETUID
-// makes user 0, KILL ends the agent, NET_RAW forges the node's traffic and AUDIT_WRITE its audit log.
+// freeCapability is the only capability that pods may add on every node. The other default capabilities are unsafe for any user,
+// because containers can see the node's files and sometimes its processes and network. For example, DAC_OVERRIDE can read
+// /etc/shadow, SETUID can become root, KILL can kill the agent, and NET_RAW and AUDIT_WRITE can forge traffic and audit records.
 const freeCapability = "NET_BIND_SERVICE"
 
-// Privilege says, by its path, the first thing that the pod asks for which only nodes that allow privileged pods give:
-// the node's namespaces, user or group 0, or a capability other than NET_BIND_SERVICE. Empty if there is none. hostPath
-// volumes are for the node to judge by their paths.
+// Privilege returns the path of the first field that requires a node with privileged pods enabled, or "" if there is none. The
+// privileges are host namespaces, user or group 0, and added capabilities other than NET_BIND_SERVICE. hostPath volumes are
+// checked separately, against each node's allow list.
 //
-// With runImages the node runs images in a user namespace. Id 0 and the default Capabilities are then no privilege for a container with
-// an image.
+// runImages means that the node runs images in a user namespace. Containers with an image may then use ID 0 and DefaultCapabilities.
 func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:
@@ -32,7 +31,7 @@ func (s *PodSpec) Privilege(runImages bool) string {
 	case s.HostIPC:
 		return "spec.hostIPC"
 	case runImages && !slices.ContainsFunc(s.AllContainers(), func(c *Container) bool { return c.Image == "" }):
-		// The pod's ids reach no command of the host.
+		// Every container runs in a user namespace, so the pod-level IDs are harmless.
 	case isRoot(s.Security.RunAsUser):
 		return "spec.securityContext.runAsUser: 0"
 	case isRoot(s.Security.RunAsGroup):

@@ -2,26 +2,26 @@ package spec
 
 import "testing"
 
-func TestPrivilegesAreFoundByTheirPath(t *testing.T) {
+func TestPrivilegeReturnsTheFieldPath(t *testing.T) {
 	root, other := int64(0), int64(1000)
 	for name, c := range map[string]struct {
 		spec PodSpec
 		want string
 	}{
-		"none":            {PodSpec{Security: PodSecurity{RunAsUser: &other}, Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"NET_BIND_SERVICE"}}}}}, ""},
-		"host network":    {PodSpec{HostNetwork: true}, "spec.hostNetwork"},
-		"host PID":        {PodSpec{HostPID: true}, "spec.hostPID"},
-		"host IPC":        {PodSpec{HostIPC: true}, "spec.hostIPC"},
-		"pod's user":      {PodSpec{Security: PodSecurity{RunAsUser: &root}}, "spec.securityContext.runAsUser: 0"},
-		"a user":          {PodSpec{Containers: []Container{{}, {Security: ContainerSecurity{RunAsUser: &root}}}}, "spec.containers[1].securityContext.runAsUser: 0"},
-		"an init's user":  {PodSpec{InitContainers: []Container{{Security: ContainerSecurity{RunAsUser: &root}}}}, "spec.initContainers[0].securityContext.runAsUser: 0"},
-		"pod's group":     {PodSpec{Security: PodSecurity{RunAsGroup: &root}}, "spec.securityContext.runAsGroup: 0"},
-		"volumes' group":  {PodSpec{Security: PodSecurity{FSGroup: &root}}, "spec.securityContext.fsGroup: 0"},
-		"another group":   {PodSpec{Security: PodSecurity{SupplementalGroups: []int64{5, 0}}}, "spec.securityContext.supplementalGroups: 0"},
-		"a group":         {PodSpec{Containers: []Container{{Security: ContainerSecurity{RunAsGroup: &root}}}}, "spec.containers[0].securityContext.runAsGroup: 0"},
-		"a capability":    {PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"NET_BIND_SERVICE", "SYS_ADMIN"}}}}}, "spec.containers[0].securityContext.capabilities.add: SYS_ADMIN"},
-		"all of them":     {PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"ALL"}}}}}, "spec.containers[0].securityContext.capabilities.add: ALL"},
-		"what is dropped": {PodSpec{Containers: []Container{{Security: ContainerSecurity{DropCapabilities: []string{"ALL"}}}}}, ""},
+		"none":                 {PodSpec{Security: PodSecurity{RunAsUser: &other}, Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"NET_BIND_SERVICE"}}}}}, ""},
+		"host network":         {PodSpec{HostNetwork: true}, "spec.hostNetwork"},
+		"host PID":             {PodSpec{HostPID: true}, "spec.hostPID"},
+		"host IPC":             {PodSpec{HostIPC: true}, "spec.hostIPC"},
+		"pod's user":           {PodSpec{Security: PodSecurity{RunAsUser: &root}}, "spec.securityContext.runAsUser: 0"},
+		"a user":               {PodSpec{Containers: []Container{{}, {Security: ContainerSecurity{RunAsUser: &root}}}}, "spec.containers[1].securityContext.runAsUser: 0"},
+		"an init's user":       {PodSpec{InitContainers: []Container{{Security: ContainerSecurity{RunAsUser: &root}}}}, "spec.initContainers[0].securityContext.runAsUser: 0"},
+		"pod's group":          {PodSpec{Security: PodSecurity{RunAsGroup: &root}}, "spec.securityContext.runAsGroup: 0"},
+		"volumes' group":       {PodSpec{Security: PodSecurity{FSGroup: &root}}, "spec.securityContext.fsGroup: 0"},
+		"another group":        {PodSpec{Security: PodSecurity{SupplementalGroups: []int64{5, 0}}}, "spec.securityContext.supplementalGroups: 0"},
+		"a group":              {PodSpec{Containers: []Container{{Security: ContainerSecurity{RunAsGroup: &root}}}}, "spec.containers[0].securityContext.runAsGroup: 0"},
+		"a capability":         {PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"NET_BIND_SERVICE", "SYS_ADMIN"}}}}}, "spec.containers[0].securityContext.capabilities.add: SYS_ADMIN"},
+		"all of them":          {PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{"ALL"}}}}}, "spec.containers[0].securityContext.capabilities.add: ALL"},
+		"dropped capabilities": {PodSpec{Containers: []Container{{Security: ContainerSecurity{DropCapabilities: []string{"ALL"}}}}}, ""},
 	} {
 		if got := c.spec.Privilege(false); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
@@ -29,7 +29,7 @@ func TestPrivilegesAreFoundByTheirPath(t *testing.T) {
 	}
 }
 
-func TestTheUsualCapabilitiesArePrivilegesWhereAPodAddsThemButForPorts(t *testing.T) {
+func TestAddedCapabilitiesArePrivilegedExceptNetBindService(t *testing.T) {
 	for _, c := range DefaultCapabilities {
 		s := PodSpec{Containers: []Container{{Security: ContainerSecurity{AddCapabilities: []string{c}}}}}
 		if got := s.Privilege(false); (got == "") != (c == "NET_BIND_SERVICE") {
@@ -38,7 +38,7 @@ func TestTheUsualCapabilitiesArePrivilegesWhereAPodAddsThemButForPorts(t *testin
 	}
 }
 
-func TestAPodNeedsMountsOfItsOwnUnlessItsFilesAreWhereTheNodeHasThem(t *testing.T) {
+func TestNeedsMountsIfFileSystemDiffersFromHost(t *testing.T) {
 	at := func(m Mount) PodSpec {
 		m.Volume = "v"
 		return PodSpec{Volumes: []Volume{{Name: "v", HostPath: "/srv/"}, {Name: "e", EmptyDir: &EmptyDir{}}}, Containers: []Container{{Mounts: []Mount{m}}}}

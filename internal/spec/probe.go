@@ -2,7 +2,7 @@ package spec
 
 import "time"
 
-// ProbeKind is what a probe's verdict is for.
+// ProbeKind distinguishes liveness, readiness and startup probes.
 type ProbeKind uint8
 
 // The kinds of probes.
@@ -15,7 +15,7 @@ const (
 // ProbeKinds lists the kinds in the order they are shown.
 var ProbeKinds = [...]ProbeKind{Liveness, Readiness, Startup}
 
-// String is the lower-case name: liveness, readiness, startup.
+// String returns the kind's name in lower case.
 func (k ProbeKind) String() string {
 	switch k {
 	case Liveness:
@@ -28,7 +28,7 @@ func (k ProbeKind) String() string {
 	return "unknown"
 }
 
-// Title is the capitalised name that event texts and metric labels use.
+// Title returns the capitalized name that events and metric labels use.
 func (k ProbeKind) Title() string {
 	switch k {
 	case Liveness:
@@ -41,25 +41,24 @@ func (k ProbeKind) Title() string {
 	return "Unknown"
 }
 
-// Probe asks one question of one container, again and again.
+// Probe is a periodic health check of a container.
 type Probe struct {
 	Handler
-	// InitialDelay counts from the container's start; default 0.
+	// InitialDelay is the time from the container's start to the first attempt. The default is 0.
 	InitialDelay time.Duration
-	// Period is from the start of one attempt to the start of the next; default 10 s, at least 100 ms.
+	// Period is the time between the starts of consecutive attempts. The default is 10 s and the minimum is 100 ms.
 	Period time.Duration
-	// Timeout bounds one attempt; default 1 s, at least 1 ms.
+	// Timeout limits each attempt. The default is 1 s and the minimum is 1 ms.
 	Timeout time.Duration
-	// SuccessThreshold is how many successes in a row make a success; default 1, and 1 for liveness and startup.
+	// SuccessThreshold is the number of consecutive successes needed to pass. It defaults to 1, and must be 1 for liveness and startup.
 	SuccessThreshold int32
-	// FailureThreshold is how many failures in a row make a failure; default 3.
+	// FailureThreshold is the number of consecutive failures needed to fail. The default is 3.
 	FailureThreshold int32
-	// TerminationGrace replaces the pod's grace period when this probe kills the container; nil means the pod's.
-	// Not for readiness.
+	// TerminationGrace, if set, overrides the pod's grace period when this probe kills the container. Readiness probes must not set it.
 	TerminationGrace *time.Duration
 }
 
-// Handler is the question a probe asks; exactly one is set.
+// Handler is the action that a probe performs. Exactly one field is set.
 type Handler struct {
 	Exec *ExecAction
 	HTTP *HTTPAction
@@ -67,7 +66,7 @@ type Handler struct {
 	GRPC *GRPCAction
 }
 
-// HandlerName is exec, httpGet, tcpSocket, grpc, or empty without a handler.
+// HandlerName returns "exec", "httpGet", "tcpSocket" or "grpc", or "" if no handler is set.
 func (h *Handler) HandlerName() string {
 	switch {
 	case h.Exec != nil:
@@ -87,17 +86,17 @@ type ExecAction struct {
 	Command []string
 }
 
-// HTTPAction sends a GET.
+// HTTPAction sends an HTTP GET request.
 type HTTPAction struct {
 	// Scheme is HTTP (default) or HTTPS.
 	Scheme string
-	// Host is the pod's address when empty.
+	// Host defaults to the pod's address.
 	Host string
 	Port PortRef
 	// Path is "/" by default.
 	Path    string
 	Headers []Header
-	// Protocol is HTTP2 for HTTP/2 without TLS from the first byte on; HTTP1, the default, becomes empty.
+	// Protocol is HTTP2 for cleartext HTTP/2 with prior knowledge. The default, HTTP1, is stored as the empty string.
 	Protocol string
 }
 
@@ -106,18 +105,18 @@ type Header struct{ Name, Value string }
 
 // TCPAction opens a connection.
 type TCPAction struct {
-	// Host is the pod's address when empty.
+	// Host defaults to the pod's address.
 	Host string
 	Port PortRef
 }
 
 // GRPCAction calls grpc.health.v1.Health/Check at the pod's address.
 type GRPCAction struct {
-	// Port is 1 to 65535; it has no name.
+	// Port is between 1 and 65535. Named ports are not supported.
 	Port int32
-	// Service is what the server is asked about; empty: the whole server.
+	// Service is the name of the service to check. Empty means the whole server.
 	Service string
-	// Mode is TLS, where certificates are not verified; Plaintext, the default, becomes empty.
+	// Mode is TLS for TLS without certificate verification. The default, Plaintext, is stored as the empty string.
 	Mode string
 }
 
@@ -127,30 +126,30 @@ const (
 	ModePlaintext, ModeTLS       = "Plaintext", "TLS"
 )
 
-// PortRef is a port by number, or by a name that the container's ports declare. Name wins where it is set.
+// PortRef refers to a container port by number or by name. Name takes precedence.
 type PortRef struct {
 	Number int32
 	Name   string
 }
 
-// Outcome is the answer of one attempt.
+// Outcome classifies a single probe attempt.
 type Outcome uint8
 
 // The outcomes of an attempt.
 const (
-	// OutcomeSuccess is a good answer.
+	// OutcomeSuccess means that the container responded as expected.
 	OutcomeSuccess Outcome = iota + 1
-	// OutcomeWarning counts as success and is told in an event.
+	// OutcomeWarning counts as a success but also produces an event.
 	OutcomeWarning
-	// OutcomeFailure is a bad answer or none in time.
+	// OutcomeFailure means that the container responded with a failure or timed out.
 	OutcomeFailure
-	// OutcomeErrored means that the attempt itself could not be made: it says nothing about the container.
+	// OutcomeErrored means that the agent could not run the attempt. It implies nothing about the container's health.
 	OutcomeErrored
-	// OutcomeInconclusive means that the agent was too late to judge.
+	// OutcomeInconclusive means that the agent was too delayed to know whether the container responded in time.
 	OutcomeInconclusive
 )
 
-// String is the word that the API and the CLI show.
+// String returns the name that the API and the CLI show.
 func (o Outcome) String() string {
 	switch o {
 	case OutcomeSuccess:
@@ -167,18 +166,18 @@ func (o Outcome) String() string {
 	return "unspecified"
 }
 
-// Result is what a run of attempts counts as, and what is believed of a probe (its verdict).
+// Result is success, failure or unknown. It describes both how an attempt is counted and a probe's verdict after thresholds.
 type Result uint8
 
-// The results.
+// The values of Result.
 const (
-	// ResultUnknown is the belief before anything is known.
+	// ResultUnknown means that there is no verdict yet, or that an attempt was discarded.
 	ResultUnknown Result = iota
 	ResultSuccess
 	ResultFailure
 )
 
-// String is the word that the API and the CLI show.
+// String returns the name that the API and the CLI show.
 func (r Result) String() string {
 	switch r {
 	case ResultSuccess:
@@ -196,16 +195,16 @@ type ProbeID struct {
 	Kind      ProbeKind
 }
 
-// Attempt is the record of one attempt.
+// Attempt records a single execution of a probe.
 type Attempt struct {
-	// Start is when it began, by the agent's clock.
+	// Start is measured by the agent's clock.
 	Start   time.Time
 	Outcome Outcome
-	// Result is what the run counts as; ResultUnknown when it was discarded.
+	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
 	Result Result
 	// Duration is the wall time of the attempt.
 	Duration time.Duration
-	// CPU is the processor time spent, children included; negative when it was not measured.
+	// CPU is the CPU time used, including child processes. It is negative if not measured.
 	CPU time.Duration
 	// Lag is how late the attempt began; negative when it was not measured.
 	Lag time.Duration
@@ -215,13 +214,13 @@ type Attempt struct {
 	Output string
 }
 
-// ProbeAttempt is an attempt, and whose it is.
+// ProbeAttempt is an Attempt together with the ID of its probe.
 type ProbeAttempt struct {
 	ID ProbeID
 	Attempt
 }
 
-// ProbeState is what is believed of a probe and why.
+// ProbeState is a probe's current verdict and its latest attempt.
 type ProbeState struct {
 	ID      ProbeID
 	Pod     ObjectName
@@ -231,10 +230,10 @@ type ProbeState struct {
 	Verdict Result
 	// Since is when the verdict was reached.
 	Since time.Time
-	// RunLength counts the equal results in a row.
+	// RunLength is the number of consecutive attempts with the same result.
 	RunLength int32
-	// Last is the newest attempt; nil before the first.
+	// Last is the latest attempt, or nil if there has been none.
 	Last *Attempt
-	// ErroredReason says why attempts could not be made; empty when the last one could.
+	// ErroredReason explains why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string
 }

@@ -7,30 +7,30 @@ import (
 	"time"
 )
 
-// AnnotationRestartLimit, on a Deployment, sets its restart guard: "off", or any of
-// "share=50% window=60s min=3 release-after=10m".
+// AnnotationRestartLimit configures the restart limiter of a Deployment. Its value is "off", or any subset of "share=50%
+// window=60s min=3 release-after=10m".
 const AnnotationRestartLimit = "muster.dev/restart-guard"
 
-// RestartLimit holds liveness restarts when too many pods of one owner fail at once.
+// RestartLimit configures the restart limiter, which defers liveness restarts when too many pods of a Deployment fail together.
 type RestartLimit struct {
-	// Off: every liveness restart is done at once.
+	// Off disables the limiter.
 	Off bool
-	// Share, in percent, is how many of the owner's pods may be restarted within Window: 1 to 99, default 50, rounded down.
+	// Share is the percentage of pods that may restart within Window, rounded down to whole pods. It is 1 to 99 and defaults to 50.
 	Share int
-	// Window is how long a restart counts; 1 s to 1 h, default 1 min.
+	// Window is how long a restart counts against Share. It is 1 s to 1 h and defaults to 1 min.
 	Window time.Duration
-	// Min is how many pods the owner must want for the guard to be on; 3 to 10000, default 3.
+	// Min is the smallest replica count to which the limiter applies. It is 3 to 10000 and defaults to 3.
 	Min int32
-	// ReleaseAfter is how long restarts are held at most before they are let go one at a time; 1 s to 24 h, default 10 min.
+	// ReleaseAfter is the time after which deferred restarts proceed, one at a time. It is 1 s to 24 h and defaults to 10 min.
 	ReleaseAfter time.Duration
 }
 
-// DefaultRestartLimit is what counts without the annotation.
+// DefaultRestartLimit returns the settings for a Deployment without AnnotationRestartLimit.
 func DefaultRestartLimit() RestartLimit {
 	return RestartLimit{Share: 50, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute}
 }
 
-// ParseRestartLimit understands the annotation. The error says what is wrong and what is understood.
+// ParseRestartLimit parses the value of AnnotationRestartLimit.
 func ParseRestartLimit(text string) (RestartLimit, error) {
 	g := DefaultRestartLimit()
 	if strings.TrimSpace(text) == "off" {
@@ -41,7 +41,7 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 	for setting := range strings.FieldsSeq(text) {
 		key, value, _ := strings.Cut(setting, "=")
 		if said[key] {
-			return g, fmt.Errorf("%s is said twice", key)
+			return g, fmt.Errorf("%s is set twice", key)
 		}
 		said[key] = true
 		var err error
@@ -75,8 +75,8 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 	return g, nil
 }
 
-// RestartLimit is the Deployment's guard, and whether it is on: it is not for one that wants too few pods or is being
-// deleted. An annotation that can't be read, which apply refuses, counts as none.
+// RestartLimit returns the Deployment's limiter settings and whether the limiter applies. It does not apply if it is off, or if
+// the Deployment has too few replicas or is being deleted. An invalid annotation, which validation rejects, yields the defaults.
 func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	g = DefaultRestartLimit()
 	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {
@@ -87,33 +87,34 @@ func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	return g, !g.Off && d.Spec.Replicas >= g.Min && !d.Deleting()
 }
 
-// RestartPermit is how the restart guard stands for one binding of a pod.
+// RestartPermit is the restart limiter's decision for one binding of a pod. The coordinator sends it to the pod's agent.
 type RestartPermit struct {
 	UID   string
 	Epoch int64
-	// Allowed: liveness may restart it without asking.
+	// Allowed means that the agent may restart the pod after a liveness failure without waiting for the coordinator.
 	Allowed bool
-	// Version rises with each change of Allowed.
+	// Version increases whenever Allowed changes.
 	Version uint64
-	// Limiting: too many pods of its owner fail. Without it a pod that is not allowed is asked for and mostly let go at once.
+	// Limiting means that too many pods of the Deployment are failing. If it is false, a requested restart is usually allowed
+	// immediately.
 	Limiting bool
-	// ReleaseAfter is the owner's.
+	// ReleaseAfter is copied from the Deployment's RestartLimit.
 	ReleaseAfter time.Duration
 }
 
-// RestartReport is what an agent says of one binding of a guarded pod.
+// RestartReport is an agent's report to the restart limiter about one binding of a pod.
 type RestartReport struct {
 	UID   string
 	Epoch int64
-	// Version is that of the newest RestartPermit that the agent has taken in, and Allowed what it says.
+	// Version and Allowed echo the latest RestartPermit that the agent has applied.
 	Version uint64
 	Allowed bool
-	// Deferred: liveness fails, and the restart waits.
+	// Deferred means that the liveness probe has failed and the restart is waiting for permission.
 	Deferred bool
-	// Restarted: liveness has restarted it, and Ago is when last.
+	// Restarted means that a liveness failure has restarted the pod. Ago is the time since the latest such restart.
 	Restarted bool
 	Ago       time.Duration
-	// Live: since then its liveness has succeeded.
+	// Live means that the liveness probe has succeeded since the restart.
 	Live bool
 }
 
@@ -125,9 +126,9 @@ func (c *checker) restartGuard(at string, annotations map[string]string) {
 	}
 }
 
-// noRestartGuard refuses the annotation where nobody would read it.
+// noRestartGuard rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
 func (c *checker) noRestartGuard(at string, annotations map[string]string) {
 	if _, ok := annotations[AnnotationRestartLimit]; ok {
-		c.add(at+"["+AnnotationRestartLimit+"]", Forbidden, nil, "it is read from a Deployment's own metadata.annotations: set it there")
+		c.add(at+"["+AnnotationRestartLimit+"]", Forbidden, nil, "has no effect here; set it in the Deployment's metadata.annotations")
 	}
 }

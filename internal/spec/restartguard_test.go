@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestTheRestartGuardsAnnotationIsReadStrictly(t *testing.T) {
+func TestRestartLimitIsParsedStrictly(t *testing.T) {
 	standard := spec.DefaultRestartLimit()
 	for text, want := range map[string]spec.RestartLimit{
 		"off":       {Off: true, Share: 50, Window: time.Minute, Min: 3, ReleaseAfter: 10 * time.Minute},
@@ -27,7 +27,7 @@ func TestTheRestartGuardsAnnotationIsReadStrictly(t *testing.T) {
 		"share=50":              "share must be 1% to 99%",
 		"share=0%":              "share must be 1% to 99%",
 		"share=100%":            "share must be 1% to 99%",
-		"share=50% share=50%":   "share is said twice",
+		"share=50% share=50%":   "share is set twice",
 		"window=60":             "window must be 1s to 1h",
 		"window=999ms":          "window must be 1s to 1h",
 		"window=61m":            "window must be 1s to 1h",
@@ -42,7 +42,7 @@ func TestTheRestartGuardsAnnotationIsReadStrictly(t *testing.T) {
 	}
 }
 
-func TestTheRestartGuardIsOnWhereItsDeploymentWantsEnoughPods(t *testing.T) {
+func TestRestartLimitNeedsMinimumReplicas(t *testing.T) {
 	d := &spec.Deployment{Meta: spec.Meta{Annotations: map[string]string{}}}
 	for _, tc := range []struct {
 		replicas int32
@@ -64,10 +64,10 @@ func TestTheRestartGuardIsOnWhereItsDeploymentWantsEnoughPods(t *testing.T) {
 	}
 }
 
-func TestTheRestartGuardsAnnotationBelongsOnTheDeployment(t *testing.T) {
+func TestRestartLimitAnnotationIsRejectedOnPods(t *testing.T) {
 	p := web()
 	p.Namespace, p.Annotations = "default", map[string]string{spec.AnnotationRestartLimit: "off"}
 	spec.DefaultPod(p)
 	check(t, spec.ValidatePod(p, spec.Options{}), "metadata.annotations[muster.dev/restart-guard]: Forbidden: "+
-		"it is read from a Deployment's own metadata.annotations: set it there")
+		"has no effect here; set it in the Deployment's metadata.annotations")
 }

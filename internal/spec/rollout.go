@@ -9,53 +9,53 @@ import (
 	"time"
 )
 
-// The defaults of a Deployment, equal to Kubernetes'.
+// The defaults of a Deployment, as in Kubernetes.
 const (
 	DefaultRevisionHistoryLimit = 10
 	DefaultProgressDeadline     = 10 * time.Minute
 )
 
-// DefaultSurge and DefaultUnavailable are a quarter, as in Kubernetes.
+// DefaultSurge and DefaultUnavailable are 25%, as in Kubernetes.
 var DefaultSurge, DefaultUnavailable = IntOrPercent{25, true}, IntOrPercent{25, true}
 
-// What is written on Deployments and on their templates in kubectl's manner.
+// Annotations that muster shares with kubectl.
 const (
-	// AnnotationChangeCause of a Deployment is kept with its revision.
+	// AnnotationChangeCause describes a change to a Deployment. It is copied to the resulting revision.
 	AnnotationChangeCause = "kubernetes.io/change-cause"
-	// AnnotationRestartedAt of a template is what "rollout restart" changes.
+	// AnnotationRestartedAt is set on the template by "rollout restart" to trigger a rollout.
 	AnnotationRestartedAt = "kubectl.kubernetes.io/restartedAt"
 )
 
-// maxRevisions bounds revisionHistoryLimit, maxChangeCause what a revision keeps of its cause, in bytes.
+// maxRevisions limits revisionHistoryLimit. maxChangeCause limits the change cause stored in a revision, in bytes.
 const (
 	maxRevisions   = 100
 	maxChangeCause = 1024
 )
 
-// StrategyType is how pods of an old template are replaced.
+// StrategyType selects between a rolling update and recreating all pods.
 type StrategyType string
 
-// The strategies; the empty one stands for RollingUpdate.
+// The rollout strategies. The default is RollingUpdate.
 const (
 	RollingUpdate StrategyType = "RollingUpdate"
 	Recreate      StrategyType = "Recreate"
 )
 
-// Strategy says how pods of an old template are replaced.
+// Strategy defines how a Deployment replaces the pods of an old template.
 type Strategy struct {
 	Type StrategyType
-	// MaxSurge and MaxUnavailable are nil for Recreate, and for the default of a quarter.
+	// MaxSurge and MaxUnavailable default to 25%. They must be nil for Recreate.
 	MaxSurge, MaxUnavailable *IntOrPercent
 }
 
-// IntOrPercent is a number of pods, or a share of them.
+// IntOrPercent is an absolute number or a percentage of pods.
 type IntOrPercent struct {
 	// Value is at least 0.
 	Value   int32
 	Percent bool
 }
 
-// String is "3" or "25%".
+// String formats v as in "3" or "25%".
 func (v IntOrPercent) String() string {
 	if v.Percent {
 		return fmt.Sprintf("%d%%", v.Value)
@@ -63,7 +63,7 @@ func (v IntOrPercent) String() string {
 	return strconv.Itoa(int(v.Value))
 }
 
-// ParsePercent reads "25%".
+// ParsePercent parses a percentage such as "25%".
 func ParsePercent(text string) (IntOrPercent, error) {
 	digits, ok := strings.CutSuffix(text, "%")
 	n, err := strconv.ParseInt(digits, 10, 32)
@@ -73,7 +73,7 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of is the number that v is of a total, at least 0; a share is rounded up or down.
+// Of resolves v to a non-negative number. A percentage of total is rounded up if up is set, and otherwise down.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)
@@ -85,8 +85,8 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 	return int32(min(max(0, share/100), math.MaxInt32))
 }
 
-// Bounds are how many pods there may be above the wanted number, and how many of that need not be available. Where both
-// come to 0, one need not be, as in Kubernetes: else nothing could roll.
+// Bounds resolves maxSurge and maxUnavailable to numbers of pods. If both are 0 in a rolling update, unavailable becomes 1 so
+// that the rollout can proceed, as in Kubernetes.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
@@ -105,7 +105,7 @@ func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	return surge, min(unavailable, s.Replicas)
 }
 
-// HistoryLimit is how many old templates are kept.
+// HistoryLimit returns RevisionHistoryLimit or its default.
 func (s *DeploymentSpec) HistoryLimit() int {
 	if s.RevisionHistoryLimit == nil {
 		return DefaultRevisionHistoryLimit
@@ -113,7 +113,7 @@ func (s *DeploymentSpec) HistoryLimit() int {
 	return int(*s.RevisionHistoryLimit)
 }
 
-// Deadline is how long nothing may progress.
+// Deadline returns ProgressDeadline or its default.
 func (s *DeploymentSpec) Deadline() time.Duration {
 	if s.ProgressDeadline == 0 {
 		return DefaultProgressDeadline
@@ -121,13 +121,13 @@ func (s *DeploymentSpec) Deadline() time.Duration {
 	return s.ProgressDeadline
 }
 
-// DeploymentRevision is a template that a Deployment has or had.
+// DeploymentRevision records a current or past template of a Deployment.
 type DeploymentRevision struct {
 	// Deployment is the Deployment's uid.
 	Deployment string
-	// Revision rises with every change of the template, from 1; a template that comes back gets a new number.
+	// Revision starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
 	Revision int64
-	// Hash is the TemplateHash of Template when it was first seen: its pods carry it.
+	// Hash is the TemplateHash computed when the revision was created. The revision's pods have it as a label.
 	Hash       string
 	Template   PodTemplate
 	CreateTime time.Time
@@ -135,7 +135,7 @@ type DeploymentRevision struct {
 	ChangeCause string
 }
 
-// ChangeCause is what the Deployment says of its last change, cut to 1 KiB.
+// ChangeCause returns the value of AnnotationChangeCause, truncated to 1 KiB.
 func (d *Deployment) ChangeCause() string {
 	cause := d.Annotations[AnnotationChangeCause]
 	if len(cause) > maxChangeCause {
@@ -167,7 +167,7 @@ func defaultRollout(s *DeploymentSpec) {
 	}
 }
 
-// rollout checks what says how a Deployment rolls.
+// rollout validates a Deployment's strategy, history limit and timing fields.
 func (c *checker) rollout(at string, s *DeploymentSpec) {
 	r := at + ".strategy.rollingUpdate"
 	switch s.Strategy.Type {
@@ -197,7 +197,7 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	}
 }
 
-// intOrPercent checks a number or share, nil where it was left out. whole is a share of at most 100 %.
+// intOrPercent validates an optional number or percentage. If max100 is set, a percentage must not exceed 100.
 func (c *checker) intOrPercent(at string, v *IntOrPercent, whole bool) {
 	switch {
 	case v == nil:

@@ -5,10 +5,9 @@ import (
 	"math"
 )
 
-// maxGroups bounds the supplemental groups of a pod.
+// maxGroups limits the supplemental groups of a pod.
 const maxGroups = 64
 
-// podSecurity checks what all containers of a pod run as.
 func (c *checker) podSecurity(at string, s *PodSecurity) {
 	c.id(at+".runAsUser", s.RunAsUser)
 	c.id(at+".runAsGroup", s.RunAsGroup)
@@ -20,7 +19,6 @@ func (c *checker) podSecurity(at string, s *PodSecurity) {
 	}
 }
 
-// containerSecurity checks what a container runs as.
 func (c *checker) containerSecurity(at string, s *ContainerSecurity) {
 	c.id(at+".runAsUser", s.RunAsUser)
 	c.id(at+".runAsGroup", s.RunAsGroup)
@@ -35,12 +33,12 @@ const (
 	SeccompUnconfined     = "Unconfined"
 )
 
-// seccomp checks the type of a filter of system calls; files of a node (Localhost) are none.
+// seccomp validates the type of a seccomp profile. Localhost profiles are not supported.
 func (c *checker) seccomp(at, name string) {
 	c.among(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
 }
 
-// id checks the number of a user or a group.
+// id validates an optional user or group ID.
 func (c *checker) id(at string, id *int64) {
 	if id != nil && (*id < 0 || *id > math.MaxInt32) {
 		c.add(at, Invalid, *id, fmt.Sprintf("must be between 0 and %d, inclusive", math.MaxInt32))

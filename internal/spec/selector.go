@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Matches tells whether labels meet every requirement.
+// Matches reports whether labels meet every requirement.
 func (s Selector) Matches(labels map[string]string) bool {
 	for k, v := range s.Labels {
 		if got, ok := labels[k]; !ok || got != v {
@@ -39,11 +39,10 @@ func (s Selector) Matches(labels map[string]string) bool {
 	return true
 }
 
-// Empty tells whether the selector matches everything.
+// Empty reports whether the selector has no requirements and therefore matches everything.
 func (s Selector) Empty() bool { return len(s.Labels)+len(s.Expressions) == 0 }
 
-// ParseSelector reads a selector as kubectl writes it: "a=b,c!=d,e in (x,y),f notin (z),g,!h". The empty string is the
-// selector that matches everything.
+// ParseSelector parses kubectl's selector syntax, such as "a=b,c!=d,e in (x,y),f notin (z),g,!h". The empty string matches everything.
 func ParseSelector(text string) (Selector, error) {
 	var s Selector
 	for _, term := range splitTerms(text) {

@@ -28,21 +28,21 @@ const (
 	maxEndpoints = 1000
 )
 
-// Service gives the ready pods that it selects a name and a virtual address.
+// Service provides a DNS name and a virtual address for a set of ready pods.
 type Service struct {
 	Meta
 	Spec ServiceSpec
 }
 
-// ServiceSpec is what the user wants.
+// ServiceSpec is the desired state of a Service.
 type ServiceSpec struct {
-	// Selector are labels that the pods carry; without any, users write the Endpoints.
+	// Selector selects pods by label. If it is empty, users write the Endpoints themselves.
 	Selector map[string]string
-	// Ports are at most 100, and at least one if the Service needs an address.
+	// Ports is limited to 100 entries. A Service with a virtual address needs at least one.
 	Ports []ServicePort
-	// ClusterIP is the virtual IPv4 address, or None for a headless Service. Empty: the coordinator allocates one.
+	// ClusterIP is the virtual IPv4 address, or None for a headless Service. If it is empty, the coordinator allocates an address.
 	ClusterIP string
-	// PublishNotReady counts pods that are not ready, and those that are being deleted, as ready.
+	// PublishNotReady treats unready and terminating pods as ready endpoints.
 	PublishNotReady bool
 	// Type is ClusterIP (the default), NodePort, LoadBalancer or ExternalName. It is empty in records that predate virtual addresses.
 	Type string
@@ -76,13 +76,13 @@ func (s *ServiceSpec) Address() netip.Addr {
 
 // ServicePort is a port of a Service.
 type ServicePort struct {
-	// Name is a DNS-1123 label, unique in the Service; it may be empty where there is one port only.
+	// Name is a DNS-1123 label that is unique in the Service. It may be empty if the Service has only one port.
 	Name string
 	// Protocol is TCP (the default) or UDP.
 	Protocol string
 	// Port is 1 to 65535.
 	Port int32
-	// Target is the pods' port; by default Port.
+	// Target is the port on the pods. It defaults to Port.
 	Target PortRef
 	// NodePort is MinNodePort to MaxNodePort. With 0 the coordinator allocates one if the type has node ports.
 	NodePort int32
@@ -90,7 +90,7 @@ type ServicePort struct {
 
 // Endpoints are the addresses behind one Service. Only those that users write are stored: coordinator/endpoints computes the others.
 type Endpoints struct {
-	// Meta has the Service's name, namespace and labels, and the newest revision that they follow from.
+	// Meta has the Service's name, namespace and labels, and the highest revision of the records that the endpoints were computed from.
 	Meta
 	// Endpoints are sorted by address.
 	Endpoints []Endpoint
@@ -99,26 +99,26 @@ type Endpoints struct {
 // Endpoint is one address behind a Service.
 type Endpoint struct {
 	IP string
-	// Ready is whether clients should be led here.
+	// Ready means that the endpoint should receive traffic.
 	Ready bool
-	// Pod, PodUID and Hostname are the pod's, Node is where it runs.
+	// Pod, PodUID, Hostname and Node describe the pod that has this address.
 	Pod, PodUID, Hostname, Node string
-	// Ports are those of the Service that the pod has.
+	// Ports lists the Service's ports that this endpoint serves.
 	Ports []EndpointPort
 }
 
-// EndpointPort is a port of a Service as a pod has it.
+// EndpointPort is a port of a Service, resolved to the port number on an endpoint.
 type EndpointPort struct {
 	Name, Protocol string
 	Port           int32
 }
 
-// Equal tells whether two endpoints say the same.
+// Equal reports whether all fields of e and o are equal.
 func (e Endpoint) Equal(o Endpoint) bool {
 	return slices.Equal(e.Ports, o.Ports) && e.IP == o.IP && e.Ready == o.Ready && e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.Node == o.Node
 }
 
-// DefaultService fills in what was left out.
+// DefaultService sets the defaults of unset fields.
 func DefaultService(s *Service) {
 	s.Namespace = cmp.Or(s.Namespace, "default")
 	s.Spec.Type, s.Spec.Affinity = cmp.Or(s.Spec.Type, ServiceClusterIP), cmp.Or(s.Spec.Affinity, AffinityNone)
@@ -141,7 +141,7 @@ func DefaultService(s *Service) {
 	}
 }
 
-// ValidateService finds what is wrong with a Service whose defaults are filled in.
+// ValidateService validates a Service after defaulting.
 func ValidateService(s *Service) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &s.Meta, true)
@@ -228,15 +228,15 @@ func (c *checker) serviceTraffic(s *ServiceSpec) {
 	}
 }
 
-// among refuses a value that is neither empty nor supported.
+// among rejects a non-empty value that is not in supported.
 func (c *checker) among(at, value string, supported ...string) {
 	if value != "" && !slices.Contains(supported, value) {
 		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
 	}
 }
 
-// InheritAllocations gives s the cluster IP and node ports of its stored version where s has none, and refuses another cluster IP.
-// Ports are matched by name, as in Kubernetes.
+// InheritAllocations copies the cluster IP and node ports from old into the unset fields of s. It rejects a change of the cluster
+// IP. Ports are matched by name, as in Kubernetes.
 func InheritAllocations(old, s *Service) []FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
@@ -255,7 +255,7 @@ func InheritAllocations(old, s *Service) []FieldError {
 	return nil
 }
 
-// ValidateEndpoints checks Endpoints that a user wrote. paths returns where the address and the ports of each endpoint are in the input.
+// ValidateEndpoints validates Endpoints that a user wrote. paths returns the field paths to use in errors about endpoint i.
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &e.Meta, true)
@@ -309,7 +309,7 @@ func (c *checker) protocol(at, protocol string) {
 	}
 }
 
-// PortOf finds a Service's port in a pod; false where the pod has no port of that name.
+// PortOf resolves a Service's target port for this pod. It returns false if the pod lacks the named port.
 func (s *PodSpec) PortOf(p *ServicePort) (int32, bool) {
 	if p.Target.Name == "" {
 		return p.Target.Number, true

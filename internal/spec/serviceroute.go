@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// ServiceProxyReady is the NodeInfo.ServiceProxy of a node on which virtual addresses work.
+// ServiceProxyReady is the value of NodeInfo.ServiceProxy on a node where virtual addresses work.
 const ServiceProxyReady = "ready"
 
-// ServiceUpdate tells a node how the cluster's Services have changed. Receivers may keep its contents and must not modify them.
+// ServiceUpdate notifies a node of changes to the cluster's Services. Receivers may keep its contents and must not modify them.
 type ServiceUpdate struct {
-	// Full means that Services has all of them. The first update of a session is full.
+	// Full means that the update lists every Service. The first update of a session is full.
 	Full bool
 	// CIDR contains every cluster IP. It is invalid if the coordinator allocates none.
 	CIDR netip.Prefix
-	// Services are the new and the changed ones, and nil for deleted ones. An address or a node port may move between them.
+	// Services contains new and changed Services, and nil for deleted ones. An address or a node port may move from one to another.
 	Services map[ObjectName]*ServiceRoute
 }
 
-// ServiceRoute is what a node needs to know to resolve a Service's name and to forward its traffic.
+// ServiceRoute contains the data that a node needs to resolve a Service's name and forward its traffic.
 type ServiceRoute struct {
 	// ClusterIP is the virtual IPv4 address. It is invalid for headless and ExternalName Services.
 	ClusterIP netip.Addr
@@ -26,13 +26,13 @@ type ServiceRoute struct {
 	ExternalName string
 	// Ports are in the Service's order.
 	Ports []RoutePort
-	// Endpoints are the ready ones, sorted by address, without Pod and PodUID. Node may be empty for those that users wrote.
+	// Endpoints lists the ready endpoints, sorted by address, without Pod and PodUID. Node may be empty in user-written endpoints.
 	Endpoints []Endpoint
 	// Unreachable counts the pods that are missing from Endpoints because their nodes do not answer.
 	Unreachable int32
 	// Affinity is how long an idle client stays with its endpoint; 0 means no session affinity.
 	Affinity time.Duration
-	// InternalLocal and ExternalLocal restrict traffic to the cluster IP and to the node ports to the endpoints on the same node.
+	// InternalLocal restricts cluster IP traffic to endpoints on the same node. ExternalLocal does the same for node port traffic.
 	InternalLocal, ExternalLocal bool
 }
 

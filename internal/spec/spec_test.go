@@ -39,7 +39,7 @@ func TestDefaultsAreThoseOfKubernetes(t *testing.T) {
 	}
 }
 
-func TestDefaultingAgainChangesNothing(t *testing.T) {
+func TestDefaultingIsIdempotent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := spectest.Draw[spec.Pod](t)
 		spec.DefaultPod(p)
@@ -51,13 +51,13 @@ func TestDefaultingAgainChangesNothing(t *testing.T) {
 	})
 }
 
-func TestValidationTakesAnything(t *testing.T) {
+func TestValidationHandlesArbitraryInput(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, d := spectest.Draw[spec.Pod](t), spectest.Draw[spec.Deployment](t)
 		findings := append(spec.ValidatePod(p, spec.Options{}), spec.ValidateDeployment(d, spec.Options{})...)
 		for i := range findings {
 			if findings[i].Path == "" || findings[i].String() == "" || !findings[i].Warning && findings[i].Kind == "" {
-				t.Fatalf("a finding without a path or kind: %+v", findings[i])
+				t.Fatalf("field error without a path or kind: %+v", findings[i])
 			}
 		}
 	})
@@ -91,7 +91,7 @@ func TestProbeOverridesGiveSubSecondTimes(t *testing.T) {
 	}
 }
 
-// shared finds memory that a change of one value would change in the other.
+// shared returns the path of the first pointer, map or slice that a and b share, or "".
 func shared(a, b reflect.Value, path string) string {
 	switch a.Kind() {
 	case reflect.Struct:
@@ -143,29 +143,28 @@ func TestACloneIsEqualAndSharesNothing(t *testing.T) {
 	})
 }
 
-// emptyTemplateHash is the hash of the empty template.
 const emptyTemplateHash = "91gl892xf"
 
-func TestATemplatesHashFollowsItsContent(t *testing.T) {
+func TestTemplateHashDependsOnlyOnContent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := spectest.Draw[spec.PodTemplate](t)
 		b := *a
 		b.Labels, b.Annotations, b.Spec = maps.Clone(a.Labels), maps.Clone(a.Annotations), a.Spec.Clone()
 		if spec.TemplateHash(a) != spec.TemplateHash(&b) {
-			t.Fatal("equal templates, other hashes")
+			t.Fatal("equal templates have different hashes")
 		}
 		b.Spec.Hostname += "x"
 		if h := spec.TemplateHash(&b); spec.TemplateHash(a) == h || len(h) > 10 || h == "" {
-			t.Fatalf("other templates, one hash %s", h)
+			t.Fatalf("different templates have the same hash %s", h)
 		}
 	})
-	// The hash is in labels that are stored: it must not change with the program.
+	// The hash is stored in pod labels, so it must not change between versions.
 	if h := spec.TemplateHash(&spec.PodTemplate{}); h != emptyTemplateHash {
 		t.Errorf("the empty template's hash is %s, was %s: every Deployment's pods would be replaced", h, emptyTemplateHash)
 	}
 }
 
-func TestSelectorsReadAsKubectlWritesThem(t *testing.T) {
+func TestParseSelectorAcceptsKubectlSyntax(t *testing.T) {
 	labels := map[string]string{"app": "web", "tier": "", "example.org/x": "1"}
 	for text, want := range map[string]bool{
 		"": true, " ": true, "app=web": true, "app==web": true, "app = web": true, "app=db": false, "app!=db": true, "app!=web": false,

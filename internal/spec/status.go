@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// Phase is where a pod stands in its life. Failed and Succeeded are final.
+// Phase is the stage of a pod's lifecycle. Failed and Succeeded are final.
 type Phase string
 
-// The phases.
+// The pod phases, as in Kubernetes.
 const (
 	PhasePending   Phase = "Pending"
 	PhaseRunning   Phase = "Running"
@@ -16,29 +16,29 @@ const (
 	PhaseFailed    Phase = "Failed"
 )
 
-// Final tells whether the phase never changes again.
+// Final reports whether the phase can no longer change.
 func (p Phase) Final() bool { return p == PhaseSucceeded || p == PhaseFailed }
 
-// PodStatus is what its holder says of a pod.
+// PodStatus is the observed state of a pod, as reported by its agent.
 type PodStatus struct {
 	Phase Phase
-	// Reason and Message explain the phase; mostly empty.
+	// Reason and Message explain the phase. They are usually empty.
 	Reason, Message string
-	// Conditions in the order PodScheduled, PodReadyToStartContainers, Initialized, ContainersReady, Ready, then
-	// others by type.
+	// Conditions starts with PodScheduled, PodReadyToStartContainers, Initialized, ContainersReady and Ready. The rest are sorted
+	// by type.
 	Conditions []Condition
 	PodIP      string
 	HostIP     string
-	// StartTime is when the agent first took the pod; zero before.
+	// StartTime is when the agent accepted the pod, or zero.
 	StartTime  time.Time
 	Containers []ContainerStatus
-	// InitContainers has one for each init container, in the spec's order.
+	// InitContainers is in the same order as in the spec.
 	InitContainers []ContainerStatus
-	// Fence says how the pod's fence is kept: "kernel" or "best-effort"; empty for pods that are not fenced.
+	// Fence is "kernel" or "best-effort", depending on how the fence is enforced. It is empty for pods that are not fenced.
 	Fence string
 }
 
-// Condition returns the condition of that type, nil without one.
+// Condition returns the condition of type t, or nil.
 func (s *PodStatus) Condition(t string) *Condition {
 	for i := range s.Conditions {
 		if s.Conditions[i].Type == t {
@@ -48,7 +48,7 @@ func (s *PodStatus) Condition(t string) *Condition {
 	return nil
 }
 
-// Container returns the status of the container of that name, init or regular; nil without one.
+// Container returns the status of the named init or regular container, or nil.
 func (s *PodStatus) Container(name string) *ContainerStatus {
 	for _, list := range [][]ContainerStatus{s.InitContainers, s.Containers} {
 		for i := range list {
@@ -66,7 +66,7 @@ func (s *PodStatus) Started() bool {
 	return slices.ContainsFunc(s.InitContainers, started) || slices.ContainsFunc(s.Containers, started)
 }
 
-// Ready tells whether the Ready condition is True.
+// Ready reports whether the Ready condition is True.
 func (s *PodStatus) Ready() bool {
 	c := s.Condition(ConditionReady)
 	return c != nil && c.Status == ConditionTrue
@@ -86,10 +86,10 @@ const (
 	ConditionUnknown         ConditionStatus = "Unknown"
 )
 
-// ConditionStatus is a condition's status.
+// ConditionStatus is True, False or Unknown.
 type ConditionStatus string
 
-// Condition is one claim about an object.
+// Condition describes one aspect of an object's state, such as readiness.
 type Condition struct {
 	Type            string
 	Status          ConditionStatus
@@ -98,10 +98,10 @@ type Condition struct {
 	TransitionTime time.Time
 }
 
-// ContainerStatus is what is seen of one container.
+// ContainerStatus is the observed state of a container.
 type ContainerStatus struct {
 	Name string
-	// ID is the id of the newest instance, "process://…"; empty before the first.
+	// ID identifies the latest instance, as "process://…". It is empty until the container first starts.
 	ID    string
 	Image string
 	// ImageID is the image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
@@ -110,7 +110,7 @@ type ContainerStatus struct {
 	Ready    bool
 	Restarts int32
 	State    ContainerState
-	// Last is the end of the instance before; zero before the first restart.
+	// Last is the final state of the previous instance. It is zero until the first restart.
 	Last ContainerState
 }
 
@@ -121,17 +121,17 @@ type ContainerState struct {
 	Terminated *Terminated
 }
 
-// Waiting is a container that does not run yet, or again.
+// Waiting is the state of a container that is waiting to start or restart.
 type Waiting struct{ Reason, Message string }
 
-// Running is a container that runs.
+// Running is the state of a running container.
 type Running struct{ StartedAt time.Time }
 
-// Terminated is a container that has ended.
+// Terminated is the state of a container that has exited.
 type Terminated struct {
-	// ExitCode is 128 + Signal for a death by signal.
+	// ExitCode is 128 + Signal if a signal killed the process.
 	ExitCode int32
-	// Signal is 0 for an exit.
+	// Signal is 0 if the process exited normally.
 	Signal          int32
 	Reason, Message string
 	StartedAt       time.Time

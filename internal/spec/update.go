@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// maxUpdateFindings bounds what ValidatePodUpdate tells.
+// maxUpdateFindings limits the errors that ValidatePodUpdate returns.
 const maxUpdateFindings = 10
 
-// ValidatePodUpdate finds changes of what cannot change in a pod that exists, all of its spec: the first ten fields that
-// differ, each by its path. Lists are compared by position; an empty list is the same as none.
+// ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
+// compared by position, and an empty list equals a nil list.
 func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	var d changes
 	d.compare("spec", reflect.ValueOf(old.Spec), reflect.ValueOf(pod.Spec))
@@ -26,8 +26,8 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	return findings
 }
 
-// kubernetesNames are Kubernetes' names of the fields whose names differ by more than the first letter. What begins with "["
-// is a key, and what is empty is not a field of its own there.
+// kubernetesNames maps Go fields to their Kubernetes names, if they differ by more than the case of the first letter. A name in
+// brackets is a map key. An empty name adds nothing to the path.
 var kubernetesNames = map[string]string{
 	"PodSpec.TerminationGrace": "terminationGracePeriodSeconds", "PodSpec.Security": "securityContext",
 	"PodSecurity.FSGroup": "fsGroup", "PodSecurity.Seccomp": "seccompProfile.type",
@@ -65,7 +65,7 @@ var kubernetesNames = map[string]string{
 // that manifest must still apply. They take effect at the next start of a container.
 var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLinks", "TerminationMessagePath", "TerminationMessagePolicy"}
 
-// pathOf is the path of a struct's field.
+// pathOf appends the Kubernetes name of a field of t to the path at.
 func pathOf(at string, t reflect.Type, field string) string {
 	name, odd := kubernetesNames[t.Name()+"."+field]
 	switch {
@@ -77,7 +77,7 @@ func pathOf(at string, t reflect.Type, field string) string {
 	return at + "." + name
 }
 
-// changes collects the paths of what differs between two values of a type, in the order of their fields.
+// changes collects the paths of the fields that differ between two values, in field order.
 type changes struct{ paths []string }
 
 func (d *changes) add(path string) {
@@ -86,7 +86,7 @@ func (d *changes) add(path string) {
 	}
 }
 
-// files compares volumes of files, whose paths follow from their kinds.
+// files compares two Files volumes. Their Kubernetes paths depend on Kind, so kubernetesNames cannot describe them.
 func (d *changes) files(at string, old, f *Files) {
 	if old.Kind != f.Kind {
 		d.add(at + "." + f.Kind)

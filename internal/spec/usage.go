@@ -2,18 +2,18 @@ package spec
 
 import "time"
 
-// Usage is what something uses; what is negative is not known.
+// Usage is a measurement of CPU and memory usage. A negative value means unknown.
 type Usage struct {
-	// MicroCPU is in millionths of a core, on average over a window.
+	// MicroCPU is the average CPU usage over the measurement window, in millionths of a core.
 	MicroCPU int64
 	// MemoryBytes is the working set.
 	MemoryBytes int64
 }
 
-// UnknownUsage is that of which nothing is known.
+// UnknownUsage is the Usage of something that has not been measured.
 var UnknownUsage = Usage{MicroCPU: -1, MemoryBytes: -1}
 
-// Plus adds two usages up: what is not known of one is not known of the sum.
+// Plus returns the sum of u and v. A value that is unknown in either is unknown in the sum.
 func (u Usage) Plus(v Usage) Usage {
 	add := func(a, b int64) int64 {
 		if a < 0 || b < 0 {
@@ -24,32 +24,32 @@ func (u Usage) Plus(v Usage) Usage {
 	return Usage{MicroCPU: add(u.MicroCPU, v.MicroCPU), MemoryBytes: add(u.MemoryBytes, v.MemoryBytes)}
 }
 
-// ContainerUsage is what one container uses.
+// ContainerUsage is the resource usage of a container.
 type ContainerUsage struct {
 	PodUID, Container string
 	Usage
 }
 
-// ProbeLateness is how late attempts of a node's probes began.
+// ProbeLateness summarizes how far a node's probe attempts are behind schedule.
 type ProbeLateness struct {
-	// Started is how many began, Late how many of them more than a tenth of their period, and 500 ms, after their time.
+	// Started counts all attempts. Late counts those delayed by more than both 500 ms and a tenth of their period.
 	Started, Late int64
-	// Max is how late the latest began.
+	// Max is the longest delay.
 	Max time.Duration
-	// Overloaded: too many are late for the agent to keep up.
+	// Overloaded means that the agent cannot keep up with its probes.
 	Overloaded bool
 }
 
-// NodeUsage is what a node uses.
+// NodeUsage is the resource usage of a node and its containers.
 type NodeUsage struct {
-	// At is when it was measured.
+	// At is the time of the measurement.
 	At time.Time
-	// Window is what processor time was measured over; 0 at the first measurement, which knows none.
+	// Window is the interval over which CPU usage is averaged. It is 0 in the first measurement, which has no CPU usage.
 	Window time.Duration
-	// Machine is all that runs there, Agent the agent itself, Supervisors those of its pods.
+	// Machine covers all processes on the node, Agent the agent process, and Supervisors all pod supervisors.
 	Machine, Agent, Supervisors Usage
-	// Probes is how late its probes were asked since the measurement before.
+	// Probes covers the attempts since the previous measurement.
 	Probes ProbeLateness
-	// Containers are those that run.
+	// Containers lists the running containers.
 	Containers []ContainerUsage
 }

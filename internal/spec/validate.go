@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// ErrorKind is what is wrong with a field, in Kubernetes' words where it has one.
+// ErrorKind classifies a FieldError. The kinds match Kubernetes' field error types, except for NotBuilt.
 type ErrorKind string
 
-// The kinds of findings.
+// The kinds of field errors.
 const (
 	Required     ErrorKind = "Required"
 	Invalid      ErrorKind = "Invalid"
@@ -22,13 +22,13 @@ const (
 	TooLong      ErrorKind = "TooLong"
 	TooMany      ErrorKind = "TooMany"
 	NotFound     ErrorKind = "NotFound"
-	// NotBuilt is what Kubernetes knows and muster does not yet.
+	// NotBuilt marks a valid Kubernetes feature that muster does not implement yet.
 	NotBuilt ErrorKind = "NotBuilt"
 )
 
-// FieldError is one thing that a person should know of an object: an error unless Warning is set.
+// FieldError is a problem with a field of an object. If Warning is set, the object is still accepted.
 type FieldError struct {
-	// Path is the field as Kubernetes writes it: spec.containers[0].livenessProbe.periodSeconds.
+	// Path is the field's Kubernetes path, such as spec.containers[0].livenessProbe.periodSeconds.
 	Path    string
 	Kind    ErrorKind
 	Value   any
@@ -36,7 +36,7 @@ type FieldError struct {
 	Warning bool
 }
 
-// Detail is the finding without its path.
+// Detail formats the error without its path.
 func (f *FieldError) Detail() string {
 	words := map[ErrorKind]string{
 		Required: "Required value", Invalid: "Invalid value", NotSupported: "Unsupported value", Forbidden: "Forbidden",
@@ -59,7 +59,7 @@ func (f *FieldError) Detail() string {
 	return words
 }
 
-// String is the path and the detail, on one line.
+// String formats the path and the detail on one line.
 func (f *FieldError) String() string {
 	if f.Path == "" {
 		return f.Detail()
@@ -67,7 +67,7 @@ func (f *FieldError) String() string {
 	return f.Path + ": " + f.Detail()
 }
 
-// SplitWarnings parts warnings, as text, from errors.
+// SplitWarnings separates warnings from errors and formats the warnings as text.
 func SplitWarnings(findings []FieldError) (warnings []string, errs []FieldError) {
 	for i := range findings {
 		if findings[i].Warning {
@@ -79,21 +79,21 @@ func SplitWarnings(findings []FieldError) (warnings []string, errs []FieldError)
 	return warnings, errs
 }
 
-// Options are the rules that a coordinator's flags set.
+// Options contains the validation settings that come from the coordinator's flags.
 type Options struct {
-	// AllowProbeHosts are the addresses that a probe may name besides the pod's own and loopback.
+	// AllowProbeHosts lists the networks that probes may target in addition to the pod's address and loopback.
 	AllowProbeHosts []netip.Prefix
 }
 
-// Bounds of an object.
+// Limits that validation enforces.
 const (
-	// MaxContainers bounds a pod's init and regular containers together.
+	// MaxContainers limits the total number of init and regular containers in a pod.
 	MaxContainers = 64
 	maxVolumes    = 64
 	maxMounts     = 64
 	maxEnv        = 1000
 	maxPorts      = 100
-	// maxHostPorts bounds the ports of the node that one pod holds.
+	// maxHostPorts limits the host ports of a pod.
 	maxHostPorts    = 256
 	maxRestartRules = 20
 	maxExitCodes    = 255
@@ -104,7 +104,7 @@ const (
 	minTimeout      = time.Millisecond
 )
 
-// checker collects findings.
+// checker collects field errors. Each method validates one part of an object, whose Kubernetes field path is the parameter at.
 type checker struct {
 	opts     Options
 	findings []FieldError
@@ -114,14 +114,14 @@ func (c *checker) add(path string, kind ErrorKind, value any, message string) {
 	c.findings = append(c.findings, FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
-// atMost finds a list that is longer than it may be.
+// atMost rejects a list whose length n exceeds the limit.
 func (c *checker) atMost(path string, n, most int) {
 	if n > most {
 		c.add(path, TooMany, n, fmt.Sprintf("at most %d", most))
 	}
 }
 
-// ValidatePod finds what is wrong with a pod whose defaults are filled in.
+// ValidatePod validates a pod after defaulting.
 func ValidatePod(p *Pod, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &p.Meta, true)
@@ -131,13 +131,13 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	}
 	c.podSpec("spec", &p.Spec)
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.findings = append(c.findings, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: at the end of the node's " +
-			"lease the kernel kills the containers' main processes, and what they have detached is found and killed soon after"})
+		c.findings = append(c.findings, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: when the node's lease expires, " +
+			"the kernel kills the containers' main processes, but detached processes are killed slightly later"})
 	}
 	return c.findings
 }
 
-// ValidateDeployment finds what is wrong with a Deployment whose defaults are filled in.
+// ValidateDeployment validates a Deployment after defaulting.
 func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &d.Meta, true)
@@ -166,7 +166,7 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	return c.findings
 }
 
-// ValidateNode finds what is wrong with what a user says of a node.
+// ValidateNode validates a node's metadata and taints.
 func ValidateNode(n *Node) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &n.Meta, false)
@@ -174,7 +174,7 @@ func ValidateNode(n *Node) []FieldError {
 	return c.findings
 }
 
-// ValidateDeploymentUpdate finds changes of what cannot change in a Deployment that exists: its selector.
+// ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
 func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
 	hash := func(s Selector) string {
 		return TemplateHash(&PodTemplate{Labels: s.Labels, Annotations: map[string]string{"expressions": fmt.Sprint(s.Expressions)}})
@@ -289,7 +289,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	}
 	if len(s.ReadinessGates) > 0 {
 		c.findings = append(c.findings, FieldError{Path: at + ".readinessGates", Warning: true,
-			Message: "nothing sets conditions of pods from outside yet: the pod will not be Ready"})
+			Message: "custom pod conditions cannot be set yet, so the pod will never be Ready"})
 	}
 	c.podSecurity(at+".securityContext", &s.Security)
 	volumes := map[string]*Volume{}
@@ -325,7 +325,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 			c.probesAndHooks(p, k, s.TerminationGrace)
 			continue
 		}
-		// What must not be there is not looked into.
+		// Probes and hooks are forbidden here, so their content is not validated.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
 				c.add(p+"."+kind.String()+"Probe", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
@@ -340,7 +340,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
 }
 
-// name checks a label-like name that must be unique among seen.
+// name checks that name is a DNS-1123 label and not yet in seen, and adds it to seen.
 func (c *checker) name(at, name string, seen map[string]bool) {
 	switch why := label(name); {
 	case name == "":
@@ -461,8 +461,8 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 }
 
-// fieldPath checks a reference to a field of the pod: one of those named, or a label or an annotation by its key. others are
-// fields too, only not here.
+// fieldPath validates a downward API reference. It accepts the paths in supported and references to a single label or annotation.
+// The paths in others are valid only in another context, and are reported as unsupported instead of invalid.
 func (c *checker) fieldPath(at, p string, named, others []string) {
 	if slices.Contains(named, p) {
 		return
@@ -509,8 +509,7 @@ func (c *checker) port(at string, p *Port, names map[string]bool) {
 	}
 }
 
-// hostPorts checks the pod's ports of its node together. Init containers run at other times than the regular ones, and only
-// what they declare themselves is compared.
+// hostPorts checks a pod's host ports for conflicts. Each init container is checked separately, because it runs at a different time.
 func (c *checker) hostPorts(at string, s *PodSpec) {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	s.each(at, func(path string, k *Container) {
@@ -534,7 +533,7 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 		}
 	})
 	if len(all) > maxHostPorts {
-		c.add(at+".containers", TooLong, len(all), fmt.Sprintf("at most %d ports of the node for one pod", maxHostPorts))
+		c.add(at+".containers", TooLong, len(all), fmt.Sprintf("at most %d host ports per pod", maxHostPorts))
 	}
 }
 
@@ -602,7 +601,7 @@ func (c *checker) restart(at string, k *Container) {
 	}
 }
 
-// probe holds rules 2.1 to 2.4.
+// probe enforces rules 2.1 to 2.4 of docs/probes.md.
 func (c *checker) probe(at string, kind ProbeKind, p *Probe) {
 	c.handler(at, &p.Handler)
 	for _, x := range []struct {
@@ -642,7 +641,7 @@ func seconds(d time.Duration) any {
 	return d.String()
 }
 
-// hooks holds the rules of a container's hooks; grace is the pod's.
+// hooks validates a container's lifecycle hooks. grace is the pod's termination grace period.
 func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	for _, x := range []struct {
 		name string
@@ -669,7 +668,8 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	}
 }
 
-// only returns what counts handlers in n and tells whether one is the first; a later one is forbidden.
+// only returns a function to call for each handler that is set. The function counts handlers in n, returns true for the first one
+// and rejects the others.
 func (c *checker) only(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++
@@ -742,7 +742,7 @@ func (c *checker) portRef(at string, p PortRef) {
 	}
 }
 
-// host refuses probes that would make agents knock on doors that are not the pod's.
+// host restricts the targets of probes and hooks, so that a pod cannot use the agent to send requests to arbitrary hosts.
 func (c *checker) host(at, host string) {
 	if host == "" || host == "localhost" {
 		return
@@ -751,5 +751,5 @@ func (c *checker) host(at, host string) {
 	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(c.opts.AllowProbeHosts, func(p netip.Prefix) bool { return p.Contains(addr) })) {
 		return
 	}
-	c.add(at, Forbidden, host, "a probe may ask the pod's own address or loopback only; the coordinator's --allow-probe-host allows more")
+	c.add(at, Forbidden, host, "must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")
 }

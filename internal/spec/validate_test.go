@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// web is a pod that is valid once its defaults are filled in.
+// web returns a pod that is valid after defaulting.
 func web() *spec.Pod {
 	return &spec.Pod{Meta: spec.Meta{Name: "web"}, Spec: spec.PodSpec{
 		TerminationGrace: spec.UnsetGrace, Containers: []spec.Container{{Name: "c", Command: []string{"serve"}}},
 	}}
 }
 
-// probed is web with a probe that runs a command.
+// probed returns a function that adds an exec probe, modified by change, to a pod.
 func probed(kind spec.ProbeKind, change func(*spec.Probe)) func(*spec.Pod) {
 	return func(p *spec.Pod) {
 		probe := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
@@ -29,7 +29,7 @@ func probed(kind spec.ProbeKind, change func(*spec.Probe)) func(*spec.Pod) {
 	}
 }
 
-// handled is web with a liveness probe of another handler.
+// handled returns a function that adds a liveness probe with handler h to a pod.
 func handled(h spec.Handler) func(*spec.Pod) {
 	return probed(spec.Liveness, func(p *spec.Probe) { p.Handler = h })
 }
@@ -55,7 +55,7 @@ func check(t *testing.T, findings []spec.FieldError, want ...string) {
 	}
 }
 
-// checkPod fills in defaults and validates.
+// checkPod applies change to a valid pod and compares the errors of defaulting and validation with want.
 func checkPod(t *testing.T, change func(*spec.Pod), opts spec.Options, want ...string) {
 	t.Helper()
 	p := web()
@@ -63,7 +63,7 @@ func checkPod(t *testing.T, change func(*spec.Pod), opts spec.Options, want ...s
 	check(t, append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...), want...)
 }
 
-func TestProbesAreRefusedByTheRulesOfSection2(t *testing.T) {
+func TestInvalidProbesAreRejected(t *testing.T) {
 	const (
 		c        = "spec.containers[0]."
 		negative = ": must be greater than or equal to 0"
@@ -121,11 +121,11 @@ func TestProbesAreRefusedByTheRulesOfSection2(t *testing.T) {
 		}},
 		{"2.4 grpc without a port", handled(spec.Handler{GRPC: &spec.GRPCAction{}}), []string{c + "livenessProbe.grpc.port: Invalid value: 0" + badPort}},
 		{"2.4 grpc port too large", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 65536}}), []string{c + "livenessProbe.grpc.port: Invalid value: 65536" + badPort}},
-		{"2.4 grpc in a mode that there is not", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "mTLS"}}),
+		{"2.4 unknown grpc mode", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "mTLS"}}),
 			[]string{c + `livenessProbe.grpc.mode: Unsupported value: "mTLS": supported values: "Plaintext", "TLS"`}},
 		{"2.4 grpc in plaintext", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "Plaintext"}}), nil},
 		{"2.4 grpc over TLS", handled(spec.Handler{GRPC: &spec.GRPCAction{Port: 1, Mode: "TLS"}}), nil},
-		{"2.4 a protocol that there is not", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Protocol: "HTTP3"}}),
+		{"2.4 unknown protocol", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Protocol: "HTTP3"}}),
 			[]string{c + `livenessProbe.httpGet.protocol: Unsupported value: "HTTP3": supported values: "HTTP1", "HTTP2"`}},
 		{"2.4 HTTP2 with TLS", handled(spec.Handler{HTTP: &spec.HTTPAction{Port: spec.PortRef{Number: 1}, Scheme: "HTTPS", Protocol: "HTTP2"}}),
 			[]string{c + `livenessProbe.httpGet.protocol: Invalid value: "HTTP2": is only supported with HTTP (H2C)`}},
@@ -142,8 +142,8 @@ func TestProbesAreRefusedByTheRulesOfSection2(t *testing.T) {
 	}
 }
 
-func TestAProbeMayAskThePodAndLoopbackOnly(t *testing.T) {
-	const told = ": a probe may ask the pod's own address or loopback only; the coordinator's --allow-probe-host allows more"
+func TestProbeHostIsLimitedToPodAndLoopback(t *testing.T) {
+	const told = ": must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host"
 	opts := spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}}
 	for _, x := range []struct {
 		host    string
@@ -170,7 +170,7 @@ func TestAProbeMayAskThePodAndLoopbackOnly(t *testing.T) {
 	})
 }
 
-func TestPodsAreRefusedFieldByField(t *testing.T) {
+func TestPodErrorsNameTheField(t *testing.T) {
 	const (
 		c     = "spec.containers[0]."
 		label = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character"
@@ -215,7 +215,7 @@ func TestPodsAreRefusedFieldByField(t *testing.T) {
 		{"hostname", func(p *spec.Pod) { p.Spec.Hostname = "a.b" }, []string{`spec.hostname: Invalid value: "a.b": ` + label}},
 		{"node selector", func(p *spec.Pod) { p.Spec.NodeSelector = map[string]string{"a": "b c"} }, []string{`spec.nodeSelector: Invalid value: "b c": a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`}},
 		{"no containers", func(p *spec.Pod) { p.Spec.Containers = nil }, []string{"spec.containers: Required value"}},
-		{"containers without or with one name", func(p *spec.Pod) {
+		{"missing, duplicate and invalid container names", func(p *spec.Pod) {
 			one := spec.Container{Name: "c", Command: []string{"x"}}
 			p.Spec.Containers = []spec.Container{one, one, {Command: []string{"x"}}, {Name: "C", Command: []string{"x"}}}
 		}, []string{`spec.containers[1].name: Duplicate value: "c"`, "spec.containers[2].name: Required value", `spec.containers[3].name: Invalid value: "C": ` + label}},
@@ -266,11 +266,11 @@ func TestPodsAreRefusedFieldByField(t *testing.T) {
 		}},
 		{"host path", hostPath(spec.Volume{Name: "v", HostPath: "/srv/", HostPathType: "DirectoryOrCreate"}, spec.Mount{Volume: "v", Path: "/srv"}), nil},
 		{"host path elsewhere", hostPath(spec.Volume{Name: "v", HostPath: "/srv", HostPathType: "Socket"}, spec.Mount{Volume: "v", Path: "/data", ReadOnly: true, SubPath: "a/b"}), nil},
-		{"a mount over everything", hostPath(spec.Volume{Name: "v", HostPath: "/srv"}, spec.Mount{Volume: "v", Path: "/", SubPath: "/a"}), []string{
+		{"mount at the root", hostPath(spec.Volume{Name: "v", HostPath: "/srv"}, spec.Mount{Volume: "v", Path: "/", SubPath: "/a"}), []string{
 			c + `volumeMounts[0].mountPath: Invalid value: "/": must be below / and must not contain '..'`,
 			c + `volumeMounts[0].subPath: Invalid value: "/a": must be a relative path`,
 		}},
-		{"a mount upwards", hostPath(spec.Volume{Name: "v", EmptyDir: &spec.EmptyDir{Memory: true, SizeLimit: -1}}, spec.Mount{Volume: "v", Path: "/a/../b", SubPath: "../c"}), []string{
+		{"mount with ..", hostPath(spec.Volume{Name: "v", EmptyDir: &spec.EmptyDir{Memory: true, SizeLimit: -1}}, spec.Mount{Volume: "v", Path: "/a/../b", SubPath: "../c"}), []string{
 			`spec.volumes[0].emptyDir.sizeLimit: Invalid value: -1: must be greater than or equal to 0`,
 			c + `volumeMounts[0].mountPath: Invalid value: "/a/../b": must be below / and must not contain '..'`,
 			c + `volumeMounts[0].subPath: Invalid value: "../c": must not contain '..'`,
@@ -289,27 +289,27 @@ func TestPodsAreRefusedFieldByField(t *testing.T) {
 			"spec.securityContext.supplementalGroups[1]: Invalid value: -5: must be between 0 and 2147483647, inclusive",
 			c + "securityContext.runAsUser: Invalid value: 2147483648: must be between 0 and 2147483647, inclusive",
 		}},
-		{"filters of system calls", func(p *spec.Pod) {
+		{"seccomp profiles", func(p *spec.Pod) {
 			p.Spec.Security.Seccomp = "Localhost"
 			p.Spec.Containers[0].Security.Seccomp = "runtime/default"
 		}, []string{
 			`spec.securityContext.seccompProfile.type: Unsupported value: "Localhost": supported values: "RuntimeDefault", "Unconfined"`,
 			c + `securityContext.seccompProfile.type: Unsupported value: "runtime/default": supported values: "RuntimeDefault", "Unconfined"`,
 		}},
-		{"host path upwards", hostPath(spec.Volume{Name: "v", HostPath: "/srv/../etc"}, spec.Mount{Volume: "v", Path: "/etc"}), []string{`spec.volumes[0].hostPath.path: Invalid value: "/srv/../etc": must not contain '..'`}},
+		{"host path with ..", hostPath(spec.Volume{Name: "v", HostPath: "/srv/../etc"}, spec.Mount{Volume: "v", Path: "/etc"}), []string{`spec.volumes[0].hostPath.path: Invalid value: "/srv/../etc": must not contain '..'`}},
 		{"relative host path", hostPath(spec.Volume{Name: "v", HostPath: "srv", HostPathType: "Tape"}, spec.Mount{Volume: "v", Path: "srv"}), []string{
 			`spec.volumes[0].hostPath.path: Invalid value: "srv": must be an absolute path`,
 			`spec.volumes[0].hostPath.type: Unsupported value: "Tape": supported values: "", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"`,
 			c + `volumeMounts[0].mountPath: Invalid value: "srv": must be an absolute path`,
 		}},
-		{"a mount of nothing", hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "w"}), []string{
+		{"mount of an unknown volume", hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "w"}), []string{
 			c + `volumeMounts[0].name: Not found: "w"`, c + "volumeMounts[0].mountPath: Required value",
 		}},
 		{"one path twice", func(p *spec.Pod) {
 			hostPath(spec.Volume{Name: "v", HostPath: "/v"}, spec.Mount{Volume: "v", Path: "/v"})(p)
 			p.Spec.Containers[0].Mounts = append(p.Spec.Containers[0].Mounts, spec.Mount{Volume: "v", Path: "/v"})
 		}, []string{c + `volumeMounts[1].mountPath: Invalid value: "/v": must be unique`}},
-		{"readiness gate", func(p *spec.Pod) { p.Spec.ReadinessGates = []string{"example.org/Warm", "a b"} }, []string{`spec.readinessGates[1].conditionType: Invalid value: "a b": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`, "spec.readinessGates: Warning: nothing sets conditions of pods from outside yet: the pod will not be Ready"}},
+		{"readiness gate", func(p *spec.Pod) { p.Spec.ReadinessGates = []string{"example.org/Warm", "a b"} }, []string{`spec.readinessGates[1].conditionType: Invalid value: "a b": name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`, "spec.readinessGates: Warning: custom pod conditions cannot be set yet, so the pod will never be Ready"}},
 	} {
 		t.Run(x.name, func(t *testing.T) { checkPod(t, x.change, spec.Options{}, x.want...) })
 	}
@@ -330,7 +330,7 @@ func TestListsAreBounded(t *testing.T) {
 		add  func(int, *spec.Pod)
 	}{
 		{"spec.containers", spec.MaxContainers, func(i int, p *spec.Pod) {
-			if i > 0 { // there is one
+			if i > 0 { // the pod already has one container
 				p.Spec.Containers = append(p.Spec.Containers, spec.Container{Name: name(i), Command: []string{"x"}})
 			}
 		}},
@@ -344,7 +344,7 @@ func TestListsAreBounded(t *testing.T) {
 			p.Spec.Containers[0].Ports = append(p.Spec.Containers[0].Ports, spec.Port{Number: int32(i + 1)})
 		}},
 		{"spec.containers[0].volumeMounts", 64, func(i int, p *spec.Pod) {
-			if i%64 == 0 { // one volume more, below its own bound
+			if i%64 == 0 { // share volumes, to stay below the limit on volumes
 				p.Spec.Volumes = append(p.Spec.Volumes, spec.Volume{Name: name(i), HostPath: "/" + name(i)})
 			}
 			path := "/" + name(i/64*64) + strings.Repeat("/", i%64)
@@ -372,7 +372,7 @@ func deployment() *spec.Deployment {
 	}}
 }
 
-func TestDeploymentsAreRefusedFieldByField(t *testing.T) {
+func TestDeploymentErrorsNameTheField(t *testing.T) {
 	for _, x := range []struct {
 		name   string
 		change func(*spec.Deployment)
@@ -380,9 +380,9 @@ func TestDeploymentsAreRefusedFieldByField(t *testing.T) {
 	}{
 		{"valid", func(*spec.Deployment) {}, nil},
 		{"no replicas", func(d *spec.Deployment) { d.Spec.Replicas = 0 }, nil},
-		{"most replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10000 }, nil},
+		{"maximum replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10000 }, nil},
 		{"too many replicas", func(d *spec.Deployment) { d.Spec.Replicas = 10001 }, []string{"spec.replicas: Invalid value: 10001: must be at most 10000"}},
-		{"fewer than none", func(d *spec.Deployment) { d.Spec.Replicas = -1 }, []string{"spec.replicas: Invalid value: -1: must be greater than or equal to 0"}},
+		{"negative replicas", func(d *spec.Deployment) { d.Spec.Replicas = -1 }, []string{"spec.replicas: Invalid value: -1: must be greater than or equal to 0"}},
 		{"no selector", func(d *spec.Deployment) { d.Spec.Selector = spec.Selector{} }, []string{"spec.selector: Required value"}},
 		{"another selector", func(d *spec.Deployment) { d.Spec.Selector = spec.Selector{Labels: map[string]string{"app": "db"}} }, []string{"spec.template.metadata.labels: Invalid value: `selector` does not match template `labels`"}},
 		{"expressions", func(d *spec.Deployment) {
@@ -413,7 +413,7 @@ func TestDeploymentsAreRefusedFieldByField(t *testing.T) {
 }
 
 // Rule 2.7.
-func TestOnlyWhatMayChangeChanges(t *testing.T) {
+func TestUpdateRejectsImmutableFields(t *testing.T) {
 	old, changed := web(), web()
 	changed.Labels, changed.Annotations = map[string]string{"a": "b"}, map[string]string{"c": "d"}
 	check(t, spec.ValidatePodUpdate(old, changed))
@@ -430,7 +430,7 @@ func TestOnlyWhatMayChangeChanges(t *testing.T) {
 	check(t, spec.ValidateDeploymentUpdate(was, d), "spec.selector: Invalid value: field is immutable; delete it first, or apply with --replace")
 }
 
-func TestAChangeOfAPodIsToldByTheFieldsThatDiffer(t *testing.T) {
+func TestPodUpdateErrorsNameTheChangedFields(t *testing.T) {
 	grace := time.Second
 	first := func(p *spec.Pod) *spec.Container { return &p.Spec.Containers[0] }
 	probe := func(p *spec.Probe) func(*spec.Pod) { return func(pod *spec.Pod) { first(pod).Liveness = p } }
@@ -478,7 +478,7 @@ func TestAChangeOfAPodIsToldByTheFieldsThatDiffer(t *testing.T) {
 	}
 }
 
-func TestAtMostTenChangesOfAPodAreTold(t *testing.T) {
+func TestPodUpdateReportsAtMostTenFields(t *testing.T) {
 	now := web()
 	now.Spec.Containers[0].Args = make([]string, 1000)
 	if got := spec.ValidatePodUpdate(web(), now); len(got) != 10 || got[9].Path != "spec.containers[0].args[9]" {
@@ -493,7 +493,7 @@ func TestANodeHasNoNamespace(t *testing.T) {
 		`metadata.labels: Invalid value: " ": a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character`)
 }
 
-func TestWarningsAreApartFromErrors(t *testing.T) {
+func TestSplitWarningsSeparatesWarningsFromErrors(t *testing.T) {
 	warnings, errs := spec.SplitWarnings([]spec.FieldError{{Path: "a", Kind: spec.Required}, {Path: "b", Message: "mind", Warning: true}})
 	if len(warnings) != 1 || warnings[0] != "b: mind" || len(errs) != 1 || errs[0].Path != "a" {
 		t.Errorf("%v, %v", warnings, errs)
@@ -501,7 +501,7 @@ func TestWarningsAreApartFromErrors(t *testing.T) {
 }
 
 // Rule 2.6.
-func TestInitContainersAreHeldToTheRulesOfTheirKind(t *testing.T) {
+func TestInitContainersAndSidecarsAreValidated(t *testing.T) {
 	probe := &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
 	inits := func(all ...spec.Container) func(*spec.Pod) {
 		return func(p *spec.Pod) { p.Spec.InitContainers = all }
@@ -538,9 +538,9 @@ func TestHostPortsOfAPodAreChecked(t *testing.T) {
 		{"twice", false, []spec.Port{port(80, 8080, ""), port(81, 8080, "TCP")}, []string{c + `[1].hostPort: Duplicate value: "TCP/8080"`}},
 		{"too large", false, []spec.Port{port(80, 65536, "TCP")}, []string{c + "[0].hostPort: Invalid value: 65536: must be between 1 and 65535, inclusive"}},
 		{"negative", false, []spec.Port{port(80, -1, "TCP")}, []string{c + "[0].hostPort: Invalid value: -1: must be between 1 and 65535, inclusive"}},
-		{"another one in the node's network", true, []spec.Port{port(80, 8080, "TCP")},
+		{"different port with hostNetwork", true, []spec.Port{port(80, 8080, "TCP")},
 			[]string{c + "[0].hostPort: Invalid value: 8080: must match `containerPort` when `hostNetwork` is true"}},
-		{"left out in the node's network", true, []spec.Port{port(80, 0, "TCP")}, nil},
+		{"omitted with hostNetwork", true, []spec.Port{port(80, 0, "TCP")}, nil},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			checkPod(t, func(p *spec.Pod) { p.Spec.HostNetwork, p.Spec.Containers[0].Ports = x.hostNetwork, x.ports }, spec.Options{}, x.want...)
@@ -554,7 +554,7 @@ func TestHostPortsOfAPodAreChecked(t *testing.T) {
 	}
 }
 
-// unnamed is what is found in n init containers with nothing in them.
+// unnamed returns the errors expected for n empty init containers.
 func unnamed(n int) (all []string) {
 	for i := range n {
 		at := fmt.Sprintf("spec.initContainers[%d]", i)
@@ -563,8 +563,8 @@ func unnamed(n int) (all []string) {
 	return all
 }
 
-// Kubernetes' rule: the sidecars count beside the regular containers and beside each later init container.
-func TestRequestsAreTheMostOfAnyMoment(t *testing.T) {
+// As in Kubernetes, a sidecar's requests are added to those of the regular containers and of each later init container.
+func TestRequestsAreThePeakOverAllStages(t *testing.T) {
 	c := func(cpu, memory int64, policy spec.RestartPolicy) spec.Container {
 		return spec.Container{RestartPolicy: policy, Resources: spec.Resources{Requests: spec.ResourceList{MilliCPU: cpu, MemoryBytes: memory}}}
 	}

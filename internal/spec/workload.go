@@ -2,14 +2,14 @@ package spec
 
 import "time"
 
-// Deployment keeps a number of like pods running.
+// Deployment keeps a number of identical pods running.
 type Deployment struct {
 	Meta
 	Spec   DeploymentSpec
 	Status DeploymentStatus
 }
 
-// DeploymentSpec is what the user wants.
+// DeploymentSpec is the desired state of a Deployment.
 type DeploymentSpec struct {
 	// Replicas is 1 by default, at least 0, at most 10,000.
 	Replicas int32
@@ -19,43 +19,43 @@ type DeploymentSpec struct {
 	Strategy Strategy
 	// MinReady is how long a pod must be ready before it counts as available; at least 0.
 	MinReady time.Duration
-	// RevisionHistoryLimit is how many old templates are kept, 0 to 100; nil stands for 10.
+	// RevisionHistoryLimit is the number of old templates to keep, from 0 to 100. Nil means 10.
 	RevisionHistoryLimit *int32
-	// ProgressDeadline is how long nothing may progress before that is told; more than MinReady, and 0 stands for 10 min.
+	// ProgressDeadline is how long a rollout may stall before it is reported as failed. It must exceed MinReady. Zero means 10 min.
 	ProgressDeadline time.Duration
-	// Paused keeps a new template waiting.
+	// Paused suspends the rollout of a new template.
 	Paused bool
 }
 
-// PodTemplate is what the pods of a workload are made from.
+// PodTemplate describes the pods that a workload creates.
 type PodTemplate struct {
 	Labels, Annotations map[string]string
 	Spec                PodSpec
 }
 
-// DeploymentStatus is what the leader sees.
+// DeploymentStatus is the observed state of a Deployment. The leader writes it.
 type DeploymentStatus struct {
 	ObservedGeneration                          int64
 	Replicas, UpdatedReplicas, Ready, Available int32
 	Conditions                                  []Condition
-	// Revision is the number of the newest revision, 0 before there is one.
+	// Revision is the number of the latest revision, or 0 if there is none yet.
 	Revision int64
-	// ProgressTime is when the rollout last came on.
+	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time
 }
 
-// Event says that something happened to an object.
+// Event records something that happened to an object.
 type Event struct {
 	Meta
 	// Type is Normal or Warning.
 	Type            string
 	Reason, Message string
 	Involved        ObjectRef
-	// Count is how often it happened, at least 1.
+	// Count is the number of occurrences, at least 1.
 	Count     int32
 	FirstTime time.Time
 	LastTime  time.Time
-	// Source is the part that saw it: agent or coordinator; Node is where.
+	// Source is the reporting component, "agent" or "coordinator". Node is the node on which the event occurred.
 	Source, Node string
 }
 
@@ -65,7 +65,7 @@ const (
 	EventWarning = "Warning"
 )
 
-// ObjectRef names an object, or with FieldPath a part of it such as spec.containers{web}.
+// ObjectRef identifies an object. FieldPath optionally selects a part of it, such as spec.containers{web}.
 type ObjectRef struct {
 	Kind, Namespace, Name, UID string
 	FieldPath                  string

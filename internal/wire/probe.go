@@ -15,10 +15,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxResults bounds the results of one batch.
+// MaxResults limits the probe attempts in a batch.
 const MaxResults = 20000
 
-// ProbeStateToProto converts what is believed of a probe.
+// ProbeStateToProto converts the state of a probe.
 func ProbeStateToProto(s *spec.ProbeState) *musterv1.ProbeState {
 	pb := &musterv1.ProbeState{
 		Pod:       &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.ID.PodUID},
@@ -36,19 +36,19 @@ func ProbeAttemptToProto(id spec.ProbeID, a *spec.Attempt) *musterv1.ProbeAttemp
 	return enc.probeAttempt(spec.ProbeAttempt{ID: id, Attempt: *a})
 }
 
-// HandleAttempt is an attempt under the handle that a session has agreed for its probe.
+// HandleAttempt is a probe attempt. Handle is the number that identifies the probe within a session.
 type HandleAttempt struct {
 	Handle  uint32
 	Attempt spec.Attempt
 }
 
-// HandleState is what is believed of a probe, under its handle. Its ID, pod, handler and period are not sent.
+// HandleState is the state of a probe. Its ID, Pod, Handler and Period are not sent, because the handle implies them.
 type HandleState struct {
 	Handle uint32
 	State  spec.ProbeState
 }
 
-// Results is a batch.
+// Results is a batch of probe attempts and verdict changes that an agent sends.
 type Results struct {
 	Results []HandleAttempt
 	Changes []HandleState
@@ -56,12 +56,12 @@ type Results struct {
 	Dropped uint64
 }
 
-// micros is a duration in microseconds within 32 bits.
+// micros converts d to microseconds, clamped so that the result plus one fits in 32 bits.
 func micros(d time.Duration) uint32 {
 	return uint32(min(max(d.Microseconds(), 0), math.MaxUint32-1))
 }
 
-// plusOne keeps 0 for "not measured".
+// plusOne encodes d as microseconds plus one, which reserves 0 for "not measured".
 func plusOne(d time.Duration) uint32 {
 	if d < 0 {
 		return 0
@@ -76,8 +76,8 @@ func minusOne(v uint32) time.Duration {
 	return time.Duration(v-1) * time.Microsecond
 }
 
-// ResultsToProto writes a batch column by column. Times are cut to microseconds, those that come with changes too: by its time an
-// attempt is known that is in both. Outputs and instances are not sent.
+// ResultsToProto encodes a batch in columns, which omit the output and the instance of attempts. Start times are truncated to
+// microseconds in both Results and Changes, because the receiver recognizes an attempt that appears in both by its start time.
 func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	pb := &agentv1.ResultBatch{Dropped: r.Dropped}
 	if n := len(r.Results); n > 0 {
@@ -104,7 +104,7 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 		}
 		if c.State.Last != nil {
 			change.Last = ProbeAttemptToProto(c.State.ID, c.State.Last)
-			change.Last.Container, change.Last.Kind = "", 0 // the handle says it
+			change.Last.Container, change.Last.Kind = "", 0 // implied by the handle
 			change.Last.Time = encodeTime(c.State.Last.Start.Truncate(time.Microsecond))
 		}
 		pb.Changes = append(pb.Changes, change)
@@ -112,7 +112,7 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 	return pb
 }
 
-// ReceivedResults is a batch that has been checked, with its attempts still in columns.
+// ReceivedResults is a validated batch. Its attempts are decoded on demand to avoid allocations.
 type ReceivedResults struct {
 	Changes []HandleState
 	Dropped uint64
@@ -142,7 +142,7 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	return &table
 })
 
-// Attempts yields the attempts with their handles. Each is in the place of the one before.
+// Attempts yields each attempt with its handle. The pointer is valid only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb, table := r.pb, outcomeTable()
@@ -160,8 +160,8 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	}
 }
 
-// ResultsFromProto is the inverse of ResultsToProto. It refuses columns of unequal length, more than MaxResults, and
-// unknown outcomes. What it returns shares the columns with pb.
+// ResultsFromProto is the inverse of ResultsToProto. It rejects columns of unequal length, more than MaxResults entries and
+// unknown outcomes. The result refers to the columns of pb.
 func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 	p := &parser{}
 	n := len(pb.GetHandle())

@@ -10,15 +10,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxRestartBatch bounds the pods in one message about restart guards.
+// MaxRestartBatch limits the pods in a message of restart permits or restart reports.
 const MaxRestartBatch = 5000
 
-// RestartPermitsToProto makes the message.
+// RestartPermitsToProto converts the restart permits of a node's pods.
 func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartGuards {
 	return &agentv1.RestartGuards{Pods: enc.restartPermits(all)}
 }
 
-// RestartPermitsFromProto reads the message; it fails when it is too long, or a time is out of bounds.
+// RestartPermitsFromProto is the inverse of RestartPermitsToProto. It rejects too many entries and a release time out of range.
 func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, error) {
 	if n := len(pb.GetPods()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
@@ -39,7 +39,7 @@ func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, e
 	return all, nil
 }
 
-// RestartReportsToProto makes the message.
+// RestartReportsToProto converts an agent's restart reports.
 func RestartReportsToProto(words []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range words {
@@ -53,7 +53,7 @@ func RestartReportsToProto(words []spec.RestartReport) *agentv1.RestartBatch {
 	return pb
 }
 
-// RestartReportsFromProto reads the message; it fails when it is too long, or a time is negative.
+// RestartReportsFromProto is the inverse of RestartReportsToProto. It rejects too many entries and negative durations.
 func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, error) {
 	if n := len(pb.GetWords()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)

@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// SecretToProto converts a Secret, in the clear.
+// SecretToProto converts a Secret without encrypting it. Unreadable becomes the annotation spec.AnnotationUnreadable.
 func SecretToProto(s *spec.Secret) *musterv1.Secret {
 	pb := enc.secret(s)
 	if s.Unreadable != "" {
@@ -27,7 +27,7 @@ func SecretFromProto(pb *musterv1.Secret) (*spec.Secret, error) { return parse(p
 
 var errNoKey = errors.New("there is no key to decrypt it with")
 
-// Sealer encrypts what is secret for the store. What is sealed for one path opens for no other.
+// Sealer encrypts Secrets for the store. Data that was sealed for one path cannot be opened under another path.
 type Sealer interface {
 	Seal(path string, plain []byte) (sealed []byte, keyID string, err error)
 	Open(path, keyID string, sealed []byte) ([]byte, error)
@@ -35,13 +35,13 @@ type Sealer interface {
 
 func sealPath(m spec.Meta) string { return "secrets/" + m.Namespace + "/" + m.Name }
 
-// seal is a Secret as it is stored.
+// seal returns the encrypted form in which a Secret is stored.
 func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
 	if c.Secrets == nil {
 		return nil, fmt.Errorf("secret %s: there is no key to encrypt it with", s.Key())
 	}
 	if s.Unreadable != "" {
-		return nil, fmt.Errorf("secret %s: what it has could not be decrypted, and is not overwritten with nothing", s.Key())
+		return nil, fmt.Errorf("secret %s: refusing to overwrite data that could not be decrypted", s.Key())
 	}
 	pb := SecretToProto(s)
 	pb.Meta = nil
@@ -56,8 +56,8 @@ func (c Codec) seal(s *spec.Secret) (*musterv1.SealedSecret, error) {
 	return &musterv1.SealedSecret{Meta: MetaToProto(s.Meta), Type: s.Type, Sealed: sealed, KeyId: id}, nil
 }
 
-// unseal is the inverse of seal. Where the key is missing, or does not fit, it is a Secret without data that says so: the other
-// records of the store are readable all the same.
+// unseal is the inverse of seal. If the key is missing or wrong, it returns a Secret with Unreadable set instead of an error, so that the
+// rest of the store can still be loaded.
 func (c Codec) unseal(pb *musterv1.SealedSecret) (*spec.Secret, error) {
 	meta, err := MetaFromProto(pb.GetMeta())
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// NetworkNodeToProto converts a node as its peers see it.
+// NetworkNodeToProto converts the route to a node's pods.
 func NetworkNodeToProto(n spec.NetworkNode) *agentv1.NetworkNode {
 	return &agentv1.NetworkNode{Node: n.Node, Address: n.Address.String(), PodCidr: n.PodCIDR.String()}
 }
@@ -28,7 +28,7 @@ func NetworkNodeFromProto(pb *agentv1.NetworkNode) (spec.NetworkNode, error) {
 	return spec.NetworkNode{Node: pb.GetNode(), Address: address, PodCIDR: cidr}, nil
 }
 
-// NamedServiceToProto converts what agents are told of a Service. Agents that predate virtual addresses ignore its spec.
+// NamedServiceToProto converts the route of a Service for agents. Agents that predate virtual addresses ignore the message's spec.
 func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.NamedService {
 	policy := map[bool]string{true: spec.TrafficLocal}
 	pb := &agentv1.NamedService{

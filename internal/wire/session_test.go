@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestEvidenceComesBackAsItWas(t *testing.T) {
+func TestContainerHistoryRoundTrips(t *testing.T) {
 	at := time.Unix(100, 5).UTC()
 	attempt := spec.Attempt{Start: at, Outcome: spec.OutcomeFailure, Result: spec.ResultFailure, Duration: time.Second, CPU: -1, Lag: 3, Instance: "i", Output: "no"}
 	e := &spec.ContainerHistory{Container: "c", RestartTime: at, Backoff: time.Minute, Log: []byte("x"),
@@ -31,7 +31,7 @@ func TestEvidenceComesBackAsItWas(t *testing.T) {
 	}
 }
 
-func TestEvidenceOverItsBoundsIsRefused(t *testing.T) {
+func TestOversizedContainerHistoryIsRejected(t *testing.T) {
 	a := &musterv1.ProbeAttempt{}
 	many := func(n int) (all []*musterv1.ProbeAttempt) {
 		for range n {

@@ -10,21 +10,21 @@ import (
 )
 
 const (
-	// maxSpecs is how many specs are remembered: pods of one template mostly come together.
+	// maxSpecs limits the cached specs. A full cache is simply cleared, since the pods of a template usually arrive together.
 	maxSpecs = 4096
-	// maxSharedSpec is how long a spec may be that is remembered, in bytes.
+	// maxSharedSpec limits the encoded size of a cached spec, in bytes.
 	maxSharedSpec = 16 << 10
 )
 
-// SpecCache has records of pods with equal specs share what these are made of, as all pods of a Deployment do: it is decoded once, and takes
-// memory once. Methods may be called from any goroutine.
+// SpecCache lets pods with identical specs, such as those of a Deployment, share one decoded spec. This saves time and memory. It
+// is safe for concurrent use.
 type SpecCache struct {
 	mu sync.Mutex
-	// known are specs by their bytes.
+	// known is keyed by the encoded spec.
 	known map[string]spec.PodSpec
 }
 
-// decode is the inverse of encoding a pod.
+// decode decodes a pod record. A nil cache decodes without sharing.
 func (s *SpecCache) decode(data []byte) (any, error) {
 	meta, encoded := splitPod(data)
 	if s == nil || len(encoded) == 0 || len(encoded) > maxSharedSpec {
@@ -52,7 +52,7 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	return v, nil
 }
 
-// splitPod cuts the spec off a pod's record, where it comes last; it is empty where it does not.
+// splitPod splits a pod record into the encoded spec and the bytes before it. Both are nil unless the spec is the last field.
 func splitPod(data []byte) (before, encoded []byte) {
 	for at := 0; at < len(data); {
 		number, kind, n := protowire.ConsumeTag(data[at:])
@@ -75,5 +75,5 @@ func splitPod(data []byte) (before, encoded []byte) {
 	return nil, nil
 }
 
-// specField is the number of Pod.spec.
+// specField is the protobuf field number of Pod.spec.
 const specField = 2

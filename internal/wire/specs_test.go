@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestPodsOfOneTemplateShareWhatTheyAreMadeOf(t *testing.T) {
+func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	pod := func(name, image string) *spec.Pod {
 		return &spec.Pod{
 			Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Labels: map[string]string{"app": name}},

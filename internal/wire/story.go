@@ -25,7 +25,7 @@ var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 	diagnosis.Requested: musterv1.StoryStepKind_STORY_STEP_KIND_ASKED,
 }
 
-// DiagnosisToProto converts a story.
+// DiagnosisToProto converts the diagnosis of a pod.
 func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},

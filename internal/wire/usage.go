@@ -12,10 +12,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxUsages bounds the containers of one UsageBatch.
+// MaxUsages limits the containers in a UsageBatch.
 const MaxUsages = 64000
 
-// UsageToProto converts a usage; what is not known is unset.
+// UsageToProto converts a measurement and leaves unknown values unset.
 func UsageToProto(u spec.Usage) *musterv1.Usage {
 	pb := &musterv1.Usage{}
 	if u.MicroCPU >= 0 {
@@ -38,14 +38,14 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is what a container uses, under the handle of its liveness probe.
+// HandleUsage is the usage of a container, which is identified by the handle of its liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage
 }
 
-// UsageBatchToProto writes what a node used at a moment that is age ago, its containers column by column. u.Containers is
-// not sent.
+// UsageBatchToProto encodes a node's usage. age is the time since the measurement. It sends containers, in columns, instead of
+// u.Containers.
 func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []HandleUsage) *agentv1.UsageBatch {
 	n := len(containers)
 	pb := &agentv1.UsageBatch{
@@ -60,8 +60,8 @@ func UsageBatchToProto(u *spec.NodeUsage, age time.Duration, containers []Handle
 	return pb
 }
 
-// UsageBatchFromProto is the inverse of UsageBatchToProto; At is age before now. It refuses columns of unequal length and
-// more than MaxUsages containers.
+// UsageBatchFromProto is the inverse of UsageBatchToProto. It sets At to now minus the batch's age. It rejects columns of unequal
+// length and more than MaxUsages containers.
 func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage, []HandleUsage, error) {
 	n := len(pb.GetHandle())
 	switch {
@@ -90,12 +90,12 @@ func UsageBatchFromProto(pb *agentv1.UsageBatch, now time.Time) (*spec.NodeUsage
 	return u, containers, p.err(pb)
 }
 
-// LatenessToProto converts how late probes were asked.
+// LatenessToProto converts a node's statistics of probe delays.
 func LatenessToProto(l spec.ProbeLateness) *musterv1.ProbeLateness {
 	return &musterv1.ProbeLateness{Begun: l.Started, Late: l.Late, Most: durationpb.New(l.Max), Overloaded: l.Overloaded}
 }
 
-// knownPlusOne keeps 0 for what is not known.
+// knownPlusOne encodes v as v+1, which reserves 0 for "unknown".
 func knownPlusOne(v int64) uint64 {
 	if v < 0 {
 		return 0

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAUsageBatchComesBackWithWhatIsNotKnown(t *testing.T) {
+func TestUsageBatchRoundTripsUnknownValues(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 	u := &spec.NodeUsage{
 		At: now.Add(-3 * time.Second), Window: 10 * time.Second,
@@ -28,7 +28,7 @@ func TestAUsageBatchComesBackWithWhatIsNotKnown(t *testing.T) {
 	}
 }
 
-func TestAUsageBatchOfUnequalColumnsIsRefusedByName(t *testing.T) {
+func TestInvalidUsageBatchErrorNamesTheColumn(t *testing.T) {
 	for field, pb := range map[string]*agentv1.UsageBatch{
 		"micro_cpu":    {Handle: []uint32{1}, MemoryBytes: []uint64{1}},
 		"memory_bytes": {Handle: []uint32{1}, MicroCpu: []uint64{1}},
@@ -42,7 +42,7 @@ func TestAUsageBatchOfUnequalColumnsIsRefusedByName(t *testing.T) {
 	}
 }
 
-func TestAUsageBatchTakesAFewBytesAContainer(t *testing.T) {
+func TestUsageBatchTakesFewBytesPerContainer(t *testing.T) {
 	const pods = 30
 	var containers []HandleUsage
 	for i := range uint32(pods) {

@@ -36,7 +36,7 @@ var kinds = []Record{
 	}, PodDisruptionBudgetFromProto),
 }
 
-// records draw a record of each family.
+// records maps each store family to a generator of random records.
 var records = map[string]func(*rapid.T) any{
 	"pods":       func(t *rapid.T) any { return spectest.Draw[spec.Pod](t) },
 	"bindings":   func(t *rapid.T) any { return spectest.Draw[spec.Binding](t) },
@@ -69,7 +69,7 @@ var records = map[string]func(*rapid.T) any{
 	"config":          func(t *rapid.T) any { return spectest.Draw[spec.Blob](t) },
 }
 
-func TestEveryRecordComesBackAsItWas(t *testing.T) {
+func TestEveryRecordRoundTrips(t *testing.T) {
 	for family, draw := range records {
 		t.Run(family, func(t *testing.T) {
 			t.Parallel()
@@ -89,14 +89,14 @@ func TestEveryRecordComesBackAsItWas(t *testing.T) {
 				}
 				again, err := codec.Encode(got)
 				if err != nil || !bytes.Equal(data, again) {
-					t.Fatalf("equal records have other bytes: %v", err)
+					t.Fatalf("equal records have different bytes: %v", err)
 				}
 			})
 		})
 	}
 }
 
-// clear encrypts nothing.
+// clear is a Sealer that checks the path but does not encrypt.
 type clear struct{}
 
 func (clear) Seal(path string, plain []byte) ([]byte, string, error) {
@@ -111,7 +111,7 @@ func (clear) Open(path, _ string, sealed []byte) ([]byte, error) {
 	return plain, nil
 }
 
-func TestASecretThatCannotBeDecryptedIsThereWithoutItsData(t *testing.T) {
+func TestUndecryptableSecretDecodesWithoutData(t *testing.T) {
 	secret := &spec.Secret{Meta: spec.Meta{Namespace: "default", Name: "db"}, Type: "Opaque", Data: map[string][]byte{"password": []byte("hunter2")}}
 	sealed, err := Codec{Secrets: clear{}}.Encode(secret)
 	if err != nil {
@@ -129,7 +129,7 @@ func TestASecretThatCannotBeDecryptedIsThereWithoutItsData(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoRecordIsRefused(t *testing.T) {
+func TestCodecRejectsUnknownTypesAndBadInput(t *testing.T) {
 	if _, err := (Codec{}).Encode(3); err == nil || err.Error() != "a int is no record" {
 		t.Errorf("Encode(3): %v", err)
 	}
@@ -149,7 +149,7 @@ func TestWhatIsNoRecordIsRefused(t *testing.T) {
 	}
 }
 
-func TestABadValueIsRefusedByItsField(t *testing.T) {
+func TestDecodeErrorsNameTheField(t *testing.T) {
 	pod := func(change func(*musterv1.Pod)) error {
 		pb := PodToProto(&spec.Pod{Spec: spec.PodSpec{Containers: []spec.Container{{Liveness: &spec.Probe{}}}}})
 		change(pb)
@@ -187,7 +187,7 @@ func TestABadValueIsRefusedByItsField(t *testing.T) {
 	}
 }
 
-func TestAnEmptyMessageIsNoPanic(t *testing.T) {
+func TestNilMessagesDecodeAsUnset(t *testing.T) {
 	p, err := PodFromProto(nil)
 	if err != nil || p.Spec.TerminationGrace != spec.UnsetGrace {
 		t.Errorf("%+v, %v: what is left out has to stay unset", p, err)
@@ -234,7 +234,7 @@ func checkEnum[E protoEnum, T any](t *testing.T, toProto func(T) E, fromProto fu
 	}
 }
 
-// attempt is what a column can hold: microseconds, no instance, no output.
+// attempt draws an attempt that the columns of a batch can represent. It has microsecond precision and no instance or output.
 func attempt(t *rapid.T, base time.Time) spec.Attempt {
 	us := func(name string, most int64) time.Duration {
 		return time.Duration(rapid.Int64Range(0, most).Draw(t, name)) * time.Microsecond
@@ -252,7 +252,7 @@ func attempt(t *rapid.T, base time.Time) spec.Attempt {
 	}
 }
 
-func TestABatchOfResultsComesBackAsItWas(t *testing.T) {
+func TestResultBatchRoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		base := time.Unix(1_700_000_000, 123_456_000).UTC()
 		want := &Results{Dropped: rapid.Uint64().Draw(t, "dropped"), Results: []HandleAttempt{}}
@@ -261,7 +261,7 @@ func TestABatchOfResultsComesBackAsItWas(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 5).Draw(t, "changes") {
 			s := spectest.Draw[spec.ProbeState](t)
-			// The handle stands for these.
+			// These fields are not sent, because the handle implies them.
 			s.ID, s.Pod, s.Handler, s.Period = spec.ProbeID{}, spec.ObjectName{}, "", 0
 			if s.Last != nil {
 				s.Last.Start = s.Last.Start.Truncate(time.Microsecond)
@@ -286,7 +286,7 @@ func TestABatchOfResultsComesBackAsItWas(t *testing.T) {
 	})
 }
 
-func TestAnAttemptHasOneTimeAloneAndWithAVerdict(t *testing.T) {
+func TestAttemptHasSameStartTimeInResultsAndChanges(t *testing.T) {
 	first := time.Unix(1_700_000_000, 123_456_789)
 	second := spec.Attempt{Start: first.Add(1_000_000_500), Outcome: spec.OutcomeFailure, Result: spec.ResultFailure}
 	got, err := ResultsFromProto(ResultsToProto(&Results{
@@ -309,7 +309,7 @@ func received(r *ReceivedResults) []HandleAttempt {
 	return all
 }
 
-func TestABatchOutOfBoundsIsRefused(t *testing.T) {
+func TestInvalidResultBatchIsRejected(t *testing.T) {
 	batch := func(n int) *agentv1.ResultBatch {
 		r := &Results{Results: make([]HandleAttempt, n)}
 		for i := range r.Results {
@@ -346,7 +346,7 @@ func TestABatchOutOfBoundsIsRefused(t *testing.T) {
 	}
 }
 
-// FuzzDecode holds that no bytes make a decoder panic, and that what it takes is kept.
+// FuzzDecode checks that no input makes a decoder panic, and that every accepted record round-trips.
 func FuzzDecode(f *testing.F) {
 	families := make([]string, 0, len(records))
 	for family := range records {
