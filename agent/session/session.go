@@ -204,7 +204,7 @@ func (s *Session) Run(ctx context.Context) error {
 // temporaryRefusal reports whether the coordinator is reachable and is likely to accept the agent soon.
 func temporaryRefusal(err error) bool {
 	switch reason.Of(err) {
-	case reason.LeaseSealed, reason.NodeBarred, reason.NotLeader:
+	case reason.LeaseSealed, reason.NodeQuarantined, reason.NotLeader:
 		return true
 	}
 	return false

@@ -98,7 +98,7 @@ var errorTable = []struct {
 	{dispatch.ErrTooManyForwards, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{election.ErrNotLeader, codes.Unavailable, reason.NotLeader},
 	{lease.ErrNodeNameTaken, codes.FailedPrecondition, reason.NodeTaken},
-	{lease.ErrQuarantined, codes.Unavailable, reason.NodeBarred},
+	{lease.ErrQuarantined, codes.Unavailable, reason.NodeQuarantined},
 	{lease.ErrSealed, codes.Unavailable, reason.LeaseSealed},
 	{lease.ErrSessionStale, codes.FailedPrecondition, reason.SessionStale},
 	{trust.ErrTokenUsed, codes.Unauthenticated, "TOKEN_USED"},

@@ -9,14 +9,14 @@ import (
 
 // The reasons that more than one component uses.
 const (
-	NotFound     = "NOT_FOUND"
-	Internal     = "INTERNAL"
-	Invalid      = "INVALID"
-	NotLeader    = "NOT_LEADER"
-	NodeTaken    = "NODE_NAME_TAKEN"
-	NodeBarred   = "NODE_BARRED"
-	LeaseSealed  = "LEASE_SEALED"
-	SessionStale = "SESSION_STALE"
+	NotFound        = "NOT_FOUND"
+	Internal        = "INTERNAL"
+	Invalid         = "INVALID"
+	NotLeader       = "NOT_LEADER"
+	NodeTaken       = "NODE_NAME_TAKEN"
+	NodeQuarantined = "NODE_BARRED"
+	LeaseSealed     = "LEASE_SEALED"
+	SessionStale    = "SESSION_STALE"
 	// NodeExists rejects a join token for an existing node. Revoked rejects the certificate of a deleted node.
 	NodeExists = "NODE_EXISTS"
 	Revoked    = "CERTIFICATE_REVOKED"

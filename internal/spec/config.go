@@ -98,7 +98,7 @@ func ValidateConfigMap(m *ConfigMap) []FieldError {
 	}
 	size += c.configValues("binaryData", m.Binary)
 	c.configSize(size)
-	return c.findings
+	return c.errs
 }
 
 // ValidateSecret validates a Secret after defaulting.
@@ -125,7 +125,7 @@ func ValidateSecret(s *Secret) []FieldError {
 			c.add("data[."+format+"]", Invalid, nil, "must be a JSON object")
 		}
 	}
-	return c.findings
+	return c.errs
 }
 
 // configValues validates the keys of a map and returns the total size of its keys and values.
@@ -144,13 +144,13 @@ func (c *checker) configSize(size int) {
 }
 
 func (c *checker) configKey(at, key string) {
-	if why := configKey(key); why != "" {
+	if why := checkConfigKey(key); why != "" {
 		c.add(at+"["+key+"]", Invalid, key, why)
 	}
 }
 
-// configKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
-func configKey(s string) string {
+// checkConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
+func checkConfigKey(s string) string {
 	switch {
 	case len(s) > 253:
 		return "must be no more than 253 characters"
@@ -297,7 +297,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if subdomain(name) == "" { // Kubernetes accepts any name here
+		if checkSubdomain(name) == "" { // Kubernetes accepts any name here
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}
@@ -327,7 +327,7 @@ func (p *Pod) Configs() []ConfigKey {
 func (c *checker) objectName(at, name string) {
 	if name == "" {
 		c.add(at, Required, nil, "")
-	} else if why := subdomain(name); why != "" {
+	} else if why := checkSubdomain(name); why != "" {
 		c.add(at, Invalid, name, why)
 	}
 }
@@ -340,7 +340,7 @@ func refName(kind string) string {
 }
 
 func (c *checker) envFrom(at string, e *EnvFrom) {
-	if why := envName(e.Prefix); e.Prefix != "" && why != "" {
+	if why := checkEnvName(e.Prefix); e.Prefix != "" && why != "" {
 		c.add(at+".prefix", Invalid, e.Prefix, why)
 	}
 	switch e.Kind {
@@ -359,32 +359,32 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 		return
 	}
 	at += "." + refName(r.Kind) + "KeyRef"
-	if why := subdomain(r.Name); why != "" {
+	if why := checkSubdomain(r.Name); why != "" {
 		c.add(at+".name", Invalid, r.Name, why)
 	}
 	if r.Key == "" {
 		c.add(at+".key", Required, nil, "")
-	} else if why := configKey(r.Key); why != "" {
+	} else if why := checkConfigKey(r.Key); why != "" {
 		c.add(at+".key", Invalid, r.Key, why)
 	}
 }
 
 // resourceRef validates a resourceFieldRef. The container name is optional if the reference is part of a container.
-func (c *checker) resourceRef(at string, r *ResourceRef, own bool) {
+func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
 	at += ".resourceFieldRef"
-	var of []int64
+	var validDivisors []int64
 	if list, resource, ok := strings.Cut(r.Resource, "."); ok && (list == "limits" || list == "requests") {
-		of = divisors[resource]
+		validDivisors = divisors[resource]
 	}
 	switch {
-	case r.Container == "" && !own:
+	case r.Container == "" && !inContainer:
 		c.add(at+".containerName", Required, nil, "")
 	case r.Resource == "":
 		c.add(at+".resource", Required, nil, "")
-	case of == nil:
+	case validDivisors == nil:
 		c.add(at+".resource", NotSupported, r.Resource, `supported values: "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"`)
 	}
-	if of != nil && r.DivisorMilli != 0 && !slices.Contains(of, r.DivisorMilli) {
+	if validDivisors != nil && r.DivisorMilli != 0 && !slices.Contains(validDivisors, r.DivisorMilli) {
 		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1E, 1Ki, 1Mi … 1Ei for memory")
 	}
 }
@@ -466,7 +466,7 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 		if s.Kind != FilesDownwardAPI {
 			if item.Key == "" {
 				c.add(at+".key", Required, nil, "")
-			} else if why := configKey(item.Key); why != "" {
+			} else if why := checkConfigKey(item.Key); why != "" {
 				c.add(at+".key", Invalid, item.Key, why)
 			}
 			continue

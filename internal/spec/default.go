@@ -115,9 +115,9 @@ func applyOverrides(path string, annotations map[string]string, s *PodSpec) []Fi
 		return nil
 	}
 	path += "[" + AnnotationProbeOverride + "]"
-	var findings []FieldError
+	var errs []FieldError
 	bad := func(part, why string) {
-		findings = append(findings, FieldError{Path: path, Kind: Invalid, Value: part, Message: why})
+		errs = append(errs, FieldError{Path: path, Kind: Invalid, Value: part, Message: why})
 	}
 	for part := range strings.SplitSeq(text, ";") {
 		if part = strings.TrimSpace(part); part == "" {
@@ -148,7 +148,7 @@ func applyOverrides(path string, annotations map[string]string, s *PodSpec) []Fi
 			}
 		}
 	}
-	return findings
+	return errs
 }
 
 func findProbe(s *PodSpec, container, kind string) *Probe {

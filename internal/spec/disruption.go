@@ -56,21 +56,21 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 // ValidatePodDisruptionBudget validates a budget after defaulting. It requires minAvailable or maxUnavailable. Kubernetes accepts
 // a budget without either and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
-	c := &checker{findings: ValidateMeta(&b.Meta, true)}
-	least, most := b.Spec.MinAvailable, b.Spec.MaxUnavailable
+	c := &checker{errs: ValidateMeta(&b.Meta, true)}
+	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable
 	switch {
-	case least != nil && most != nil:
+	case minAvailable != nil && maxUnavailable != nil:
 		c.add("spec", Invalid, nil, "minAvailable and maxUnavailable cannot be both set")
-	case least == nil && most == nil:
+	case minAvailable == nil && maxUnavailable == nil:
 		c.add("spec.minAvailable", Required, nil, "minAvailable or maxUnavailable")
 	}
-	c.intOrPercent("spec.minAvailable", least, true)
-	c.intOrPercent("spec.maxUnavailable", most, true)
+	c.intOrPercent("spec.minAvailable", minAvailable, true)
+	c.intOrPercent("spec.maxUnavailable", maxUnavailable, true)
 	if s := b.Spec.Selector; s != nil {
 		c.selector("spec.selector", s)
 	}
 	if p := b.Spec.UnhealthyPodPolicy; p != IfHealthyBudget && p != AlwaysAllow {
 		c.add("spec.unhealthyPodEvictionPolicy", NotSupported, string(p), `supported values: "AlwaysAllow", "IfHealthyBudget"`)
 	}
-	return c.findings
+	return c.errs
 }

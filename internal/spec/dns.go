@@ -34,7 +34,7 @@ func (c *checker) dns(at string, s *PodSpec) {
 	}
 	c.atMost(at+".searches", len(s.DNS.Searches), maxSearches)
 	for i, n := range s.DNS.Searches {
-		if why := subdomain(strings.TrimSuffix(strings.ReplaceAll(n, "_", "-"), ".")); n != "." && why != "" {
+		if why := checkSubdomain(strings.TrimSuffix(strings.ReplaceAll(n, "_", "-"), ".")); n != "." && why != "" {
 			c.add(fmt.Sprintf("%s.searches[%d]", at, i), Invalid, n, why)
 		}
 	}

@@ -27,7 +27,7 @@ func TestObjectsOfVersionsWithoutImagesStillApply(t *testing.T) {
 		t.Errorf("setting fields that were dropped: %v", found)
 	}
 	if found := ValidatePodUpdate(p, stored); len(found) != 2 {
-		t.Errorf("changing them later: %v, want 2 findings", found)
+		t.Errorf("changing them later: %v, want 2 errs", found)
 	}
 }
 
@@ -50,6 +50,26 @@ func TestRootInsideAnImageIsNotPrivileged(t *testing.T) {
 	} {
 		if run, ignore := tt.spec.Privilege(true), tt.spec.Privilege(false); (run == "") != tt.free || ignore == "" {
 			t.Errorf("%s: privilege %q if images run, otherwise %q", name, run, ignore)
+		}
+	}
+}
+
+func TestNormalizeImageGivesTheFullName(t *testing.T) {
+	for ref, want := range map[string]string{
+		"":                             "",
+		"nginx":                        "docker.io/library/nginx:latest",
+		"nginx:1.27":                   "docker.io/library/nginx:1.27",
+		"team/app":                     "docker.io/team/app:latest",
+		"index.docker.io/nginx":        "docker.io/library/nginx:latest",
+		"localhost/app":                "localhost/app:latest",
+		"localhost:5000":               "docker.io/library/localhost:5000",
+		"[::1]:5000/app":               "[::1]:5000/app:latest",
+		"registry.example.com/a/b/c:1": "registry.example.com/a/b/c:1",
+		"nginx:1.27@sha256:12":         "docker.io/library/nginx@sha256:12",
+		"host:5000/app@sha256:12":      "host:5000/app@sha256:12",
+	} {
+		if got := NormalizeImage(ref); got != want || NormalizeImage(got) != got {
+			t.Errorf("NormalizeImage(%q) = %q, then %q, want %q", ref, got, NormalizeImage(got), want)
 		}
 	}
 }

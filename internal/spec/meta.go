@@ -36,7 +36,7 @@ func (m *Meta) ObjectMeta() *Meta { return m }
 func ValidateMeta(m *Meta, namespaced bool) []FieldError {
 	c := &checker{}
 	c.meta("metadata", m, namespaced)
-	return c.findings
+	return c.errs
 }
 
 // OwnerRef identifies the workload that owns an object. Both are in the same namespace.

@@ -6,18 +6,18 @@ func lowerOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <=
 
 func alphanumeric(c byte) bool { return lowerOrDigit(c) || c >= 'A' && c <= 'Z' }
 
-// label returns the reason why s is not a DNS-1123 label, or "" if it is valid.
-func label(s string) string {
+// checkDNSLabel returns the reason why s is not a DNS-1123 label, or "" if it is valid.
+func checkDNSLabel(s string) string {
 	if len(s) > 63 {
 		return "must be no more than 63 characters"
 	}
-	if !dns(s) {
+	if !isDNSLabel(s) {
 		return "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character"
 	}
 	return ""
 }
 
-func dns(s string) bool {
+func isDNSLabel(s string) bool {
 	if s == "" || !lowerOrDigit(s[0]) || !lowerOrDigit(s[len(s)-1]) {
 		return false
 	}
@@ -29,13 +29,13 @@ func dns(s string) bool {
 	return true
 }
 
-// subdomain returns the reason why s is not a DNS-1123 subdomain, or "" if it is valid.
-func subdomain(s string) string {
+// checkSubdomain returns the reason why s is not a DNS-1123 subdomain, or "" if it is valid.
+func checkSubdomain(s string) string {
 	if len(s) > 253 {
 		return "must be no more than 253 characters"
 	}
 	for part := range strings.SplitSeq(s, ".") {
-		if !dns(part) {
+		if !isDNSLabel(part) {
 			return "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character"
 		}
 	}
@@ -43,10 +43,10 @@ func subdomain(s string) string {
 }
 
 // CheckNodeName returns the reason why s is not a valid node name, or "" if it is valid.
-func CheckNodeName(s string) string { return subdomain(s) }
+func CheckNodeName(s string) string { return checkSubdomain(s) }
 
-// qualified reports whether s is valid as the name part of a label key or as a non-empty label value.
-func qualified(s string) bool {
+// isQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
+func isQualifiedName(s string) bool {
 	if s == "" || len(s) > 63 || !alphanumeric(s[0]) || !alphanumeric(s[len(s)-1]) {
 		return false
 	}
@@ -58,37 +58,31 @@ func qualified(s string) bool {
 	return true
 }
 
-// CheckLabelKey says why s is no key of a label; empty when it is one. An annotation's key is one in lower case.
-func CheckLabelKey(s string) string { return labelKey(s) }
-
-// CheckLabelValue says why s is no value of a label; empty when it is one.
-func CheckLabelValue(s string) string { return labelValue(s) }
-
 // CheckLabelKey returns the reason why s is not a valid label key, or "" if it is valid. To check an annotation key, lower-case it first.
-func labelKey(s string) string {
+func CheckLabelKey(s string) string {
 	name := s
 	if prefix, rest, ok := strings.Cut(s, "/"); ok {
-		if why := subdomain(prefix); why != "" {
+		if why := checkSubdomain(prefix); why != "" {
 			return "prefix part " + why
 		}
 		name = rest
 	}
-	if !qualified(name) {
+	if !isQualifiedName(name) {
 		return "name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character"
 	}
 	return ""
 }
 
 // CheckLabelValue returns the reason why s is not a valid label value, or "" if it is valid.
-func labelValue(s string) string {
-	if s == "" || qualified(s) {
+func CheckLabelValue(s string) string {
+	if s == "" || isQualifiedName(s) {
 		return ""
 	}
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character"
 }
 
-// portName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
-func portName(s string) string {
+// checkPortName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
+func checkPortName(s string) string {
 	letter := false
 	for i := range len(s) {
 		if !lowerOrDigit(s[i]) && s[i] != '-' {
@@ -109,8 +103,8 @@ func portName(s string) string {
 	return ""
 }
 
-// envName returns the reason why s is not a valid environment variable name, or "" if it is valid.
-func envName(s string) string {
+// checkEnvName returns the reason why s is not a valid environment variable name, or "" if it is valid.
+func checkEnvName(s string) string {
 	for i := range len(s) {
 		if s[i] < ' ' || s[i] > '~' || s[i] == '=' {
 			return "a valid environment variable name must consist only of printable ASCII characters other than '='"
@@ -119,7 +113,7 @@ func envName(s string) string {
 	return ""
 }
 
-func headerName(s string) bool {
+func isHeaderName(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' {
 			return false

@@ -143,18 +143,18 @@ func (t *NodeTerm) Matches(node string, labels map[string]string) bool {
 	return true
 }
 
-func (r *NodeRequirement) met(value string, there bool) bool {
+func (r *NodeRequirement) met(value string, exists bool) bool {
 	switch r.Operator {
 	case NodeIn:
-		return there && slices.Contains(r.Values, value)
+		return exists && slices.Contains(r.Values, value)
 	case NodeNotIn:
-		return !there || !slices.Contains(r.Values, value)
+		return !exists || !slices.Contains(r.Values, value)
 	case NodeExists:
-		return there
+		return exists
 	case NodeDoesNotExist:
-		return !there
+		return !exists
 	case NodeGt, NodeLt:
-		if !there || len(r.Values) != 1 {
+		if !exists || len(r.Values) != 1 {
 			return false
 		}
 		have, err := strconv.ParseInt(value, 10, 64)
@@ -265,10 +265,10 @@ func (c *checker) taints(at string, taints []Taint) {
 	seen := map[Taint]bool{}
 	for i, t := range taints {
 		p := fmt.Sprintf("%s[%d]", at, i)
-		if why := labelKey(t.Key); why != "" {
+		if why := CheckLabelKey(t.Key); why != "" {
 			c.add(p+".key", Invalid, t.Key, why)
 		}
-		if why := labelValue(t.Value); why != "" {
+		if why := CheckLabelValue(t.Value); why != "" {
 			c.add(p+".value", Invalid, t.Value, why)
 		}
 		if t.Effect == "" {
@@ -315,7 +315,7 @@ func (c *checker) placement(at string, s *PodSpec) {
 
 func (c *checker) toleration(at string, t *Toleration) {
 	if t.Key != "" {
-		if why := labelKey(t.Key); why != "" {
+		if why := CheckLabelKey(t.Key); why != "" {
 			c.add(at+".key", Invalid, t.Key, why)
 		}
 	} else if t.Operator != TolerationExists {
@@ -326,7 +326,7 @@ func (c *checker) toleration(at string, t *Toleration) {
 	}
 	switch t.Operator {
 	case TolerationEqual:
-		if why := labelValue(t.Value); why != "" {
+		if why := CheckLabelValue(t.Value); why != "" {
 			c.add(at+".operator", Invalid, t.Value, why)
 		}
 	case TolerationExists:
@@ -394,11 +394,11 @@ func (c *checker) nodeTerm(at string, t *NodeTerm) {
 		default:
 			c.add(p+".operator", Invalid, string(r.Operator), "not a valid selector operator")
 		}
-		if why := labelKey(r.Key); why != "" {
+		if why := CheckLabelKey(r.Key); why != "" {
 			c.add(p+".key", Invalid, r.Key, why)
 		}
 		if r.Operator == NodeIn || r.Operator == NodeNotIn {
-			c.values(p+".values", r.Values, labelValue)
+			c.values(p+".values", r.Values, CheckLabelValue)
 		}
 	}
 	c.atMost(at+".matchFields", len(t.Fields), maxRequirements)
@@ -415,7 +415,7 @@ func (c *checker) nodeTerm(at string, t *NodeTerm) {
 		if r.Key != FieldNodeName {
 			c.add(p+".key", Invalid, r.Key, "not a valid field selector key")
 		} else {
-			c.values(p+".values", r.Values, subdomain)
+			c.values(p+".values", r.Values, checkSubdomain)
 		}
 	}
 }
@@ -442,18 +442,18 @@ func (c *checker) podAffinity(at string, a *PodAffinity) {
 }
 
 func (c *checker) podTerm(at string, t *PodTerm) {
-	c.chosen(at+".labelSelector", t.Selector)
+	c.optionalSelector(at+".labelSelector", t.Selector)
 	c.atMost(at+".namespaces", len(t.Namespaces), maxValues)
-	c.values(at+".namespaces", t.Namespaces, label)
+	c.values(at+".namespaces", t.Namespaces, checkDNSLabel)
 	if t.TopologyKey == "" {
 		c.add(at+".topologyKey", Required, nil, "can not be empty")
 	}
-	if why := labelKey(t.TopologyKey); why != "" {
+	if why := CheckLabelKey(t.TopologyKey); why != "" {
 		c.add(at+".topologyKey", Invalid, t.TopologyKey, why)
 	}
 }
 
-func (c *checker) chosen(at string, s *Selector) {
+func (c *checker) optionalSelector(at string, s *Selector) {
 	if s == nil {
 		return
 	}
@@ -462,7 +462,7 @@ func (c *checker) chosen(at string, s *Selector) {
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d].values", at, i)
 		c.atMost(p, len(e.Values), maxValues)
-		c.values(p, e.Values, labelValue)
+		c.values(p, e.Values, CheckLabelValue)
 	}
 	c.selector(at, s)
 }
@@ -479,7 +479,7 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 	default:
 		c.add(at+".whenUnsatisfiable", NotSupported, string(k.WhenUnsatisfiable), `supported values: "DoNotSchedule", "ScheduleAnyway"`)
 	}
-	c.chosen(at+".labelSelector", k.Selector)
+	c.optionalSelector(at+".labelSelector", k.Selector)
 	if n := k.MinDomains; n != nil {
 		if *n <= 0 {
 			c.add(at+".minDomains", Invalid, *n, "must be greater than zero")
@@ -493,7 +493,7 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 		name   string
 		policy NodePolicy
 	}{{"nodeAffinityPolicy", k.NodeAffinityPolicy}, {"nodeTaintsPolicy", k.NodeTaintsPolicy}} {
-		c.among(at+"."+x.name, string(x.policy), string(PolicyHonor), string(PolicyIgnore))
+		c.oneOfIfSet(at+"."+x.name, string(x.policy), string(PolicyHonor), string(PolicyIgnore))
 	}
 	c.matchLabelKeys(at, k)
 }
@@ -507,11 +507,11 @@ func (c *checker) matchLabelKeys(at string, k *SpreadConstraint) {
 	c.atMost(p, len(k.MatchLabelKeys), maxRequirements)
 	for i, key := range k.MatchLabelKeys {
 		p := fmt.Sprintf("%s[%d]", p, i)
-		if why := labelKey(key); why != "" {
+		if why := CheckLabelKey(key); why != "" {
 			c.add(p, Invalid, key, why)
 		}
-		_, asked := k.Selector.Labels[key]
-		if asked || slices.ContainsFunc(k.Selector.Expressions, func(e SelectorExpression) bool { return e.Key == key }) {
+		_, inLabels := k.Selector.Labels[key]
+		if inLabels || slices.ContainsFunc(k.Selector.Expressions, func(e SelectorExpression) bool { return e.Key == key }) {
 			c.add(p, Invalid, key, "exists in both matchLabelKeys and labelSelector")
 		}
 		if slices.Contains(k.MatchLabelKeys[:i], key) {

@@ -262,8 +262,8 @@ func (s *PodSpec) AllContainers() []*Container {
 	return all
 }
 
-// each calls f with every container and its field path. at is the field path of s.
-func (s *PodSpec) each(at string, f func(path string, c *Container)) {
+// eachContainer calls f with every container and its field path. at is the field path of s.
+func (s *PodSpec) eachContainer(at string, f func(path string, c *Container)) {
 	for i := range s.InitContainers {
 		f(fmt.Sprintf("%s.initContainers[%d]", at, i), &s.InitContainers[i])
 	}
@@ -285,11 +285,11 @@ func (s *PodSpec) Container(name string) *Container {
 // Requests returns the pod's effective requests, as Kubernetes computes them. For each resource, this is the peak over the pod's
 // stages: each init container with the sidecars started before it, and finally all regular containers with all sidecars.
 func (s *PodSpec) Requests() ResourceList {
-	var sidecars, most ResourceList
+	var sidecars, peak ResourceList
 	for i := range s.InitContainers {
 		c := &s.InitContainers[i]
 		now := sidecars.plus(c.Resources.Requests)
-		most = ResourceList{MilliCPU: max(most.MilliCPU, now.MilliCPU), MemoryBytes: max(most.MemoryBytes, now.MemoryBytes)}
+		peak = ResourceList{MilliCPU: max(peak.MilliCPU, now.MilliCPU), MemoryBytes: max(peak.MemoryBytes, now.MemoryBytes)}
 		if c.Sidecar() {
 			sidecars = now
 		}
@@ -298,7 +298,7 @@ func (s *PodSpec) Requests() ResourceList {
 	for i := range s.Containers {
 		sum = sum.plus(s.Containers[i].Resources.Requests)
 	}
-	return ResourceList{MilliCPU: max(most.MilliCPU, sum.MilliCPU), MemoryBytes: max(most.MemoryBytes, sum.MemoryBytes)}
+	return ResourceList{MilliCPU: max(peak.MilliCPU, sum.MilliCPU), MemoryBytes: max(peak.MemoryBytes, sum.MemoryBytes)}
 }
 
 func (r ResourceList) plus(o ResourceList) ResourceList {

@@ -12,10 +12,10 @@ var DefaultCapabilities = []string{
 	"SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
-// freeCapability is the only capability that pods may add on every node. The other default capabilities are unsafe for any user,
+// unprivilegedCapability is the only capability that pods may add on every node. The other default capabilities are unsafe for any user,
 // because containers can see the node's files and sometimes its processes and network. For example, DAC_OVERRIDE can read
 // /etc/shadow, SETUID can become root, KILL can kill the agent, and NET_RAW and AUDIT_WRITE can forge traffic and audit records.
-const freeCapability = "NET_BIND_SERVICE"
+const unprivilegedCapability = "NET_BIND_SERVICE"
 
 // Privilege returns the path of the first field that requires a node with privileged pods enabled, or "" if there is none. The
 // privileges are host namespaces, user or group 0, and added capabilities other than NET_BIND_SERVICE. hostPath volumes are
@@ -57,7 +57,7 @@ func privilegeOf(path string, containers []Container, runImages bool) string {
 			return fmt.Sprintf("%s[%d].securityContext.runAsGroup: 0", path, i)
 		}
 		for _, c := range sec.AddCapabilities {
-			if c != freeCapability && (!confined || !slices.Contains(DefaultCapabilities, c)) {
+			if c != unprivilegedCapability && (!confined || !slices.Contains(DefaultCapabilities, c)) {
 				return fmt.Sprintf("%s[%d].securityContext.capabilities.add: %s", path, i, c)
 			}
 		}

@@ -91,14 +91,14 @@ func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
 	}
-	most, least := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
-	if most == nil {
-		most = &DefaultSurge
+	maxSurge, maxUnavailable := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
+	if maxSurge == nil {
+		maxSurge = &DefaultSurge
 	}
-	if least == nil {
-		least = &DefaultUnavailable
+	if maxUnavailable == nil {
+		maxUnavailable = &DefaultUnavailable
 	}
-	surge, unavailable = most.Of(s.Replicas, true), least.Of(s.Replicas, false)
+	surge, unavailable = maxSurge.Of(s.Replicas, true), maxUnavailable.Of(s.Replicas, false)
 	if surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
@@ -178,8 +178,9 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	case RollingUpdate:
 		c.intOrPercent(r+".maxUnavailable", s.Strategy.MaxUnavailable, true)
 		c.intOrPercent(r+".maxSurge", s.Strategy.MaxSurge, false)
-		if most, least := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable; most != nil && least != nil && most.Value == 0 && least.Value == 0 {
-			c.add(r+".maxUnavailable", Invalid, least.String(), "may not be 0 when `maxSurge` is 0")
+		maxSurge, maxUnavailable := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
+		if maxSurge != nil && maxUnavailable != nil && maxSurge.Value == 0 && maxUnavailable.Value == 0 {
+			c.add(r+".maxUnavailable", Invalid, maxUnavailable.String(), "may not be 0 when `maxSurge` is 0")
 		}
 	default:
 		c.add(at+".strategy.type", NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
@@ -198,12 +199,12 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 }
 
 // intOrPercent validates an optional number or percentage. If max100 is set, a percentage must not exceed 100.
-func (c *checker) intOrPercent(at string, v *IntOrPercent, whole bool) {
+func (c *checker) intOrPercent(at string, v *IntOrPercent, max100 bool) {
 	switch {
 	case v == nil:
 	case v.Value < 0:
 		c.add(at, Invalid, v.String(), "must be greater than or equal to 0")
-	case whole && v.Percent && v.Value > 100:
+	case max100 && v.Percent && v.Value > 100:
 		c.add(at, Invalid, v.String(), "must not be greater than 100%")
 	}
 }

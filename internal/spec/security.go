@@ -35,7 +35,7 @@ const (
 
 // seccomp validates the type of a seccomp profile. Localhost profiles are not supported.
 func (c *checker) seccomp(at, name string) {
-	c.among(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
+	c.oneOfIfSet(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
 }
 
 // id validates an optional user or group ID.

@@ -102,11 +102,11 @@ func parseTerm(term string) (SelectorExpression, error) {
 	} else {
 		e = SelectorExpression{Key: term, Operator: Exists}
 	}
-	if why := labelKey(e.Key); why != "" {
+	if why := CheckLabelKey(e.Key); why != "" {
 		return e, fmt.Errorf("key %q: %s", e.Key, why)
 	}
 	for _, v := range e.Values {
-		if why := labelValue(v); why != "" {
+		if why := CheckLabelValue(v); why != "" {
 			return e, fmt.Errorf("value %q: %s", v, why)
 		}
 	}

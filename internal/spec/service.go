@@ -145,7 +145,7 @@ func DefaultService(s *Service) {
 func ValidateService(s *Service) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &s.Meta, true)
-	if why := label(s.Name); s.Name != "" && why != "" {
+	if why := checkDNSLabel(s.Name); s.Name != "" && why != "" {
 		c.add("metadata.name", Invalid, s.Name, why)
 	} else if s.Name != "" && s.Name[0] >= '0' && s.Name[0] <= '9' {
 		c.add("metadata.name", Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
@@ -191,11 +191,11 @@ func ValidateService(s *Service) []FieldError {
 				p.Target.Number, p.Port))
 		}
 	}
-	return c.findings
+	return c.errs
 }
 
 func (c *checker) serviceType(s *ServiceSpec) {
-	c.among("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
+	c.oneOfIfSet("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
 	switch {
 	case s.ClusterIP == "":
 	case s.Type == ServiceExternalName:
@@ -205,7 +205,7 @@ func (c *checker) serviceType(s *ServiceSpec) {
 	case s.ClusterIP != ClusterIPNone && !s.Address().Is4():
 		c.add("spec.clusterIP", Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
 	}
-	switch why := subdomain(strings.TrimSuffix(s.ExternalName, ".")); {
+	switch why := checkSubdomain(strings.TrimSuffix(s.ExternalName, ".")); {
 	case s.Type == ServiceLoadBalancer:
 		c.warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
 	case s.Type != ServiceExternalName:
@@ -217,19 +217,19 @@ func (c *checker) serviceType(s *ServiceSpec) {
 }
 
 func (c *checker) serviceTraffic(s *ServiceSpec) {
-	c.among("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
+	c.oneOfIfSet("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
 	if n := s.AffinitySeconds; n < 0 || n > maxAffinitySeconds {
 		c.add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", Invalid, n, "must be between 1 and 86400, inclusive")
 	}
-	c.among("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
-	c.among("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
+	c.oneOfIfSet("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
+	c.oneOfIfSet("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
 	if s.ExternalPolicy == TrafficLocal && !s.HasNodePorts() {
 		c.add("spec.externalTrafficPolicy", Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
 	}
 }
 
-// among rejects a non-empty value that is not in supported.
-func (c *checker) among(at, value string, supported ...string) {
+// oneOfIfSet rejects a non-empty value that is not in supported.
+func (c *checker) oneOfIfSet(at, value string, supported ...string) {
 	if value != "" && !slices.Contains(supported, value) {
 		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
 	}
@@ -268,10 +268,10 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		} else if !ip.IsGlobalUnicast() {
 			c.add(at+".ip", Invalid, x.IP, "may not be an unspecified, loopback, link-local, multicast or broadcast address")
 		}
-		if why := label(x.Hostname); x.Hostname != "" && why != "" {
+		if why := checkDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
 			c.add(at+".hostname", Invalid, x.Hostname, why)
 		}
-		if why := subdomain(x.Node); x.Node != "" && why != "" {
+		if why := checkSubdomain(x.Node); x.Node != "" && why != "" {
 			c.add(at+".nodeName", Invalid, x.Node, why)
 		}
 		if ports != previous { // the addresses of a subset share their ports
@@ -279,7 +279,7 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		}
 		previous = ports
 	}
-	return c.findings
+	return c.errs
 }
 
 func (c *checker) endpointPorts(at string, ports []EndpointPort) {
@@ -296,7 +296,7 @@ func (c *checker) endpointPorts(at string, ports []EndpointPort) {
 }
 
 func (c *checker) warn(path, message string) {
-	c.findings = append(c.findings, FieldError{Path: path, Message: message, Warning: true})
+	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
 }
 
 func (c *checker) protocol(at, protocol string) {

@@ -54,10 +54,10 @@ func TestDefaultingIsIdempotent(t *testing.T) {
 func TestValidationHandlesArbitraryInput(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, d := spectest.Draw[spec.Pod](t), spectest.Draw[spec.Deployment](t)
-		findings := append(spec.ValidatePod(p, spec.Options{}), spec.ValidateDeployment(d, spec.Options{})...)
-		for i := range findings {
-			if findings[i].Path == "" || findings[i].String() == "" || !findings[i].Warning && findings[i].Kind == "" {
-				t.Fatalf("field error without a path or kind: %+v", findings[i])
+		errs := append(spec.ValidatePod(p, spec.Options{}), spec.ValidateDeployment(d, spec.Options{})...)
+		for i := range errs {
+			if errs[i].Path == "" || errs[i].String() == "" || !errs[i].Warning && errs[i].Kind == "" {
+				t.Fatalf("field error without a path or kind: %+v", errs[i])
 			}
 		}
 	})

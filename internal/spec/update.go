@@ -8,22 +8,22 @@ import (
 	"strings"
 )
 
-// maxUpdateFindings limits the errors that ValidatePodUpdate returns.
-const maxUpdateFindings = 10
+// maxUpdateErrors limits the errors that ValidatePodUpdate returns.
+const maxUpdateErrors = 10
 
 // ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
 // compared by position, and an empty list equals a nil list.
 func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	var d changes
 	d.compare("spec", reflect.ValueOf(old.Spec), reflect.ValueOf(pod.Spec))
-	var findings []FieldError
+	var errs []FieldError
 	for _, path := range d.paths {
-		findings = append(findings, FieldError{
+		errs = append(errs, FieldError{
 			Path: path, Kind: Forbidden,
 			Message: "a pod's spec cannot change while it exists; delete it first, or apply with --replace",
 		})
 	}
-	return findings
+	return errs
 }
 
 // kubernetesNames maps Go fields to their Kubernetes names, if they differ by more than the case of the first letter. A name in
@@ -67,9 +67,9 @@ var settable = []string{"ImagePullPolicy", "ImagePullSecrets", "DisableServiceLi
 
 // pathOf appends the Kubernetes name of a field of t to the path at.
 func pathOf(at string, t reflect.Type, field string) string {
-	name, odd := kubernetesNames[t.Name()+"."+field]
+	name, renamed := kubernetesNames[t.Name()+"."+field]
 	switch {
-	case !odd:
+	case !renamed:
 		return at + "." + strings.ToLower(field[:1]) + field[1:]
 	case name == "" || name[0] == '[':
 		return at + name
@@ -81,7 +81,7 @@ func pathOf(at string, t reflect.Type, field string) string {
 type changes struct{ paths []string }
 
 func (d *changes) add(path string) {
-	if len(d.paths) < maxUpdateFindings && !slices.Contains(d.paths, path) {
+	if len(d.paths) < maxUpdateErrors && !slices.Contains(d.paths, path) {
 		d.paths = append(d.paths, path)
 	}
 }

@@ -68,12 +68,12 @@ func (f *FieldError) String() string {
 }
 
 // SplitWarnings separates warnings from errors and formats the warnings as text.
-func SplitWarnings(findings []FieldError) (warnings []string, errs []FieldError) {
-	for i := range findings {
-		if findings[i].Warning {
-			warnings = append(warnings, findings[i].Path+": "+findings[i].Message)
+func SplitWarnings(all []FieldError) (warnings []string, errs []FieldError) {
+	for i := range all {
+		if all[i].Warning {
+			warnings = append(warnings, all[i].Path+": "+all[i].Message)
 		} else {
-			errs = append(errs, findings[i])
+			errs = append(errs, all[i])
 		}
 	}
 	return warnings, errs
@@ -106,18 +106,18 @@ const (
 
 // checker collects field errors. Each method validates one part of an object, whose Kubernetes field path is the parameter at.
 type checker struct {
-	opts     Options
-	findings []FieldError
+	opts Options
+	errs []FieldError
 }
 
 func (c *checker) add(path string, kind ErrorKind, value any, message string) {
-	c.findings = append(c.findings, FieldError{Path: path, Kind: kind, Value: value, Message: message})
+	c.errs = append(c.errs, FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
 // atMost rejects a list whose length n exceeds the limit.
-func (c *checker) atMost(path string, n, most int) {
-	if n > most {
-		c.add(path, TooMany, n, fmt.Sprintf("at most %d", most))
+func (c *checker) atMost(path string, n, limit int) {
+	if n > limit {
+		c.add(path, TooMany, n, fmt.Sprintf("at most %d", limit))
 	}
 }
 
@@ -127,21 +127,21 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	c.meta("metadata", &p.Meta, true)
 	c.failover("metadata.annotations", p.Annotations)
 	if p.Owner == nil {
-		c.noRestartGuard("metadata.annotations", p.Annotations)
+		c.noRestartLimit("metadata.annotations", p.Annotations)
 	}
 	c.podSpec("spec", &p.Spec)
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.findings = append(c.findings, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: when the node's lease expires, " +
+		c.errs = append(c.errs, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: when the node's lease expires, " +
 			"the kernel kills the containers' main processes, but detached processes are killed slightly later"})
 	}
-	return c.findings
+	return c.errs
 }
 
 // ValidateDeployment validates a Deployment after defaulting.
 func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c := &checker{opts: opts}
 	c.meta("metadata", &d.Meta, true)
-	c.restartGuard("metadata.annotations", d.Annotations)
+	c.restartLimit("metadata.annotations", d.Annotations)
 	if n := d.Spec.Replicas; n < 0 {
 		c.add("spec.replicas", Invalid, n, "must be greater than or equal to 0")
 	} else if n > maxReplicas {
@@ -158,12 +158,12 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c.labels("spec.template.metadata.labels", t.Labels)
 	c.annotations("spec.template.metadata.annotations", t.Annotations)
 	c.failover("spec.template.metadata.annotations", t.Annotations)
-	c.noRestartGuard("spec.template.metadata.annotations", t.Annotations)
+	c.noRestartLimit("spec.template.metadata.annotations", t.Annotations)
 	if p := t.Spec.RestartPolicy; p != RestartAlways {
 		c.add("spec.template.spec.restartPolicy", NotSupported, string(p), `supported values: "Always"`)
 	}
 	c.podSpec("spec.template.spec", &t.Spec)
-	return c.findings
+	return c.errs
 }
 
 // ValidateNode validates a node's metadata and taints.
@@ -171,7 +171,7 @@ func ValidateNode(n *Node) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &n.Meta, false)
 	c.taints("spec.taints", n.Taints)
-	return c.findings
+	return c.errs
 }
 
 // ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
@@ -188,11 +188,11 @@ func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
 func (c *checker) meta(at string, m *Meta, namespaced bool) {
 	if m.Name == "" {
 		c.add(at+".name", Required, nil, "name or generateName is required")
-	} else if why := subdomain(m.Name); why != "" {
+	} else if why := checkSubdomain(m.Name); why != "" {
 		c.add(at+".name", Invalid, m.Name, why)
 	}
 	if namespaced {
-		if why := label(m.Namespace); why != "" {
+		if why := checkDNSLabel(m.Namespace); why != "" {
 			c.add(at+".namespace", Invalid, m.Namespace, why)
 		}
 	}
@@ -202,10 +202,10 @@ func (c *checker) meta(at string, m *Meta, namespaced bool) {
 
 func (c *checker) labels(at string, labels map[string]string) {
 	for _, k := range sortedKeys(labels) {
-		if why := labelKey(k); why != "" {
+		if why := CheckLabelKey(k); why != "" {
 			c.add(at, Invalid, k, why)
 		}
-		if why := labelValue(labels[k]); why != "" {
+		if why := CheckLabelValue(labels[k]); why != "" {
 			c.add(at, Invalid, labels[k], why)
 		}
 	}
@@ -215,7 +215,7 @@ func (c *checker) annotations(at string, annotations map[string]string) {
 	size := 0
 	for _, k := range sortedKeys(annotations) {
 		size += len(k) + len(annotations[k])
-		if why := labelKey(strings.ToLower(k)); why != "" {
+		if why := CheckLabelKey(strings.ToLower(k)); why != "" {
 			c.add(at, Invalid, k, why)
 		}
 	}
@@ -245,7 +245,7 @@ func (c *checker) selector(at string, s *Selector) {
 	c.labels(at+".matchLabels", s.Labels)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		if why := labelKey(e.Key); why != "" {
+		if why := CheckLabelKey(e.Key); why != "" {
 			c.add(p+".key", Invalid, e.Key, why)
 		}
 		switch e.Operator {
@@ -278,17 +278,17 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.labels(at+".nodeSelector", s.NodeSelector)
 	c.placement(at, s)
 	if s.Hostname != "" {
-		if why := label(s.Hostname); why != "" {
+		if why := checkDNSLabel(s.Hostname); why != "" {
 			c.add(at+".hostname", Invalid, s.Hostname, why)
 		}
 	}
 	for i, g := range s.ReadinessGates {
-		if why := labelKey(strings.ToLower(g)); why != "" {
+		if why := CheckLabelKey(strings.ToLower(g)); why != "" {
 			c.add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), Invalid, g, why)
 		}
 	}
 	if len(s.ReadinessGates) > 0 {
-		c.findings = append(c.findings, FieldError{Path: at + ".readinessGates", Warning: true,
+		c.errs = append(c.errs, FieldError{Path: at + ".readinessGates", Warning: true,
 			Message: "custom pod conditions cannot be set yet, so the pod will never be Ready"})
 	}
 	c.podSecurity(at+".securityContext", &s.Security)
@@ -342,7 +342,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 
 // name checks that name is a DNS-1123 label and not yet in seen, and adds it to seen.
 func (c *checker) name(at, name string, seen map[string]bool) {
-	switch why := label(name); {
+	switch why := checkDNSLabel(name); {
 	case name == "":
 		c.add(at, Required, nil, "")
 	case why != "":
@@ -429,7 +429,7 @@ func (c *checker) container(at string, k *Container, volumes map[string]*Volume)
 }
 
 func (c *checker) env(at string, e *EnvVar) {
-	switch why := envName(e.Name); {
+	switch why := checkEnvName(e.Name); {
 	case e.Name == "":
 		c.add(at+".name", Required, nil, "")
 	case why != "":
@@ -463,8 +463,8 @@ func (c *checker) env(at string, e *EnvVar) {
 
 // fieldPath validates a downward API reference. It accepts the paths in supported and references to a single label or annotation.
 // The paths in others are valid only in another context, and are reported as unsupported instead of invalid.
-func (c *checker) fieldPath(at, p string, named, others []string) {
-	if slices.Contains(named, p) {
+func (c *checker) fieldPath(at, p string, supported, others []string) {
+	if slices.Contains(supported, p) {
 		return
 	}
 	for _, prefix := range []string{"metadata.labels['", "metadata.annotations['"} {
@@ -473,7 +473,7 @@ func (c *checker) fieldPath(at, p string, named, others []string) {
 			if prefix == "metadata.annotations['" {
 				key = strings.ToLower(key)
 			}
-			if why := labelKey(key); why != "" {
+			if why := CheckLabelKey(key); why != "" {
 				c.add(at, Invalid, key, why)
 			}
 			return
@@ -486,12 +486,12 @@ func (c *checker) fieldPath(at, p string, named, others []string) {
 	case slices.Contains(others, p):
 		kind = NotSupported
 	}
-	c.add(at+".fieldPath", kind, p, `supported values: "`+strings.Join(named, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
+	c.add(at+".fieldPath", kind, p, `supported values: "`+strings.Join(supported, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
 }
 
 func (c *checker) port(at string, p *Port, names map[string]bool) {
 	if p.Name != "" {
-		if why := portName(p.Name); why != "" {
+		if why := checkPortName(p.Name); why != "" {
 			c.add(at+".name", Invalid, p.Name, why)
 		} else if names[p.Name] {
 			c.add(at+".name", Duplicate, p.Name, "")
@@ -512,10 +512,10 @@ func (c *checker) port(at string, p *Port, names map[string]bool) {
 // hostPorts checks a pod's host ports for conflicts. Each init container is checked separately, because it runs at a different time.
 func (c *checker) hostPorts(at string, s *PodSpec) {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
-	s.each(at, func(path string, k *Container) {
-		held, initial := regular, strings.HasPrefix(path, at+".initContainers")
-		if initial {
-			held = map[HostPort]bool{}
+	s.eachContainer(at, func(path string, k *Container) {
+		used, isInit := regular, strings.HasPrefix(path, at+".initContainers")
+		if isInit {
+			used = map[HostPort]bool{}
 		}
 		for i, p := range k.Ports {
 			path := fmt.Sprintf("%s.ports[%d]", path, i)
@@ -523,11 +523,11 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 				continue
 			}
 			port := HostPort{Protocol: p.Protocol, Number: p.HostPort}
-			if held[port] {
+			if used[port] {
 				c.add(path+".hostPort", Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
 			}
-			held[port], all[port] = true, true
-			if s.HostNetwork && !initial && p.HostPort != p.Number {
+			used[port], all[port] = true, true
+			if s.HostNetwork && !isInit && p.HostPort != p.Number {
 				c.add(path+".hostPort", Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
 			}
 		}
@@ -587,7 +587,7 @@ func (c *checker) mount(at string, m *Mount, volumes map[string]*Volume, paths m
 }
 
 func (c *checker) restart(at string, k *Container) {
-	c.among(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
+	c.oneOfIfSet(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
 	if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
 		c.add(at+".restartPolicy", Required, nil, "must specify restartPolicy when restart rules are used")
 	}
@@ -652,7 +652,7 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 			continue
 		}
 		n := 0
-		next := c.only(p, &n)
+		next := c.handlerCounter(p, &n)
 		if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
 			c.add(p+".exec.command", Required, nil, "")
 		}
@@ -668,9 +668,9 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 	}
 }
 
-// only returns a function to call for each handler that is set. The function counts handlers in n, returns true for the first one
+// handlerCounter returns a function to call for each handler that is set. The function counts handlers in n, returns true for the first one
 // and rejects the others.
-func (c *checker) only(at string, n *int) func(name string) bool {
+func (c *checker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++
 		if *n > 1 {
@@ -700,7 +700,7 @@ func (c *checker) httpAction(at string, a *HTTPAction) {
 	}
 	c.atMost(at+".httpHeaders", len(a.Headers), maxHeaders)
 	for _, header := range a.Headers {
-		if !headerName(header.Name) {
+		if !isHeaderName(header.Name) {
 			c.add(at+".httpHeaders", Invalid, header.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
 		}
 	}
@@ -708,7 +708,7 @@ func (c *checker) httpAction(at string, a *HTTPAction) {
 
 func (c *checker) handler(at string, h *Handler) {
 	n := 0
-	next := c.only(at, &n)
+	next := c.handlerCounter(at, &n)
 	if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
 		c.add(at+".exec.command", Required, nil, "")
 	}
@@ -737,7 +737,7 @@ func (c *checker) portRef(at string, p PortRef) {
 		if p.Number < 1 || p.Number > 65535 {
 			c.add(at, Invalid, p.Number, "must be between 1 and 65535, inclusive")
 		}
-	} else if why := portName(p.Name); why != "" {
+	} else if why := checkPortName(p.Name); why != "" {
 		c.add(at, Invalid, p.Name, why)
 	}
 }

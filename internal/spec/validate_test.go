@@ -44,11 +44,11 @@ func container(change func(*spec.Container)) func(*spec.Pod) {
 	return func(p *spec.Pod) { change(&p.Spec.Containers[0]) }
 }
 
-func check(t *testing.T, findings []spec.FieldError, want ...string) {
+func check(t *testing.T, errs []spec.FieldError, want ...string) {
 	t.Helper()
 	var got []string
-	for i := range findings {
-		got = append(got, findings[i].String())
+	for i := range errs {
+		got = append(got, errs[i].String())
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -482,7 +482,7 @@ func TestPodUpdateReportsAtMostTenFields(t *testing.T) {
 	now := web()
 	now.Spec.Containers[0].Args = make([]string, 1000)
 	if got := spec.ValidatePodUpdate(web(), now); len(got) != 10 || got[9].Path != "spec.containers[0].args[9]" {
-		t.Errorf("%d findings: %v", len(got), got)
+		t.Errorf("%d errs: %v", len(got), got)
 	}
 }
 

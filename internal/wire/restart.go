@@ -40,15 +40,15 @@ func RestartPermitsFromProto(pb *agentv1.RestartGuards) ([]spec.RestartPermit, e
 }
 
 // RestartReportsToProto converts an agent's restart reports.
-func RestartReportsToProto(words []spec.RestartReport) *agentv1.RestartBatch {
+func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
-	for i := range words {
-		w := &words[i]
-		word := &agentv1.RestartWord{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Held: w.Deferred, Live: w.Live}
+	for i := range reports {
+		w := &reports[i]
+		report := &agentv1.RestartWord{Uid: w.UID, Epoch: w.Epoch, Version: w.Version, Allowed: w.Allowed, Held: w.Deferred, Live: w.Live}
 		if w.Restarted {
-			word.RestartedAgo = durationpb.New(w.Ago)
+			report.RestartedAgo = durationpb.New(w.Ago)
 		}
-		pb.Words = append(pb.Words, word)
+		pb.Words = append(pb.Words, report)
 	}
 	return pb
 }
@@ -58,15 +58,15 @@ func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, er
 	if n := len(pb.GetWords()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)
 	}
-	words := make([]spec.RestartReport, 0, len(pb.GetWords()))
+	reports := make([]spec.RestartReport, 0, len(pb.GetWords()))
 	for _, w := range pb.GetWords() {
-		word := spec.RestartReport{UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive()}
+		report := spec.RestartReport{UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive()}
 		if w.GetRestartedAgo() != nil {
-			if word.Restarted, word.Ago = true, w.GetRestartedAgo().AsDuration(); word.Ago < 0 {
-				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", word.Ago)
+			if report.Restarted, report.Ago = true, w.GetRestartedAgo().AsDuration(); report.Ago < 0 {
+				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", report.Ago)
 			}
 		}
-		words = append(words, word)
+		reports = append(reports, report)
 	}
-	return words, nil
+	return reports, nil
 }

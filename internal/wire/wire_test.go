@@ -75,7 +75,7 @@ func TestEveryRecordRoundTrips(t *testing.T) {
 			t.Parallel()
 			rapid.Check(t, func(t *rapid.T) {
 				want := draw(t)
-				codec := Codec{Kinds: kinds, Secrets: clear{}, Specs: &SpecCache{}}
+				codec := Codec{Kinds: kinds, Secrets: fakeSealer{}, Specs: &SpecCache{}}
 				data, err := codec.Encode(want)
 				if err != nil {
 					t.Fatal(err)
@@ -96,14 +96,14 @@ func TestEveryRecordRoundTrips(t *testing.T) {
 	}
 }
 
-// clear is a Sealer that checks the path but does not encrypt.
-type clear struct{}
+// fakeSealer is a Sealer that checks the path but does not encrypt.
+type fakeSealer struct{}
 
-func (clear) Seal(path string, plain []byte) ([]byte, string, error) {
+func (fakeSealer) Seal(path string, plain []byte) ([]byte, string, error) {
 	return append([]byte(path+"\x00"), plain...), "key", nil
 }
 
-func (clear) Open(path, _ string, sealed []byte) ([]byte, error) {
+func (fakeSealer) Open(path, _ string, sealed []byte) ([]byte, error) {
 	plain, ok := bytes.CutPrefix(sealed, []byte(path+"\x00"))
 	if !ok {
 		return nil, errors.New("sealed for another path")
@@ -113,7 +113,7 @@ func (clear) Open(path, _ string, sealed []byte) ([]byte, error) {
 
 func TestUndecryptableSecretDecodesWithoutData(t *testing.T) {
 	secret := &spec.Secret{Meta: spec.Meta{Namespace: "default", Name: "db"}, Type: "Opaque", Data: map[string][]byte{"password": []byte("hunter2")}}
-	sealed, err := Codec{Secrets: clear{}}.Encode(secret)
+	sealed, err := Codec{Secrets: fakeSealer{}}.Encode(secret)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add([]byte("\x0a\x04\x0a\x02ns"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, family := range families {
-			codec := Codec{Kinds: kinds, Secrets: clear{}, Specs: &SpecCache{}}
+			codec := Codec{Kinds: kinds, Secrets: fakeSealer{}, Specs: &SpecCache{}}
 			v, err := codec.Decode(family, data)
 			if s, ok := v.(*spec.Secret); err != nil || ok && s.Unreadable != "" {
 				continue

@@ -1,6 +1,5 @@
-// Package spectest draws random values of internal/spec for properties. What it draws is what a value may hold, not what
-// validation would pass: names are any text, and only what the types themselves rule out is ruled out, such as two
-// handlers in one probe.
+// Package spectest generates random values of the types in internal/spec for property tests. The values need not pass validation,
+// but they are well-formed. For example, a name may be any text, but a probe never has two handlers.
 package spectest
 
 import (
@@ -13,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// choices are the values of the types that have few. None is unset, because records never are.
+// choices lists the values of the enum types. It omits unset values, which stored records never contain.
 var choices = map[reflect.Type][]any{}
 
 func allow[T any](values ...T) {
@@ -42,7 +41,7 @@ func init() {
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 
-// Draw returns a random value: lists and maps of up to two elements, nil when empty; times in UTC; durations from 0.
+// Draw returns a random T. Slices and maps are nil or have up to two elements, times are in UTC, and negative durations mean unset.
 func Draw[T any](t *rapid.T) *T {
 	v := new(T)
 	fill(t, reflect.ValueOf(v).Elem())
@@ -73,7 +72,7 @@ func fill(t *rapid.T, v reflect.Value) {
 		for _, field := range v.Fields() {
 			fill(t, field)
 		}
-		settle(t, v)
+		makeConsistent(t, v)
 	case reflect.Pointer:
 		if rapid.Bool().Draw(t, "set") {
 			v.Set(reflect.New(v.Type().Elem()))
@@ -93,7 +92,7 @@ func fill(t *rapid.T, v reflect.Value) {
 				value := reflect.New(v.Type().Elem()).Elem()
 				fill(t, value)
 				if value.Kind() == reflect.Slice && value.IsNil() {
-					value.Set(reflect.MakeSlice(value.Type(), 0, 0)) // what is in a map is never nil
+					value.Set(reflect.MakeSlice(value.Type(), 0, 0)) // protobuf never decodes a map value as nil
 				}
 				v.SetMapIndex(reflect.ValueOf(fmt.Sprintf("key%d", i)), value)
 			}
@@ -117,10 +116,10 @@ func fill(t *rapid.T, v reflect.Value) {
 	}
 }
 
-// settle makes a struct's fields agree with each other.
-func settle(t *rapid.T, v reflect.Value) {
-	// maybeNot is -1, "not measured" or "not reached", for some.
-	maybeNot := func(ds ...*time.Duration) {
+// makeConsistent adjusts the fields of a struct that depend on each other.
+func makeConsistent(t *rapid.T, v reflect.Value) {
+	// maybeUnset randomly sets durations to -1, which means "not measured" or "not reached".
+	maybeUnset := func(ds ...*time.Duration) {
 		for _, d := range ds {
 			if rapid.Bool().Draw(t, "not") {
 				*d = -1
@@ -143,20 +142,20 @@ func settle(t *rapid.T, v reflect.Value) {
 			x.Number = 0
 		}
 	case *spec.Handler:
-		one(t, v)
+		keepOneField(t, v)
 	case *spec.Hook:
-		one(t, v)
+		keepOneField(t, v)
 	case *spec.ContainerState:
-		one(t, v)
+		keepOneField(t, v)
 	case *spec.Attempt:
-		maybeNot(&x.CPU, &x.Lag)
+		maybeUnset(&x.CPU, &x.Lag)
 	case *spec.FailoverPhases:
-		maybeNot(&x.Detect, &x.Confirm, &x.Fence, &x.Place, &x.Deliver, &x.Start, &x.Ready)
+		maybeUnset(&x.Detect, &x.Confirm, &x.Fence, &x.Place, &x.Deliver, &x.Start, &x.Ready)
 	}
 }
 
-// one leaves at most one of a struct's pointers.
-func one(t *rapid.T, v reflect.Value) {
+// keepOneField clears all fields of a struct except a random one.
+func keepOneField(t *rapid.T, v reflect.Value) {
 	keep := rapid.IntRange(0, v.NumField()-1).Draw(t, "which")
 	for i := range v.NumField() {
 		if i != keep {

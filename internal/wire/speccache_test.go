@@ -42,7 +42,7 @@ func TestPodsWithEqualSpecsShareMemory(t *testing.T) {
 	for i := range maxSpecs {
 		decoded(pod("more", strconv.Itoa(i)))
 	}
-	if n := len(shared.Specs.known); n > maxSpecs {
+	if n := len(shared.Specs.specs); n > maxSpecs {
 		t.Errorf("%d are remembered, want %d at most", n, maxSpecs)
 	}
 }

@@ -37,13 +37,13 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 		g.Off = true
 		return g, nil
 	}
-	said := map[string]bool{}
+	seen := map[string]bool{}
 	for setting := range strings.FieldsSeq(text) {
 		key, value, _ := strings.Cut(setting, "=")
-		if said[key] {
+		if seen[key] {
 			return g, fmt.Errorf("%s is set twice", key)
 		}
-		said[key] = true
+		seen[key] = true
 		var err error
 		switch key {
 		case "share":
@@ -69,7 +69,7 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 			return g, fmt.Errorf(`%q: must be "off", or any of share=50%% window=60s min=3 release-after=10m`, setting)
 		}
 	}
-	if len(said) == 0 {
+	if len(seen) == 0 {
 		return g, fmt.Errorf(`must be "off", or any of share=50%% window=60s min=3 release-after=10m`)
 	}
 	return g, nil
@@ -80,8 +80,8 @@ func ParseRestartLimit(text string) (RestartLimit, error) {
 func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	g = DefaultRestartLimit()
 	if text, ok := d.Annotations[AnnotationRestartLimit]; ok {
-		if said, err := ParseRestartLimit(text); err == nil {
-			g = said
+		if parsed, err := ParseRestartLimit(text); err == nil {
+			g = parsed
 		}
 	}
 	return g, !g.Off && d.Spec.Replicas >= g.Min && !d.Deleting()
@@ -118,7 +118,7 @@ type RestartReport struct {
 	Live bool
 }
 
-func (c *checker) restartGuard(at string, annotations map[string]string) {
+func (c *checker) restartLimit(at string, annotations map[string]string) {
 	if v, ok := annotations[AnnotationRestartLimit]; ok {
 		if _, err := ParseRestartLimit(v); err != nil {
 			c.add(at+"["+AnnotationRestartLimit+"]", Invalid, v, err.Error())
@@ -126,8 +126,8 @@ func (c *checker) restartGuard(at string, annotations map[string]string) {
 	}
 }
 
-// noRestartGuard rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
-func (c *checker) noRestartGuard(at string, annotations map[string]string) {
+// noRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
+func (c *checker) noRestartLimit(at string, annotations map[string]string) {
 	if _, ok := annotations[AnnotationRestartLimit]; ok {
 		c.add(at+"["+AnnotationRestartLimit+"]", Forbidden, nil, "has no effect here; set it in the Deployment's metadata.annotations")
 	}

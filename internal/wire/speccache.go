@@ -20,8 +20,8 @@ const (
 // is safe for concurrent use.
 type SpecCache struct {
 	mu sync.Mutex
-	// known is keyed by the encoded spec.
-	known map[string]spec.PodSpec
+	// specs is keyed by the encoded spec.
+	specs map[string]spec.PodSpec
 }
 
 // decode decodes a pod record. A nil cache decodes without sharing.
@@ -31,12 +31,12 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 		return decode(data, &musterv1.Pod{}, PodFromProto)
 	}
 	s.mu.Lock()
-	known, ok := s.known[string(encoded)]
+	cached, ok := s.specs[string(encoded)]
 	s.mu.Unlock()
 	if ok {
 		return decode(meta, &musterv1.Pod{}, func(pb *musterv1.Pod) (*spec.Pod, error) {
 			m, err := MetaFromProto(pb.GetMeta())
-			return &spec.Pod{Meta: m, Spec: known}, err
+			return &spec.Pod{Meta: m, Spec: cached}, err
 		})
 	}
 	v, err := decode(data, &musterv1.Pod{}, PodFromProto)
@@ -45,10 +45,10 @@ func (s *SpecCache) decode(data []byte) (any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.known == nil || len(s.known) == maxSpecs {
-		s.known = map[string]spec.PodSpec{}
+	if s.specs == nil || len(s.specs) == maxSpecs {
+		s.specs = map[string]spec.PodSpec{}
 	}
-	s.known[string(encoded)] = v.(*spec.Pod).Spec
+	s.specs[string(encoded)] = v.(*spec.Pod).Spec
 	return v, nil
 }
 

@@ -33,15 +33,15 @@ func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodStory {
 	}
 	for i := range s.Steps {
 		step := &s.Steps[i]
-		one := &musterv1.StoryStep{Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase}
+		out := &musterv1.StoryStep{Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase}
 		if step.Attempt != nil {
-			one.Attempt = ProbeAttemptToProto(step.Attempt.ID, &step.Attempt.Attempt)
+			out.Attempt = ProbeAttemptToProto(step.Attempt.ID, &step.Attempt.Attempt)
 		}
-		one.Terminated = enc.terminated(step.Terminated)
+		out.Terminated = enc.terminated(step.Terminated)
 		if step.Duration > 0 || step.Kind == diagnosis.Phase {
-			one.Duration = durationpb.New(step.Duration)
+			out.Duration = durationpb.New(step.Duration)
 		}
-		pb.Steps = append(pb.Steps, one)
+		pb.Steps = append(pb.Steps, out)
 	}
 	return pb
 }
