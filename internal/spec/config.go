@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -69,19 +70,13 @@ func (m *ConfigMap) Values() map[string][]byte {
 
 // DefaultConfigMap sets the defaults of unset fields.
 func DefaultConfigMap(m *ConfigMap) {
-	if m.Namespace == "" {
-		m.Namespace = "default"
-	}
+	m.Namespace = cmp.Or(m.Namespace, "default")
 }
 
 // DefaultSecret sets the defaults of unset fields.
 func DefaultSecret(s *Secret) {
-	if s.Namespace == "" {
-		s.Namespace = "default"
-	}
-	if s.Type == "" {
-		s.Type = "Opaque"
-	}
+	s.Namespace = cmp.Or(s.Namespace, "default")
+	s.Type = cmp.Or(s.Type, "Opaque")
 }
 
 // ValidateConfigMap validates a ConfigMap after defaulting.
@@ -89,7 +84,7 @@ func ValidateConfigMap(m *ConfigMap) []FieldError {
 	c := &checker{}
 	c.meta("metadata", &m.Meta, true)
 	size := 0
-	for _, k := range sortedKeys(m.Data) {
+	for _, k := range slices.Sorted(maps.Keys(m.Data)) {
 		c.configKey("data", k)
 		size += len(k) + len(m.Data[k])
 		if _, twice := m.Binary[k]; twice {
@@ -144,9 +139,7 @@ func (c *checker) configSize(size int) {
 }
 
 func (c *checker) configKey(at, key string) {
-	if why := checkConfigKey(key); why != "" {
-		c.add(at+"["+key+"]", Invalid, key, why)
-	}
+	c.syntax(at+"["+key+"]", key, checkConfigKey)
 }
 
 // checkConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
@@ -324,14 +317,6 @@ func (p *Pod) Configs() []ConfigKey {
 	return slices.SortedFunc(maps.Keys(seen), func(a, b ConfigKey) int { return strings.Compare(a.String(), b.String()) })
 }
 
-func (c *checker) objectName(at, name string) {
-	if name == "" {
-		c.add(at, Required, nil, "")
-	} else if why := checkSubdomain(name); why != "" {
-		c.add(at, Invalid, name, why)
-	}
-}
-
 func refName(kind string) string {
 	if kind == KindSecret {
 		return "secret"
@@ -345,7 +330,7 @@ func (c *checker) envFrom(at string, e *EnvFrom) {
 	}
 	switch e.Kind {
 	case KindConfigMap, KindSecret:
-		c.objectName(at+"."+refName(e.Kind)+"Ref.name", e.Name)
+		c.requiredSyntax(at+"."+refName(e.Kind)+"Ref.name", e.Name, checkSubdomain)
 	default:
 		c.add(at, Invalid, nil, "must specify one of: `configMapRef` or `secretRef`")
 	}
@@ -359,14 +344,8 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 		return
 	}
 	at += "." + refName(r.Kind) + "KeyRef"
-	if why := checkSubdomain(r.Name); why != "" {
-		c.add(at+".name", Invalid, r.Name, why)
-	}
-	if r.Key == "" {
-		c.add(at+".key", Required, nil, "")
-	} else if why := checkConfigKey(r.Key); why != "" {
-		c.add(at+".key", Invalid, r.Key, why)
-	}
+	c.syntax(at+".name", r.Name, checkSubdomain)
+	c.requiredSyntax(at+".key", r.Key, checkConfigKey)
 }
 
 // resourceRef validates a resourceFieldRef. The container name is optional if the reference is part of a container.
@@ -436,9 +415,9 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 		if kind == FilesSecret {
 			name = ".secretName"
 		}
-		c.objectName(at+name, s.Name)
+		c.requiredSyntax(at+name, s.Name, checkSubdomain)
 	case FilesConfigMap:
-		c.objectName(at+".name", s.Name)
+		c.requiredSyntax(at+".name", s.Name, checkSubdomain)
 	case FilesDownwardAPI:
 	default:
 		c.add(at, Invalid, s.Kind, "unknown source kind")
@@ -464,11 +443,7 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 			c.mode(at+".mode", *item.Mode)
 		}
 		if s.Kind != FilesDownwardAPI {
-			if item.Key == "" {
-				c.add(at+".key", Required, nil, "")
-			} else if why := checkConfigKey(item.Key); why != "" {
-				c.add(at+".key", Invalid, item.Key, why)
-			}
+			c.requiredSyntax(at+".key", item.Key, checkConfigKey)
 			continue
 		}
 		switch {

@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"hash/fnv"
@@ -24,27 +25,21 @@ const (
 
 // DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the errors in that annotation.
 func DefaultPod(p *Pod) []FieldError {
-	if p.Namespace == "" {
-		p.Namespace = "default"
-	}
+	p.Namespace = cmp.Or(p.Namespace, "default")
 	defaultPodSpec(&p.Spec)
 	return applyOverrides("metadata.annotations", p.Annotations, &p.Spec)
 }
 
 // DefaultDeployment is like DefaultPod, for a Deployment and its template.
 func DefaultDeployment(d *Deployment) []FieldError {
-	if d.Namespace == "" {
-		d.Namespace = "default"
-	}
+	d.Namespace = cmp.Or(d.Namespace, "default")
 	defaultRollout(&d.Spec)
 	defaultPodSpec(&d.Spec.Template.Spec)
 	return applyOverrides("spec.template.metadata.annotations", d.Spec.Template.Annotations, &d.Spec.Template.Spec)
 }
 
 func defaultPodSpec(s *PodSpec) {
-	if s.RestartPolicy == "" {
-		s.RestartPolicy = RestartAlways
-	}
+	s.RestartPolicy = cmp.Or(s.RestartPolicy, RestartAlways)
 	if s.TerminationGrace == UnsetGrace {
 		s.TerminationGrace = DefaultGrace
 	}
@@ -60,9 +55,7 @@ func defaultPodSpec(s *PodSpec) {
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
 		for j := range c.Ports {
-			if c.Ports[j].Protocol == "" {
-				c.Ports[j].Protocol = "TCP"
-			}
+			c.Ports[j].Protocol = cmp.Or(c.Ports[j].Protocol, "TCP")
 			if s.HostNetwork && c.Ports[j].HostPort == 0 {
 				c.Ports[j].HostPort = c.Ports[j].Number
 			}
@@ -79,12 +72,8 @@ func defaultPodSpec(s *PodSpec) {
 		}
 		// A missing request defaults to the limit, as in Kubernetes.
 		r := &c.Resources
-		if r.Requests.MilliCPU == 0 {
-			r.Requests.MilliCPU = r.Limits.MilliCPU
-		}
-		if r.Requests.MemoryBytes == 0 {
-			r.Requests.MemoryBytes = r.Limits.MemoryBytes
-		}
+		r.Requests.MilliCPU = cmp.Or(r.Requests.MilliCPU, r.Limits.MilliCPU)
+		r.Requests.MemoryBytes = cmp.Or(r.Requests.MemoryBytes, r.Limits.MemoryBytes)
 	}
 }
 

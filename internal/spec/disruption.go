@@ -1,5 +1,7 @@
 package spec
 
+import "cmp"
+
 // PodDisruptionBudget limits how many pods of a group may be unavailable because of evictions.
 type PodDisruptionBudget struct {
 	Meta
@@ -45,12 +47,8 @@ func (b *PodDisruptionBudget) Selects(p *Pod) bool {
 
 // DefaultPodDisruptionBudget sets the defaults of unset fields.
 func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
-	if b.Namespace == "" {
-		b.Namespace = "default"
-	}
-	if b.Spec.UnhealthyPodPolicy == "" {
-		b.Spec.UnhealthyPodPolicy = IfHealthyBudget
-	}
+	b.Namespace = cmp.Or(b.Namespace, "default")
+	b.Spec.UnhealthyPodPolicy = cmp.Or(b.Spec.UnhealthyPodPolicy, IfHealthyBudget)
 }
 
 // ValidatePodDisruptionBudget validates a budget after defaulting. It requires minAvailable or maxUnavailable. Kubernetes accepts

@@ -1,6 +1,9 @@
 package spec
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Hook is a postStart or preStop lifecycle hook. Exactly one field is set.
 type Hook struct {
@@ -21,12 +24,8 @@ func (a *HTTPAction) setDefaults() {
 	if a == nil {
 		return
 	}
-	if a.Path == "" {
-		a.Path = "/"
-	}
-	if a.Scheme == "" {
-		a.Scheme = "HTTP"
-	}
+	a.Path = cmp.Or(a.Path, "/")
+	a.Scheme = cmp.Or(a.Scheme, "HTTP")
 	if a.Protocol == ProtocolHTTP1 {
 		a.Protocol = ""
 	}

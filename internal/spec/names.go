@@ -2,6 +2,8 @@ package spec
 
 import "strings"
 
+const alphanumericEnds = ", and must start and end with an alphanumeric character"
+
 func lowerOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
 
 func alphanumeric(c byte) bool { return lowerOrDigit(c) || c >= 'A' && c <= 'Z' }
@@ -12,7 +14,7 @@ func checkDNSLabel(s string) string {
 		return "must be no more than 63 characters"
 	}
 	if !isDNSLabel(s) {
-		return "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character"
+		return "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-'" + alphanumericEnds
 	}
 	return ""
 }
@@ -36,7 +38,7 @@ func checkSubdomain(s string) string {
 	}
 	for part := range strings.SplitSeq(s, ".") {
 		if !isDNSLabel(part) {
-			return "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character"
+			return "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'" + alphanumericEnds
 		}
 	}
 	return ""
@@ -68,7 +70,7 @@ func CheckLabelKey(s string) string {
 		name = rest
 	}
 	if !isQualifiedName(name) {
-		return "name part must be 1 to 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character"
+		return "name part must be 1 to 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 	}
 	return ""
 }
@@ -78,7 +80,7 @@ func CheckLabelValue(s string) string {
 	if s == "" || isQualifiedName(s) {
 		return ""
 	}
-	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character"
+	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 }
 
 // checkPortName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.

@@ -144,24 +144,15 @@ func (t *NodeTerm) Matches(node string, labels map[string]string) bool {
 }
 
 func (r *NodeRequirement) met(value string, exists bool) bool {
-	switch r.Operator {
-	case NodeIn:
-		return exists && slices.Contains(r.Values, value)
-	case NodeNotIn:
-		return !exists || !slices.Contains(r.Values, value)
-	case NodeExists:
-		return exists
-	case NodeDoesNotExist:
-		return !exists
-	case NodeGt, NodeLt:
-		if !exists || len(r.Values) != 1 {
-			return false
-		}
-		have, err := strconv.ParseInt(value, 10, 64)
-		bound, bad := strconv.ParseInt(r.Values[0], 10, 64)
-		return err == nil && bad == nil && (r.Operator == NodeGt && have > bound || r.Operator == NodeLt && have < bound)
+	if r.Operator != NodeGt && r.Operator != NodeLt {
+		return SelectorOperator(r.Operator).matches(r.Values, value, exists)
 	}
-	return false
+	if !exists || len(r.Values) != 1 {
+		return false
+	}
+	have, err := strconv.ParseInt(value, 10, 64)
+	bound, bad := strconv.ParseInt(r.Values[0], 10, 64)
+	return err == nil && bad == nil && (r.Operator == NodeGt && have > bound || r.Operator == NodeLt && have < bound)
 }
 
 // PodAffinity contains the terms of an inter-pod affinity or anti-affinity.
@@ -258,37 +249,25 @@ const (
 	maxSpread       = 16
 )
 
-const effects = `supported values: "NoSchedule", "PreferNoSchedule", "NoExecute"`
+var taintEffects = []string{"NoSchedule", "PreferNoSchedule", "NoExecute"}
 
 func (c *checker) taints(at string, taints []Taint) {
 	c.atMost(at, len(taints), maxTaints)
 	seen := map[Taint]bool{}
 	for i, t := range taints {
 		p := fmt.Sprintf("%s[%d]", at, i)
-		if why := CheckLabelKey(t.Key); why != "" {
-			c.add(p+".key", Invalid, t.Key, why)
-		}
-		if why := CheckLabelValue(t.Value); why != "" {
-			c.add(p+".value", Invalid, t.Value, why)
-		}
+		c.syntax(p+".key", t.Key, CheckLabelKey)
+		c.syntax(p+".value", t.Value, CheckLabelValue)
 		if t.Effect == "" {
 			c.add(p+".effect", Required, nil, "")
 		} else {
-			c.effect(p+".effect", t.Effect)
+			c.oneOf(p+".effect", string(t.Effect), taintEffects...)
 		}
 		same := Taint{Key: t.Key, Effect: t.Effect}
 		if seen[same] {
 			c.add(p, Duplicate, t.String(), "taints must be unique by key and effect pair")
 		}
 		seen[same] = true
-	}
-}
-
-func (c *checker) effect(at string, e TaintEffect) {
-	switch e {
-	case NoSchedule, PreferNoSchedule, NoExecute:
-	default:
-		c.add(at, NotSupported, string(e), effects)
 	}
 }
 
@@ -315,20 +294,17 @@ func (c *checker) placement(at string, s *PodSpec) {
 
 func (c *checker) toleration(at string, t *Toleration) {
 	if t.Key != "" {
-		if why := CheckLabelKey(t.Key); why != "" {
-			c.add(at+".key", Invalid, t.Key, why)
-		}
+		c.syntax(at+".key", t.Key, CheckLabelKey)
 	} else if t.Operator != TolerationExists {
-		c.add(at+".operator", Invalid, string(t.Operator), "operator must be Exists when `key` is empty, which means \"match all values and all keys\"")
+		c.add(at+".operator", Invalid, string(t.Operator),
+			"operator must be Exists when `key` is empty, which means \"match all values and all keys\"")
 	}
 	if t.Seconds != nil && t.Effect != NoExecute {
 		c.add(at+".effect", Invalid, string(t.Effect), "effect must be 'NoExecute' when `tolerationSeconds` is set")
 	}
 	switch t.Operator {
 	case TolerationEqual:
-		if why := CheckLabelValue(t.Value); why != "" {
-			c.add(at+".operator", Invalid, t.Value, why)
-		}
+		c.syntax(at+".operator", t.Value, CheckLabelValue)
 	case TolerationExists:
 		if t.Value != "" {
 			c.add(at+".operator", Invalid, t.Value, "value must be empty when `operator` is 'Exists'")
@@ -337,7 +313,7 @@ func (c *checker) toleration(at string, t *Toleration) {
 		c.add(at+".operator", NotSupported, string(t.Operator), `supported values: "Equal", "Exists"`)
 	}
 	if t.Effect != "" {
-		c.effect(at+".effect", t.Effect)
+		c.oneOf(at+".effect", string(t.Effect), taintEffects...)
 	}
 }
 
@@ -394,9 +370,7 @@ func (c *checker) nodeTerm(at string, t *NodeTerm) {
 		default:
 			c.add(p+".operator", Invalid, string(r.Operator), "not a valid selector operator")
 		}
-		if why := CheckLabelKey(r.Key); why != "" {
-			c.add(p+".key", Invalid, r.Key, why)
-		}
+		c.syntax(p+".key", r.Key, CheckLabelKey)
 		if r.Operator == NodeIn || r.Operator == NodeNotIn {
 			c.values(p+".values", r.Values, CheckLabelValue)
 		}
@@ -420,11 +394,9 @@ func (c *checker) nodeTerm(at string, t *NodeTerm) {
 	}
 }
 
-func (c *checker) values(at string, values []string, why func(string) string) {
+func (c *checker) values(at string, values []string, check func(string) string) {
 	for i, v := range values {
-		if w := why(v); w != "" {
-			c.add(fmt.Sprintf("%s[%d]", at, i), Invalid, v, w)
-		}
+		c.syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
 	}
 }
 
@@ -448,9 +420,7 @@ func (c *checker) podTerm(at string, t *PodTerm) {
 	if t.TopologyKey == "" {
 		c.add(at+".topologyKey", Required, nil, "can not be empty")
 	}
-	if why := CheckLabelKey(t.TopologyKey); why != "" {
-		c.add(at+".topologyKey", Invalid, t.TopologyKey, why)
-	}
+	c.syntax(at+".topologyKey", t.TopologyKey, CheckLabelKey)
 }
 
 func (c *checker) optionalSelector(at string, s *Selector) {
@@ -474,11 +444,7 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 	if k.TopologyKey == "" {
 		c.add(at+".topologyKey", Required, nil, "can not be empty")
 	}
-	switch k.WhenUnsatisfiable {
-	case DoNotSchedule, ScheduleAnyway:
-	default:
-		c.add(at+".whenUnsatisfiable", NotSupported, string(k.WhenUnsatisfiable), `supported values: "DoNotSchedule", "ScheduleAnyway"`)
-	}
+	c.oneOf(at+".whenUnsatisfiable", string(k.WhenUnsatisfiable), "DoNotSchedule", "ScheduleAnyway")
 	c.optionalSelector(at+".labelSelector", k.Selector)
 	if n := k.MinDomains; n != nil {
 		if *n <= 0 {
@@ -489,12 +455,8 @@ func (c *checker) spread(at string, k *SpreadConstraint) {
 				fmt.Sprintf("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not %s", k.WhenUnsatisfiable))
 		}
 	}
-	for _, x := range []struct {
-		name   string
-		policy NodePolicy
-	}{{"nodeAffinityPolicy", k.NodeAffinityPolicy}, {"nodeTaintsPolicy", k.NodeTaintsPolicy}} {
-		c.oneOfIfSet(at+"."+x.name, string(x.policy), string(PolicyHonor), string(PolicyIgnore))
-	}
+	c.oneOfIfSet(at+".nodeAffinityPolicy", string(k.NodeAffinityPolicy), string(PolicyHonor), string(PolicyIgnore))
+	c.oneOfIfSet(at+".nodeTaintsPolicy", string(k.NodeTaintsPolicy), string(PolicyHonor), string(PolicyIgnore))
 	c.matchLabelKeys(at, k)
 }
 
@@ -507,9 +469,7 @@ func (c *checker) matchLabelKeys(at string, k *SpreadConstraint) {
 	c.atMost(p, len(k.MatchLabelKeys), maxRequirements)
 	for i, key := range k.MatchLabelKeys {
 		p := fmt.Sprintf("%s[%d]", p, i)
-		if why := CheckLabelKey(key); why != "" {
-			c.add(p, Invalid, key, why)
-		}
+		c.syntax(p, key, CheckLabelKey)
 		_, inLabels := k.Selector.Labels[key]
 		if inLabels || slices.ContainsFunc(k.Selector.Expressions, func(e SelectorExpression) bool { return e.Key == key }) {
 			c.add(p, Invalid, key, "exists in both matchLabelKeys and labelSelector")

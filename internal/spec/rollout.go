@@ -1,6 +1,7 @@
 package spec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -91,14 +92,8 @@ func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
 	}
-	maxSurge, maxUnavailable := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
-	if maxSurge == nil {
-		maxSurge = &DefaultSurge
-	}
-	if maxUnavailable == nil {
-		maxUnavailable = &DefaultUnavailable
-	}
-	surge, unavailable = maxSurge.Of(s.Replicas, true), maxUnavailable.Of(s.Replicas, false)
+	surge = cmp.Or(s.Strategy.MaxSurge, &DefaultSurge).Of(s.Replicas, true)
+	unavailable = cmp.Or(s.Strategy.MaxUnavailable, &DefaultUnavailable).Of(s.Replicas, false)
 	if surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
@@ -115,10 +110,7 @@ func (s *DeploymentSpec) HistoryLimit() int {
 
 // Deadline returns ProgressDeadline or its default.
 func (s *DeploymentSpec) Deadline() time.Duration {
-	if s.ProgressDeadline == 0 {
-		return DefaultProgressDeadline
-	}
-	return s.ProgressDeadline
+	return cmp.Or(s.ProgressDeadline, DefaultProgressDeadline)
 }
 
 // DeploymentRevision records a current or past template of a Deployment.
@@ -145,26 +137,13 @@ func (d *Deployment) ChangeCause() string {
 }
 
 func defaultRollout(s *DeploymentSpec) {
-	if s.Strategy.Type == "" {
-		s.Strategy.Type = RollingUpdate
-	}
+	s.Strategy.Type = cmp.Or(s.Strategy.Type, RollingUpdate)
 	if s.Strategy.Type == RollingUpdate {
-		for _, v := range []struct {
-			field **IntOrPercent
-			value IntOrPercent
-		}{{&s.Strategy.MaxSurge, DefaultSurge}, {&s.Strategy.MaxUnavailable, DefaultUnavailable}} {
-			if *v.field == nil {
-				*v.field = &v.value
-			}
-		}
+		s.Strategy.MaxSurge = cmp.Or(s.Strategy.MaxSurge, new(DefaultSurge))
+		s.Strategy.MaxUnavailable = cmp.Or(s.Strategy.MaxUnavailable, new(DefaultUnavailable))
 	}
-	if s.RevisionHistoryLimit == nil {
-		limit := int32(DefaultRevisionHistoryLimit)
-		s.RevisionHistoryLimit = &limit
-	}
-	if s.ProgressDeadline == 0 {
-		s.ProgressDeadline = DefaultProgressDeadline
-	}
+	s.RevisionHistoryLimit = cmp.Or(s.RevisionHistoryLimit, new(int32(DefaultRevisionHistoryLimit)))
+	s.ProgressDeadline = cmp.Or(s.ProgressDeadline, DefaultProgressDeadline)
 }
 
 // rollout validates a Deployment's strategy, history limit and timing fields.

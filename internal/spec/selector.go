@@ -14,29 +14,26 @@ func (s Selector) Matches(labels map[string]string) bool {
 		}
 	}
 	for _, e := range s.Expressions {
-		v, ok := labels[e.Key]
-		switch e.Operator {
-		case In:
-			if !ok || !slices.Contains(e.Values, v) {
-				return false
-			}
-		case NotIn:
-			if ok && slices.Contains(e.Values, v) {
-				return false
-			}
-		case Exists:
-			if !ok {
-				return false
-			}
-		case DoesNotExist:
-			if ok {
-				return false
-			}
-		default:
+		if value, exists := labels[e.Key]; !e.Operator.matches(e.Values, value, exists) {
 			return false
 		}
 	}
 	return true
+}
+
+// matches applies the operator to a label, which may not exist. An unknown operator matches nothing.
+func (op SelectorOperator) matches(values []string, value string, exists bool) bool {
+	switch op {
+	case In:
+		return exists && slices.Contains(values, value)
+	case NotIn:
+		return !exists || !slices.Contains(values, value)
+	case Exists:
+		return exists
+	case DoesNotExist:
+		return !exists
+	}
+	return false
 }
 
 // Empty reports whether the selector has no requirements and therefore matches everything.

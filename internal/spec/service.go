@@ -115,7 +115,8 @@ type EndpointPort struct {
 
 // Equal reports whether all fields of e and o are equal.
 func (e Endpoint) Equal(o Endpoint) bool {
-	return slices.Equal(e.Ports, o.Ports) && e.IP == o.IP && e.Ready == o.Ready && e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.Node == o.Node
+	return slices.Equal(e.Ports, o.Ports) && e.IP == o.IP && e.Ready == o.Ready &&
+		e.Pod == o.Pod && e.PodUID == o.PodUID && e.Hostname == o.Hostname && e.Node == o.Node
 }
 
 // DefaultService sets the defaults of unset fields.
@@ -228,13 +229,6 @@ func (c *checker) serviceTraffic(s *ServiceSpec) {
 	}
 }
 
-// oneOfIfSet rejects a non-empty value that is not in supported.
-func (c *checker) oneOfIfSet(at, value string, supported ...string) {
-	if value != "" && !slices.Contains(supported, value) {
-		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
-	}
-}
-
 // InheritAllocations copies the cluster IP and node ports from old into the unset fields of s. It rejects a change of the cluster
 // IP. Ports are matched by name, as in Kubernetes.
 func InheritAllocations(old, s *Service) []FieldError {
@@ -293,10 +287,6 @@ func (c *checker) endpointPorts(at string, ports []EndpointPort) {
 		c.portRef(at+".port", PortRef{Number: p.Port})
 		c.protocol(at+".protocol", p.Protocol)
 	}
-}
-
-func (c *checker) warn(path, message string) {
-	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
 }
 
 func (c *checker) protocol(at, protocol string) {

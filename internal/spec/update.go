@@ -42,9 +42,11 @@ var kubernetesNames = map[string]string{
 	"ResourceList.MilliCPU": "[cpu]", "ResourceList.MemoryBytes": "[memory]",
 	"Volume.HostPath": "hostPath.path", "Volume.HostPathType": "hostPath.type",
 	"Container.EnvFrom": "envFrom", "EnvVar.Key": "valueFrom", "EnvVar.Resource": "valueFrom.resourceFieldRef",
-	"KeyRef.Kind": "", "KeyRef.Name": "", "KeyRef.Key": "", "KeyRef.Optional": "", "EnvFrom.Kind": "", "EnvFrom.Name": "", "EnvFrom.Optional": "",
+	"KeyRef.Kind": "", "KeyRef.Name": "", "KeyRef.Key": "", "KeyRef.Optional": "",
+	"EnvFrom.Kind": "", "EnvFrom.Name": "", "EnvFrom.Optional": "",
 	"ResourceRef.Container": "containerName", "ResourceRef.DivisorMilli": "divisor", "Volume.Files": "",
-	"FileItem.FieldPath": "fieldRef.fieldPath", "FileItem.Resource": "resourceFieldRef", "PodSpec.DNSPolicy": "dnsPolicy", "PodSpec.DNS": "dnsConfig",
+	"FileItem.FieldPath": "fieldRef.fieldPath", "FileItem.Resource": "resourceFieldRef",
+	"PodSpec.DNSPolicy": "dnsPolicy", "PodSpec.DNS": "dnsConfig",
 	"EmptyDir.Memory": "medium", "Mount.Volume": "name", "Mount.Path": "mountPath",
 	"Probe.Handler": "", "Probe.InitialDelay": "initialDelaySeconds", "Probe.Period": "periodSeconds", "Probe.Timeout": "timeoutSeconds",
 	"Probe.TerminationGrace": "terminationGracePeriodSeconds",
@@ -151,10 +153,7 @@ func (d *changes) compare(at string, a, b reflect.Value) {
 		}
 	case reflect.Map:
 		was, is := a.Interface().(map[string]string), b.Interface().(map[string]string)
-		all := maps.Clone(was)
-		if all == nil {
-			all = map[string]string{}
-		}
+		all := maps.Collect(maps.All(was))
 		maps.Copy(all, is)
 		for _, key := range slices.Sorted(maps.Keys(all)) {
 			x, had := was[key]

@@ -2,6 +2,7 @@ package spec
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"path"
 	"slices"
@@ -114,6 +115,44 @@ func (c *checker) add(path string, kind ErrorKind, value any, message string) {
 	c.errs = append(c.errs, FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
+func (c *checker) warn(path, message string) {
+	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
+}
+
+// syntax rejects value if check, such as checkDNSLabel, returns a reason.
+func (c *checker) syntax(at, value string, check func(string) string) {
+	if why := check(value); why != "" {
+		c.add(at, Invalid, value, why)
+	}
+}
+
+// requiredSyntax is like syntax, but reports an empty value as missing.
+func (c *checker) requiredSyntax(at, value string, check func(string) string) {
+	if value == "" {
+		c.add(at, Required, nil, "")
+		return
+	}
+	c.syntax(at, value, check)
+}
+
+func (c *checker) oneOf(at, value string, supported ...string) {
+	if !slices.Contains(supported, value) {
+		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
+	}
+}
+
+func (c *checker) oneOfIfSet(at, value string, supported ...string) {
+	if value != "" {
+		c.oneOf(at, value, supported...)
+	}
+}
+
+func (c *checker) nonNegative(at string, n int64) {
+	if n < 0 {
+		c.add(at, Invalid, n, "must be greater than or equal to 0")
+	}
+}
+
 // atMost rejects a list whose length n exceeds the limit.
 func (c *checker) atMost(path string, n, limit int) {
 	if n > limit {
@@ -131,8 +170,8 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 	}
 	c.podSpec("spec", &p.Spec)
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.errs = append(c.errs, FieldError{Path: "spec.hostPID", Warning: true, Message: "the fence is best-effort: when the node's lease expires, " +
-			"the kernel kills the containers' main processes, but detached processes are killed slightly later"})
+		c.warn("spec.hostPID", "the fence is best-effort: when the node's lease expires, "+
+			"the kernel kills the containers' main processes, but detached processes are killed slightly later")
 	}
 	return c.errs
 }
@@ -159,9 +198,7 @@ func ValidateDeployment(d *Deployment, opts Options) []FieldError {
 	c.annotations("spec.template.metadata.annotations", t.Annotations)
 	c.failover("spec.template.metadata.annotations", t.Annotations)
 	c.noRestartLimit("spec.template.metadata.annotations", t.Annotations)
-	if p := t.Spec.RestartPolicy; p != RestartAlways {
-		c.add("spec.template.spec.restartPolicy", NotSupported, string(p), `supported values: "Always"`)
-	}
+	c.oneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
 	c.podSpec("spec.template.spec", &t.Spec)
 	return c.errs
 }
@@ -192,28 +229,22 @@ func (c *checker) meta(at string, m *Meta, namespaced bool) {
 		c.add(at+".name", Invalid, m.Name, why)
 	}
 	if namespaced {
-		if why := checkDNSLabel(m.Namespace); why != "" {
-			c.add(at+".namespace", Invalid, m.Namespace, why)
-		}
+		c.syntax(at+".namespace", m.Namespace, checkDNSLabel)
 	}
 	c.labels(at+".labels", m.Labels)
 	c.annotations(at+".annotations", m.Annotations)
 }
 
 func (c *checker) labels(at string, labels map[string]string) {
-	for _, k := range sortedKeys(labels) {
-		if why := CheckLabelKey(k); why != "" {
-			c.add(at, Invalid, k, why)
-		}
-		if why := CheckLabelValue(labels[k]); why != "" {
-			c.add(at, Invalid, labels[k], why)
-		}
+	for _, k := range slices.Sorted(maps.Keys(labels)) {
+		c.syntax(at, k, CheckLabelKey)
+		c.syntax(at, labels[k], CheckLabelValue)
 	}
 }
 
 func (c *checker) annotations(at string, annotations map[string]string) {
 	size := 0
-	for _, k := range sortedKeys(annotations) {
+	for _, k := range slices.Sorted(maps.Keys(annotations)) {
 		size += len(k) + len(annotations[k])
 		if why := CheckLabelKey(strings.ToLower(k)); why != "" {
 			c.add(at, Invalid, k, why)
@@ -224,20 +255,9 @@ func (c *checker) annotations(at string, annotations map[string]string) {
 	}
 }
 
-func sortedKeys(m map[string]string) []string {
-	keys := make([]string, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
-}
-
 func (c *checker) failover(at string, annotations map[string]string) {
-	switch v, ok := annotations[AnnotationFailover]; {
-	case !ok:
-	case v != string(Fast) && v != string(Fenced) && v != string(Stay):
-		c.add(at+"["+AnnotationFailover+"]", NotSupported, v, `supported values: "fast", "fenced", "stay"`)
+	if v, ok := annotations[AnnotationFailover]; ok {
+		c.oneOf(at+"["+AnnotationFailover+"]", v, string(Fast), string(Fenced), string(Stay))
 	}
 }
 
@@ -245,9 +265,7 @@ func (c *checker) selector(at string, s *Selector) {
 	c.labels(at+".matchLabels", s.Labels)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		if why := CheckLabelKey(e.Key); why != "" {
-			c.add(p+".key", Invalid, e.Key, why)
-		}
+		c.syntax(p+".key", e.Key, CheckLabelKey)
 		switch e.Operator {
 		case In, NotIn:
 			if len(e.Values) == 0 {
@@ -264,11 +282,7 @@ func (c *checker) selector(at string, s *Selector) {
 }
 
 func (c *checker) podSpec(at string, s *PodSpec) {
-	switch s.RestartPolicy {
-	case RestartAlways, RestartOnFailure, RestartNever:
-	default:
-		c.add(at+".restartPolicy", NotSupported, string(s.RestartPolicy), `supported values: "Always", "OnFailure", "Never"`)
-	}
+	c.oneOf(at+".restartPolicy", string(s.RestartPolicy), "Always", "OnFailure", "Never")
 	if s.TerminationGrace < 0 {
 		c.add(at+".terminationGracePeriodSeconds", Invalid, int64(s.TerminationGrace/time.Second), "must be greater than or equal to 0")
 	}
@@ -278,9 +292,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	c.labels(at+".nodeSelector", s.NodeSelector)
 	c.placement(at, s)
 	if s.Hostname != "" {
-		if why := checkDNSLabel(s.Hostname); why != "" {
-			c.add(at+".hostname", Invalid, s.Hostname, why)
-		}
+		c.syntax(at+".hostname", s.Hostname, checkDNSLabel)
 	}
 	for i, g := range s.ReadinessGates {
 		if why := CheckLabelKey(strings.ToLower(g)); why != "" {
@@ -288,11 +300,10 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		}
 	}
 	if len(s.ReadinessGates) > 0 {
-		c.errs = append(c.errs, FieldError{Path: at + ".readinessGates", Warning: true,
-			Message: "custom pod conditions cannot be set yet, so the pod will never be Ready"})
+		c.warn(at+".readinessGates", "custom pod conditions cannot be set yet, so the pod will never be Ready")
 	}
 	c.podSecurity(at+".securityContext", &s.Security)
-	volumes := map[string]*Volume{}
+	volumes := map[string]bool{}
 	c.atMost(at+".volumes", len(s.Volumes), maxVolumes)
 	for i := range s.Volumes {
 		c.volume(fmt.Sprintf("%s.volumes[%d]", at, i), &s.Volumes[i], volumes)
@@ -353,13 +364,8 @@ func (c *checker) name(at, name string, seen map[string]bool) {
 	seen[name] = true
 }
 
-func (c *checker) volume(at string, v *Volume, seen map[string]*Volume) {
-	names := map[string]bool{}
-	for n := range seen {
-		names[n] = true
-	}
-	c.name(at+".name", v.Name, names)
-	seen[v.Name] = v
+func (c *checker) volume(at string, v *Volume, seen map[string]bool) {
+	c.name(at+".name", v.Name, seen)
 	switch {
 	case v.Files != nil:
 		if v.HostPath != "" || v.EmptyDir != nil {
@@ -370,9 +376,7 @@ func (c *checker) volume(at string, v *Volume, seen map[string]*Volume) {
 		if v.HostPath != "" {
 			c.add(at+".hostPath", Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		if v.EmptyDir.SizeLimit < 0 {
-			c.add(at+".emptyDir.sizeLimit", Invalid, v.EmptyDir.SizeLimit, "must be greater than or equal to 0")
-		}
+		c.nonNegative(at+".emptyDir.sizeLimit", v.EmptyDir.SizeLimit)
 	case v.HostPath == "":
 		c.add(at+".hostPath.path", Required, nil, "")
 	case !path.IsAbs(v.HostPath):
@@ -383,12 +387,8 @@ func (c *checker) volume(at string, v *Volume, seen map[string]*Volume) {
 	if v.HostPath == "" {
 		return
 	}
-	switch v.HostPathType {
-	case "", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice":
-	default:
-		c.add(at+".hostPath.type", NotSupported, v.HostPathType,
-			`supported values: "", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"`)
-	}
+	c.oneOf(at+".hostPath.type", v.HostPathType,
+		"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice")
 }
 
 func (c *checker) probesAndHooks(at string, k *Container, grace time.Duration) {
@@ -400,7 +400,7 @@ func (c *checker) probesAndHooks(at string, k *Container, grace time.Duration) {
 	c.hooks(at+".lifecycle", k, grace)
 }
 
-func (c *checker) container(at string, k *Container, volumes map[string]*Volume) {
+func (c *checker) container(at string, k *Container, volumes map[string]bool) {
 	c.image(at, k)
 	c.termination(at, k)
 	if k.WorkingDir != "" && !path.IsAbs(k.WorkingDir) {
@@ -429,12 +429,7 @@ func (c *checker) container(at string, k *Container, volumes map[string]*Volume)
 }
 
 func (c *checker) env(at string, e *EnvVar) {
-	switch why := checkEnvName(e.Name); {
-	case e.Name == "":
-		c.add(at+".name", Required, nil, "")
-	case why != "":
-		c.add(at+".name", Invalid, e.Name, why)
-	}
+	c.requiredSyntax(at+".name", e.Name, checkEnvName)
 	sources := 0
 	for _, set := range []bool{e.FieldPath != "", e.Key != nil, e.Resource != nil} {
 		if set {
@@ -473,9 +468,7 @@ func (c *checker) fieldPath(at, p string, supported, others []string) {
 			if prefix == "metadata.annotations['" {
 				key = strings.ToLower(key)
 			}
-			if why := CheckLabelKey(key); why != "" {
-				c.add(at, Invalid, key, why)
-			}
+			c.syntax(at, key, CheckLabelKey)
 			return
 		}
 	}
@@ -486,7 +479,8 @@ func (c *checker) fieldPath(at, p string, supported, others []string) {
 	case slices.Contains(others, p):
 		kind = NotSupported
 	}
-	c.add(at+".fieldPath", kind, p, `supported values: "`+strings.Join(supported, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
+	c.add(at+".fieldPath", kind, p,
+		`supported values: "`+strings.Join(supported, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
 }
 
 func (c *checker) port(at string, p *Port, names map[string]bool) {
@@ -538,32 +532,25 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 }
 
 func (c *checker) resources(at string, r *Resources) {
-	if r.EphemeralStorageLimit < 0 {
-		c.add(at+".limits[ephemeral-storage]", Invalid, r.EphemeralStorageLimit, "must be greater than or equal to 0")
-	}
+	c.nonNegative(at+".limits[ephemeral-storage]", r.EphemeralStorageLimit)
 	for _, x := range []struct {
 		name           string
 		request, limit int64
 	}{{"cpu", r.Requests.MilliCPU, r.Limits.MilliCPU}, {"memory", r.Requests.MemoryBytes, r.Limits.MemoryBytes}} {
-		if x.request < 0 {
-			c.add(at+".requests["+x.name+"]", Invalid, x.request, "must be greater than or equal to 0")
-		}
-		if x.limit < 0 {
-			c.add(at+".limits["+x.name+"]", Invalid, x.limit, "must be greater than or equal to 0")
-		}
+		c.nonNegative(at+".requests["+x.name+"]", x.request)
+		c.nonNegative(at+".limits["+x.name+"]", x.limit)
 		if x.limit > 0 && x.request > x.limit {
 			c.add(at+".requests", Invalid, x.request, "must be less than or equal to "+x.name+" limit")
 		}
 	}
 }
 
-func (c *checker) mount(at string, m *Mount, volumes map[string]*Volume, paths map[string]bool) {
-	v := volumes[m.Volume]
+func (c *checker) mount(at string, m *Mount, volumes map[string]bool, paths map[string]bool) {
 	switch {
 	case m.Volume == "":
 		c.add(at+".name", Required, nil, "")
 		fallthrough
-	case v == nil:
+	case !volumes[m.Volume]:
 		c.add(at+".name", NotFound, m.Volume, "")
 	}
 	if paths[m.Path] {
@@ -594,9 +581,7 @@ func (c *checker) restart(at string, k *Container) {
 	c.atMost(at+".restartPolicyRules", len(k.RestartRules), maxRestartRules)
 	for i, r := range k.RestartRules {
 		p := fmt.Sprintf("%s.restartPolicyRules[%d]", at, i)
-		if r.Action != ActionRestart && r.Action != ActionRestartAll {
-			c.add(p+".action", NotSupported, r.Action, `supported values: "Restart", "RestartAllContainers"`)
-		}
+		c.oneOf(p+".action", r.Action, "Restart", "RestartAllContainers")
 		c.atMost(p+".exitCodes.values", len(r.ExitCodes), maxExitCodes)
 	}
 }
@@ -660,7 +645,8 @@ func (c *checker) hooks(at string, k *Container, grace time.Duration) {
 			c.httpAction(p+".httpGet", h.HTTP)
 		}
 		if a := h.Sleep; a != nil && next("sleep") && (a.Duration < 0 || a.Duration > grace) {
-			c.add(p+".sleep", Invalid, seconds(a.Duration), fmt.Sprintf("must be non-negative and less than terminationGracePeriodSeconds (%v)", seconds(grace)))
+			c.add(p+".sleep", Invalid, seconds(a.Duration),
+				fmt.Sprintf("must be non-negative and less than terminationGracePeriodSeconds (%v)", seconds(grace)))
 		}
 		if n == 0 {
 			c.add(p, Required, nil, "must specify a handler type")
@@ -686,9 +672,7 @@ func (c *checker) httpAction(at string, a *HTTPAction) {
 	if a.Path == "" {
 		c.add(at+".path", Required, nil, "")
 	}
-	if a.Scheme != "HTTP" && a.Scheme != "HTTPS" {
-		c.add(at+".scheme", NotSupported, a.Scheme, `supported values: "HTTP", "HTTPS"`)
-	}
+	c.oneOf(at+".scheme", a.Scheme, "HTTP", "HTTPS")
 	switch {
 	case a.Protocol == "":
 	case a.Protocol != ProtocolHTTP2:
@@ -748,7 +732,8 @@ func (c *checker) host(at, host string) {
 		return
 	}
 	addr, err := netip.ParseAddr(host)
-	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(c.opts.AllowProbeHosts, func(p netip.Prefix) bool { return p.Contains(addr) })) {
+	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
+	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(c.opts.AllowProbeHosts, contains)) {
 		return
 	}
 	c.add(at, Forbidden, host, "must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")

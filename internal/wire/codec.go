@@ -40,12 +40,12 @@ func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromPro
 // internalRecords are the families that only muster writes.
 var internalRecords = []Record{
 	NewRecord("podstatus", ReportedStatusToProto, ReportedStatusFromProto),
-	NewRecord("bindings", enc.binding, bindingFromProto),
+	NewRecord("bindings", enc.binding, parseWith(dec.binding)),
 	NewRecord("nodefacts", NodeInfoToProto, NodeInfoFromProto),
 	NewRecord("nodestatus", NodeStatusToProto, NodeStatusFromProto),
 	NewRecord("nodelease", NodeLeaseToProto, NodeLeaseFromProto),
 	NewRecord("nodenetwork", nodeNetworkToProto, nodeNetworkFromProto),
-	NewRecord("deployrevisions", DeploymentRevisionToProto, deploymentRevisionFromProto),
+	NewRecord("deployrevisions", DeploymentRevisionToProto, parseWith(dec.deploymentRevision)),
 	NewRecord("failovers", FailoverToProto, FailoverFromProto),
 	NewRecord("deploystate",
 		func(v *spec.DeploymentStatus) *musterv1.DeploymentStatus { return enc.deploymentStatus(*v) },
@@ -53,22 +53,10 @@ var internalRecords = []Record{
 			s, err := parse(m, dec.deploymentStatus)
 			return &s, err
 		}),
-	NewRecord("stops",
-		func(v *spec.Stop) *musterv1.Stop { return &musterv1.Stop{Epoch: v.Epoch, Reason: v.Reason} },
-		func(m *musterv1.Stop) (*spec.Stop, error) { return &spec.Stop{Epoch: m.Epoch, Reason: m.Reason}, nil }),
-	NewRecord("budgetstate",
-		func(v *spec.BudgetState) *musterv1.BudgetState {
-			return &musterv1.BudgetState{Uid: v.UID, Evictions: v.Evictions}
-		},
-		func(m *musterv1.BudgetState) (*spec.BudgetState, error) {
-			return &spec.BudgetState{UID: m.Uid, Evictions: m.Evictions}, nil
-		}),
-	NewRecord("leader",
-		func(v *spec.Leadership) *musterv1.Leadership { return &musterv1.Leadership{Owner: v.Owner} },
-		func(m *musterv1.Leadership) (*spec.Leadership, error) { return &spec.Leadership{Owner: m.Owner}, nil }),
-	NewRecord("config",
-		func(v *spec.Blob) *musterv1.Blob { return &musterv1.Blob{Data: v.Data} },
-		func(m *musterv1.Blob) (*spec.Blob, error) { return &spec.Blob{Data: m.Data}, nil }),
+	NewRecord("stops", enc.stop, parseWith(dec.stop)),
+	NewRecord("budgetstate", enc.budgetState, parseWith(dec.budgetState)),
+	NewRecord("leader", enc.leadership, parseWith(dec.leadership)),
+	NewRecord("config", enc.blob, parseWith(dec.blob)),
 }
 
 // decode unmarshals a message and converts it.

@@ -42,6 +42,15 @@ func (c *generatedDecoder) binding(context *parser, source *v1.Binding) *spec.Bi
 	}
 	return pSpecBinding
 }
+func (c *generatedDecoder) blob(context *parser, source *v1.Blob) *spec.Blob {
+	var pSpecBlob *spec.Blob
+	if source != nil {
+		var specBlob spec.Blob
+		specBlob.Data = (*source).Data
+		pSpecBlob = &specBlob
+	}
+	return pSpecBlob
+}
 func (c *generatedDecoder) budget(context *parser, source *v1.PodDisruptionBudget) *spec.PodDisruptionBudget {
 	var pSpecPodDisruptionBudget *spec.PodDisruptionBudget
 	if source != nil {
@@ -61,6 +70,16 @@ func (c *generatedDecoder) budgetSpec(context *parser, source *v1.PodDisruptionB
 		specPodDisruptionBudgetSpec.UnhealthyPodPolicy = decodeUnhealthyPolicy(context, (*source).UnhealthyPodEvictionPolicy)
 	}
 	return specPodDisruptionBudgetSpec
+}
+func (c *generatedDecoder) budgetState(context *parser, source *v1.BudgetState) *spec.BudgetState {
+	var pSpecBudgetState *spec.BudgetState
+	if source != nil {
+		var specBudgetState spec.BudgetState
+		specBudgetState.UID = (*source).Uid
+		specBudgetState.Evictions = (*source).Evictions
+		pSpecBudgetState = &specBudgetState
+	}
+	return pSpecBudgetState
 }
 func (c *generatedDecoder) configMap(context *parser, source *v1.ConfigMap) *spec.ConfigMap {
 	var pSpecConfigMap *spec.ConfigMap
@@ -314,6 +333,15 @@ func (c *generatedDecoder) hook(context *parser, source *v1.Hook) *spec.Hook {
 		pSpecHook = &specHook
 	}
 	return pSpecHook
+}
+func (c *generatedDecoder) leadership(context *parser, source *v1.Leadership) *spec.Leadership {
+	var pSpecLeadership *spec.Leadership
+	if source != nil {
+		var specLeadership spec.Leadership
+		specLeadership.Owner = (*source).Owner
+		pSpecLeadership = &specLeadership
+	}
+	return pSpecLeadership
 }
 func (c *generatedDecoder) meta(context *parser, source *v1.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
@@ -1161,6 +1189,16 @@ func (c *generatedDecoder) spreadConstraint(context *parser, source *v1.Topology
 	}
 	return specSpreadConstraint
 }
+func (c *generatedDecoder) stop(context *parser, source *v1.Stop) *spec.Stop {
+	var pSpecStop *spec.Stop
+	if source != nil {
+		var specStop spec.Stop
+		specStop.Epoch = (*source).Epoch
+		specStop.Reason = (*source).Reason
+		pSpecStop = &specStop
+	}
+	return pSpecStop
+}
 func (c *generatedDecoder) template(context *parser, source *v1.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
 	if source != nil {
@@ -1233,6 +1271,15 @@ func (c *generatedEncoder) binding(source *spec.Binding) *v1.Binding {
 	}
 	return pMusterv1Binding
 }
+func (c *generatedEncoder) blob(source *spec.Blob) *v1.Blob {
+	var pMusterv1Blob *v1.Blob
+	if source != nil {
+		var musterv1Blob v1.Blob
+		musterv1Blob.Data = (*source).Data
+		pMusterv1Blob = &musterv1Blob
+	}
+	return pMusterv1Blob
+}
 func (c *generatedEncoder) budget(source *spec.PodDisruptionBudget) *v1.PodDisruptionBudget {
 	var pMusterv1PodDisruptionBudget *v1.PodDisruptionBudget
 	if source != nil {
@@ -1250,6 +1297,16 @@ func (c *generatedEncoder) budgetSpec(source spec.PodDisruptionBudgetSpec) *v1.P
 	musterv1PodDisruptionBudgetSpec.Selector = c.selector(source.Selector)
 	musterv1PodDisruptionBudgetSpec.UnhealthyPodEvictionPolicy = encodeUnhealthyPolicy(source.UnhealthyPodPolicy)
 	return &musterv1PodDisruptionBudgetSpec
+}
+func (c *generatedEncoder) budgetState(source *spec.BudgetState) *v1.BudgetState {
+	var pMusterv1BudgetState *v1.BudgetState
+	if source != nil {
+		var musterv1BudgetState v1.BudgetState
+		musterv1BudgetState.Uid = (*source).UID
+		musterv1BudgetState.Evictions = (*source).Evictions
+		pMusterv1BudgetState = &musterv1BudgetState
+	}
+	return pMusterv1BudgetState
 }
 func (c *generatedEncoder) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v1.PodDisruptionBudgetStatus {
 	var pMusterv1PodDisruptionBudgetStatus *v1.PodDisruptionBudgetStatus
@@ -1537,6 +1594,15 @@ func (c *generatedEncoder) http(source *spec.HTTPAction) *v1.HttpGetAction {
 		pMusterv1HttpGetAction = &musterv1HttpGetAction
 	}
 	return pMusterv1HttpGetAction
+}
+func (c *generatedEncoder) leadership(source *spec.Leadership) *v1.Leadership {
+	var pMusterv1Leadership *v1.Leadership
+	if source != nil {
+		var musterv1Leadership v1.Leadership
+		musterv1Leadership.Owner = (*source).Owner
+		pMusterv1Leadership = &musterv1Leadership
+	}
+	return pMusterv1Leadership
 }
 func (c *generatedEncoder) lifecycle(source *spec.Container) *v1.Lifecycle {
 	var pMusterv1Lifecycle *v1.Lifecycle
@@ -2248,6 +2314,16 @@ func (c *generatedEncoder) spreadConstraint(source spec.SpreadConstraint) *v1.To
 	musterv1TopologySpreadConstraint.NodeTaintsPolicy = encodeNodePolicy(source.NodeTaintsPolicy)
 	musterv1TopologySpreadConstraint.MatchLabelKeys = source.MatchLabelKeys
 	return &musterv1TopologySpreadConstraint
+}
+func (c *generatedEncoder) stop(source *spec.Stop) *v1.Stop {
+	var pMusterv1Stop *v1.Stop
+	if source != nil {
+		var musterv1Stop v1.Stop
+		musterv1Stop.Epoch = (*source).Epoch
+		musterv1Stop.Reason = (*source).Reason
+		pMusterv1Stop = &musterv1Stop
+	}
+	return pMusterv1Stop
 }
 func (c *generatedEncoder) taints(source []spec.Taint) []*v1.Taint {
 	var pMusterv1TaintList []*v1.Taint

@@ -72,6 +72,11 @@ type decoder interface {
 	// goverter:map LabelSelector Selector
 	spreadConstraint(p *parser, pb *musterv1.TopologySpreadConstraint) spec.SpreadConstraint
 
+	stop(p *parser, pb *musterv1.Stop) *spec.Stop
+	budgetState(p *parser, pb *musterv1.BudgetState) *spec.BudgetState
+	leadership(p *parser, pb *musterv1.Leadership) *spec.Leadership
+	blob(p *parser, pb *musterv1.Blob) *spec.Blob
+
 	binding(p *parser, pb *musterv1.Binding) *spec.Binding
 	reportedStatus(p *parser, pb *musterv1.HeldStatus) *spec.ReportedStatus
 	// goverter:map GetWaiting Waiting

@@ -29,15 +29,18 @@ var storySteps = map[diagnosis.StepKind]musterv1.StoryStepKind{
 func DiagnosisToProto(s *diagnosis.Diagnosis) *musterv1.PodStory {
 	pb := &musterv1.PodStory{
 		Pod:  &musterv1.ObjectReference{Kind: "Pod", Namespace: s.Pod.Namespace, Name: s.Pod.Name, Uid: s.UID},
-		Node: s.Node, Kind: storyKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent, Time: encodeTime(s.Time), Since: encodeTime(s.Since),
+		Node: s.Node, Kind: storyKinds[s.Kind], Summary: s.Summary, Notes: s.Notes, FromAgent: s.FromAgent,
+		Time: encodeTime(s.Time), Since: encodeTime(s.Since),
 	}
 	for i := range s.Steps {
 		step := &s.Steps[i]
-		out := &musterv1.StoryStep{Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase}
+		out := &musterv1.StoryStep{
+			Time: encodeTime(step.Time), Kind: storySteps[step.Kind], Container: step.Container, Text: step.Text, Phase: step.Phase,
+			Terminated: enc.terminated(step.Terminated),
+		}
 		if step.Attempt != nil {
 			out.Attempt = ProbeAttemptToProto(step.Attempt.ID, &step.Attempt.Attempt)
 		}
-		out.Terminated = enc.terminated(step.Terminated)
 		if step.Duration > 0 || step.Kind == diagnosis.Phase {
 			out.Duration = durationpb.New(step.Duration)
 		}

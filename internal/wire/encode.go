@@ -70,6 +70,11 @@ type encoder interface {
 	// goverter:map Selector LabelSelector
 	spreadConstraint(spec.SpreadConstraint) *musterv1.TopologySpreadConstraint
 
+	stop(*spec.Stop) *musterv1.Stop
+	budgetState(*spec.BudgetState) *musterv1.BudgetState
+	leadership(*spec.Leadership) *musterv1.Leadership
+	blob(*spec.Blob) *musterv1.Blob
+
 	binding(*spec.Binding) *musterv1.Binding
 	reportedStatus(*spec.ReportedStatus) *musterv1.HeldStatus
 	podStatus(spec.PodStatus) *musterv1.PodStatus

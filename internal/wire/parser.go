@@ -70,3 +70,8 @@ func parse[M proto.Message, T any](pb M, convert func(*parser, M) T) (T, error) 
 	v := convert(&p, pb)
 	return v, p.err(pb)
 }
+
+// parseWith turns a method of dec into a FromProto function.
+func parseWith[M proto.Message, T any](convert func(*parser, M) T) func(M) (T, error) {
+	return func(pb M) (T, error) { return parse(pb, convert) }
+}

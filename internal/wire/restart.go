@@ -60,7 +60,9 @@ func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, er
 	}
 	reports := make([]spec.RestartReport, 0, len(pb.GetWords()))
 	for _, w := range pb.GetWords() {
-		report := spec.RestartReport{UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive()}
+		report := spec.RestartReport{
+			UID: w.GetUid(), Epoch: w.GetEpoch(), Version: w.GetVersion(), Allowed: w.GetAllowed(), Deferred: w.GetHeld(), Live: w.GetLive(),
+		}
 		if w.GetRestartedAgo() != nil {
 			if report.Restarted, report.Ago = true, w.GetRestartedAgo().AsDuration(); report.Ago < 0 {
 				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", report.Ago)

@@ -152,8 +152,6 @@ func nodeNetworkFromProto(pb *musterv1.NodeNetwork) (*spec.NodeNetwork, error) {
 	return &spec.NodeNetwork{PodCIDR: cidr}, nil
 }
 
-func bindingFromProto(pb *musterv1.Binding) (*spec.Binding, error) { return parse(pb, dec.binding) }
-
 // NodeToProto converts the fields of a node that users set.
 func NodeToProto(n *spec.Node) *musterv1.Node { return enc.node(n) }
 
@@ -168,8 +166,4 @@ func NodeStatusFromProto(pb *musterv1.NodeStatus) (*spec.NodeStatus, error) {
 // NodeLeaseFromProto is the inverse of NodeLeaseToProto.
 func NodeLeaseFromProto(pb *musterv1.NodeLease) (*spec.NodeLease, error) {
 	return parse(pb, dec.nodeLease)
-}
-
-func deploymentRevisionFromProto(pb *musterv1.DeploymentRevision) (*spec.DeploymentRevision, error) {
-	return parse(pb, dec.deploymentRevision)
 }
