@@ -23,19 +23,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Role is what a certificate may do.
+// Role defines the permissions of a certificate.
 type Role int32
 
 const (
-	// In CreateToken: NODE.
+	// CreateToken treats this as NODE.
 	Role_ROLE_UNSPECIFIED Role = 0
-	// Speaks for one node, and reads what is assigned to it.
+	// Acts as one node and reads that node's assignments.
 	Role_ROLE_NODE Role = 1
 	// Reads everything but secrets.
 	Role_ROLE_VIEWER Role = 2
 	// Reads and writes objects.
 	Role_ROLE_EDITOR Role = 3
-	// Everything, tokens included.
+	// Has all permissions, including token management.
 	Role_ROLE_ADMIN Role = 4
 )
 
@@ -121,36 +121,36 @@ func (*GetStatusRequest) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
-// GetStatusResponse is what "muster status" shows.
+// GetStatusResponse summarizes the cluster's state.
 type GetStatusResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// This coordinator's version.
 	Version string `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
-	// The cluster's id.
+	// The cluster's ID.
 	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// The run of the coordinator that leads; empty when none does.
+	// The ID of the leading coordinator process. It is empty if there is no leader.
 	Leader string `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// The newest store revision that this coordinator has seen.
 	Revision int64 `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Nodes by verdict.
+	// Node counts by verdict.
 	Nodes map[string]int32 `protobuf:"bytes,5,rep,name=nodes,proto3" json:"nodes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Pods by phase.
+	// Pod counts by phase.
 	Pods map[string]int32 `protobuf:"bytes,6,rep,name=pods,proto3" json:"pods,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Whether failover is frozen.
 	Frozen bool `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`
-	// Why, in a sentence; empty when it is not.
+	// Why failover is frozen. It is empty otherwise.
 	FrozenReason string `protobuf:"bytes,8,opt,name=frozen_reason,json=frozenReason,proto3" json:"frozen_reason,omitempty"`
-	// Whether the store takes writes.
+	// Whether the store accepts writes.
 	Writable bool `protobuf:"varint,9,opt,name=writable,proto3" json:"writable,omitempty"`
 	// How long an acknowledged renewal lasts.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,10,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
 	// The listen addresses by name: listen, http, gossip.
 	Addresses map[string]string `protobuf:"bytes,11,rep,name=addresses,proto3" json:"addresses,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// What a person should know, a sentence each.
+	// Warnings to show to the user.
 	Warnings []string `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	// Probes by verdict: success, failure and unknown.
+	// Probe counts by verdict: success, failure and unknown.
 	Probes map[string]int32 `protobuf:"bytes,13,rep,name=probes,proto3" json:"probes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// Results of probes that this coordinator has taken in since it began.
+	// The number of probe results that this coordinator has received since it started.
 	ProbeResults int64 `protobuf:"varint,14,opt,name=probe_results,json=probeResults,proto3" json:"probe_results,omitempty"`
 	// Pod counts by state: Ready, NotReady, Starting, CrashLooping, Unreachable, Unschedulable, Terminating, Succeeded and Failed.
 	PodStates     map[string]int32 `protobuf:"bytes,15,rep,name=pod_states,json=podStates,proto3" json:"pod_states,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
@@ -296,17 +296,17 @@ func (x *GetStatusResponse) GetPodStates() map[string]int32 {
 // Member is one process in the gossip.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name: the node's for an agent.
+	// The member's name. An agent uses the name of its node.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "alive", "dead" or "left".
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
-	// HOST:PORT.
+	// The gossip address, as HOST:PORT.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// "agent" or "coordinator".
 	Role string `protobuf:"bytes,4,opt,name=role,proto3" json:"role,omitempty"`
-	// The boot id of its machine.
+	// The boot ID of its machine.
 	BootId string `protobuf:"bytes,5,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// Since when it is in this state.
+	// When the member entered its current state.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -421,10 +421,10 @@ func (*ListMembersRequest) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
-// ListMembersResponse has all members.
+// ListMembersResponse is the response of ListMembers.
 type ListMembersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// The members, sorted by name.
 	Members       []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -467,12 +467,12 @@ func (x *ListMembersResponse) GetMembers() []*Member {
 	return nil
 }
 
-// ListFailoversRequest chooses failovers.
+// ListFailoversRequest is the request of ListFailovers.
 type ListFailoversRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's namespace; empty: all.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The pod's name; empty: any.
+	// If set, the pod's name must match.
 	Pod           string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -522,10 +522,10 @@ func (x *ListFailoversRequest) GetPod() string {
 	return ""
 }
 
-// ListFailoversResponse has them.
+// ListFailoversResponse is the response of ListFailovers.
 type ListFailoversResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Oldest first.
+	// The failovers, oldest first.
 	Failovers     []*Failover `protobuf:"bytes,1,rep,name=failovers,proto3" json:"failovers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -568,11 +568,11 @@ func (x *ListFailoversResponse) GetFailovers() []*Failover {
 	return nil
 }
 
-// ResumeRequest is empty for the whole cluster.
+// ResumeRequest selects what to resume. An empty request resumes failover for the whole cluster.
 type ResumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "deployment/NAME": lets the held restarts of its pods go on, one at a time. NotFound NOT_FOUND; FailedPrecondition
-	// NOT_HELD. Empty: the failover of the whole cluster.
+	// If set to "deployment/NAME", the deferred restarts of that Deployment proceed, one at a time. Fails with NotFound
+	// (NOT_FOUND), or with FailedPrecondition (NOT_HELD) if no restarts are deferred.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// The target's namespace; required with a target.
 	Namespace     string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -664,15 +664,15 @@ func (*ResumeResponse) Descriptor() ([]byte, []int) {
 // Token is a join token without its secret.
 type Token struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its id.
+	// The token's ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// What it gives.
+	// The role that the token grants.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
-	// When it ends.
+	// When the token expires.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// How many uses are left.
 	UsesLeft int32 `protobuf:"varint,4,opt,name=uses_left,json=usesLeft,proto3" json:"uses_left,omitempty"`
-	// When it was made.
+	// When the token was created.
 	CreateTime    *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -743,14 +743,14 @@ func (x *Token) GetCreateTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// CreateTokenRequest says what the token gives.
+// CreateTokenRequest is the request of CreateToken.
 type CreateTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default NODE.
+	// The role that the token grants, by default NODE.
 	Role Role `protobuf:"varint,1,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
-	// 1 minute to 30 days; default 1 hour.
+	// The token's lifetime, from 1 minute to 30 days. The default is 1 hour.
 	Ttl *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// 1 to 1,000; default 1.
+	// How many times the token can be used, from 1 to 1,000. The default is 1.
 	Uses          int32 `protobuf:"varint,3,opt,name=uses,proto3" json:"uses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -807,10 +807,10 @@ func (x *CreateTokenRequest) GetUses() int32 {
 	return 0
 }
 
-// CreateTokenResponse has the token.
+// CreateTokenResponse is the response of CreateToken.
 type CreateTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// muster:v1:CA-HASH:ID:SECRET.
+	// The token, in the form muster:v1:CA-HASH:ID:SECRET.
 	Token         string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -890,10 +890,10 @@ func (*ListTokensRequest) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
-// ListTokensResponse has the live tokens.
+// ListTokensResponse is the response of ListTokens.
 type ListTokensResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By id.
+	// The valid tokens, sorted by ID.
 	Tokens        []*Token `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -936,10 +936,10 @@ func (x *ListTokensResponse) GetTokens() []*Token {
 	return nil
 }
 
-// RevokeTokenRequest names a token.
+// RevokeTokenRequest is the request of RevokeToken.
 type RevokeTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its id.
+	// The token's ID.
 	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1019,14 +1019,14 @@ func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
-// LoginRequest shows a token and asks for a certificate.
+// LoginRequest is the request of Login.
 type LoginRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token's id.
+	// The token's ID.
 	TokenId string `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	// The token's secret.
 	Secret string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
-	// A certificate signing request, DER; at most 8 KiB.
+	// A certificate signing request in DER format, at most 8 KiB.
 	Csr           []byte `protobuf:"bytes,3,opt,name=csr,proto3" json:"csr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1083,12 +1083,12 @@ func (x *LoginRequest) GetCsr() []byte {
 	return nil
 }
 
-// LoginResponse has the certificate.
+// LoginResponse is the response of Login.
 type LoginResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// The certificate in DER format.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA, DER.
+	// The cluster's CA certificate in DER format.
 	Ca            []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1175,10 +1175,10 @@ func (*SaveSnapshotRequest) Descriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
-// SaveSnapshotResponse is a piece of the file.
+// SaveSnapshotResponse contains a chunk of the snapshot file.
 type SaveSnapshotResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 64 KiB.
+	// Up to 64 KiB of data.
 	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

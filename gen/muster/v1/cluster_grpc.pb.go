@@ -34,26 +34,28 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ClusterService shows the cluster as a whole and lets people in.
+// ClusterService provides cluster-wide status, access tokens and snapshots.
 type ClusterServiceClient interface {
-	// Returns what "muster status" shows.
+	// Returns a summary of the cluster's state, as printed by "muster status".
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*GetStatusResponse, error)
 	// Lists the members of the gossip as this coordinator sees them.
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(ctx context.Context, in *ListFailoversRequest, opts ...grpc.CallOption) (*ListFailoversResponse, error)
-	// Lets a frozen failover go on. FailedPrecondition NOT_FROZEN.
+	// Resumes frozen failover or a Deployment's deferred restarts. Fails with FailedPrecondition (NOT_FROZEN) if failover
+	// is not frozen.
 	Resume(ctx context.Context, in *ResumeRequest, opts ...grpc.CallOption) (*ResumeResponse, error)
-	// Makes a join token. Its secret is shown this once.
+	// Creates a token. Its secret cannot be retrieved later.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
-	// Ends a token. NotFound NOT_FOUND.
+	// Revokes a token. Fails with NotFound (NOT_FOUND).
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// Gives a person a client certificate for a token. Needs no client certificate.
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
-	// Sends a copy of the whole store at one revision, the cluster's keys among it, as the bytes of a file that "muster snapshot" reads.
-	// OutOfRange REVISION_COMPACTED when it took too long: ask again. ResourceExhausted TOO_MANY_REQUESTS while others are sent.
+	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. While other
+	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
 	SaveSnapshot(ctx context.Context, in *SaveSnapshotRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SaveSnapshotResponse], error)
 }
 
@@ -168,26 +170,28 @@ type ClusterService_SaveSnapshotClient = grpc.ServerStreamingClient[SaveSnapshot
 // All implementations must embed UnimplementedClusterServiceServer
 // for forward compatibility.
 //
-// ClusterService shows the cluster as a whole and lets people in.
+// ClusterService provides cluster-wide status, access tokens and snapshots.
 type ClusterServiceServer interface {
-	// Returns what "muster status" shows.
+	// Returns a summary of the cluster's state, as printed by "muster status".
 	GetStatus(context.Context, *GetStatusRequest) (*GetStatusResponse, error)
 	// Lists the members of the gossip as this coordinator sees them.
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
 	// Lists the last 1,000 failovers, oldest first.
 	ListFailovers(context.Context, *ListFailoversRequest) (*ListFailoversResponse, error)
-	// Lets a frozen failover go on. FailedPrecondition NOT_FROZEN.
+	// Resumes frozen failover or a Deployment's deferred restarts. Fails with FailedPrecondition (NOT_FROZEN) if failover
+	// is not frozen.
 	Resume(context.Context, *ResumeRequest) (*ResumeResponse, error)
-	// Makes a join token. Its secret is shown this once.
+	// Creates a token. Its secret cannot be retrieved later.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
-	// Ends a token. NotFound NOT_FOUND.
+	// Revokes a token. Fails with NotFound (NOT_FOUND).
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// Gives a person a client certificate for a token. Needs no client certificate.
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
-	// Sends a copy of the whole store at one revision, the cluster's keys among it, as the bytes of a file that "muster snapshot" reads.
-	// OutOfRange REVISION_COMPACTED when it took too long: ask again. ResourceExhausted TOO_MANY_REQUESTS while others are sent.
+	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
+	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. While other
+	// snapshots are in progress, it fails with ResourceExhausted (TOO_MANY_REQUESTS).
 	SaveSnapshot(*SaveSnapshotRequest, grpc.ServerStreamingServer[SaveSnapshotResponse]) error
 	mustEmbedUnimplementedClusterServiceServer()
 }

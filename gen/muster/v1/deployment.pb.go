@@ -27,11 +27,11 @@ const (
 type DeploymentStrategy_Type int32
 
 const (
-	// The default.
+	// Selects the default, TYPE_ROLLING_UPDATE.
 	DeploymentStrategy_TYPE_UNSPECIFIED DeploymentStrategy_Type = 0
-	// Step by step.
+	// Pods are replaced gradually.
 	DeploymentStrategy_TYPE_ROLLING_UPDATE DeploymentStrategy_Type = 1
-	// All old ones go before the first new one is made.
+	// All old pods are removed before any new pod is created.
 	DeploymentStrategy_TYPE_RECREATE DeploymentStrategy_Type = 2
 )
 
@@ -76,14 +76,14 @@ func (DeploymentStrategy_Type) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_deployment_proto_rawDescGZIP(), []int{2, 0}
 }
 
-// Deployment keeps a number of like pods running.
+// Deployment keeps a number of identical pods running.
 type Deployment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name, labels and the like.
+	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// What is wanted.
+	// The desired state.
 	Spec *DeploymentSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// What is seen; ignored in writes.
+	// The observed state. Ignored in writes.
 	Status        *DeploymentStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -140,14 +140,14 @@ func (x *Deployment) GetStatus() *DeploymentStatus {
 	return nil
 }
 
-// DeploymentSpec is what the user wants.
+// DeploymentSpec is the desired state of a Deployment.
 type DeploymentSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 0 to 10,000; default 1.
+	// The desired number of pods, from 0 to 10,000. The default is 1.
 	Replicas *int32 `protobuf:"varint,1,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	// Must match the template's labels; cannot be changed.
+	// Selects the Deployment's pods. It must match the template's labels and is immutable.
 	Selector *LabelSelector `protobuf:"bytes,2,opt,name=selector,proto3" json:"selector,omitempty"`
-	// What the pods are made from.
+	// The template from which pods are created.
 	Template *PodTemplate `protobuf:"bytes,3,opt,name=template,proto3" json:"template,omitempty"`
 	// How pods of an old template are replaced.
 	Strategy *DeploymentStrategy `protobuf:"bytes,10,opt,name=strategy,proto3" json:"strategy,omitempty"`
@@ -155,9 +155,10 @@ type DeploymentSpec struct {
 	MinReady *durationpb.Duration `protobuf:"bytes,11,opt,name=min_ready,json=minReady,proto3" json:"min_ready,omitempty"`
 	// How many old templates are kept. 0 to 100; default 10.
 	RevisionHistoryLimit *int32 `protobuf:"varint,12,opt,name=revision_history_limit,json=revisionHistoryLimit,proto3,oneof" json:"revision_history_limit,omitempty"`
-	// How long nothing may progress before the condition Progressing is False. More than min_ready; default 10 min.
+	// How long a rollout may stall before the Progressing condition becomes False. It must exceed min_ready and defaults
+	// to 10 min.
 	ProgressDeadline *durationpb.Duration `protobuf:"bytes,13,opt,name=progress_deadline,json=progressDeadline,proto3" json:"progress_deadline,omitempty"`
-	// A new template waits; the number of pods is kept.
+	// If true, the rollout of a new template is suspended. The number of pods is still maintained.
 	Paused        bool `protobuf:"varint,14,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -249,15 +250,16 @@ func (x *DeploymentSpec) GetPaused() bool {
 	return false
 }
 
-// DeploymentStrategy says how pods of an old template are replaced.
+// DeploymentStrategy defines how the pods of an old template are replaced.
 type DeploymentStrategy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How. Default TYPE_ROLLING_UPDATE.
+	// The strategy, by default TYPE_ROLLING_UPDATE.
 	Type DeploymentStrategy_Type `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.DeploymentStrategy_Type" json:"type,omitempty"`
-	// How many pods more than wanted there may be; percents are rounded up. Default 25 %. With TYPE_ROLLING_UPDATE only.
+	// How many extra pods a rolling update may create. A percentage is rounded up. The default is 25%. It is invalid with
+	// TYPE_RECREATE.
 	MaxSurge *IntOrPercent `protobuf:"bytes,2,opt,name=max_surge,json=maxSurge,proto3" json:"max_surge,omitempty"`
-	// How many of the wanted pods need not be available; percents are rounded down. Default 25 %, and 1 where both come to 0.
-	// At most 100 %. With TYPE_ROLLING_UPDATE only.
+	// How many of the desired pods may be unavailable during a rolling update. A percentage (at most 100) is rounded
+	// down. The default is 25%. If both this and max_surge resolve to 0, it becomes 1. It is invalid with TYPE_RECREATE.
 	MaxUnavailable *IntOrPercent `protobuf:"bytes,3,opt,name=max_unavailable,json=maxUnavailable,proto3" json:"max_unavailable,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -314,10 +316,10 @@ func (x *DeploymentStrategy) GetMaxUnavailable() *IntOrPercent {
 	return nil
 }
 
-// IntOrPercent is a number of pods, or a share of them.
+// IntOrPercent is an absolute number or a percentage of pods.
 type IntOrPercent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Kind:
 	//
@@ -388,12 +390,12 @@ type isIntOrPercent_Kind interface {
 }
 
 type IntOrPercent_Value struct {
-	// At least 0.
+	// A non-negative number of pods.
 	Value int32 `protobuf:"varint,1,opt,name=value,proto3,oneof"`
 }
 
 type IntOrPercent_Percent struct {
-	// Of the wanted number. At least 0.
+	// A non-negative percentage of the desired number of pods.
 	Percent int32 `protobuf:"varint,2,opt,name=percent,proto3,oneof"`
 }
 
@@ -401,7 +403,7 @@ func (*IntOrPercent_Value) isIntOrPercent_Kind() {}
 
 func (*IntOrPercent_Percent) isIntOrPercent_Kind() {}
 
-// PodTemplate is what the pods of a workload are made from.
+// PodTemplate describes the pods that a workload creates.
 type PodTemplate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pods' labels.
@@ -465,24 +467,24 @@ func (x *PodTemplate) GetSpec() *PodSpec {
 	return nil
 }
 
-// DeploymentStatus is what the leader sees.
+// DeploymentStatus is the observed state of a Deployment.
 type DeploymentStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The generation that the rest speaks of.
+	// The generation of the spec that this status describes.
 	ObservedGeneration int64 `protobuf:"varint,1,opt,name=observed_generation,json=observedGeneration,proto3" json:"observed_generation,omitempty"`
-	// Pods that are not being deleted.
+	// The number of pods, excluding those that are being deleted.
 	Replicas int32 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	// Those of the present template.
+	// The number of pods that use the current template.
 	UpdatedReplicas int32 `protobuf:"varint,3,opt,name=updated_replicas,json=updatedReplicas,proto3" json:"updated_replicas,omitempty"`
-	// Those that are ready.
+	// The number of ready pods.
 	ReadyReplicas int32 `protobuf:"varint,4,opt,name=ready_replicas,json=readyReplicas,proto3" json:"ready_replicas,omitempty"`
-	// Those that have been ready for min_ready.
+	// The number of pods that have been ready for at least min_ready.
 	AvailableReplicas int32 `protobuf:"varint,5,opt,name=available_replicas,json=availableReplicas,proto3" json:"available_replicas,omitempty"`
-	// "Available" and "Progressing".
+	// The conditions "Available" and "Progressing".
 	Conditions []*Condition `protobuf:"bytes,6,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// The number of the newest revision; 0 before there is one.
+	// The number of the latest revision, or 0 if there is none yet.
 	Revision int64 `protobuf:"varint,10,opt,name=revision,proto3" json:"revision,omitempty"`
-	// When the rollout last came on.
+	// When the rollout last made progress.
 	ProgressTime  *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=progress_time,json=progressTime,proto3" json:"progress_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -574,20 +576,20 @@ func (x *DeploymentStatus) GetProgressTime() *timestamppb.Timestamp {
 	return nil
 }
 
-// DeploymentRevision is a template that a Deployment has or had. The leader writes it.
+// DeploymentRevision records a current or past template of a Deployment. The leader writes it.
 type DeploymentRevision struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Rises with every change of the template, from 1. A template that comes back gets a new number.
+	// Starts at 1 and increases with every change of the template. A rollback assigns a new number to the old template.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The template.
 	Template *PodTemplate `protobuf:"bytes,2,opt,name=template,proto3" json:"template,omitempty"`
 	// When the template was first seen.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// The annotation kubernetes.io/change-cause that the Deployment had; may be empty.
+	// A copy of the Deployment's kubernetes.io/change-cause annotation. It may be empty.
 	ChangeCause string `protobuf:"bytes,4,opt,name=change_cause,json=changeCause,proto3" json:"change_cause,omitempty"`
-	// The Deployment's uid.
+	// The Deployment's UID.
 	DeploymentUid string `protobuf:"bytes,5,opt,name=deployment_uid,json=deploymentUid,proto3" json:"deployment_uid,omitempty"`
-	// The value of the label pod-template-hash of its pods.
+	// The value of the pod-template-hash label on this revision's pods.
 	TemplateHash  string `protobuf:"bytes,6,opt,name=template_hash,json=templateHash,proto3" json:"template_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -665,14 +667,14 @@ func (x *DeploymentRevision) GetTemplateHash() string {
 	return ""
 }
 
-// DeploymentFilter chooses Deployments; every field that is set must match.
+// DeploymentFilter selects Deployments. All fields that are set must match.
 type DeploymentFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all namespaces.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// In kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The Deployment's name; empty: any.
+	// If set, the Deployment's name must match.
 	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -729,12 +731,12 @@ func (x *DeploymentFilter) GetName() string {
 	return ""
 }
 
-// GetDeploymentRequest names a Deployment.
+// GetDeploymentRequest is the request of GetDeployment.
 type GetDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -784,7 +786,7 @@ func (x *GetDeploymentRequest) GetName() string {
 	return ""
 }
 
-// GetDeploymentResponse has the Deployment.
+// GetDeploymentResponse is the response of GetDeployment.
 type GetDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Deployment.
@@ -830,14 +832,14 @@ func (x *GetDeploymentResponse) GetDeployment() *Deployment {
 	return nil
 }
 
-// ListDeploymentsRequest asks for one page.
+// ListDeploymentsRequest is the request of ListDeployments.
 type ListDeploymentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which Deployments.
+	// Selects the Deployments.
 	Filter *DeploymentFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -894,14 +896,14 @@ func (x *ListDeploymentsRequest) GetPageToken() string {
 	return ""
 }
 
-// ListDeploymentsResponse has one page.
+// ListDeploymentsResponse is the response of ListDeployments.
 type ListDeploymentsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace and name.
+	// The deployments, sorted by namespace and name.
 	Deployments []*Deployment `protobuf:"bytes,1,rep,name=deployments,proto3" json:"deployments,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list: watch from here.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -958,12 +960,12 @@ func (x *ListDeploymentsResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchDeploymentsRequest asks for changes.
+// WatchDeploymentsRequest is the request of WatchDeployments.
 type WatchDeploymentsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which Deployments.
+	// Selects the Deployments.
 	Filter *DeploymentFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Only changes after this revision; 0: first everything that is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1013,14 +1015,14 @@ func (x *WatchDeploymentsRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchDeploymentsResponse is one change.
+// WatchDeploymentsResponse describes one change.
 type WatchDeploymentsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The Deployment as it is then; unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Deployment *Deployment `protobuf:"bytes,2,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// The revision to resume after.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1077,12 +1079,12 @@ func (x *WatchDeploymentsResponse) GetRevision() int64 {
 	return 0
 }
 
-// CreateDeploymentRequest has a new Deployment.
+// CreateDeploymentRequest is the request of CreateDeployment.
 type CreateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Deployment.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// Validate and default it, but store nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1132,12 +1134,12 @@ func (x *CreateDeploymentRequest) GetValidateOnly() bool {
 	return false
 }
 
-// CreateDeploymentResponse has the stored Deployment.
+// CreateDeploymentResponse is the response of CreateDeployment.
 type CreateDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Deployment as stored.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// Findings that are no errors; each begins with the path.
+	// Warnings, each starting with a field path.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1187,14 +1189,15 @@ func (x *CreateDeploymentResponse) GetWarnings() []string {
 	return nil
 }
 
-// UpdateDeploymentRequest has the wanted Deployment.
+// UpdateDeploymentRequest is the request of UpdateDeployment.
 type UpdateDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The whole Deployment; meta.revision makes the write conditional.
+	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// Create it when it does not exist. One that does keeps its number of replicas where none is given.
+	// If true, the Deployment is created if it does not exist, and an existing Deployment keeps its replica count if
+	// replicas is unset.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Validate and default it, but store nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1251,14 +1254,14 @@ func (x *UpdateDeploymentRequest) GetValidateOnly() bool {
 	return false
 }
 
-// UpdateDeploymentResponse has the stored Deployment.
+// UpdateDeploymentResponse is the response of UpdateDeployment.
 type UpdateDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Deployment as stored.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
-	// What was done.
+	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
-	// Findings that are no errors; each begins with the path.
+	// Warnings, each starting with a field path.
 	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1315,14 +1318,14 @@ func (x *UpdateDeploymentResponse) GetWarnings() []string {
 	return nil
 }
 
-// DeleteDeploymentRequest names a Deployment.
+// DeleteDeploymentRequest is the request of DeleteDeployment.
 type DeleteDeploymentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only if it has this uid; empty: whatever it has.
+	// If set, the object must have this UID.
 	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1379,7 +1382,7 @@ func (x *DeleteDeploymentRequest) GetUid() string {
 	return ""
 }
 
-// DeleteDeploymentResponse has the Deployment as it was marked.
+// DeleteDeploymentResponse is the response of DeleteDeployment.
 type DeleteDeploymentResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Deployment with its delete_time.
@@ -1425,12 +1428,12 @@ func (x *DeleteDeploymentResponse) GetDeployment() *Deployment {
 	return nil
 }
 
-// ListDeploymentRevisionsRequest names a Deployment.
+// ListDeploymentRevisionsRequest is the request of ListDeploymentRevisions.
 type ListDeploymentRevisionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1480,10 +1483,10 @@ func (x *ListDeploymentRevisionsRequest) GetName() string {
 	return ""
 }
 
-// ListDeploymentRevisionsResponse has what is kept, one template for each revision.
+// ListDeploymentRevisionsResponse is the response of ListDeploymentRevisions.
 type ListDeploymentRevisionsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Oldest first; the last one is the present one.
+	// The retained revisions, oldest first. The last entry is the current revision.
 	Revisions     []*DeploymentRevision `protobuf:"bytes,1,rep,name=revisions,proto3" json:"revisions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,19 +34,19 @@ const (
 //
 // DeploymentService reads and writes Deployments.
 type DeploymentServiceClient interface {
-	// Returns one Deployment. NotFound NOT_FOUND.
+	// Returns one Deployment, or fails with NotFound (NOT_FOUND).
 	GetDeployment(ctx context.Context, in *GetDeploymentRequest, opts ...grpc.CallOption) (*GetDeploymentResponse, error)
-	// Lists Deployments, by namespace and name.
+	// Lists Deployments, sorted by namespace and name.
 	ListDeployments(ctx context.Context, in *ListDeploymentsRequest, opts ...grpc.CallOption) (*ListDeploymentsResponse, error)
-	// First every matching Deployment and SYNCED, then each change; as WatchPods.
+	// Sends every matching Deployment, then SYNCED, and then each change, like WatchPods.
 	WatchDeployments(ctx context.Context, in *WatchDeploymentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchDeploymentsResponse], error)
-	// Creates a Deployment. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest.
+	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateDeployment(ctx context.Context, in *CreateDeploymentRequest, opts ...grpc.CallOption) (*CreateDeploymentResponse, error)
-	// Replaces labels, annotations and spec; the selector must stay.
+	// Replaces labels, annotations and spec. The selector is immutable.
 	UpdateDeployment(ctx context.Context, in *UpdateDeploymentRequest, opts ...grpc.CallOption) (*UpdateDeploymentResponse, error)
-	// Asks for deletion; its pods are deleted first.
+	// Marks a Deployment for deletion. It is removed after its pods.
 	DeleteDeployment(ctx context.Context, in *DeleteDeploymentRequest, opts ...grpc.CallOption) (*DeleteDeploymentResponse, error)
-	// Lists the templates that a Deployment had, oldest first. NotFound NOT_FOUND.
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND).
 	ListDeploymentRevisions(ctx context.Context, in *ListDeploymentRevisionsRequest, opts ...grpc.CallOption) (*ListDeploymentRevisionsResponse, error)
 }
 
@@ -143,19 +143,19 @@ func (c *deploymentServiceClient) ListDeploymentRevisions(ctx context.Context, i
 //
 // DeploymentService reads and writes Deployments.
 type DeploymentServiceServer interface {
-	// Returns one Deployment. NotFound NOT_FOUND.
+	// Returns one Deployment, or fails with NotFound (NOT_FOUND).
 	GetDeployment(context.Context, *GetDeploymentRequest) (*GetDeploymentResponse, error)
-	// Lists Deployments, by namespace and name.
+	// Lists Deployments, sorted by namespace and name.
 	ListDeployments(context.Context, *ListDeploymentsRequest) (*ListDeploymentsResponse, error)
-	// First every matching Deployment and SYNCED, then each change; as WatchPods.
+	// Sends every matching Deployment, then SYNCED, and then each change, like WatchPods.
 	WatchDeployments(*WatchDeploymentsRequest, grpc.ServerStreamingServer[WatchDeploymentsResponse]) error
-	// Creates a Deployment. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest.
+	// Creates a Deployment. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateDeployment(context.Context, *CreateDeploymentRequest) (*CreateDeploymentResponse, error)
-	// Replaces labels, annotations and spec; the selector must stay.
+	// Replaces labels, annotations and spec. The selector is immutable.
 	UpdateDeployment(context.Context, *UpdateDeploymentRequest) (*UpdateDeploymentResponse, error)
-	// Asks for deletion; its pods are deleted first.
+	// Marks a Deployment for deletion. It is removed after its pods.
 	DeleteDeployment(context.Context, *DeleteDeploymentRequest) (*DeleteDeploymentResponse, error)
-	// Lists the templates that a Deployment had, oldest first. NotFound NOT_FOUND.
+	// Lists the revisions of a Deployment, oldest first. Fails with NotFound (NOT_FOUND).
 	ListDeploymentRevisions(context.Context, *ListDeploymentRevisionsRequest) (*ListDeploymentRevisionsResponse, error)
 	mustEmbedUnimplementedDeploymentServiceServer()
 }

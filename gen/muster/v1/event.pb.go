@@ -22,28 +22,28 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Event says that something happened to an object. Kept for an hour after it was last written.
+// Event records something that happened to an object. It expires an hour after its last update.
 type Event struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name, and the namespace of the object ("default" for nodes).
+	// The event's name and the namespace of the involved object. Node events use the namespace "default".
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
 	// "Normal" or "Warning".
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
-	// One word, equal to Kubernetes' where there is one.
+	// A machine-readable reason. It matches Kubernetes if Kubernetes has an equivalent event.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence; at most 1 KiB.
+	// A human-readable description of at most 1 KiB.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
-	// What it happened to.
+	// The object that the event is about.
 	Involved *ObjectReference `protobuf:"bytes,5,opt,name=involved,proto3" json:"involved,omitempty"`
-	// How often; at least 1. Repeats are written at most once a minute.
+	// The number of occurrences, at least 1. It is updated at most once a minute.
 	Count int32 `protobuf:"varint,6,opt,name=count,proto3" json:"count,omitempty"`
 	// The first occurrence.
 	FirstTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=first_time,json=firstTime,proto3" json:"first_time,omitempty"`
-	// The last one that was written.
+	// The latest recorded occurrence.
 	LastTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=last_time,json=lastTime,proto3" json:"last_time,omitempty"`
 	// "agent" or "coordinator".
 	Source string `protobuf:"bytes,9,opt,name=source,proto3" json:"source,omitempty"`
-	// The node it was seen on; may be empty.
+	// The node on which the event occurred. It may be empty.
 	Node          string `protobuf:"bytes,10,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -149,16 +149,16 @@ func (x *Event) GetNode() string {
 	return ""
 }
 
-// EventFilter chooses events; every field that is set must match.
+// EventFilter selects events. All fields that are set must match.
 type EventFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all namespaces.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The involved object's kind; empty: any.
+	// If set, the involved object's kind must match.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// The involved object's name; empty: any.
+	// If set, the involved object's name must match.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// The node it was seen on; empty: any.
+	// If set, selects only events that occurred on this node.
 	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -222,12 +222,12 @@ func (x *EventFilter) GetNode() string {
 	return ""
 }
 
-// GetEventRequest names an event.
+// GetEventRequest is the request of GetEvent.
 type GetEventRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -277,7 +277,7 @@ func (x *GetEventRequest) GetName() string {
 	return ""
 }
 
-// GetEventResponse has the event.
+// GetEventResponse is the response of GetEvent.
 type GetEventResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The event.
@@ -323,14 +323,14 @@ func (x *GetEventResponse) GetEvent() *Event {
 	return nil
 }
 
-// ListEventsRequest asks for one page.
+// ListEventsRequest is the request of ListEvents.
 type ListEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which events.
+	// Selects the events.
 	Filter *EventFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -387,14 +387,14 @@ func (x *ListEventsRequest) GetPageToken() string {
 	return ""
 }
 
-// ListEventsResponse has one page.
+// ListEventsResponse is the response of ListEvents.
 type ListEventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By last_time.
+	// The events, sorted by last_time.
 	Events []*Event `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list: watch from here.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -451,12 +451,12 @@ func (x *ListEventsResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchEventsRequest asks for changes.
+// WatchEventsRequest is the request of WatchEvents.
 type WatchEventsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which events.
+	// Selects the events.
 	Filter *EventFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Only changes after this revision; 0: first everything that is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -506,14 +506,14 @@ func (x *WatchEventsRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchEventsResponse is one change.
+// WatchEventsResponse describes one change.
 type WatchEventsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The event as it is then; unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Event *Event `protobuf:"bytes,2,opt,name=event,proto3" json:"event,omitempty"`
-	// The revision to resume after.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

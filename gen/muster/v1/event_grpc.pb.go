@@ -30,11 +30,11 @@ const (
 //
 // EventService reads events.
 type EventServiceClient interface {
-	// Returns one event. NotFound NOT_FOUND.
+	// Returns one event, or fails with NotFound (NOT_FOUND).
 	GetEvent(ctx context.Context, in *GetEventRequest, opts ...grpc.CallOption) (*GetEventResponse, error)
-	// Lists events, oldest last occurrence first.
+	// Lists events, sorted by the time of their last occurrence, oldest first.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
-	// First every matching event and SYNCED, then each change; as WatchPods.
+	// Sends every matching event, then SYNCED, and then each change, like WatchPods.
 	WatchEvents(ctx context.Context, in *WatchEventsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEventsResponse], error)
 }
 
@@ -91,11 +91,11 @@ type EventService_WatchEventsClient = grpc.ServerStreamingClient[WatchEventsResp
 //
 // EventService reads events.
 type EventServiceServer interface {
-	// Returns one event. NotFound NOT_FOUND.
+	// Returns one event, or fails with NotFound (NOT_FOUND).
 	GetEvent(context.Context, *GetEventRequest) (*GetEventResponse, error)
-	// Lists events, oldest last occurrence first.
+	// Lists events, sorted by the time of their last occurrence, oldest first.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
-	// First every matching event and SYNCED, then each change; as WatchPods.
+	// Sends every matching event, then SYNCED, and then each change, like WatchPods.
 	WatchEvents(*WatchEventsRequest, grpc.ServerStreamingServer[WatchEventsResponse]) error
 	mustEmbedUnimplementedEventServiceServer()
 }

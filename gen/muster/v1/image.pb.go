@@ -113,10 +113,10 @@ func (x *Image) GetInUse() bool {
 	return false
 }
 
-// ListImagesRequest names a node.
+// ListImagesRequest is the request of ListImages.
 type ListImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required.
+	// The node's name. Required.
 	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -159,10 +159,10 @@ func (x *ListImagesRequest) GetNode() string {
 	return ""
 }
 
-// ListImagesResponse has the node's images.
+// ListImagesResponse is the response of ListImages.
 type ListImagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The most recently used first. At most 4 MiB.
+	// The images, most recently used first. The list is limited to 4 MiB.
 	Images        []*Image `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -205,10 +205,10 @@ func (x *ListImagesResponse) GetImages() []*Image {
 	return nil
 }
 
-// PullImageRequest names a node and an image.
+// PullImageRequest is the request of PullImage.
 type PullImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required.
+	// The node's name. Required.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// A reference as in a manifest. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
@@ -260,7 +260,7 @@ func (x *PullImageRequest) GetName() string {
 	return ""
 }
 
-// PullImageResponse has the image.
+// PullImageResponse is the response of PullImage.
 type PullImageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The image as stored.
@@ -312,7 +312,7 @@ type ImportImagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Required in the first message, ignored in the others.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Data          []byte `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -362,7 +362,7 @@ func (x *ImportImagesRequest) GetData() []byte {
 	return nil
 }
 
-// ImportImagesResponse has the images of the archive.
+// ImportImagesResponse is the response of ImportImages.
 type ImportImagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The images as stored.
@@ -408,12 +408,12 @@ func (x *ImportImagesResponse) GetImages() []*Image {
 	return nil
 }
 
-// RemoveImageRequest names a node and an image.
+// RemoveImageRequest is the request of RemoveImage.
 type RemoveImageRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required.
+	// The node's name. Required.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// A reference or an image's id. Required.
+	// A reference or an image's ID. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

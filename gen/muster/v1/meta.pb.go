@@ -23,20 +23,20 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ChangeType says what a watch tells of an object. Who resumes after the revision of a message misses nothing, but may hear
-// again what it knows; until SYNCED that revision is 0, which is to begin anew.
+// ChangeType is the type of a watch event. A client that resumes from the revision of an event misses no changes, but
+// may receive duplicates. Events before SYNCED have revision 0, which restarts the watch from the beginning.
 type ChangeType int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	ChangeType_CHANGE_TYPE_UNSPECIFIED ChangeType = 0
-	// The object came to be, or began to match the filter; in the first round, it was there.
+	// The object was created, started to match the filter, or is part of the initial list.
 	ChangeType_CHANGE_TYPE_ADDED ChangeType = 1
 	// The object changed.
 	ChangeType_CHANGE_TYPE_MODIFIED ChangeType = 2
-	// The object is gone, or no longer matches; it carries its last known value.
+	// The object was deleted or no longer matches the filter. The event contains its last known state.
 	ChangeType_CHANGE_TYPE_DELETED ChangeType = 3
-	// No object: the first round is complete up to the revision. Sent once.
+	// The initial list is complete. This event is sent once and contains no object.
 	ChangeType_CHANGE_TYPE_SYNCED ChangeType = 4
 )
 
@@ -85,17 +85,17 @@ func (ChangeType) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_meta_proto_rawDescGZIP(), []int{0}
 }
 
-// WriteResult says what a write did.
+// WriteResult is the effect of a write.
 type WriteResult int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	WriteResult_WRITE_RESULT_UNSPECIFIED WriteResult = 0
 	// The object is new.
 	WriteResult_WRITE_RESULT_CREATED WriteResult = 1
 	// The object was changed.
 	WriteResult_WRITE_RESULT_CONFIGURED WriteResult = 2
-	// The object was equal, defaults filled in; nothing was written.
+	// After defaulting, the object equaled the stored one, so nothing was written.
 	WriteResult_WRITE_RESULT_UNCHANGED WriteResult = 3
 )
 
@@ -142,17 +142,17 @@ func (WriteResult) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_meta_proto_rawDescGZIP(), []int{1}
 }
 
-// How an expression compares.
+// Operator is the comparison to perform.
 type LabelExpression_Operator int32
 
 const (
-	// Refused.
+	// Invalid. The server rejects this value.
 	LabelExpression_OPERATOR_UNSPECIFIED LabelExpression_Operator = 0
-	// The value is one of values.
+	// The label's value is listed in values.
 	LabelExpression_OPERATOR_IN LabelExpression_Operator = 1
-	// The label is absent or its value is none of values.
+	// The label is absent, or its value is not listed in values.
 	LabelExpression_OPERATOR_NOT_IN LabelExpression_Operator = 2
-	// The label is there.
+	// The label exists.
 	LabelExpression_OPERATOR_EXISTS LabelExpression_Operator = 3
 	// The label is absent.
 	LabelExpression_OPERATOR_DOES_NOT_EXIST LabelExpression_Operator = 4
@@ -203,31 +203,31 @@ func (LabelExpression_Operator) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_meta_proto_rawDescGZIP(), []int{4, 0}
 }
 
-// ObjectMeta is what every object carries.
+// ObjectMeta is the metadata common to all objects.
 type ObjectMeta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, at most 63 characters; "default" when empty. Empty for nodes.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// A DNS-1123 subdomain, at most 253 characters, unique in its namespace and kind.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Set by the coordinator at creation, a random UUID. In a write it must be empty or the stored one.
+	// A random UUID that the coordinator assigns at creation. In a write, it must be empty or match the stored UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	// As in Kubernetes: keys of at most 63 characters with an optional prefix, values of at most 63 characters.
 	Labels map[string]string `protobuf:"bytes,4,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// As in Kubernetes; all together at most 256 KiB.
+	// Kubernetes annotations, limited to 256 KiB in total.
 	Annotations map[string]string `protobuf:"bytes,5,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Set by the coordinator.
+	// When the object was created. The coordinator sets it.
 	CreateTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=create_time,json=createTime,proto3" json:"create_time,omitempty"`
-	// When deletion was asked for; unset while the object is wanted.
+	// When deletion was requested. It is unset unless the object is being deleted.
 	DeleteTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=delete_time,json=deleteTime,proto3" json:"delete_time,omitempty"`
-	// The grace period of the deletion, at least 0. Means nothing while delete_time is unset.
+	// The grace period of the deletion, at least 0. It is valid only if delete_time is set.
 	DeleteGrace *durationpb.Duration `protobuf:"bytes,8,opt,name=delete_grace,json=deleteGrace,proto3" json:"delete_grace,omitempty"`
-	// The workload that made the object; unset for what a user made.
+	// The workload that created the object. It is unset if a user created it.
 	Owner *OwnerReference `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`
-	// Counts the changes of the spec, from 1.
+	// Starts at 1 and increases with every change to the spec.
 	Generation int64 `protobuf:"varint,10,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The newest store revision of what the object is joined from. In an update: 0, or the revision that must still be
-	// current.
+	// The highest store revision among the records that make up the object. An update with a non-zero revision fails if
+	// the object has changed since that revision.
 	Revision      int64 `protobuf:"varint,11,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -343,11 +343,11 @@ func (x *ObjectMeta) GetRevision() int64 {
 // OwnerReference names the workload that an object belongs to, in the same namespace.
 type OwnerReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "Deployment".
+	// The kind, for example "Deployment".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The workload's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The workload's uid.
+	// The workload's UID.
 	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -407,15 +407,15 @@ func (x *OwnerReference) GetUid() string {
 // ObjectReference names an object or a part of it.
 type ObjectReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "Pod".
+	// The kind, for example "Pod".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Empty for nodes.
+	// The object's namespace. It is empty for nodes.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The object's name.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// The object's uid; may be empty.
+	// The object's UID; may be empty.
 	Uid string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
-	// A part of it, such as spec.containers{web}; empty for the whole.
+	// Optionally selects a part of the object, such as spec.containers{web}.
 	FieldPath     string `protobuf:"bytes,5,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -486,7 +486,7 @@ func (x *ObjectReference) GetFieldPath() string {
 	return ""
 }
 
-// LabelSelector is a conjunction of requirements; an empty one matches everything.
+// LabelSelector is a set of requirements that must all be met. An empty selector matches everything.
 type LabelSelector struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Labels that must have these values.
@@ -546,9 +546,9 @@ type LabelExpression struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The label's key.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// How it compares.
+	// The comparison to perform.
 	Operator LabelExpression_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.LabelExpression_Operator" json:"operator,omitempty"`
-	// For IN and NOT_IN, at least one; otherwise none.
+	// The values to compare with. IN and NOT_IN need at least one, and the other operators allow none.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -605,18 +605,18 @@ func (x *LabelExpression) GetValues() []string {
 	return nil
 }
 
-// Condition is one claim about an object.
+// Condition describes one aspect of an object's state, such as readiness.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "Ready".
+	// The type, for example "Ready".
 	Type string `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	// "True", "False" or "Unknown".
 	Status string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
-	// One word for programs; may be empty.
+	// An optional machine-readable reason for the status.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence for people; may be empty.
+	// An optional human-readable explanation.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
-	// Changes only when status does.
+	// When the status last changed.
 	TransitionTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=transition_time,json=transitionTime,proto3" json:"transition_time,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

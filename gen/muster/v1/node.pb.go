@@ -23,19 +23,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// NodeVerdict is what the leader believes of a node.
+// NodeVerdict is the leader's assessment of a node's health.
 type NodeVerdict int32
 
 const (
 	// No verdict yet.
 	NodeVerdict_NODE_VERDICT_UNSPECIFIED NodeVerdict = 0
-	// Its session is up and its renewals are in time.
+	// The agent is connected and renews its lease on time.
 	NodeVerdict_NODE_VERDICT_READY NodeVerdict = 1
-	// Its session is down or its renewals are late.
+	// The agent is disconnected or its renewals are late.
 	NodeVerdict_NODE_VERDICT_UNREACHABLE NodeVerdict = 2
-	// The machine answers, its agent does not; pods run on for a while.
+	// The machine responds but its agent does not. Pods keep running for a grace period.
 	NodeVerdict_NODE_VERDICT_AGENT_DOWN NodeVerdict = 3
-	// It is gone: its pods move.
+	// The node is considered dead, and its pods fail over.
 	NodeVerdict_NODE_VERDICT_LOST NodeVerdict = 4
 )
 
@@ -84,17 +84,17 @@ func (NodeVerdict) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
-// LeaseState is where a node's lease stands.
+// LeaseState is the progress of sealing a node's lease. The grantor is the coordinator in NodeLease.owner.
 type LeaseState int32
 
 const (
-	// Never stored.
+	// This value is never stored.
 	LeaseState_LEASE_STATE_UNSPECIFIED LeaseState = 0
-	// Its owner acknowledges renewals.
+	// The grantor acknowledges renewals.
 	LeaseState_LEASE_STATE_OPEN LeaseState = 1
-	// The leader has asked its owner to stop that.
+	// The leader has requested that the grantor stop acknowledging renewals.
 	LeaseState_LEASE_STATE_SEALING LeaseState = 2
-	// Its owner has stopped for good.
+	// The grantor will not acknowledge any further renewal of this session.
 	LeaseState_LEASE_STATE_SEALED LeaseState = 3
 )
 
@@ -144,23 +144,23 @@ func (LeaseState) EnumDescriptor() ([]byte, []int) {
 // Node is a machine with an agent.
 type Node struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name and labels; no namespace.
+	// Standard object metadata. Nodes have no namespace.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// No new pods are placed here.
+	// If true, no new pods are placed on the node.
 	Unschedulable bool `protobuf:"varint,2,opt,name=unschedulable,proto3" json:"unschedulable,omitempty"`
-	// What its agent says of it; unset before the first session. Ignored in writes.
+	// The information that the agent reports. It is unset until the agent first connects. Ignored in writes.
 	Facts *NodeFacts `protobuf:"bytes,3,opt,name=facts,proto3" json:"facts,omitempty"`
-	// What the leader believes of it. Ignored in writes.
+	// The leader's assessment of the node's health. Ignored in writes.
 	Status *NodeStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
-	// Its claim on its pods; unset before the first session. Ignored in writes.
+	// The node's lease. It is unset until the agent first connects. Ignored in writes.
 	Lease *NodeLease `protobuf:"bytes,5,opt,name=lease,proto3" json:"lease,omitempty"`
-	// Whether its agent's streams are up, at the coordinator that answers. Ignored in writes.
+	// Whether the agent is connected to the coordinator that serves this request. Ignored in writes.
 	SessionUp bool `protobuf:"varint,6,opt,name=session_up,json=sessionUp,proto3" json:"session_up,omitempty"`
-	// How many pods are bound to it. Ignored in writes.
+	// The number of pods bound to the node. Ignored in writes.
 	Pods int32 `protobuf:"varint,7,opt,name=pods,proto3" json:"pods,omitempty"`
-	// The network that its pods have addresses in, such as 10.77.3.0/24; empty while it has none. Ignored in writes.
+	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated. Ignored in writes.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
-	// What keeps pods off that do not tolerate it; at most 64.
+	// Up to 64 taints, which repel pods that do not tolerate them.
 	Taints        []*Taint `protobuf:"bytes,20,rep,name=taints,proto3" json:"taints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -259,10 +259,10 @@ func (x *Node) GetTaints() []*Taint {
 	return nil
 }
 
-// NodeFacts is what an agent says of its node.
+// NodeFacts is the information that an agent reports about its node.
 type NodeFacts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Where pods of other nodes and coordinators reach it; an IP address.
+	// The IP address at which coordinators and pods on other nodes reach the node.
 	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	// HOST:PORT of the guard.
 	GuardAddress string `protobuf:"bytes,2,opt,name=guard_address,json=guardAddress,proto3" json:"guard_address,omitempty"`
@@ -272,41 +272,42 @@ type NodeFacts struct {
 	HttpAddress string `protobuf:"bytes,4,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
 	// Labels given with --labels.
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// What pods may request.
+	// The resources available to pods.
 	Allocatable *ResourceList `protobuf:"bytes,6,opt,name=allocatable,proto3" json:"allocatable,omitempty"`
-	// At most 1,000.
+	// The node's pod capacity, at most 1,000.
 	MaxPods int32 `protobuf:"varint,7,opt,name=max_pods,json=maxPods,proto3" json:"max_pods,omitempty"`
-	// "process".
+	// The node's container runtimes. Only "process" exists.
 	Runtimes []string `protobuf:"bytes,8,rep,name=runtimes,proto3" json:"runtimes,omitempty"`
-	// "full", "user" or "none".
+	// How the node isolates pods: "full", "user" or "none".
 	Isolation string `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	// What the node does with a container's image: "run" it, "ignore" it and run the command on the host, or "refuse" the pod.
 	Images string `protobuf:"bytes,10,opt,name=images,proto3" json:"images,omitempty"`
-	// The node's own loopback network for pods, such as 127.77.1.0; empty where pods use the node's address.
+	// The node's loopback network for pods, such as 127.77.1.0. It is empty if pods use the node's address.
 	PodNet string `protobuf:"bytes,11,opt,name=pod_net,json=podNet,proto3" json:"pod_net,omitempty"`
-	// The kernel's boot id.
+	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,12,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// The id that was made with the data directory.
+	// The ID that was generated when the agent's data directory was created.
 	Instance string `protobuf:"bytes,13,opt,name=instance,proto3" json:"instance,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,14,opt,name=version,proto3" json:"version,omitempty"`
-	// "linux".
+	// The operating system, always "linux".
 	Os string `protobuf:"bytes,15,opt,name=os,proto3" json:"os,omitempty"`
-	// For example "amd64".
+	// The CPU architecture, for example "amd64".
 	Arch string `protobuf:"bytes,16,opt,name=arch,proto3" json:"arch,omitempty"`
 	// The kernel's release.
 	Kernel string `protobuf:"bytes,17,opt,name=kernel,proto3" json:"kernel,omitempty"`
-	// "host-gw": its pods have addresses in the cluster's flat network. "none", or empty: they don't.
+	// "host-gw" if the node is part of the cluster's flat pod network. Otherwise "none" or empty.
 	Network string `protobuf:"bytes,18,opt,name=network,proto3" json:"network,omitempty"`
-	// Whether pods may have user and group 0, the node's namespaces and capabilities besides NET_BIND_SERVICE, and mount any path.
+	// Whether pods may use user or group 0, host namespaces, capabilities other than NET_BIND_SERVICE, and any host path.
 	PrivilegedPods bool `protobuf:"varint,19,opt,name=privileged_pods,json=privilegedPods,proto3" json:"privileged_pods,omitempty"`
-	// The paths of the node that pods may mount otherwise, with what is below them. At most 256.
+	// Up to 256 directory trees that pods may mount if privileged_pods is false.
 	HostPathAllow []string `protobuf:"bytes,20,rep,name=host_path_allow,json=hostPathAllow,proto3" json:"host_path_allow,omitempty"`
-	// Why no pod can start there, such as "no space left on its data directory"; empty when pods can start. Those that run are not affected.
+	// Why the node cannot start pods, for example because its disk is full. It is normally empty. Running pods are not affected.
 	CannotStart string `protobuf:"bytes,21,opt,name=cannot_start,json=cannotStart,proto3" json:"cannot_start,omitempty"`
 	// Why the node can't run images, with the remedy; empty if it can, or if --images turns them off.
 	NoImages string `protobuf:"bytes,22,opt,name=no_images,json=noImages,proto3" json:"no_images,omitempty"`
-	// Its images, by name. At most 128, with 16 KiB of names; those that pods need have priority.
+	// The node's images, sorted by name. The list is limited to 128 images and 16 KiB of names, and prefers images that
+	// pods need.
 	StoredImages []*NodeImage `protobuf:"bytes,23,rep,name=stored_images,json=storedImages,proto3" json:"stored_images,omitempty"`
 	// Full references of images whose pull recently failed on a full disk. At most 16.
 	NoSpaceFor []string `protobuf:"bytes,24,rep,name=no_space_for,json=noSpaceFor,proto3" json:"no_space_for,omitempty"`
@@ -576,20 +577,20 @@ func (x *NodeImage) GetSizeBytes() int64 {
 	return 0
 }
 
-// NodeStatus is what the leader writes of a node.
+// NodeStatus is the leader's record of a node's health.
 type NodeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What is believed.
+	// The current verdict.
 	Verdict NodeVerdict `protobuf:"varint,1,opt,name=verdict,proto3,enum=muster.v1.NodeVerdict" json:"verdict,omitempty"`
-	// Since when.
+	// When the verdict was reached.
 	Since *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=since,proto3" json:"since,omitempty"`
-	// What led to it, in a few words.
+	// A brief explanation of the verdict.
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
-	// Its pods are shown Ready=False, reason NodeUnreachable.
+	// If true, the node's pods are shown as Ready=False with the reason NodeUnreachable.
 	PodsNotReady bool `protobuf:"varint,4,opt,name=pods_not_ready,json=podsNotReady,proto3" json:"pods_not_ready,omitempty"`
-	// The gossip's word: alive, dead, left; empty when unknown.
+	// The node's state in the gossip: "alive", "dead" or "left". It is empty if unknown.
 	Member string `protobuf:"bytes,5,opt,name=member,proto3" json:"member,omitempty"`
-	// Its loss is one of those for which failover is frozen.
+	// Whether the node is one of those whose loss froze failover.
 	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -667,10 +668,10 @@ func (x *NodeStatus) GetFrozen() bool {
 	return false
 }
 
-// GetNodeRequest names a node.
+// GetNodeRequest is the request of GetNode.
 type GetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -713,7 +714,7 @@ func (x *GetNodeRequest) GetName() string {
 	return ""
 }
 
-// GetNodeResponse has the node.
+// GetNodeResponse is the response of GetNode.
 type GetNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node.
@@ -759,14 +760,14 @@ func (x *GetNodeResponse) GetNode() *Node {
 	return nil
 }
 
-// ListNodesRequest asks for all matching nodes.
+// ListNodesRequest is the request of ListNodes.
 type ListNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -823,14 +824,14 @@ func (x *ListNodesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListNodesResponse has one page.
+// ListNodesResponse is the response of ListNodes.
 type ListNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// The nodes, sorted by name.
 	Nodes []*Node `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list: watch from here.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -887,14 +888,14 @@ func (x *ListNodesResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchNodesRequest asks for changes.
+// WatchNodesRequest is the request of WatchNodes.
 type WatchNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The node's name; empty: any.
+	// If set, the node's name must match.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only changes after this revision; 0: first everything that is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -951,14 +952,14 @@ func (x *WatchNodesRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchNodesResponse is one change.
+// WatchNodesResponse describes one change.
 type WatchNodesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The node as it is then; unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Node *Node `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// The revision to resume after.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1015,10 +1016,10 @@ func (x *WatchNodesResponse) GetRevision() int64 {
 	return 0
 }
 
-// UpdateNodeRequest has the wanted node.
+// UpdateNodeRequest is the request of UpdateNode.
 type UpdateNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Labels, annotations, unschedulable and taints count; meta.revision makes the write conditional.
+	// The desired labels, annotations, unschedulable flag and taints. The update fails if meta.revision is set and out of date.
 	Node          *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1061,12 +1062,12 @@ func (x *UpdateNodeRequest) GetNode() *Node {
 	return nil
 }
 
-// UpdateNodeResponse has the stored node.
+// UpdateNodeResponse is the response of UpdateNode.
 type UpdateNodeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node as stored.
 	Node *Node `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// What was done.
+	// Whether the object was created, changed or left unchanged.
 	Result        WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1116,13 +1117,14 @@ func (x *UpdateNodeResponse) GetResult() WriteResult {
 	return WriteResult_WRITE_RESULT_UNSPECIFIED
 }
 
-// DeleteNodeRequest names a node. Its certificate is revoked: its agent needs a new token to join again.
+// DeleteNodeRequest identifies the node to delete. Deletion revokes its certificate, so its agent needs a new token to rejoin.
 type DeleteNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Delete it also while it has a session, which ends. Of a node with pods only the certificate is revoked, and the answer is still
-	// FailedPrecondition NODE_IN_USE: delete it again once its pods have moved.
+	// If true, the node is deleted even if it has a session, which is then closed. If it still has pods, only the
+	// certificate is revoked and the call fails with FailedPrecondition (NODE_IN_USE). Repeat the call after the pods
+	// have moved.
 	Force         bool `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1209,30 +1211,32 @@ func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
-// NodeLease is a node's claim on its pods, written once a session.
+// NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
 type NodeLease struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Where it stands.
+	// Whether the lease is open, sealing or sealed.
 	State LeaseState `protobuf:"varint,1,opt,name=state,proto3,enum=muster.v1.LeaseState" json:"state,omitempty"`
-	// One run of a coordinator.
+	// The grantor, which is the coordinator process that acknowledges renewals. It changes when the coordinator restarts.
 	Owner string `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`
 	// The agent's session number.
 	Session int64 `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
-	// The id that was made with the agent's data directory.
+	// The ID that was generated when the agent's data directory was created.
 	Instance string `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The boot id of the agent's machine.
+	// The boot ID of the agent's machine.
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
 	// How long an acknowledged renewal lasts: 3s to 10min.
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// How long a coordinator is sure of being the owner after a read.
+	// How long a coordinator may assume that it is still the grantor after reading this record. It is 0 with a single
+	// active coordinator.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
-	// Of a sealed lease: how long to wait from the moment it is seen.
+	// How long the leader must wait for the lease to expire, counted from when it sees the lease sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`
-	// No session is let in until the wait is over.
+	// Whether the node is quarantined. New sessions are then rejected until the lease has expired and its pods have had
+	// time to move.
 	Barred bool `protobuf:"varint,9,opt,name=barred,proto3" json:"barred,omitempty"`
-	// Identifies the agent's data directory within the boot; a copy of it has another value. Empty: not known.
+	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,10,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the agent's data directory and its machine across boots; a copy of either has another value. Empty: not known.
+	// Identifies the agent's data directory and machine across reboots. A copy of either has a different value. It is empty if unknown.
 	Machine       string `protobuf:"bytes,11,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -32,15 +32,15 @@ const (
 //
 // NodeService reads and writes nodes.
 type NodeServiceClient interface {
-	// Returns one node. NotFound NOT_FOUND.
+	// Returns one node, or fails with NotFound (NOT_FOUND).
 	GetNode(ctx context.Context, in *GetNodeRequest, opts ...grpc.CallOption) (*GetNodeResponse, error)
-	// Lists nodes, by name.
+	// Lists nodes, sorted by name.
 	ListNodes(ctx context.Context, in *ListNodesRequest, opts ...grpc.CallOption) (*ListNodesResponse, error)
-	// First every matching node and SYNCED, then each change; as WatchPods.
+	// Sends every matching node, then SYNCED, and then each change, like WatchPods.
 	WatchNodes(ctx context.Context, in *WatchNodesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchNodesResponse], error)
 	// Replaces a node's labels, annotations, unschedulable and taints.
 	UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error)
-	// Forgets a node that has no session and no pods. FailedPrecondition NODE_IN_USE.
+	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error)
 }
 
@@ -117,15 +117,15 @@ func (c *nodeServiceClient) DeleteNode(ctx context.Context, in *DeleteNodeReques
 //
 // NodeService reads and writes nodes.
 type NodeServiceServer interface {
-	// Returns one node. NotFound NOT_FOUND.
+	// Returns one node, or fails with NotFound (NOT_FOUND).
 	GetNode(context.Context, *GetNodeRequest) (*GetNodeResponse, error)
-	// Lists nodes, by name.
+	// Lists nodes, sorted by name.
 	ListNodes(context.Context, *ListNodesRequest) (*ListNodesResponse, error)
-	// First every matching node and SYNCED, then each change; as WatchPods.
+	// Sends every matching node, then SYNCED, and then each change, like WatchPods.
 	WatchNodes(*WatchNodesRequest, grpc.ServerStreamingServer[WatchNodesResponse]) error
 	// Replaces a node's labels, annotations, unschedulable and taints.
 	UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error)
-	// Forgets a node that has no session and no pods. FailedPrecondition NODE_IN_USE.
+	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }

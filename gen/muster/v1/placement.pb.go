@@ -21,17 +21,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// TaintEffect is what a taint does to pods that do not tolerate it.
+// TaintEffect defines how a taint affects pods that do not tolerate it.
 type TaintEffect int32
 
 const (
-	// In a toleration every effect; in a taint refused.
+	// Matches all effects in a toleration. It is invalid in a taint.
 	TaintEffect_TAINT_EFFECT_UNSPECIFIED TaintEffect = 0
-	// No new ones are placed there.
+	// New pods are kept off the node.
 	TaintEffect_TAINT_EFFECT_NO_SCHEDULE TaintEffect = 1
-	// They are placed there where no other node takes them.
+	// New pods are placed on the node only if they fit on no other node.
 	TaintEffect_TAINT_EFFECT_PREFER_NO_SCHEDULE TaintEffect = 2
-	// No new ones are placed there, and those that are there leave.
+	// New pods are kept off the node, and running pods are evicted.
 	TaintEffect_TAINT_EFFECT_NO_EXECUTE TaintEffect = 3
 )
 
@@ -78,15 +78,15 @@ func (TaintEffect) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{0}
 }
 
-// NodePolicy says whether what keeps a pod off a node counts.
+// NodePolicy defines whether nodes on which a pod cannot run are included when computing skew.
 type NodePolicy int32
 
 const (
 	// The field's default.
 	NodePolicy_NODE_POLICY_UNSPECIFIED NodePolicy = 0
-	// Nodes that it keeps the pod off count for nothing.
+	// Nodes on which the pod cannot run are excluded.
 	NodePolicy_NODE_POLICY_HONOR NodePolicy = 1
-	// They count.
+	// Nodes are included even if the pod cannot run on them.
 	NodePolicy_NODE_POLICY_IGNORE NodePolicy = 2
 )
 
@@ -135,11 +135,11 @@ func (NodePolicy) EnumDescriptor() ([]byte, []int) {
 type Toleration_Operator int32
 
 const (
-	// EQUAL.
+	// Selects the default, EQUAL.
 	Toleration_OPERATOR_UNSPECIFIED Toleration_Operator = 0
-	// The taint has this value.
+	// The values of the taint and the toleration must be equal.
 	Toleration_OPERATOR_EQUAL Toleration_Operator = 1
-	// Every value; this one must be empty.
+	// Any value matches. The toleration's value must be empty.
 	Toleration_OPERATOR_EXISTS Toleration_Operator = 2
 )
 
@@ -184,23 +184,23 @@ func (Toleration_Operator) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{1, 0}
 }
 
-// How a requirement compares.
+// Operator is the comparison to perform.
 type NodeRequirement_Operator int32
 
 const (
-	// Refused.
+	// Invalid. The server rejects this value.
 	NodeRequirement_OPERATOR_UNSPECIFIED NodeRequirement_Operator = 0
-	// The value is one of values.
+	// The label's value is listed in values.
 	NodeRequirement_OPERATOR_IN NodeRequirement_Operator = 1
-	// The label is absent or its value is none of values.
+	// The label is absent, or its value is not listed in values.
 	NodeRequirement_OPERATOR_NOT_IN NodeRequirement_Operator = 2
-	// The label is there.
+	// The label exists.
 	NodeRequirement_OPERATOR_EXISTS NodeRequirement_Operator = 3
 	// The label is absent.
 	NodeRequirement_OPERATOR_DOES_NOT_EXIST NodeRequirement_Operator = 4
-	// The value is a whole number greater than the one of values.
+	// The label's value is an integer greater than values[0].
 	NodeRequirement_OPERATOR_GT NodeRequirement_Operator = 5
-	// The value is a whole number less than the one of values.
+	// The label's value is an integer less than values[0].
 	NodeRequirement_OPERATOR_LT NodeRequirement_Operator = 6
 )
 
@@ -253,15 +253,15 @@ func (NodeRequirement_Operator) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{7, 0}
 }
 
-// What to do with a pod that would make it uneven.
+// WhenUnsatisfiable defines whether the constraint is a requirement or a preference.
 type TopologySpreadConstraint_WhenUnsatisfiable int32
 
 const (
-	// Refused.
+	// Invalid. The server rejects this value.
 	TopologySpreadConstraint_WHEN_UNSATISFIABLE_UNSPECIFIED TopologySpreadConstraint_WhenUnsatisfiable = 0
-	// It is not placed there.
+	// The pod is never placed in a domain in which it would exceed max_skew.
 	TopologySpreadConstraint_WHEN_UNSATISFIABLE_DO_NOT_SCHEDULE TopologySpreadConstraint_WhenUnsatisfiable = 1
-	// It is placed where there are the fewest.
+	// The pod prefers the domains with the fewest matching pods.
 	TopologySpreadConstraint_WHEN_UNSATISFIABLE_SCHEDULE_ANYWAY TopologySpreadConstraint_WhenUnsatisfiable = 2
 )
 
@@ -306,14 +306,14 @@ func (TopologySpreadConstraint_WhenUnsatisfiable) EnumDescriptor() ([]byte, []in
 	return file_muster_v1_placement_proto_rawDescGZIP(), []int{11, 0}
 }
 
-// Taint keeps pods off a node that do not tolerate it.
+// Taint keeps pods off a node unless they tolerate it.
 type Taint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As a label's key. With the effect unique on a node.
+	// A valid label key. The pair of key and effect must be unique on a node.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// As a label's value; may be empty.
+	// A valid label value. It may be empty.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// Required.
+	// The effect. Required.
 	Effect        TaintEffect `protobuf:"varint,3,opt,name=effect,proto3,enum=muster.v1.TaintEffect" json:"effect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -370,18 +370,18 @@ func (x *Taint) GetEffect() TaintEffect {
 	return TaintEffect_TAINT_EFFECT_UNSPECIFIED
 }
 
-// Toleration lets a pod onto nodes with a taint.
+// Toleration allows a pod to run on nodes with a matching taint.
 type Toleration struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The taint's key; empty with EXISTS: every key.
+	// The taint's key. An empty key matches all keys and requires EXISTS.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// How value is compared.
 	Operator Toleration_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.Toleration_Operator" json:"operator,omitempty"`
 	// The taint's value.
 	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	// The taint's effect; unspecified: every effect.
+	// The taint's effect. UNSPECIFIED matches all effects.
 	Effect TaintEffect `protobuf:"varint,4,opt,name=effect,proto3,enum=muster.v1.TaintEffect" json:"effect,omitempty"`
-	// How long a NO_EXECUTE taint is tolerated; unset: for ever, 0 or less: not at all.
+	// How long a NO_EXECUTE taint is tolerated. Unset means forever, and 0 or less means immediate eviction.
 	TolerationSeconds *int64 `protobuf:"varint,5,opt,name=toleration_seconds,json=tolerationSeconds,proto3,oneof" json:"toleration_seconds,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -452,14 +452,14 @@ func (x *Toleration) GetTolerationSeconds() int64 {
 	return 0
 }
 
-// Affinity is where a pod wants to be.
+// Affinity constrains a pod's placement by node labels and by the location of other pods.
 type Affinity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By the labels of nodes.
+	// Selects nodes by their labels.
 	Node *NodeAffinity `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Near these pods.
+	// Places the pod in the same topology domain as matching pods.
 	Pod *PodAffinity `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Away from these pods.
+	// Keeps the pod out of the topology domains of matching pods.
 	PodAnti       *PodAffinity `protobuf:"bytes,3,opt,name=pod_anti,json=podAnti,proto3" json:"pod_anti,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -516,12 +516,12 @@ func (x *Affinity) GetPodAnti() *PodAffinity {
 	return nil
 }
 
-// NodeAffinity chooses nodes.
+// NodeAffinity selects the nodes that a pod requires or prefers.
 type NodeAffinity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What the node must match; unset: every node does.
+	// If set, the node must match this selector.
 	Required *NodeSelector `protobuf:"bytes,1,opt,name=required,proto3" json:"required,omitempty"`
-	// What is preferred; at most 64.
+	// Up to 64 weighted preferences.
 	Preferred     []*PreferredNodeTerm `protobuf:"bytes,2,rep,name=preferred,proto3" json:"preferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -571,10 +571,10 @@ func (x *NodeAffinity) GetPreferred() []*PreferredNodeTerm {
 	return nil
 }
 
-// NodeSelector matches the nodes that one of its terms matches.
+// NodeSelector matches a node if any of its terms does.
 type NodeSelector struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 64.
+	// Between 1 and 64 terms.
 	Terms         []*NodeTerm `protobuf:"bytes,1,rep,name=terms,proto3" json:"terms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -617,12 +617,12 @@ func (x *NodeSelector) GetTerms() []*NodeTerm {
 	return nil
 }
 
-// NodeTerm matches a node that meets all of its requirements, of which there must be one.
+// NodeTerm matches a node that meets all of its requirements. An empty term matches no node.
 type NodeTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// On the node's labels; at most 64.
+	// Up to 64 requirements on the node's labels.
 	MatchExpressions []*NodeRequirement `protobuf:"bytes,1,rep,name=match_expressions,json=matchExpressions,proto3" json:"match_expressions,omitempty"`
-	// On the node's fields, of which metadata.name is the only one; at most 64.
+	// Up to 64 requirements on the node's fields. The only supported field is metadata.name.
 	MatchFields   []*NodeRequirement `protobuf:"bytes,2,rep,name=match_fields,json=matchFields,proto3" json:"match_fields,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -672,12 +672,12 @@ func (x *NodeTerm) GetMatchFields() []*NodeRequirement {
 	return nil
 }
 
-// PreferredNodeTerm prefers the nodes that a term matches.
+// PreferredNodeTerm raises the score of the nodes that match a term.
 type PreferredNodeTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 100.
+	// The weight, from 1 to 100.
 	Weight int32 `protobuf:"varint,1,opt,name=weight,proto3" json:"weight,omitempty"`
-	// What they match.
+	// Selects the preferred nodes.
 	Term          *NodeTerm `protobuf:"bytes,2,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -732,9 +732,9 @@ type NodeRequirement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The label's key, or the field.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// How it compares.
+	// The comparison to perform.
 	Operator NodeRequirement_Operator `protobuf:"varint,2,opt,name=operator,proto3,enum=muster.v1.NodeRequirement_Operator" json:"operator,omitempty"`
-	// For IN and NOT_IN 1 to 1,000, for GT and LT one, otherwise none.
+	// The values to compare with. IN and NOT_IN need 1 to 1,000, GT and LT exactly one, and the other operators allow none.
 	Values        []string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -791,12 +791,12 @@ func (x *NodeRequirement) GetValues() []string {
 	return nil
 }
 
-// PodAffinity is about the pods that are near.
+// PodAffinity contains the terms of an inter-pod affinity or anti-affinity.
 type PodAffinity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What must be so when the pod is placed; at most 64.
+	// Up to 64 terms that must be satisfied when the pod is placed.
 	Required []*PodTerm `protobuf:"bytes,1,rep,name=required,proto3" json:"required,omitempty"`
-	// What is preferred; at most 64.
+	// Up to 64 weighted preferences.
 	Preferred     []*WeightedPodTerm `protobuf:"bytes,2,rep,name=preferred,proto3" json:"preferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -846,16 +846,16 @@ func (x *PodAffinity) GetPreferred() []*WeightedPodTerm {
 	return nil
 }
 
-// PodTerm means pods, and says what is near.
+// PodTerm selects a set of pods and defines which nodes count as co-located with them.
 type PodTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which pods; unset: none.
+	// Selects pods by label. An unset selector matches no pods.
 	LabelSelector *LabelSelector `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// Of every namespace.
+	// If true, pods in all namespaces are considered.
 	AllNamespaces bool `protobuf:"varint,2,opt,name=all_namespaces,json=allNamespaces,proto3" json:"all_namespaces,omitempty"`
-	// Of these namespaces; empty: of the pod's own.
+	// The namespaces to consider, by default that of the pod being placed.
 	Namespaces []string `protobuf:"bytes,3,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
-	// The label of nodes: those with the same value are near each other. Required.
+	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey   string `protobuf:"bytes,4,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -922,9 +922,9 @@ func (x *PodTerm) GetTopologyKey() string {
 // WeightedPodTerm is a PodTerm that is preferred.
 type WeightedPodTerm struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 100.
+	// The weight, from 1 to 100.
 	Weight int32 `protobuf:"varint,1,opt,name=weight,proto3" json:"weight,omitempty"`
-	// What is preferred.
+	// The term to which the weight applies.
 	Term          *PodTerm `protobuf:"bytes,2,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -974,24 +974,25 @@ func (x *WeightedPodTerm) GetTerm() *PodTerm {
 	return nil
 }
 
-// TopologySpreadConstraint keeps like pods evenly spread over the values of a label of nodes.
+// TopologySpreadConstraint spreads matching pods evenly across topology domains.
 type TopologySpreadConstraint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By how many pods a domain may be above the emptiest; at least 1.
+	// How many more pods a domain may have than the domain with the fewest. It is at least 1.
 	MaxSkew int32 `protobuf:"varint,1,opt,name=max_skew,json=maxSkew,proto3" json:"max_skew,omitempty"`
-	// The label of nodes. Required.
+	// A node label. Nodes with the same value form a topology domain. Required.
 	TopologyKey string `protobuf:"bytes,2,opt,name=topology_key,json=topologyKey,proto3" json:"topology_key,omitempty"`
-	// What to do otherwise.
+	// Whether the constraint is a requirement or a preference.
 	WhenUnsatisfiable TopologySpreadConstraint_WhenUnsatisfiable `protobuf:"varint,3,opt,name=when_unsatisfiable,json=whenUnsatisfiable,proto3,enum=muster.v1.TopologySpreadConstraint_WhenUnsatisfiable" json:"when_unsatisfiable,omitempty"`
-	// Which pods of the pod's namespace are counted; unset: none.
+	// Selects the pods to count, within the pod's namespace. An unset selector matches no pods.
 	LabelSelector *LabelSelector `protobuf:"bytes,4,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// With fewer domains the emptiest counts as empty; at least 1, default 1. Only with DO_NOT_SCHEDULE.
+	// With fewer domains than this, the skew is measured against zero pods. It is at least 1, defaults to 1 and needs
+	// DO_NOT_SCHEDULE.
 	MinDomains *int32 `protobuf:"varint,5,opt,name=min_domains,json=minDomains,proto3,oneof" json:"min_domains,omitempty"`
-	// Of nodes that node_selector and node affinity leave out. Default HONOR.
+	// Applies to nodes that do not match the pod's node selector or node affinity. The default is HONOR.
 	NodeAffinityPolicy NodePolicy `protobuf:"varint,6,opt,name=node_affinity_policy,json=nodeAffinityPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_affinity_policy,omitempty"`
-	// Of nodes with taints that the pod does not tolerate. Default IGNORE.
+	// Applies to nodes with taints that the pod does not tolerate. The default is IGNORE.
 	NodeTaintsPolicy NodePolicy `protobuf:"varint,7,opt,name=node_taints_policy,json=nodeTaintsPolicy,proto3,enum=muster.v1.NodePolicy" json:"node_taints_policy,omitempty"`
-	// Labels of the pod that counted pods must have with the same value; at most 64.
+	// Up to 64 label keys. Only pods that have the same values for them as the pod being placed are counted.
 	MatchLabelKeys []string `protobuf:"bytes,8,rep,name=match_label_keys,json=matchLabelKeys,proto3" json:"match_label_keys,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1083,12 +1084,12 @@ func (x *TopologySpreadConstraint) GetMatchLabelKeys() []string {
 	return nil
 }
 
-// ExplainPodRequest names a pod.
+// ExplainPodRequest is the request of ExplainPod.
 type ExplainPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1138,10 +1139,10 @@ func (x *ExplainPodRequest) GetName() string {
 	return ""
 }
 
-// ExplainPodResponse has every node.
+// ExplainPodResponse is the response of ExplainPod.
 type ExplainPodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// The result for every node, sorted by name.
 	Nodes         []*NodeFit `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1184,12 +1185,12 @@ func (x *ExplainPodResponse) GetNodes() []*NodeFit {
 	return nil
 }
 
-// NodeFit is whether a pod fits a node.
+// NodeFit reports whether a pod fits on a node.
 type NodeFit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// Why it does not fit; empty where it does.
+	// Why the pod does not fit. It is empty if the pod fits.
 	Refusal       string `protobuf:"bytes,2,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

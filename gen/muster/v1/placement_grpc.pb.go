@@ -26,9 +26,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PlacementService says where pods may be.
+// PlacementService explains placement decisions.
 type PlacementServiceClient interface {
-	// Says of each node whether a pod fits it now, and why not. NotFound NOT_FOUND; Unavailable NOT_LEADER.
+	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND) or Unavailable
+	// (NOT_LEADER).
 	ExplainPod(ctx context.Context, in *ExplainPodRequest, opts ...grpc.CallOption) (*ExplainPodResponse, error)
 }
 
@@ -54,9 +55,10 @@ func (c *placementServiceClient) ExplainPod(ctx context.Context, in *ExplainPodR
 // All implementations must embed UnimplementedPlacementServiceServer
 // for forward compatibility.
 //
-// PlacementService says where pods may be.
+// PlacementService explains placement decisions.
 type PlacementServiceServer interface {
-	// Says of each node whether a pod fits it now, and why not. NotFound NOT_FOUND; Unavailable NOT_LEADER.
+	// Reports for each node whether a pod currently fits, and if not, why. Fails with NotFound (NOT_FOUND) or Unavailable
+	// (NOT_LEADER).
 	ExplainPod(context.Context, *ExplainPodRequest) (*ExplainPodResponse, error)
 	mustEmbedUnimplementedPlacementServiceServer()
 }

@@ -23,17 +23,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// FailoverClass says what happens to a pod whose node is lost.
+// FailoverClass defines what happens to a pod when its node is lost.
 type FailoverClass int32
 
 const (
-	// Refused.
+	// Invalid. The server rejects this value.
 	FailoverClass_FAILOVER_CLASS_UNSPECIFIED FailoverClass = 0
-	// Moves at once; may run twice for a moment.
+	// The pod moves immediately and may briefly run twice.
 	FailoverClass_FAILOVER_CLASS_FAST FailoverClass = 1
-	// Moves when the old instance is certainly dead.
+	// The pod moves once the old instance is guaranteed to be dead.
 	FailoverClass_FAILOVER_CLASS_FENCED FailoverClass = 2
-	// Waits for a person.
+	// The pod moves only at a user's request.
 	FailoverClass_FAILOVER_CLASS_STAY FailoverClass = 3
 )
 
@@ -80,17 +80,17 @@ func (FailoverClass) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{0}
 }
 
-// RestartPolicy says which exits lead to a restart.
+// RestartPolicy defines whether a container is restarted after it exits.
 type RestartPolicy int32
 
 const (
-	// The default: for a pod ALWAYS, for a container the pod's.
+	// Selects the default. A pod defaults to ALWAYS, and a container inherits the pod's policy.
 	RestartPolicy_RESTART_POLICY_UNSPECIFIED RestartPolicy = 0
-	// After every exit.
+	// Restart after every exit.
 	RestartPolicy_RESTART_POLICY_ALWAYS RestartPolicy = 1
-	// After an exit code other than 0.
+	// Restart after a non-zero exit code.
 	RestartPolicy_RESTART_POLICY_ON_FAILURE RestartPolicy = 2
-	// After none.
+	// Never restart.
 	RestartPolicy_RESTART_POLICY_NEVER RestartPolicy = 3
 )
 
@@ -137,19 +137,19 @@ func (RestartPolicy) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{1}
 }
 
-// PodPhase is where a pod stands in its life.
+// PodPhase is the stage of a pod's lifecycle.
 type PodPhase int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	PodPhase_POD_PHASE_UNSPECIFIED PodPhase = 0
-	// Not all containers have run yet.
+	// At least one container has not started yet.
 	PodPhase_POD_PHASE_PENDING PodPhase = 1
-	// At least one container runs, or will again.
+	// At least one container is running or will be restarted.
 	PodPhase_POD_PHASE_RUNNING PodPhase = 2
-	// All containers ended with exit code 0. Final.
+	// All containers exited with code 0. This phase is final.
 	PodPhase_POD_PHASE_SUCCEEDED PodPhase = 3
-	// All containers ended, one of them badly. Final.
+	// All containers have terminated, and at least one failed. This phase is final.
 	PodPhase_POD_PHASE_FAILED PodPhase = 4
 )
 
@@ -198,17 +198,17 @@ func (PodPhase) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{2}
 }
 
-// Eviction is what an eviction does.
+// Eviction is the action that EvictPod took.
 type Eviction int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	Eviction_EVICTION_UNSPECIFIED Eviction = 0
-	// The pod is deleted; its workload makes another.
+	// The pod is deleted, and its workload creates a replacement.
 	Eviction_EVICTION_DELETE Eviction = 1
-	// The pod, a bare one, is stopped and bound elsewhere with its name and uid.
+	// The bare pod is stopped and bound to another node. It keeps its name and UID.
 	Eviction_EVICTION_MOVE Eviction = 2
-	// Nothing is left to do: it is leaving already.
+	// No action was needed, because the pod is already leaving its node.
 	Eviction_EVICTION_UNDER_WAY Eviction = 3
 )
 
@@ -255,39 +255,39 @@ func (Eviction) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{3}
 }
 
-// StoryKind is what a story is about.
+// StoryKind classifies a diagnosis.
 type StoryKind int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	StoryKind_STORY_KIND_UNSPECIFIED StoryKind = 0
 	// The pod is ready, and nothing has happened since it started.
 	StoryKind_STORY_KIND_HEALTHY StoryKind = 1
-	// It is bound to no node.
+	// The pod is not bound to a node.
 	StoryKind_STORY_KIND_PENDING StoryKind = 2
-	// A container can not be started, or not yet.
+	// A container is waiting to start or cannot start.
 	StoryKind_STORY_KIND_STARTING StoryKind = 3
-	// A liveness probe had a container killed.
+	// A container was killed because its liveness probe failed.
 	StoryKind_STORY_KIND_LIVENESS StoryKind = 4
-	// A startup probe had a container killed, or has not succeeded yet.
+	// A container's startup probe failed or has not succeeded yet.
 	StoryKind_STORY_KIND_STARTUP StoryKind = 5
-	// A container took more memory than it may.
+	// A container exceeded its memory limit.
 	StoryKind_STORY_KIND_OOM_KILLED StoryKind = 6
-	// A container ended by itself.
+	// A container exited by itself.
 	StoryKind_STORY_KIND_CRASHED StoryKind = 7
 	// A postStart hook failed.
 	StoryKind_STORY_KIND_HOOK StoryKind = 8
 	// A container was stopped for another reason.
 	StoryKind_STORY_KIND_STOPPED StoryKind = 9
-	// The pod is on another node than before.
+	// The pod has moved to another node.
 	StoryKind_STORY_KIND_MOVED StoryKind = 10
-	// A probe or a gate keeps it from being ready.
+	// A readiness probe or a readiness gate keeps the pod from being ready.
 	StoryKind_STORY_KIND_UNREADY StoryKind = 11
-	// Its node is not Ready.
+	// The pod's node is not Ready.
 	StoryKind_STORY_KIND_NODE StoryKind = 12
-	// It is being deleted.
+	// The pod is being deleted.
 	StoryKind_STORY_KIND_DELETING StoryKind = 13
-	// It has ended for good.
+	// The pod has finished and will not restart.
 	StoryKind_STORY_KIND_FINISHED StoryKind = 14
 )
 
@@ -356,29 +356,29 @@ func (StoryKind) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_pod_proto_rawDescGZIP(), []int{4}
 }
 
-// StoryStepKind is what one step of a story tells of.
+// StoryStepKind classifies a step of a diagnosis.
 type StoryStepKind int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	StoryStepKind_STORY_STEP_KIND_UNSPECIFIED StoryStepKind = 0
 	// A container started.
 	StoryStepKind_STORY_STEP_KIND_STARTED StoryStepKind = 1
-	// A probe was asked.
+	// A probe ran.
 	StoryStepKind_STORY_STEP_KIND_ATTEMPT StoryStepKind = 2
-	// A container was asked to end.
+	// The agent began to stop a container.
 	StoryStepKind_STORY_STEP_KIND_KILL StoryStepKind = 3
-	// A container ended.
+	// A container exited.
 	StoryStepKind_STORY_STEP_KIND_ENDED StoryStepKind = 4
-	// What a container wrote last.
+	// The step contains a container's last output.
 	StoryStepKind_STORY_STEP_KIND_OUTPUT StoryStepKind = 5
-	// A restart waits.
+	// A restart is delayed by backoff.
 	StoryStepKind_STORY_STEP_KIND_BACKOFF StoryStepKind = 6
-	// A phase of a move ended.
+	// A phase of a failover completed.
 	StoryStepKind_STORY_STEP_KIND_PHASE StoryStepKind = 7
-	// What is believed of a probe, a container, the pod or its node has changed.
+	// The state of a probe, a container, the pod or its node changed.
 	StoryStepKind_STORY_STEP_KIND_STANDING StoryStepKind = 8
-	// Somebody asked for something.
+	// An action was requested, such as deleting the pod.
 	StoryStepKind_STORY_STEP_KIND_ASKED StoryStepKind = 9
 )
 
@@ -440,18 +440,18 @@ func (StoryStepKind) EnumDescriptor() ([]byte, []int) {
 // Pod is a group of containers that are placed, run and moved together.
 type Pod struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name, labels and the like.
+	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// What is wanted.
+	// The desired state.
 	Spec *PodSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
-	// What is seen; ignored in writes.
+	// The observed state. Ignored in writes.
 	Status *PodStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
-	// The node it is bound to; empty while pending. Ignored in writes.
+	// The node to which the pod is bound, or empty. Ignored in writes.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// The epoch of its binding: the store revision at which it was bound. 0 while pending. Ignored in writes.
+	// The store revision at which the pod was bound to its node, or 0 if it is not bound. Ignored in writes.
 	Epoch int64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The class of its binding, else the class its next binding gets. Ignored in writes: annotate
-	// muster.dev/failover instead.
+	// The class of the pod's binding, or of its next binding if it has none. Ignored in writes. To set it, use the
+	// annotation muster.dev/failover.
 	FailoverClass FailoverClass `protobuf:"varint,6,opt,name=failover_class,json=failoverClass,proto3,enum=muster.v1.FailoverClass" json:"failover_class,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -529,46 +529,50 @@ func (x *Pod) GetFailoverClass() FailoverClass {
 	return FailoverClass_FAILOVER_CLASS_UNSPECIFIED
 }
 
-// PodSpec is what the user wants of a pod.
+// PodSpec is the desired state of a pod.
 type PodSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 64 containers.
 	Containers []*Container `protobuf:"bytes,1,rep,name=containers,proto3" json:"containers,omitempty"`
 	// At most 64 volumes.
 	Volumes []*Volume `protobuf:"bytes,2,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	// Default ALWAYS.
+	// The restart policy, by default ALWAYS.
 	RestartPolicy RestartPolicy `protobuf:"varint,3,opt,name=restart_policy,json=restartPolicy,proto3,enum=muster.v1.RestartPolicy" json:"restart_policy,omitempty"`
-	// Between SIGTERM and SIGKILL; default 30s, at least 0.
+	// The time between SIGTERM and SIGKILL. It must not be negative and defaults to 30s.
 	TerminationGrace *durationpb.Duration `protobuf:"bytes,4,opt,name=termination_grace,json=terminationGrace,proto3" json:"termination_grace,omitempty"`
-	// Labels that the node must carry.
+	// Labels that the node must have.
 	NodeSelector map[string]string `protobuf:"bytes,5,rep,name=node_selector,json=nodeSelector,proto3" json:"node_selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Condition types that must be True, besides ContainersReady, for the pod to be Ready.
+	// The conditions that must be True, in addition to ContainersReady, for the pod to be Ready.
 	ReadinessGates []string `protobuf:"bytes,6,rep,name=readiness_gates,json=readinessGates,proto3" json:"readiness_gates,omitempty"`
-	// Default: the pod's name. A DNS-1123 label.
+	// The host name, a DNS-1123 label. It defaults to the pod's name.
 	Hostname string `protobuf:"bytes,7,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	// Run one after the other before the containers; one whose restart_policy is ALWAYS is a sidecar: the next follows once
-	// it has started, and it runs on beside the containers. At most 64 together with them.
+	// Containers that run in order before the regular containers. An init container with restart_policy ALWAYS is a
+	// sidecar, which keeps running and delays the next container only until it has started. A pod has at most 64
+	// containers in total.
 	InitContainers []*Container `protobuf:"bytes,8,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
 	// Puts all containers into one PID namespace. Default false.
 	ShareProcessNamespace bool `protobuf:"varint,9,opt,name=share_process_namespace,json=shareProcessNamespace,proto3" json:"share_process_namespace,omitempty"`
-	// Uses the node's network instead of an address of the pod's own. Default false.
+	// If true, the pod uses the node's network and has no separate address.
 	HostNetwork bool `protobuf:"varint,10,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
 	// Uses the node's PID namespace. Default false.
 	HostPid bool `protobuf:"varint,11,opt,name=host_pid,json=hostPid,proto3" json:"host_pid,omitempty"`
 	// Uses the node's IPC namespace. Default false.
 	HostIpc bool `protobuf:"varint,12,opt,name=host_ipc,json=hostIpc,proto3" json:"host_ipc,omitempty"`
-	// What all containers run as, unless they say otherwise.
+	// The pod's security context, which containers may override.
 	Security *PodSecurity `protobuf:"bytes,13,opt,name=security,proto3" json:"security,omitempty"`
-	// Whom the pod's programs ask for names: "ClusterFirst" or empty: the cluster's, which asks the node's for the rest; with
-	// host_network and empty, or "Default": the node's; "None": dns_config alone.
+	// Selects the pod's DNS servers:
+	//   - "ClusterFirst" or empty: cluster DNS, which forwards other names to the node's servers. With host_network, it acts like "Default".
+	//   - "ClusterFirstWithHostNet": cluster DNS, even with host_network.
+	//   - "Default": the node's servers.
+	//   - "None": only the servers in dns_config.
 	DnsPolicy string `protobuf:"bytes,14,opt,name=dns_policy,json=dnsPolicy,proto3" json:"dns_policy,omitempty"`
-	// What is added to that. Unset: nothing.
+	// Optional resolver settings, added to those that dns_policy selects.
 	DnsConfig *DnsConfig `protobuf:"bytes,15,opt,name=dns_config,json=dnsConfig,proto3" json:"dns_config,omitempty"`
-	// Where the pod must or wants to be.
+	// Placement constraints based on node labels and on other pods.
 	Affinity *Affinity `protobuf:"bytes,20,opt,name=affinity,proto3" json:"affinity,omitempty"`
-	// Taints of nodes that the pod puts up with; at most 64.
+	// Up to 64 tolerations of node taints.
 	Tolerations []*Toleration `protobuf:"bytes,21,rep,name=tolerations,proto3" json:"tolerations,omitempty"`
-	// How like pods are spread; at most 16.
+	// Up to 16 constraints that spread matching pods across topology domains.
 	TopologySpreadConstraints []*TopologySpreadConstraint `protobuf:"bytes,22,rep,name=topology_spread_constraints,json=topologySpreadConstraints,proto3" json:"topology_spread_constraints,omitempty"`
 	// Names of Secrets in the pod's namespace with registry credentials; at most 64.
 	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
@@ -748,14 +752,14 @@ func (x *PodSpec) GetDisableServiceLinks() bool {
 	return false
 }
 
-// DnsConfig is added to what a pod's /etc/resolv.conf says.
+// DnsConfig contains additional entries for a pod's /etc/resolv.conf.
 type DnsConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// IP addresses; at most 3.
 	Nameservers []string `protobuf:"bytes,1,rep,name=nameservers,proto3" json:"nameservers,omitempty"`
-	// At most 32.
+	// Up to 32 search domains.
 	Searches []string `protobuf:"bytes,2,rep,name=searches,proto3" json:"searches,omitempty"`
-	// At most 32.
+	// Up to 32 resolver options.
 	Options       []*DnsOption `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -815,9 +819,9 @@ func (x *DnsConfig) GetOptions() []*DnsOption {
 // DnsOption is an option of a resolver.
 type DnsOption struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "ndots".
+	// The name, for example "ndots".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// May be empty.
+	// The optional value.
 	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -867,20 +871,20 @@ func (x *DnsOption) GetValue() string {
 	return ""
 }
 
-// PodSecurity is what all containers of a pod run as, unless they say otherwise.
+// PodSecurity is a pod's security context. Containers may override it.
 type PodSecurity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A user id, 0 to 2147483647. Unset: the node's default.
+	// A user ID from 0 to 2147483647. If unset, the node's default applies.
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
-	// A group id, 0 to 2147483647. Unset: the user's own on the node.
+	// A group ID from 0 to 2147483647. It defaults to the user's primary group.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
 	// Refuses to start a container as user 0. Default false.
 	RunAsNonRoot bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3" json:"run_as_non_root,omitempty"`
-	// Further groups of the processes; at most 64.
+	// Up to 64 supplemental groups for the pod's processes.
 	SupplementalGroups []int64 `protobuf:"varint,4,rep,packed,name=supplemental_groups,json=supplementalGroups,proto3" json:"supplemental_groups,omitempty"`
-	// A group id that owns the emptyDir volumes and is a further group of the processes. Unset: none.
+	// An optional group ID that owns the emptyDir volumes and is added to the supplemental groups.
 	FsGroup *int64 `protobuf:"varint,5,opt,name=fs_group,json=fsGroup,proto3,oneof" json:"fs_group,omitempty"`
-	// "RuntimeDefault" or "Unconfined", the default.
+	// The seccomp profile: "Unconfined" (default) or "RuntimeDefault".
 	Seccomp       string `protobuf:"bytes,6,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -958,24 +962,24 @@ func (x *PodSecurity) GetSeccomp() string {
 	return ""
 }
 
-// ContainerSecurity is what a container may do.
+// ContainerSecurity is a container's security context.
 type ContainerSecurity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A user id, 0 to 2147483647. Unset: the pod's.
+	// A user id, 0 to 2147483647. It defaults to the pod's setting.
 	RunAsUser *int64 `protobuf:"varint,1,opt,name=run_as_user,json=runAsUser,proto3,oneof" json:"run_as_user,omitempty"`
-	// A group id, 0 to 2147483647. Unset: the pod's.
+	// A group id, 0 to 2147483647. It defaults to the pod's setting.
 	RunAsGroup *int64 `protobuf:"varint,2,opt,name=run_as_group,json=runAsGroup,proto3,oneof" json:"run_as_group,omitempty"`
-	// Refuses to start as user 0. Unset: the pod's.
+	// Refuses to start as user 0. It defaults to the pod's setting.
 	RunAsNonRoot *bool `protobuf:"varint,3,opt,name=run_as_non_root,json=runAsNonRoot,proto3,oneof" json:"run_as_non_root,omitempty"`
 	// Capabilities to add, without CAP_, or ALL; at most 64.
 	AddCapabilities []string `protobuf:"bytes,4,rep,name=add_capabilities,json=addCapabilities,proto3" json:"add_capabilities,omitempty"`
 	// Capabilities to drop, without CAP_, or ALL; at most 64.
 	DropCapabilities []string `protobuf:"bytes,5,rep,name=drop_capabilities,json=dropCapabilities,proto3" json:"drop_capabilities,omitempty"`
-	// Makes everything read-only but the volumes, /tmp and the pod's own directory. Default false.
+	// If true, all paths are read-only except volumes, /tmp and the pod's directory.
 	ReadOnlyRootFilesystem bool `protobuf:"varint,6,opt,name=read_only_root_filesystem,json=readOnlyRootFilesystem,proto3" json:"read_only_root_filesystem,omitempty"`
-	// False keeps set-user-ID programs from giving more rights. Unset: true.
+	// If false, set-user-ID programs cannot gain privileges. The default is true.
 	AllowPrivilegeEscalation *bool `protobuf:"varint,7,opt,name=allow_privilege_escalation,json=allowPrivilegeEscalation,proto3,oneof" json:"allow_privilege_escalation,omitempty"`
-	// "RuntimeDefault" or "Unconfined". Default: the pod's.
+	// "RuntimeDefault" or "Unconfined". It defaults to the pod's setting.
 	Seccomp       string `protobuf:"bytes,8,opt,name=seccomp,proto3" json:"seccomp,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1072,41 +1076,42 @@ type Container struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, unique in the pod.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// An image reference; empty runs a command of the host.
+	// An image reference. If it is empty, the command runs directly on the host.
 	Image string `protobuf:"bytes,2,opt,name=image,proto3" json:"image,omitempty"`
 	// The program and its first arguments; $(NAME) is expanded from env.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// Further arguments, expanded likewise.
+	// Arguments appended to command. $(NAME) is expanded from env.
 	Args []string `protobuf:"bytes,4,rep,name=args,proto3" json:"args,omitempty"`
-	// Absolute. Default: the image's, then "/".
+	// An absolute path. It defaults to the image's working directory, then to "/".
 	WorkingDir string `protobuf:"bytes,5,opt,name=working_dir,json=workingDir,proto3" json:"working_dir,omitempty"`
 	// At most 1,000 variables.
 	Env []*EnvVar `protobuf:"bytes,6,rep,name=env,proto3" json:"env,omitempty"`
 	// Declared ports; at most 100.
 	Ports []*ContainerPort `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
-	// What placement counts. Default: nothing.
+	// The resources to reserve on the node. A missing request defaults to the limit.
 	Requests *ResourceList `protobuf:"bytes,8,opt,name=requests,proto3" json:"requests,omitempty"`
-	// What it is held to. Default: nothing.
+	// The maximum resources that the container may use. By default there is no limit.
 	Limits *ResourceList `protobuf:"bytes,9,opt,name=limits,proto3" json:"limits,omitempty"`
 	// At most 64 mounts.
 	Mounts []*VolumeMount `protobuf:"bytes,10,rep,name=mounts,proto3" json:"mounts,omitempty"`
-	// Unset: no such probe.
+	// The optional liveness probe.
 	Liveness *Probe `protobuf:"bytes,11,opt,name=liveness,proto3" json:"liveness,omitempty"`
-	// Unset: no such probe.
+	// The optional readiness probe.
 	Readiness *Probe `protobuf:"bytes,12,opt,name=readiness,proto3" json:"readiness,omitempty"`
-	// Unset: no such probe.
+	// The optional startup probe.
 	Startup *Probe `protobuf:"bytes,13,opt,name=startup,proto3" json:"startup,omitempty"`
-	// Default: the pod's.
+	// If set, overrides the pod's restart policy.
 	RestartPolicy RestartPolicy `protobuf:"varint,14,opt,name=restart_policy,json=restartPolicy,proto3,enum=muster.v1.RestartPolicy" json:"restart_policy,omitempty"`
-	// Looked at before restart_policy, which must then be set; at most 20.
+	// Up to 20 rules that take precedence over restart_policy. They require restart_policy to be set.
 	RestartRules []*RestartRule `protobuf:"bytes,15,rep,name=restart_rules,json=restartRules,proto3" json:"restart_rules,omitempty"`
-	// What it may do.
+	// The container's security context.
 	Security *ContainerSecurity `protobuf:"bytes,16,opt,name=security,proto3" json:"security,omitempty"`
-	// Variables from all keys of ConfigMaps and Secrets, which env overrides; at most 64.
+	// Up to 64 ConfigMaps and Secrets to import as environment variables. Entries in env take precedence.
 	EnvFrom []*EnvFrom `protobuf:"bytes,17,rep,name=env_from,json=envFrom,proto3" json:"env_from,omitempty"`
-	// Unset: no hooks.
+	// The optional lifecycle hooks and stop signal.
 	Lifecycle *Lifecycle `protobuf:"bytes,20,opt,name=lifecycle,proto3" json:"lifecycle,omitempty"`
-	// "Always", "IfNotPresent" or "Never". Default: "Always" for the tag "latest" and without tag and digest, otherwise "IfNotPresent".
+	// "Always", "IfNotPresent" or "Never". The default is "Always" if the image has the tag "latest" or has neither tag
+	// nor digest. Otherwise it is "IfNotPresent".
 	ImagePullPolicy string `protobuf:"bytes,21,opt,name=image_pull_policy,json=imagePullPolicy,proto3" json:"image_pull_policy,omitempty"`
 	// The file in which the container may leave a termination message. Default "/dev/termination-log".
 	TerminationMessagePath string `protobuf:"bytes,22,opt,name=termination_message_path,json=terminationMessagePath,proto3" json:"termination_message_path,omitempty"`
@@ -1302,16 +1307,16 @@ func (x *Container) GetEphemeralStorageLimitBytes() int64 {
 	return 0
 }
 
-// EnvFrom makes variables of the keys of a ConfigMap or Secret.
+// EnvFrom imports all keys of a ConfigMap or Secret as environment variables.
 type EnvFrom struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Put before each key; may be empty.
+	// An optional prefix for the variable names.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// "ConfigMap" or "Secret".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Its name.
+	// The object's name.
 	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	// Its absence is no error. Default false.
+	// If true, the object may be missing.
 	Optional      bool `protobuf:"varint,4,opt,name=optional,proto3" json:"optional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1380,11 +1385,11 @@ type KeyReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "ConfigMap" or "Secret".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Its name.
+	// The object's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The key in it.
+	// The key of the value.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// The absence of either is no error. Default false.
+	// If true, the object or the key may be missing.
 	Optional      bool `protobuf:"varint,4,opt,name=optional,proto3" json:"optional,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1448,14 +1453,14 @@ func (x *KeyReference) GetOptional() bool {
 	return false
 }
 
-// ResourceReference is an amount that a container asks for or is held to.
+// ResourceReference refers to a container's resource request or limit.
 type ResourceReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The container; empty: the one whose variable this is.
+	// The container's name. It defaults to the container that declares the environment variable.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
 	// "limits.cpu", "limits.memory", "requests.cpu" or "requests.memory".
 	Resource string `protobuf:"bytes,2,opt,name=resource,proto3" json:"resource,omitempty"`
-	// The unit that it is counted in, rounded up, in thousandths of a core or byte; default 1000.
+	// The unit of the result, in thousandths of a core or byte. The result is rounded up. The default is 1000.
 	DivisorMilli  int64 `protobuf:"varint,3,opt,name=divisor_milli,json=divisorMilli,proto3" json:"divisor_milli,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1512,15 +1517,16 @@ func (x *ResourceReference) GetDivisorMilli() int64 {
 	return 0
 }
 
-// Lifecycle is what is done at moments of a container's life.
+// Lifecycle contains a container's lifecycle hooks and stop signal.
 type Lifecycle struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When an instance has started: until it is done, no probe is asked and the next container waits. When it fails, the
-	// instance is killed. It may be done twice, should the agent restart meanwhile.
+	// Runs after an instance starts. Probes and the next container wait until it finishes. If it fails, the instance is
+	// killed. It may run twice if the agent restarts.
 	PostStart *Hook `protobuf:"bytes,1,opt,name=post_start,json=postStart,proto3" json:"post_start,omitempty"`
-	// Before an instance is asked to end, within its grace; not when it ends by itself, nor when the node's lease runs out.
+	// Runs before the stop signal is sent, within the grace period. It does not run if the container exits by itself or
+	// the node's lease expires.
 	PreStop *Hook `protobuf:"bytes,2,opt,name=pre_stop,json=preStop,proto3" json:"pre_stop,omitempty"`
-	// The signal that stops the container, such as "SIGQUIT". Default: the image's, then "SIGTERM".
+	// The signal that stops the container, such as "SIGQUIT". It defaults to the image's stop signal, then to "SIGTERM".
 	StopSignal    string `protobuf:"bytes,3,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1577,10 +1583,10 @@ func (x *Lifecycle) GetStopSignal() string {
 	return ""
 }
 
-// Hook is one thing to do.
+// Hook is the action of a lifecycle hook.
 type Hook struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Handler:
 	//
@@ -1661,17 +1667,17 @@ type isHook_Handler interface {
 }
 
 type Hook_Exec struct {
-	// Runs a command, in which $(NAME) is not expanded; another exit code than 0 is a failure.
+	// Runs a command without expanding $(NAME). A non-zero exit code is a failure.
 	Exec *ExecAction `protobuf:"bytes,1,opt,name=exec,proto3,oneof"`
 }
 
 type Hook_HttpGet struct {
-	// Sends a GET; no answer is a failure.
+	// Sends an HTTP GET request. Any response counts as success.
 	HttpGet *HttpGetAction `protobuf:"bytes,2,opt,name=http_get,json=httpGet,proto3,oneof"`
 }
 
 type Hook_Sleep struct {
-	// Waits.
+	// Waits for a fixed time.
 	Sleep *SleepAction `protobuf:"bytes,3,opt,name=sleep,proto3,oneof"`
 }
 
@@ -1681,10 +1687,10 @@ func (*Hook_HttpGet) isHook_Handler() {}
 
 func (*Hook_Sleep) isHook_Handler() {}
 
-// SleepAction waits.
+// SleepAction is a hook that waits for a fixed time.
 type SleepAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At least 0 and at most the pod's termination grace.
+	// The time to wait, from 0 to the pod's termination grace period.
 	Duration      *durationpb.Duration `protobuf:"bytes,1,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1727,12 +1733,12 @@ func (x *SleepAction) GetDuration() *durationpb.Duration {
 	return nil
 }
 
-// RestartRule restarts a container, or all of its pod, after certain exit codes.
+// RestartRule restarts a container, or all containers of its pod, after certain exit codes.
 type RestartRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "Restart" or "RestartAllContainers".
 	Action string `protobuf:"bytes,1,opt,name=action,proto3" json:"action,omitempty"`
-	// True: the exit code is one of exit_codes. False: it is none of them.
+	// If true, the rule matches the codes in exit_codes. If false, it matches all other codes.
 	In bool `protobuf:"varint,2,opt,name=in,proto3" json:"in,omitempty"`
 	// At most 255 codes.
 	ExitCodes     []int32 `protobuf:"varint,3,rep,packed,name=exit_codes,json=exitCodes,proto3" json:"exit_codes,omitempty"`
@@ -1796,14 +1802,14 @@ type EnvVar struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The variable's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Its value, with $(NAME) expanded; empty when field_path is set.
+	// The literal value, in which $(NAME) is expanded. It must be empty if another source is set.
 	Value string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	// A field of the pod: metadata.{name,namespace,uid,labels['…'],annotations['…']}, spec.nodeName,
+	// A field of the pod: metadata.{name,namespace,UID,labels['…'],annotations['…']}, spec.nodeName,
 	// status.{podIP,hostIP}.
 	FieldPath string `protobuf:"bytes,3,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
-	// A value of a ConfigMap or Secret; instead of value.
+	// Takes the value from a ConfigMap or Secret.
 	Key *KeyReference `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
-	// A resource of a container; instead of value.
+	// Takes the value from a container's resource request or limit.
 	Resource      *ResourceReference `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1877,13 +1883,13 @@ func (x *EnvVar) GetResource() *ResourceReference {
 // ContainerPort is a declared port.
 type ContainerPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 15 characters, unique in the pod; may be empty.
+	// An optional name of at most 15 characters, unique in the container.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 1 to 65535.
+	// The port number, from 1 to 65535.
 	Number int32 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	// "TCP" (default) or "UDP".
 	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// A port of the node that leads to this one, 1 to 65535; 0 for none.
+	// The node's port that is forwarded to this port, from 1 to 65535. Zero means no host port.
 	HostPort      int32 `protobuf:"varint,4,opt,name=host_port,json=hostPort,proto3" json:"host_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1947,7 +1953,7 @@ func (x *ContainerPort) GetHostPort() int32 {
 	return 0
 }
 
-// ResourceList has amounts of what a node gives; 0 means none.
+// ResourceList is an amount of CPU and memory. Zero means unset.
 type ResourceList struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Thousandths of a core, at least 0.
@@ -2002,18 +2008,18 @@ func (x *ResourceList) GetMemoryBytes() int64 {
 	return 0
 }
 
-// Volume is a source of files.
+// Volume is storage that containers can mount. Exactly one of host_path, empty_dir and files must be set.
 type Volume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A DNS-1123 label, unique in the pod.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// An absolute path of the node.
+	// An absolute path on the node.
 	HostPath string `protobuf:"bytes,2,opt,name=host_path,json=hostPath,proto3" json:"host_path,omitempty"`
-	// "" (no check), "Directory", "DirectoryOrCreate", "File" or "FileOrCreate".
+	// "" (no check), "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice" or "BlockDevice".
 	HostPathType string `protobuf:"bytes,3,opt,name=host_path_type,json=hostPathType,proto3" json:"host_path_type,omitempty"`
-	// A directory that lives as long as the pod on its node; instead of host_path.
+	// A scratch directory that is removed when the pod leaves its node.
 	EmptyDir *EmptyDir `protobuf:"bytes,4,opt,name=empty_dir,json=emptyDir,proto3" json:"empty_dir,omitempty"`
-	// Files made from ConfigMaps, Secrets and the pod itself; instead of host_path.
+	// Files from ConfigMaps, Secrets or the downward API.
 	Files         *FilesVolume `protobuf:"bytes,5,opt,name=files,proto3" json:"files,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2084,14 +2090,15 @@ func (x *Volume) GetFiles() *FilesVolume {
 	return nil
 }
 
-// FilesVolume is a directory with files that follow their sources: a change appears in all of them at once.
+// FilesVolume is a volume whose content comes from ConfigMaps, Secrets or the downward API. It is updated atomically
+// when a source changes.
 type FilesVolume struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// "configMap", "secret", "downwardAPI", each with one source of that kind, or "projected".
+	// "configMap", "secret", "downwardAPI" or "projected". The first three need exactly one source of the same kind.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The files' mode, 0 to 0777; default 0644.
 	DefaultMode int32 `protobuf:"varint,2,opt,name=default_mode,json=defaultMode,proto3" json:"default_mode,omitempty"`
-	// At most 64.
+	// Up to 64 sources.
 	Sources       []*FileSource `protobuf:"bytes,3,rep,name=sources,proto3" json:"sources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2148,16 +2155,16 @@ func (x *FilesVolume) GetSources() []*FileSource {
 	return nil
 }
 
-// FileSource is where files of a volume come from.
+// FileSource provides some of the files in a FilesVolume.
 type FileSource struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "configMap", "secret" or "downwardAPI".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The ConfigMap's or Secret's name.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// The absence of it, or of a key in items, is no error. Default false.
+	// If true, the object or a key listed in items may be missing.
 	Optional bool `protobuf:"varint,3,opt,name=optional,proto3" json:"optional,omitempty"`
-	// Which keys; default all, each a file of its name. Those of downwardAPI are always given. At most 1,000.
+	// Up to 1,000 files. By default, each key becomes a file of the same name. The downward API has no default.
 	Items         []*FileItem `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2226,13 +2233,13 @@ type FileItem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key of a ConfigMap or Secret.
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Below the volume's root; relative and without "..".
+	// The path relative to the volume's root. It must not contain "..".
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// 0 to 0777; unset: the volume's.
+	// The file mode, from 0 to 0777. It defaults to the volume's default_mode.
 	Mode *int32 `protobuf:"varint,3,opt,name=mode,proto3,oneof" json:"mode,omitempty"`
-	// Of downwardAPI: a field of the pod, metadata.{name,namespace,uid,labels,annotations,labels['…'],annotations['…']}.
+	// For the downward API, a field of the pod: metadata.{name,namespace,uid,labels,annotations,labels['…'],annotations['…']}.
 	FieldPath string `protobuf:"bytes,4,opt,name=field_path,json=fieldPath,proto3" json:"field_path,omitempty"`
-	// Of downwardAPI: a resource of a container.
+	// For the downward API, a container's resource request or limit.
 	Resource      *ResourceReference `protobuf:"bytes,5,opt,name=resource,proto3" json:"resource,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2303,12 +2310,12 @@ func (x *FileItem) GetResource() *ResourceReference {
 	return nil
 }
 
-// EmptyDir is a directory of the pod's own, which any user may write in.
+// EmptyDir is a pod's scratch directory. It is writable by all users.
 type EmptyDir struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Keeps it in memory. Default false: on the node's disk.
+	// If true, the directory is stored in memory instead of on the node's disk.
 	Memory bool `protobuf:"varint,1,opt,name=memory,proto3" json:"memory,omitempty"`
-	// In bytes; 0 for none.
+	// The size limit in bytes, or 0 for no limit.
 	SizeLimitBytes int64 `protobuf:"varint,2,opt,name=size_limit_bytes,json=sizeLimitBytes,proto3" json:"size_limit_bytes,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2358,16 +2365,16 @@ func (x *EmptyDir) GetSizeLimitBytes() int64 {
 	return 0
 }
 
-// VolumeMount puts a volume at a path of the container.
+// VolumeMount mounts a volume in a container.
 type VolumeMount struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The volume's name.
 	Volume string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// Absolute. Where a node has no mount namespaces it must equal the host_path.
+	// The absolute path in the container. On nodes without mount namespaces, it must equal the volume's host_path.
 	Path string `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
-	// Default false.
+	// If true, the volume is mounted read-only.
 	ReadOnly bool `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// A path below the volume's root, relative and without ".."; default: the root.
+	// The relative path within the volume to mount, by default its root. It must not contain "..".
 	SubPath       string `protobuf:"bytes,4,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2431,28 +2438,28 @@ func (x *VolumeMount) GetSubPath() string {
 	return ""
 }
 
-// PodStatus is what the holder of a pod says of it.
+// PodStatus is the observed state of a pod, as reported by its agent.
 type PodStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Where it stands.
+	// The pod's phase.
 	Phase PodPhase `protobuf:"varint,1,opt,name=phase,proto3,enum=muster.v1.PodPhase" json:"phase,omitempty"`
-	// One word that explains the phase; mostly empty.
+	// A machine-readable reason for the phase. It is usually empty.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence for people; mostly empty.
+	// A human-readable explanation of the phase. It is usually empty.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
-	// By type at most one each.
+	// The pod's conditions, at most one of each type.
 	Conditions []*Condition `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// The pod's address; empty before it has one.
+	// The pod's IP address. It is empty until an address has been assigned.
 	PodIp string `protobuf:"bytes,5,opt,name=pod_ip,json=podIp,proto3" json:"pod_ip,omitempty"`
 	// The node's address.
 	HostIp string `protobuf:"bytes,6,opt,name=host_ip,json=hostIp,proto3" json:"host_ip,omitempty"`
-	// When the agent first took the pod.
+	// When the agent accepted the pod.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
-	// One for each container of the spec, in its order.
+	// The status of each regular container, in the order of the spec.
 	Containers []*ContainerStatus `protobuf:"bytes,8,rep,name=containers,proto3" json:"containers,omitempty"`
-	// "kernel" or "best-effort" for a fenced pod: who ends it at its deadline. Otherwise empty.
+	// How the fence is enforced: "kernel" or "best-effort". It is empty for pods that are not fenced.
 	Fence string `protobuf:"bytes,9,opt,name=fence,proto3" json:"fence,omitempty"`
-	// One for each init container of the spec, in its order.
+	// The status of each init container, in the order of the spec.
 	InitContainers []*ContainerStatus `protobuf:"bytes,10,rep,name=init_containers,json=initContainers,proto3" json:"init_containers,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -2558,24 +2565,24 @@ func (x *PodStatus) GetInitContainers() []*ContainerStatus {
 	return nil
 }
 
-// ContainerStatus is what is seen of one container.
+// ContainerStatus is the observed state of a container.
 type ContainerStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The container's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The id of the newest instance; empty before the first.
+	// The ID of the latest instance. It is empty until the container first starts.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	// As in the spec.
+	// The image reference from the spec.
 	Image string `protobuf:"bytes,3,opt,name=image,proto3" json:"image,omitempty"`
-	// Whether its startup probe has succeeded, or it runs and has none.
+	// Whether the container is running and has passed its startup probe, if it has one.
 	Started bool `protobuf:"varint,4,opt,name=started,proto3" json:"started,omitempty"`
-	// Whether its readiness probe says so, or it is started and has none.
+	// Whether the container has started and passes its readiness probe, if it has one.
 	Ready bool `protobuf:"varint,5,opt,name=ready,proto3" json:"ready,omitempty"`
-	// How often a new instance replaced an old one.
+	// The number of restarts.
 	Restarts int32 `protobuf:"varint,6,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	// What it does now.
+	// The current state.
 	State *ContainerState `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	// How the instance before it ended; unset before the first restart.
+	// The final state of the previous instance. It is unset until the first restart.
 	Last *ContainerState `protobuf:"bytes,8,opt,name=last,proto3" json:"last,omitempty"`
 	// The image of the newest instance: "REPOSITORY@sha256:…", or "sha256:…" for an image without a registry digest.
 	ImageId       string `protobuf:"bytes,9,opt,name=image_id,json=imageId,proto3" json:"image_id,omitempty"`
@@ -2676,10 +2683,10 @@ func (x *ContainerStatus) GetImageId() string {
 	return ""
 }
 
-// ContainerState is what a container does.
+// ContainerState is one of waiting, running and terminated.
 type ContainerState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one; unset means waiting without a reason.
+	// An unset state means that the container is waiting, with no reason given.
 	//
 	// Types that are valid to be assigned to State:
 	//
@@ -2760,17 +2767,17 @@ type isContainerState_State interface {
 }
 
 type ContainerState_Waiting struct {
-	// It does not run yet, or again.
+	// The container is waiting to start or restart.
 	Waiting *ContainerWaiting `protobuf:"bytes,1,opt,name=waiting,proto3,oneof"`
 }
 
 type ContainerState_Running struct {
-	// It runs.
+	// The container is running.
 	Running *ContainerRunning `protobuf:"bytes,2,opt,name=running,proto3,oneof"`
 }
 
 type ContainerState_Terminated struct {
-	// It has ended.
+	// The container has exited.
 	Terminated *ContainerTerminated `protobuf:"bytes,3,opt,name=terminated,proto3,oneof"`
 }
 
@@ -2780,12 +2787,12 @@ func (*ContainerState_Running) isContainerState_State() {}
 
 func (*ContainerState_Terminated) isContainerState_State() {}
 
-// ContainerWaiting is a container that does not run yet, or again.
+// ContainerWaiting is the state of a container that is waiting to start or restart.
 type ContainerWaiting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For example "CrashLoopBackOff".
+	// The reason, for example "CrashLoopBackOff".
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence for people.
+	// A human-readable explanation.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2835,7 +2842,7 @@ func (x *ContainerWaiting) GetMessage() string {
 	return ""
 }
 
-// ContainerRunning is a container that runs.
+// ContainerRunning is the state of a running container.
 type ContainerRunning struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// When the instance was started.
@@ -2881,22 +2888,22 @@ func (x *ContainerRunning) GetStartedAt() *timestamppb.Timestamp {
 	return nil
 }
 
-// ContainerTerminated is a container that has ended.
+// ContainerTerminated is the state of a container that has exited.
 type ContainerTerminated struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 128 + signal for a death by signal.
+	// The exit code, or 128 + signal if a signal killed the process.
 	ExitCode int32 `protobuf:"varint,1,opt,name=exit_code,json=exitCode,proto3" json:"exit_code,omitempty"`
-	// 0 for an exit.
+	// The signal that killed the process, or 0 if it exited normally.
 	Signal int32 `protobuf:"varint,2,opt,name=signal,proto3" json:"signal,omitempty"`
-	// For example "Completed", "Error", "LeaseExpired".
+	// The reason, for example "Completed", "Error", "LeaseExpired".
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The container's termination message (at most 4096 bytes), or why it could not start.
 	Message string `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`
 	// When the instance was started.
 	StartedAt *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=started_at,json=startedAt,proto3" json:"started_at,omitempty"`
-	// When it ended.
+	// When the instance exited.
 	FinishedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=finished_at,json=finishedAt,proto3" json:"finished_at,omitempty"`
-	// The instance's id.
+	// The instance's ID.
 	Id            string `protobuf:"bytes,7,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2981,12 +2988,12 @@ func (x *ContainerTerminated) GetId() string {
 	return ""
 }
 
-// GetPodRequest names a pod.
+// GetPodRequest is the request of GetPod.
 type GetPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3036,7 +3043,7 @@ func (x *GetPodRequest) GetName() string {
 	return ""
 }
 
-// GetPodResponse has the pod.
+// GetPodResponse is the response of GetPod.
 type GetPodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
@@ -3082,16 +3089,16 @@ func (x *GetPodResponse) GetPod() *Pod {
 	return nil
 }
 
-// PodFilter chooses pods; every field that is set must match.
+// PodFilter selects pods. All fields that are set must match.
 type PodFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all namespaces.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// A label selector in kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The node the pod is bound to; empty: any or none.
+	// If set, selects only pods that are bound to this node.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
-	// The pod's name; empty: any.
+	// If set, the pod's name must match.
 	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3155,14 +3162,14 @@ func (x *PodFilter) GetName() string {
 	return ""
 }
 
-// ListPodsRequest asks for one page.
+// ListPodsRequest is the request of ListPods.
 type ListPodsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which pods.
+	// Selects the pods.
 	Filter *PodFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3219,14 +3226,14 @@ func (x *ListPodsRequest) GetPageToken() string {
 	return ""
 }
 
-// ListPodsResponse has one page.
+// ListPodsResponse is the response of ListPods.
 type ListPodsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pods, by namespace and name.
+	// The pods, sorted by namespace and name.
 	Pods []*Pod `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The store revision of the list: watch from here.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3283,12 +3290,12 @@ func (x *ListPodsResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchPodsRequest asks for changes.
+// WatchPodsRequest is the request of WatchPods.
 type WatchPodsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which pods.
+	// Selects the pods.
 	Filter *PodFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Only changes after this revision; 0: first everything that is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3338,14 +3345,14 @@ func (x *WatchPodsRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchPodsResponse is one change.
+// WatchPodsResponse describes one change.
 type WatchPodsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The pod as it is then; unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Pod *Pod `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The revision to resume after.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3402,12 +3409,12 @@ func (x *WatchPodsResponse) GetRevision() int64 {
 	return 0
 }
 
-// CreatePodRequest has a new pod.
+// CreatePodRequest is the request of CreatePod.
 type CreatePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Validate, default and place it, but store nothing.
+	// If true, the pod is defaulted, validated and placed, but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3457,12 +3464,13 @@ func (x *CreatePodRequest) GetValidateOnly() bool {
 	return false
 }
 
-// CreatePodResponse has the stored pod.
+// CreatePodResponse is the response of CreatePod.
 type CreatePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod as stored; with validate_only as it would be, with the node that it would go to now.
+	// The stored pod. With validate_only, it is the pod that would be stored, with the node that would be chosen now.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Findings that are no errors; each begins with the path, but the last where the pod fits nowhere now, which says why.
+	// Warnings, each starting with a field path. If the pod currently fits on no node, a final warning without a path
+	// explains why.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3512,14 +3520,14 @@ func (x *CreatePodResponse) GetWarnings() []string {
 	return nil
 }
 
-// UpdatePodRequest has the wanted pod.
+// UpdatePodRequest is the request of UpdatePod.
 type UpdatePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The whole pod; meta.revision makes the write conditional.
+	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Create it when it does not exist.
+	// If true, the object is created if it does not exist.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Validate and default it, but store nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3576,14 +3584,14 @@ func (x *UpdatePodRequest) GetValidateOnly() bool {
 	return false
 }
 
-// UpdatePodResponse has the stored pod.
+// UpdatePodResponse is the response of UpdatePod.
 type UpdatePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod as stored.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// What was done.
+	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
-	// Findings that are no errors; each begins with the path.
+	// Warnings, each starting with a field path.
 	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3640,19 +3648,19 @@ func (x *UpdatePodResponse) GetWarnings() []string {
 	return nil
 }
 
-// DeletePodRequest names a pod.
+// DeletePodRequest is the request of DeletePod.
 type DeletePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only if the pod has this uid; empty: whatever it has.
+	// If set, the object must have this UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// At least 0; unset: the pod's own.
+	// If set, overrides the pod's termination grace period. It must not be negative.
 	Grace *durationpb.Duration `protobuf:"bytes,4,opt,name=grace,proto3" json:"grace,omitempty"`
-	// For a pod on a lost node: forget its binding without waiting for the fence. A second instance may then run at
-	// once. Audited.
+	// If true, the binding of a pod on a lost node is dropped without waiting for the fence. Two instances may then run
+	// at the same time. The request is recorded in the audit log.
 	AllowSecondCopy bool `protobuf:"varint,5,opt,name=allow_second_copy,json=allowSecondCopy,proto3" json:"allow_second_copy,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -3723,10 +3731,10 @@ func (x *DeletePodRequest) GetAllowSecondCopy() bool {
 	return false
 }
 
-// DeletePodResponse has the pod as it was marked.
+// DeletePodResponse is the response of DeletePod.
 type DeletePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod with its delete_time; its uid tells when it is gone.
+	// The pod with delete_time set. Deletion is complete when no pod with this UID exists.
 	Pod           *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3769,14 +3777,14 @@ func (x *DeletePodResponse) GetPod() *Pod {
 	return nil
 }
 
-// MovePodRequest names a pod.
+// MovePodRequest is the request of MovePod.
 type MovePodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Move a stay pod off a lost node, though its old instance may still run.
+	// If true, a pod of class stay is moved off a lost node even though its old instance may still be running.
 	AcceptRisk    bool `protobuf:"varint,3,opt,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3833,10 +3841,10 @@ func (x *MovePodRequest) GetAcceptRisk() bool {
 	return false
 }
 
-// MovePodResponse has the pod.
+// MovePodResponse is the response of MovePod.
 type MovePodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod; the move goes on after this.
+	// The pod's current state. The move continues after the call returns.
 	Pod           *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3879,24 +3887,24 @@ func (x *MovePodResponse) GetPod() *Pod {
 	return nil
 }
 
-// ReadPodLogsRequest chooses what to read.
+// ReadPodLogsRequest is the request of ReadPodLogs.
 type ReadPodLogsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// May be empty where the pod has one container.
+	// The container's name. It may be empty if the pod has only one container.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
-	// Of the instance before the newest one.
+	// If true, the log of the previous instance is read.
 	Previous bool `protobuf:"varint,4,opt,name=previous,proto3" json:"previous,omitempty"`
-	// Go on with what comes.
+	// If true, new output is streamed as it is written.
 	Follow bool `protobuf:"varint,5,opt,name=follow,proto3" json:"follow,omitempty"`
-	// The last so many lines; unset: all.
+	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,6,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// Only lines of this last while; unset: all.
+	// If set, only lines newer than this duration are returned.
 	Since *durationpb.Duration `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
-	// Put each line's time in front.
+	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,8,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3988,10 +3996,10 @@ func (x *ReadPodLogsRequest) GetTimestamps() bool {
 	return false
 }
 
-// ReadPodLogsResponse is a piece of the log.
+// ReadPodLogsResponse contains a chunk of the log.
 type ReadPodLogsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4089,22 +4097,22 @@ func (x *TerminalSize) GetRows() uint32 {
 	return 0
 }
 
-// ExecStart says what to run.
+// ExecStart specifies the command to run.
 type ExecStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Default: the first of the pod's regular containers.
+	// The container's name. It defaults to the pod's first regular container.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
 	// The program and its arguments, not run by a shell. Required.
 	Command []string `protobuf:"bytes,4,rep,name=command,proto3" json:"command,omitempty"`
-	// The command reads what is sent; otherwise it reads nothing.
+	// If true, the client's input is passed to the command. Otherwise its stdin is empty.
 	Stdin bool `protobuf:"varint,5,opt,name=stdin,proto3" json:"stdin,omitempty"`
-	// On a terminal: what it writes is all stdout.
+	// If true, the command runs in a terminal and all its output arrives as stdout.
 	Tty bool `protobuf:"varint,6,opt,name=tty,proto3" json:"tty,omitempty"`
-	// The terminal's size at first; may be unset.
+	// The optional initial size of the terminal.
 	Size          *TerminalSize `protobuf:"bytes,7,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4189,10 +4197,10 @@ func (x *ExecStart) GetSize() *TerminalSize {
 	return nil
 }
 
-// ExecPodRequest is what a caller says. At most 64 KiB.
+// ExecPodRequest is a message from the client of ExecPod. It is limited to 64 KiB.
 type ExecPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Input:
 	//
@@ -4283,22 +4291,22 @@ type isExecPodRequest_Input interface {
 }
 
 type ExecPodRequest_Start struct {
-	// First, once.
+	// Sent exactly once, as the first message.
 	Start *ExecStart `protobuf:"bytes,1,opt,name=start,proto3,oneof"`
 }
 
 type ExecPodRequest_Stdin struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stdin []byte `protobuf:"bytes,2,opt,name=stdin,proto3,oneof"`
 }
 
 type ExecPodRequest_StdinClosed struct {
-	// Nothing more is written. Always true.
+	// Closes the command's stdin. Always true.
 	StdinClosed bool `protobuf:"varint,3,opt,name=stdin_closed,json=stdinClosed,proto3,oneof"`
 }
 
 type ExecPodRequest_Size struct {
-	// The terminal has another size.
+	// Resizes the terminal.
 	Size *TerminalSize `protobuf:"bytes,4,opt,name=size,proto3,oneof"`
 }
 
@@ -4310,10 +4318,10 @@ func (*ExecPodRequest_StdinClosed) isExecPodRequest_Input() {}
 
 func (*ExecPodRequest_Size) isExecPodRequest_Input() {}
 
-// ExecPodResponse is what a command has written, or how it has ended.
+// ExecPodResponse contains output of the command or its exit code.
 type ExecPodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Output:
 	//
@@ -4404,22 +4412,22 @@ type isExecPodResponse_Output interface {
 }
 
 type ExecPodResponse_Container struct {
-	// First, once: the container that was chosen.
+	// The name of the selected container. It is sent once, as the first message.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3,oneof"`
 }
 
 type ExecPodResponse_Stdout struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stdout []byte `protobuf:"bytes,2,opt,name=stdout,proto3,oneof"`
 }
 
 type ExecPodResponse_Stderr struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stderr []byte `protobuf:"bytes,3,opt,name=stderr,proto3,oneof"`
 }
 
 type ExecPodResponse_ExitCode struct {
-	// It has ended: its exit code, 128 + signal for a death by signal. The last message.
+	// The exit code, or 128 + signal if a signal killed the command. This is the last message.
 	ExitCode int32 `protobuf:"varint,4,opt,name=exit_code,json=exitCode,proto3,oneof"`
 }
 
@@ -4431,20 +4439,20 @@ func (*ExecPodResponse_Stderr) isExecPodResponse_Output() {}
 
 func (*ExecPodResponse_ExitCode) isExecPodResponse_Output() {}
 
-// EvictPodRequest names a pod.
+// EvictPodRequest is the request of EvictPod.
 type EvictPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only if it has this uid; empty: whatever it has.
+	// If set, the object must have this UID.
 	Uid string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Only if it is bound to this node; empty: wherever it is. Aborted REVISION_CONFLICT.
+	// If set, the call fails with Aborted (REVISION_CONFLICT) unless the pod is bound to this node.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// Time between SIGTERM and SIGKILL where the pod is deleted; unset: its own. A bare pod moves with its own.
+	// If set, overrides the grace period of a pod that is deleted. It does not apply to a bare pod, which is moved.
 	Grace *durationpb.Duration `protobuf:"bytes,5,opt,name=grace,proto3" json:"grace,omitempty"`
-	// Only say what would happen.
+	// If true, the call only reports the action that it would take.
 	ValidateOnly  bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4522,12 +4530,12 @@ func (x *EvictPodRequest) GetValidateOnly() bool {
 	return false
 }
 
-// EvictPodResponse says what was done.
+// EvictPodResponse is the response of EvictPod.
 type EvictPodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod as it is then.
+	// The pod's state after the call.
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// What was done.
+	// The action that was taken.
 	Eviction      Eviction `protobuf:"varint,2,opt,name=eviction,proto3,enum=muster.v1.Eviction" json:"eviction,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4577,14 +4585,14 @@ func (x *EvictPodResponse) GetEviction() Eviction {
 	return Eviction_EVICTION_UNSPECIFIED
 }
 
-// PortForwardStart says what to connect to.
+// PortForwardStart specifies the pod and port to connect to.
 type PortForwardStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// 1 to 65535. Required.
+	// The port number, from 1 to 65535. Required.
 	Port          int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4641,10 +4649,10 @@ func (x *PortForwardStart) GetPort() int32 {
 	return 0
 }
 
-// PortForwardPodRequest is what a caller says. At most 64 KiB.
+// PortForwardPodRequest is a message from the client of PortForwardPod. It is limited to 64 KiB.
 type PortForwardPodRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Input:
 	//
@@ -4725,17 +4733,17 @@ type isPortForwardPodRequest_Input interface {
 }
 
 type PortForwardPodRequest_Start struct {
-	// First, once.
+	// Sent exactly once, as the first message.
 	Start *PortForwardStart `protobuf:"bytes,1,opt,name=start,proto3,oneof"`
 }
 
 type PortForwardPodRequest_Data struct {
-	// At most 32 KiB for the pod.
+	// Up to 32 KiB of data to send to the pod.
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
 }
 
 type PortForwardPodRequest_DataClosed struct {
-	// Nothing more is sent to the pod. Always true.
+	// The client has closed its sending side of the connection. Always true.
 	DataClosed bool `protobuf:"varint,3,opt,name=data_closed,json=dataClosed,proto3,oneof"`
 }
 
@@ -4745,10 +4753,10 @@ func (*PortForwardPodRequest_Data) isPortForwardPodRequest_Input() {}
 
 func (*PortForwardPodRequest_DataClosed) isPortForwardPodRequest_Input() {}
 
-// PortForwardPodResponse is what comes from the pod.
+// PortForwardPodResponse contains data from the pod or a change of the connection's state.
 type PortForwardPodResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Output:
 	//
@@ -4829,17 +4837,17 @@ type isPortForwardPodResponse_Output interface {
 }
 
 type PortForwardPodResponse_Connected struct {
-	// First, once: the connection stands. Always true.
+	// The connection is established. It is sent once, as the first message. Always true.
 	Connected bool `protobuf:"varint,1,opt,name=connected,proto3,oneof"`
 }
 
 type PortForwardPodResponse_Data struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof"`
 }
 
 type PortForwardPodResponse_DataClosed struct {
-	// The pod sends nothing more. Always true.
+	// The pod has closed its sending side of the connection. Always true.
 	DataClosed bool `protobuf:"varint,3,opt,name=data_closed,json=dataClosed,proto3,oneof"`
 }
 
@@ -4849,14 +4857,14 @@ func (*PortForwardPodResponse_Data) isPortForwardPodResponse_Output() {}
 
 func (*PortForwardPodResponse_DataClosed) isPortForwardPodResponse_Output() {}
 
-// GetPodStoryRequest names a pod.
+// GetPodStoryRequest is the request of GetPodStory.
 type GetPodStoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only what is about this container; empty: all.
+	// If set, limits the diagnosis to this container.
 	Container     string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4913,10 +4921,10 @@ func (x *GetPodStoryRequest) GetContainer() string {
 	return ""
 }
 
-// GetPodStoryResponse has the story.
+// GetPodStoryResponse is the response of GetPodStory.
 type GetPodStoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The story.
+	// The diagnosis.
 	Story         *PodStory `protobuf:"bytes,1,opt,name=story,proto3" json:"story,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4959,26 +4967,26 @@ func (x *GetPodStoryResponse) GetStory() *PodStory {
 	return nil
 }
 
-// PodStory is what led to where a pod stands.
+// PodStory is a diagnosis that explains how a pod reached its current state. "muster why" prints it.
 type PodStory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The node it is bound to; empty for none.
+	// The node to which the pod is bound, or empty.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// What it is about.
+	// The category of the diagnosis.
 	Kind StoryKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.StoryKind" json:"kind,omitempty"`
-	// One sentence for people.
+	// A one-sentence summary.
 	Summary string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
-	// In the order in which they happened. At most 64.
+	// Up to 64 steps, in chronological order.
 	Steps []*StoryStep `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
-	// What limits the story, sentences for people: the agent could not be asked, for instance.
+	// Caveats to show to the user, for example that the agent was unreachable.
 	Notes []string `protobuf:"bytes,6,rep,name=notes,proto3" json:"notes,omitempty"`
-	// The agent of its node was asked.
+	// Whether the diagnosis includes data from the pod's agent.
 	FromAgent bool `protobuf:"varint,7,opt,name=from_agent,json=fromAgent,proto3" json:"from_agent,omitempty"`
-	// When it was told, by the coordinator's clock.
+	// When the diagnosis was made, by the coordinator's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=time,proto3" json:"time,omitempty"`
-	// When what the summary tells happened; unset where that is not known.
+	// The time of the event that the summary describes. It is unset if unknown.
 	Since         *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5077,16 +5085,16 @@ func (x *PodStory) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
-// StoryStep is one step of a story.
+// StoryStep is an entry in the timeline of a diagnosis.
 type StoryStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When; unset where that is not known. That of containers and probes is by the clock of their node.
+	// When the step happened. It is unset if unknown. Steps of containers and probes use the node's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
-	// What it tells of.
+	// The category of the step.
 	Kind StoryStepKind `protobuf:"varint,2,opt,name=kind,proto3,enum=muster.v1.StoryStepKind" json:"kind,omitempty"`
-	// The container; empty for the pod.
+	// The container's name. It is empty if the step concerns the whole pod.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
-	// One sentence for people.
+	// A one-sentence description.
 	Text string `protobuf:"bytes,4,opt,name=text,proto3" json:"text,omitempty"`
 	// The attempt, for ATTEMPT.
 	Attempt *ProbeAttempt `protobuf:"bytes,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
@@ -5094,7 +5102,7 @@ type StoryStep struct {
 	Terminated *ContainerTerminated `protobuf:"bytes,6,opt,name=terminated,proto3" json:"terminated,omitempty"`
 	// The name of the phase, such as "fence", for PHASE.
 	Phase string `protobuf:"bytes,7,opt,name=phase,proto3" json:"phase,omitempty"`
-	// How long it took or waits, for PHASE and BACKOFF; what was given to end, for KILL.
+	// The duration of a PHASE, the delay of a BACKOFF, or the grace period of a KILL.
 	Duration      *durationpb.Duration `protobuf:"bytes,8,opt,name=duration,proto3" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -39,37 +39,46 @@ const (
 //
 // PodService reads and writes pods.
 type PodServiceClient interface {
-	// Returns one pod. NotFound NOT_FOUND.
+	// Returns one pod, or fails with NotFound (NOT_FOUND).
 	GetPod(ctx context.Context, in *GetPodRequest, opts ...grpc.CallOption) (*GetPodResponse, error)
-	// Lists pods, by namespace and name.
+	// Lists pods, sorted by namespace and name.
 	ListPods(ctx context.Context, in *ListPodsRequest, opts ...grpc.CallOption) (*ListPodsResponse, error)
-	// First every matching pod and SYNCED, then each change. With a revision: only the changes after it. OutOfRange
-	// REVISION_COMPACTED when those are gone: list again. ResourceExhausted WATCH_TOO_SLOW with the revision to go on from.
+	// Sends every matching pod, then SYNCED, and then each change. Given a revision, it sends only the later changes.
+	//
+	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
+	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
 	WatchPods(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchPodsResponse], error)
-	// Creates a pod. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest that has every finding's path.
+	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
+	// the invalid fields.
 	CreatePod(ctx context.Context, in *CreatePodRequest, opts ...grpc.CallOption) (*CreatePodResponse, error)
-	// Replaces a pod's labels, annotations and the few fields of its spec that may change; everything else that differs
-	// is InvalidArgument.
+	// Replaces a pod's labels, annotations and the few mutable fields of its spec. Any other change fails with InvalidArgument.
 	UpdatePod(ctx context.Context, in *UpdatePodRequest, opts ...grpc.CallOption) (*UpdatePodResponse, error)
-	// Asks for deletion; the pod is gone when its holder has stopped it. Asking again may shorten the grace period.
+	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(ctx context.Context, in *DeletePodRequest, opts ...grpc.CallOption) (*DeletePodResponse, error)
-	// Binds a pod anew on another node: asks its holder to stop it first, or, for a pod on a lost node whose class is
-	// stay, takes the risk of a second instance where accept_risk is set. FailedPrecondition FINISHED for one that has finished.
+	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these reasons:
+	//   - NOT_BOUND: the pod has no node.
+	//   - FINISHED: the pod has finished.
+	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
+	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
 	MovePod(ctx context.Context, in *MovePodRequest, opts ...grpc.CallOption) (*MovePodResponse, error)
-	// What a container wrote, as the agent of its node has it.
+	// Streams a container's log from the agent of its node.
 	ReadPodLogs(ctx context.Context, in *ReadPodLogsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadPodLogsResponse], error)
-	// A command in a running container, on the caller's streams. Whoever may write may do that. The command is killed, with all
-	// that came from it, when the call ends before it.
+	// Runs a command in a running container and streams its input and output. If the call ends first, the command and its
+	// descendants are killed. Needs the role editor.
 	ExecPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExecPodRequest, ExecPodResponse], error)
-	// Takes a pod off its node, if the disruption budgets that it falls under allow that: a pod of a workload is deleted, a
-	// bare pod moves. FailedPrecondition DISRUPTION_BUDGET naming the budget; of bare pods NO_OTHER_NODE for one that fits
-	// nowhere else, FINISHED, NOT_BOUND, and SECOND_INSTANCE_RISK for one of the class stay on a lost node.
+	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
+	// moved. Fails with FailedPrecondition and one of these reasons:
+	//   - DISRUPTION_BUDGET: the budget named in the message forbids the eviction.
+	//   - NO_OTHER_NODE: a bare pod fits on no other node.
+	//   - FINISHED, NOT_BOUND: a bare pod has finished or has no node.
+	//   - SECOND_INSTANCE_RISK: a bare pod, such as one of class stay, may still be running on a lost node.
 	EvictPod(ctx context.Context, in *EvictPodRequest, opts ...grpc.CallOption) (*EvictPodResponse, error)
-	// One TCP connection to a port of a pod, made by the agent of its node, inside the pod's network. Whoever may write may do
-	// that. FailedPrecondition CANNOT_CONNECT where the port refuses. The call ends once both sides send nothing more.
+	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
+	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
+	// the role editor.
 	PortForwardPod(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PortForwardPodRequest, PortForwardPodResponse], error)
-	// What led to a pod's last restart, unreadiness or move, from what its agent and the coordinator keep. Where the agent can not
-	// be asked the story says so, and is told from what the coordinator had of it last. NotFound NOT_FOUND.
+	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
+	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).
 	GetPodStory(ctx context.Context, in *GetPodStoryRequest, opts ...grpc.CallOption) (*GetPodStoryResponse, error)
 }
 
@@ -231,37 +240,46 @@ func (c *podServiceClient) GetPodStory(ctx context.Context, in *GetPodStoryReque
 //
 // PodService reads and writes pods.
 type PodServiceServer interface {
-	// Returns one pod. NotFound NOT_FOUND.
+	// Returns one pod, or fails with NotFound (NOT_FOUND).
 	GetPod(context.Context, *GetPodRequest) (*GetPodResponse, error)
-	// Lists pods, by namespace and name.
+	// Lists pods, sorted by namespace and name.
 	ListPods(context.Context, *ListPodsRequest) (*ListPodsResponse, error)
-	// First every matching pod and SYNCED, then each change. With a revision: only the changes after it. OutOfRange
-	// REVISION_COMPACTED when those are gone: list again. ResourceExhausted WATCH_TOO_SLOW with the revision to go on from.
+	// Sends every matching pod, then SYNCED, and then each change. Given a revision, it sends only the later changes.
+	//
+	// If those changes are no longer available, it fails with OutOfRange (REVISION_COMPACTED), and the client must list
+	// again. A client that falls behind gets ResourceExhausted (WATCH_TOO_SLOW) with the revision to resume from.
 	WatchPods(*WatchPodsRequest, grpc.ServerStreamingServer[WatchPodsResponse]) error
-	// Creates a pod. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest that has every finding's path.
+	// Creates a pod. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details that list
+	// the invalid fields.
 	CreatePod(context.Context, *CreatePodRequest) (*CreatePodResponse, error)
-	// Replaces a pod's labels, annotations and the few fields of its spec that may change; everything else that differs
-	// is InvalidArgument.
+	// Replaces a pod's labels, annotations and the few mutable fields of its spec. Any other change fails with InvalidArgument.
 	UpdatePod(context.Context, *UpdatePodRequest) (*UpdatePodResponse, error)
-	// Asks for deletion; the pod is gone when its holder has stopped it. Asking again may shorten the grace period.
+	// Marks a pod for deletion. The pod is removed once its agent has stopped it. A repeated call may shorten the grace period.
 	DeletePod(context.Context, *DeletePodRequest) (*DeletePodResponse, error)
-	// Binds a pod anew on another node: asks its holder to stop it first, or, for a pod on a lost node whose class is
-	// stay, takes the risk of a second instance where accept_risk is set. FailedPrecondition FINISHED for one that has finished.
+	// Stops a pod and then binds it to another node. Fails with FailedPrecondition and one of these reasons:
+	//   - NOT_BOUND: the pod has no node.
+	//   - FINISHED: the pod has finished.
+	//   - RUNS_ONCE: the pod has restartPolicy Never and has already started.
+	//   - SECOND_INSTANCE_RISK: the old instance may still be running on a lost node, and accept_risk is not set.
 	MovePod(context.Context, *MovePodRequest) (*MovePodResponse, error)
-	// What a container wrote, as the agent of its node has it.
+	// Streams a container's log from the agent of its node.
 	ReadPodLogs(*ReadPodLogsRequest, grpc.ServerStreamingServer[ReadPodLogsResponse]) error
-	// A command in a running container, on the caller's streams. Whoever may write may do that. The command is killed, with all
-	// that came from it, when the call ends before it.
+	// Runs a command in a running container and streams its input and output. If the call ends first, the command and its
+	// descendants are killed. Needs the role editor.
 	ExecPod(grpc.BidiStreamingServer[ExecPodRequest, ExecPodResponse]) error
-	// Takes a pod off its node, if the disruption budgets that it falls under allow that: a pod of a workload is deleted, a
-	// bare pod moves. FailedPrecondition DISRUPTION_BUDGET naming the budget; of bare pods NO_OTHER_NODE for one that fits
-	// nowhere else, FINISHED, NOT_BOUND, and SECOND_INSTANCE_RISK for one of the class stay on a lost node.
+	// Removes a pod from its node if its disruption budgets allow it. A workload's pod is deleted, and a bare pod is
+	// moved. Fails with FailedPrecondition and one of these reasons:
+	//   - DISRUPTION_BUDGET: the budget named in the message forbids the eviction.
+	//   - NO_OTHER_NODE: a bare pod fits on no other node.
+	//   - FINISHED, NOT_BOUND: a bare pod has finished or has no node.
+	//   - SECOND_INSTANCE_RISK: a bare pod, such as one of class stay, may still be running on a lost node.
 	EvictPod(context.Context, *EvictPodRequest) (*EvictPodResponse, error)
-	// One TCP connection to a port of a pod, made by the agent of its node, inside the pod's network. Whoever may write may do
-	// that. FailedPrecondition CANNOT_CONNECT where the port refuses. The call ends once both sides send nothing more.
+	// Forwards one TCP connection to a port of a pod. The agent connects from inside the pod's network. The call ends
+	// when both directions are closed. Fails with FailedPrecondition (CANNOT_CONNECT) if the connection is refused. Needs
+	// the role editor.
 	PortForwardPod(grpc.BidiStreamingServer[PortForwardPodRequest, PortForwardPodResponse]) error
-	// What led to a pod's last restart, unreadiness or move, from what its agent and the coordinator keep. Where the agent can not
-	// be asked the story says so, and is told from what the coordinator had of it last. NotFound NOT_FOUND.
+	// Explains why a pod last restarted, became unready or moved. If the agent is unreachable, the diagnosis uses only
+	// the coordinator's data and includes a note about that. Fails with NotFound (NOT_FOUND).
 	GetPodStory(context.Context, *GetPodStoryRequest) (*GetPodStoryResponse, error)
 	mustEmbedUnimplementedPodServiceServer()
 }

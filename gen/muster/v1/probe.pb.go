@@ -23,17 +23,17 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// ProbeKind is what a probe's verdict is for.
+// ProbeKind distinguishes liveness, readiness and startup probes.
 type ProbeKind int32
 
 const (
-	// In a filter: any.
+	// In a filter, this matches any value.
 	ProbeKind_PROBE_KIND_UNSPECIFIED ProbeKind = 0
 	// A failing container is killed.
 	ProbeKind_PROBE_KIND_LIVENESS ProbeKind = 1
 	// A failing container is not ready.
 	ProbeKind_PROBE_KIND_READINESS ProbeKind = 2
-	// Holds the other two back until it succeeds.
+	// Delays the liveness and readiness probes until it succeeds.
 	ProbeKind_PROBE_KIND_STARTUP ProbeKind = 3
 )
 
@@ -80,21 +80,21 @@ func (ProbeKind) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{0}
 }
 
-// ProbeOutcome is one attempt's answer.
+// ProbeOutcome classifies a single probe attempt.
 type ProbeOutcome int32
 
 const (
-	// Never sent.
+	// The server never sends this value.
 	ProbeOutcome_PROBE_OUTCOME_UNSPECIFIED ProbeOutcome = 0
-	// A good answer.
+	// The container responded as expected.
 	ProbeOutcome_PROBE_OUTCOME_SUCCESS ProbeOutcome = 1
-	// Counts as success, and is told in an event.
+	// Counts as a success but also produces an event.
 	ProbeOutcome_PROBE_OUTCOME_WARNING ProbeOutcome = 2
-	// A bad answer, or none in time.
+	// The container responded with a failure or timed out.
 	ProbeOutcome_PROBE_OUTCOME_FAILURE ProbeOutcome = 3
-	// The attempt could not be made.
+	// The agent could not run the attempt.
 	ProbeOutcome_PROBE_OUTCOME_ERRORED ProbeOutcome = 4
-	// The agent was too late to judge.
+	// The agent was too delayed to know whether the container responded in time.
 	ProbeOutcome_PROBE_OUTCOME_INCONCLUSIVE ProbeOutcome = 5
 )
 
@@ -145,17 +145,17 @@ func (ProbeOutcome) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{1}
 }
 
-// ProbeResult is what a run of attempts counts as, and what is believed of a probe.
+// ProbeResult describes both how an attempt is counted and a probe's verdict after thresholds.
 type ProbeResult int32
 
 const (
-	// In a filter: any.
+	// In a filter, this matches any value.
 	ProbeResult_PROBE_RESULT_UNSPECIFIED ProbeResult = 0
-	// Nothing is known.
+	// There is no verdict yet, or the attempt was discarded.
 	ProbeResult_PROBE_RESULT_UNKNOWN ProbeResult = 1
-	// It succeeds.
+	// The probe passes.
 	ProbeResult_PROBE_RESULT_SUCCESS ProbeResult = 2
-	// It fails.
+	// The probe fails.
 	ProbeResult_PROBE_RESULT_FAILURE ProbeResult = 3
 )
 
@@ -202,10 +202,10 @@ func (ProbeResult) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_probe_proto_rawDescGZIP(), []int{2}
 }
 
-// Probe asks one question of one container, again and again.
+// Probe is a periodic health check of a container.
 type Probe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Handler:
 	//
@@ -214,18 +214,18 @@ type Probe struct {
 	//	*Probe_TcpSocket
 	//	*Probe_Grpc
 	Handler isProbe_Handler `protobuf_oneof:"handler"`
-	// From the container's start to the first attempt. At least 0; default 0.
+	// The time from the container's start to the first attempt. It must not be negative and defaults to 0.
 	InitialDelay *durationpb.Duration `protobuf:"bytes,5,opt,name=initial_delay,json=initialDelay,proto3" json:"initial_delay,omitempty"`
-	// From the start of one attempt to the start of the next. At least 100ms; default 10s.
+	// The time between the starts of consecutive attempts. The minimum is 100ms and the default is 10s.
 	Period *durationpb.Duration `protobuf:"bytes,6,opt,name=period,proto3" json:"period,omitempty"`
-	// For one attempt. At least 1ms; default 1s.
+	// The time limit of an attempt. The minimum is 1ms and the default is 1s.
 	Timeout *durationpb.Duration `protobuf:"bytes,7,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// Consecutive successes before it counts as success. At least 1; default 1; 1 for liveness and startup.
+	// The number of consecutive successes needed to pass. The minimum and default is 1. It must be 1 for liveness and startup.
 	SuccessThreshold int32 `protobuf:"varint,8,opt,name=success_threshold,json=successThreshold,proto3" json:"success_threshold,omitempty"`
-	// Consecutive failures before it counts as failing. At least 1; default 3.
+	// The number of consecutive failures needed to fail. The minimum is 1 and the default is 3.
 	FailureThreshold int32 `protobuf:"varint,9,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
-	// Replaces the pod's grace period when this probe kills the container; at least 1s; unset: the pod's. Not for
-	// readiness.
+	// If set, overrides the pod's grace period when this probe kills the container. It must be positive. Readiness probes
+	// must not set it.
 	TerminationGrace *durationpb.Duration `protobuf:"bytes,10,opt,name=termination_grace,json=terminationGrace,proto3" json:"termination_grace,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -356,12 +356,12 @@ type Probe_Exec struct {
 }
 
 type Probe_HttpGet struct {
-	// Sends a GET.
+	// Sends an HTTP GET request.
 	HttpGet *HttpGetAction `protobuf:"bytes,2,opt,name=http_get,json=httpGet,proto3,oneof"`
 }
 
 type Probe_TcpSocket struct {
-	// Opens a connection.
+	// Opens a TCP connection.
 	TcpSocket *TcpSocketAction `protobuf:"bytes,3,opt,name=tcp_socket,json=tcpSocket,proto3,oneof"`
 }
 
@@ -381,7 +381,7 @@ func (*Probe_Grpc) isProbe_Handler() {}
 // ExecAction runs a command inside the container, without a shell.
 type ExecAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At least one element.
+	// The program and its arguments. Required.
 	Command       []string `protobuf:"bytes,1,rep,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -424,20 +424,21 @@ func (x *ExecAction) GetCommand() []string {
 	return nil
 }
 
-// HttpGetAction sends a GET.
+// HttpGetAction sends an HTTP GET request.
 type HttpGetAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "HTTP" (default) or "HTTPS".
 	Scheme string `protobuf:"bytes,1,opt,name=scheme,proto3" json:"scheme,omitempty"`
-	// Default: the pod's address.
+	// The host to connect to, by default the pod's address.
 	Host string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
-	// Required.
+	// The port. Required.
 	Port *PortReference `protobuf:"bytes,3,opt,name=port,proto3" json:"port,omitempty"`
-	// Default "/".
+	// The path, by default "/".
 	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
-	// Sent as given; at most 64.
+	// Up to 64 request headers, which are sent unchanged.
 	Headers []*HttpHeader `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// "HTTP1" (default) or "HTTP2": HTTP/2 without TLS from the first byte on, for scheme "HTTP" and without a host.
+	// "HTTP1" (default), or "HTTP2" for cleartext HTTP/2 with prior knowledge. "HTTP2" requires the scheme "HTTP" and an
+	// empty host.
 	Protocol      string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -518,9 +519,9 @@ func (x *HttpGetAction) GetProtocol() string {
 // HttpHeader is one header.
 type HttpHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the form [-A-Za-z0-9]+.
+	// The header's name, which must match [-A-Za-z0-9]+.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Anything.
+	// The header's value, which is not validated.
 	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -570,12 +571,12 @@ func (x *HttpHeader) GetValue() string {
 	return ""
 }
 
-// TcpSocketAction opens a connection.
+// TcpSocketAction opens a TCP connection.
 type TcpSocketAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default: the pod's address.
+	// The host to connect to, by default the pod's address.
 	Host string `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
-	// Required.
+	// The port. Required.
 	Port          *PortReference `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -628,11 +629,11 @@ func (x *TcpSocketAction) GetPort() *PortReference {
 // GrpcAction calls grpc.health.v1.Health/Check at the pod's address.
 type GrpcAction struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 1 to 65535; a name is not possible.
+	// The port number, from 1 to 65535. Named ports are not supported.
 	Port int32 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
-	// What the server is asked about; empty: the whole server.
+	// The name of the service to check. Empty means the whole server.
 	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// "Plaintext" (default) or "TLS", where certificates are not verified.
+	// "Plaintext" (default) or "TLS". With TLS, certificates are not verified.
 	Mode          string `protobuf:"bytes,3,opt,name=mode,proto3" json:"mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -692,7 +693,7 @@ func (x *GrpcAction) GetMode() string {
 // PortReference is a port by number or name.
 type PortReference struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Port:
 	//
@@ -763,12 +764,12 @@ type isPortReference_Port interface {
 }
 
 type PortReference_Number struct {
-	// 1 to 65535.
+	// The port number, from 1 to 65535.
 	Number int32 `protobuf:"varint,1,opt,name=number,proto3,oneof"`
 }
 
 type PortReference_Name struct {
-	// A name that the container's ports declare.
+	// The name of one of the container's ports.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3,oneof"`
 }
 
@@ -776,30 +777,30 @@ func (*PortReference_Number) isPortReference_Port() {}
 
 func (*PortReference_Name) isPortReference_Port() {}
 
-// ProbeState is what is believed of one probe.
+// ProbeState is a probe's current verdict and its latest attempt.
 type ProbeState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// Which of its probes.
+	// The kind of probe.
 	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
 	// "exec", "httpGet", "tcpSocket" or "grpc".
 	Handler string `protobuf:"bytes,4,opt,name=handler,proto3" json:"handler,omitempty"`
-	// The node it runs on.
+	// The node on which the pod runs.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	// After thresholds.
+	// The probe's verdict after applying its thresholds.
 	Verdict ProbeResult `protobuf:"varint,6,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
 	// When the verdict was reached.
 	Since *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=since,proto3" json:"since,omitempty"`
-	// Equal results in a row.
+	// The number of consecutive attempts with the same result.
 	RunLength int32 `protobuf:"varint,8,opt,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
-	// The newest attempt; unset before the first.
+	// The latest attempt. It is unset if there has been none.
 	Last *ProbeAttempt `protobuf:"bytes,9,opt,name=last,proto3" json:"last,omitempty"`
 	// The probe's period.
 	Period *durationpb.Duration `protobuf:"bytes,10,opt,name=period,proto3" json:"period,omitempty"`
-	// Why attempts can not be made; empty when the last one could.
+	// Why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string `protobuf:"bytes,11,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -912,28 +913,28 @@ func (x *ProbeState) GetErroredReason() string {
 	return ""
 }
 
-// ProbeAttempt is one attempt.
+// ProbeAttempt records a single execution of a probe.
 type ProbeAttempt struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When it began, by the agent's clock.
+	// When the attempt started, by the agent's clock.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// Which of its probes.
+	// The kind of probe.
 	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// The container instance's id.
+	// The container instance's ID.
 	Instance string `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Its answer.
+	// The outcome of the attempt.
 	Outcome ProbeOutcome `protobuf:"varint,5,opt,name=outcome,proto3,enum=muster.v1.ProbeOutcome" json:"outcome,omitempty"`
-	// What the run counts as; UNKNOWN when it was discarded.
+	// How the attempt counts toward the thresholds. It is UNKNOWN if the attempt was discarded.
 	Result ProbeResult `protobuf:"varint,6,opt,name=result,proto3,enum=muster.v1.ProbeResult" json:"result,omitempty"`
-	// Wall time.
+	// The wall time of the attempt.
 	Duration *durationpb.Duration `protobuf:"bytes,7,opt,name=duration,proto3" json:"duration,omitempty"`
-	// Processor time, children included; unset when not measured.
+	// The CPU time used, including child processes. It is unset if not measured.
 	Cpu *durationpb.Duration `protobuf:"bytes,8,opt,name=cpu,proto3" json:"cpu,omitempty"`
-	// How late it began; unset when not measured.
+	// How late the attempt started. It is unset if not measured.
 	Lag *durationpb.Duration `protobuf:"bytes,9,opt,name=lag,proto3" json:"lag,omitempty"`
-	// At most 1 KiB.
+	// Up to 1 KiB of the attempt's output.
 	Output        string `protobuf:"bytes,10,opt,name=output,proto3" json:"output,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1039,22 +1040,22 @@ func (x *ProbeAttempt) GetOutput() string {
 	return ""
 }
 
-// ProbeFilter chooses probes; every field that is set must match.
+// ProbeFilter selects probes. All fields that are set must match.
 type ProbeFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all namespaces.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// The pod's name; empty: any.
+	// If set, the pod's name must match.
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// A selector on the pod's labels, in kubectl's syntax; empty: all. At most 4 KiB.
+	// If set, selects pods by label, in kubectl's selector syntax. At most 4 KiB.
 	LabelSelector string `protobuf:"bytes,3,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The pod's node; empty: any.
+	// If set, the pod's node must match.
 	Node string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
-	// The container's name; empty: any.
+	// If set, the container's name must match.
 	Container string `protobuf:"bytes,5,opt,name=container,proto3" json:"container,omitempty"`
-	// UNSPECIFIED: any.
+	// If set, selects only probes of this kind.
 	Kind ProbeKind `protobuf:"varint,6,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// UNSPECIFIED: any.
+	// If set, selects only probes with this verdict.
 	Verdict       ProbeResult `protobuf:"varint,7,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1139,14 +1140,14 @@ func (x *ProbeFilter) GetVerdict() ProbeResult {
 	return ProbeResult_PROBE_RESULT_UNSPECIFIED
 }
 
-// ListProbesRequest asks for one page.
+// ListProbesRequest is the request of ListProbes.
 type ListProbesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which probes.
+	// Selects the probes.
 	Filter *ProbeFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1203,12 +1204,12 @@ func (x *ListProbesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListProbesResponse has one page.
+// ListProbesResponse is the response of ListProbes.
 type ListProbesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace, pod, container and kind.
+	// The probes, sorted by namespace, pod, container and kind.
 	Probes []*ProbeState `protobuf:"bytes,1,rep,name=probes,proto3" json:"probes,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1258,10 +1259,10 @@ func (x *ListProbesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// WatchProbesRequest asks for changes of verdicts.
+// WatchProbesRequest is the request of WatchProbes.
 type WatchProbesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which probes.
+	// Selects the probes.
 	Filter        *ProbeFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1304,12 +1305,12 @@ func (x *WatchProbesRequest) GetFilter() *ProbeFilter {
 	return nil
 }
 
-// WatchProbesResponse is one change.
+// WatchProbesResponse describes one change.
 type WatchProbesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// The probe as it is then; unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Probe         *ProbeState `protobuf:"bytes,2,opt,name=probe,proto3" json:"probe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1359,18 +1360,18 @@ func (x *WatchProbesResponse) GetProbe() *ProbeState {
 	return nil
 }
 
-// ListProbeResultsRequest names a pod and how much to read.
+// ListProbeResultsRequest is the request of ListProbeResults.
 type ListProbeResultsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required: the pod's name.
+	// The pod's name. Required.
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Empty: all containers.
+	// If set, selects only this container.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
-	// UNSPECIFIED: all kinds.
+	// If set, selects only probes of this kind.
 	Kind ProbeKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// The newest so many; at most 10,000; 0 means 100.
+	// The number of recent attempts to return: by default 100, at most 10,000.
 	Limit         int32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1441,16 +1442,16 @@ func (x *ListProbeResultsRequest) GetLimit() int32 {
 	return 0
 }
 
-// WatchProbeResultsRequest names a pod and which of its probes are meant; it must have one of them.
+// WatchProbeResultsRequest selects probes of a pod. At least one probe must match.
 type WatchProbeResultsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required: the pod's name.
+	// The pod's name. Required.
 	Pod string `protobuf:"bytes,2,opt,name=pod,proto3" json:"pod,omitempty"`
-	// Empty: all containers.
+	// If set, selects only this container.
 	Container string `protobuf:"bytes,3,opt,name=container,proto3" json:"container,omitempty"`
-	// UNSPECIFIED: all kinds.
+	// If set, selects only probes of this kind.
 	Kind          ProbeKind `protobuf:"varint,4,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1514,15 +1515,15 @@ func (x *WatchProbeResultsRequest) GetKind() ProbeKind {
 	return ProbeKind_PROBE_KIND_UNSPECIFIED
 }
 
-// WatchProbeResultsResponse has what was attempted since the one before. The first has nothing: every attempt that ends
-// after it is told, or counted in dropped.
+// WatchProbeResultsResponse contains the attempts since the previous response. The first response is empty. Every
+// attempt that finishes after it is either sent or counted in dropped.
 type WatchProbeResultsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the order in which they ended. At most 256.
+	// Up to 256 attempts, in order of completion.
 	Results []*ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// How many came before these that were dropped, as whoever reads is too slow.
+	// The number of attempts that were dropped before these because the client was too slow.
 	Dropped uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
-	// Why no more will come, a sentence for people; the last message. Empty before.
+	// Why the watch ended. It is set only in the last message.
 	Ended         string `protobuf:"bytes,3,opt,name=ended,proto3" json:"ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1579,10 +1580,10 @@ func (x *WatchProbeResultsResponse) GetEnded() string {
 	return ""
 }
 
-// ListProbeResultsResponse has the results.
+// ListProbeResultsResponse is the response of ListProbeResults.
 type ListProbeResultsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Oldest first.
+	// The results, oldest first.
 	Results       []*ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

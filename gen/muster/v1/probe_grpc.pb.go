@@ -29,18 +29,18 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// ProbeService shows what is believed of probes, and why.
+// ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceClient interface {
-	// Lists what is believed of every matching probe.
+	// Lists the state of every matching probe.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
-	// First every matching probe and SYNCED, then each change of a verdict. ResourceExhausted WATCH_TOO_SLOW: watch
-	// again.
+	// Sends every matching probe, then SYNCED, and then each change of a verdict. A client that falls behind gets
+	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
 	WatchProbes(ctx context.Context, in *WatchProbesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbesResponse], error)
-	// The newest results of one pod's probes, from the memory of its node's agent. Unavailable NODE_UNREACHABLE when
-	// there is no session with it.
+	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
+	// agent is not connected.
 	ListProbeResults(ctx context.Context, in *ListProbeResultsRequest, opts ...grpc.CallOption) (*ListProbeResultsResponse, error)
-	// Every attempt of one pod's probes from now on, until the pod ends or moves. Unavailable NODE_UNREACHABLE when there is
-	// no session with its node, or it ends.
+	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
+	// the agent is not connected or disconnects.
 	WatchProbeResults(ctx context.Context, in *WatchProbeResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchProbeResultsResponse], error)
 }
 
@@ -114,18 +114,18 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 // All implementations must embed UnimplementedProbeServiceServer
 // for forward compatibility.
 //
-// ProbeService shows what is believed of probes, and why.
+// ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceServer interface {
-	// Lists what is believed of every matching probe.
+	// Lists the state of every matching probe.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
-	// First every matching probe and SYNCED, then each change of a verdict. ResourceExhausted WATCH_TOO_SLOW: watch
-	// again.
+	// Sends every matching probe, then SYNCED, and then each change of a verdict. A client that falls behind gets
+	// ResourceExhausted (WATCH_TOO_SLOW) and must start a new watch.
 	WatchProbes(*WatchProbesRequest, grpc.ServerStreamingServer[WatchProbesResponse]) error
-	// The newest results of one pod's probes, from the memory of its node's agent. Unavailable NODE_UNREACHABLE when
-	// there is no session with it.
+	// Fetches a pod's recent probe attempts from its agent's memory. Fails with Unavailable (NODE_UNREACHABLE) if the
+	// agent is not connected.
 	ListProbeResults(context.Context, *ListProbeResultsRequest) (*ListProbeResultsResponse, error)
-	// Every attempt of one pod's probes from now on, until the pod ends or moves. Unavailable NODE_UNREACHABLE when there is
-	// no session with its node, or it ends.
+	// Streams a pod's new probe attempts until the pod terminates or moves. Fails with Unavailable (NODE_UNREACHABLE) if
+	// the agent is not connected or disconnects.
 	WatchProbeResults(*WatchProbeResultsRequest, grpc.ServerStreamingServer[WatchProbeResultsResponse]) error
 	mustEmbedUnimplementedProbeServiceServer()
 }

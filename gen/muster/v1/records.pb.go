@@ -23,20 +23,20 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Binding is the stored fact "this pod on this node". Its epoch is the revision at which it was written.
+// Binding is the record that assigns a pod to a node. Its epoch is the store revision at which it was written.
 type Binding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The node's name.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Holds for the binding's life.
+	// The failover class, which is fixed for the lifetime of the binding.
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
-	// "scheduled", or the id of the failover that moved it here.
+	// "scheduled", or the ID of the failover that moved the pod to this node.
 	Cause string `protobuf:"bytes,4,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The id of the agent's data directory when the pod was bound.
+	// The ID of the agent's data directory when the pod was bound.
 	Instance string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The uid of the pod's owner; empty for none.
+	// The UID of the pod's owner. It is empty for a bare pod.
 	Owner         string `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -114,12 +114,12 @@ func (x *Binding) GetOwner() string {
 	return ""
 }
 
-// Stop asks the holder of a binding to stop its pod and say so.
+// Stop is the record that requests an agent to stop a pod. The agent confirms with HeldStatus.stopped.
 type Stop struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// "delete", "drain", "move" or "replace".
+	// Why the pod must stop, such as "delete", "drain", "move", "taint" or "cannot-start".
 	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -169,16 +169,16 @@ func (x *Stop) GetReason() string {
 	return ""
 }
 
-// HeldStatus is a pod's status with the epoch it speaks for.
+// HeldStatus is the status that an agent reported for one binding of a pod.
 type HeldStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The epoch.
+	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Final: no process of that epoch lives, and none will start.
+	// True if no process of this epoch is running or will start. It never reverts to false.
 	Stopped bool `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"`
-	// What is seen.
+	// The pod's observed state.
 	Status        *PodStatus `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -242,10 +242,10 @@ func (x *HeldStatus) GetStatus() *PodStatus {
 	return nil
 }
 
-// Leadership is the record of the leader.
+// Leadership is the record that identifies the current leader.
 type Leadership struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One run of a coordinator.
+	// Identifies a coordinator process. It changes when the coordinator restarts.
 	Owner         string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -288,10 +288,10 @@ func (x *Leadership) GetOwner() string {
 	return ""
 }
 
-// NodeNetwork is what a node has been given of the pod network. It keeps it for as long as it is known.
+// NodeNetwork is the part of the pod network that is allocated to a node. The node keeps it until it is deleted.
 type NodeNetwork struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Such as 10.77.3.0/24; overlaps with no other node's.
+	// The node's pod subnet, such as 10.77.3.0/24. It does not overlap with that of any other node.
 	PodCidr       string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -334,10 +334,10 @@ func (x *NodeNetwork) GetPodCidr() string {
 	return ""
 }
 
-// Blob is a record that only its writer understands.
+// Blob is an opaque record whose format is defined by the component that writes it.
 type Blob struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1 MiB.
+	// Up to 1 MiB of data.
 	Data          []byte `protobuf:"bytes,1,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -383,25 +383,25 @@ func (x *Blob) GetData() []byte {
 // Failover is the record of one pod's move.
 type Failover struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Unique.
+	// The failover's unique ID.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// "Lost", "AgentDown", "drain" or "move".
+	// The node verdict or action that triggered the move, such as "Lost", "AgentDown", "drain", "move" or "taint".
 	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
-	// The class of the binding that ended.
+	// The failover class of the old binding.
 	Class FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
 	// The pod's namespace.
 	Namespace string `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// The pod's name.
 	Pod string `protobuf:"bytes,5,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,6,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The node it left.
+	// The pod's old node.
 	From string `protobuf:"bytes,7,opt,name=from,proto3" json:"from,omitempty"`
-	// The node it went to; empty before that is decided.
+	// The pod's new node. It is empty until a node has been chosen.
 	To string `protobuf:"bytes,8,opt,name=to,proto3" json:"to,omitempty"`
-	// When it began: the last sign of life of the node it left.
+	// The start of the failover, which is when the old node was last known to be alive.
 	Time *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=time,proto3" json:"time,omitempty"`
-	// The new binding's epoch; 0 before.
+	// The epoch of the new binding, or 0 until it has been written.
 	Epoch int64 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// How long each phase took.
 	Phases        *FailoverPhases `protobuf:"bytes,11,opt,name=phases,proto3" json:"phases,omitempty"`
@@ -516,22 +516,22 @@ func (x *Failover) GetPhases() *FailoverPhases {
 	return nil
 }
 
-// FailoverPhases are the times of a failover, one after the other; a phase that was not reached is unset.
+// FailoverPhases contains the durations of the consecutive phases of a failover. A phase that was not reached is unset.
 type FailoverPhases struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// From the last sign of life to the first suspicion.
+	// The time from the last contact with the node until it was first suspected.
 	Detect *durationpb.Duration `protobuf:"bytes,1,opt,name=detect,proto3" json:"detect,omitempty"`
-	// To the verdict.
+	// The time until the leader reached its verdict.
 	Confirm *durationpb.Duration `protobuf:"bytes,2,opt,name=confirm,proto3" json:"confirm,omitempty"`
-	// Until the old instance was certainly dead; 0 for fast pods.
+	// The time until the old instance was guaranteed to be dead. It is 0 for fast pods.
 	Fence *durationpb.Duration `protobuf:"bytes,3,opt,name=fence,proto3" json:"fence,omitempty"`
-	// Until the new binding was written.
+	// The time until the new binding was written.
 	Place *durationpb.Duration `protobuf:"bytes,4,opt,name=place,proto3" json:"place,omitempty"`
-	// Until the new node's agent had it.
+	// The time until the new node's agent received the pod.
 	Deliver *durationpb.Duration `protobuf:"bytes,5,opt,name=deliver,proto3" json:"deliver,omitempty"`
-	// Until its containers ran.
+	// The time until the pod's containers were running.
 	Start *durationpb.Duration `protobuf:"bytes,6,opt,name=start,proto3" json:"start,omitempty"`
-	// Until it was ready.
+	// The time until the pod was ready.
 	Ready         *durationpb.Duration `protobuf:"bytes,7,opt,name=ready,proto3" json:"ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

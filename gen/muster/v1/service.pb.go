@@ -21,12 +21,12 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Service gives the ready pods that it selects a name and a virtual address.
+// Service provides a DNS name and a virtual address for a set of ready pods.
 type Service struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name, labels and the like.
+	// Standard object metadata.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// What is wanted.
+	// The desired state.
 	Spec          *ServiceSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -76,16 +76,17 @@ func (x *Service) GetSpec() *ServiceSpec {
 	return nil
 }
 
-// ServiceSpec is what the user wants.
+// ServiceSpec is the desired state of a Service.
 type ServiceSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Labels that the pods carry. Empty: users write the endpoints.
+	// Selects pods by label. If it is empty, users write the endpoints themselves.
 	Selector map[string]string `protobuf:"bytes,1,rep,name=selector,proto3" json:"selector,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// At most 100; needed unless cluster_ip is "None" or type is "ExternalName".
+	// Up to 100 ports. At least one is required unless cluster_ip is "None" or type is "ExternalName".
 	Ports []*ServicePort `protobuf:"bytes,2,rep,name=ports,proto3" json:"ports,omitempty"`
-	// The virtual IPv4 address, or "None" for a headless Service. Empty: one is allocated, or the stored one is kept. Immutable.
+	// The virtual IPv4 address, or "None" for a headless Service. If it is empty, a new Service is allocated an address
+	// and an existing Service keeps its address. Immutable.
 	ClusterIp string `protobuf:"bytes,3,opt,name=cluster_ip,json=clusterIp,proto3" json:"cluster_ip,omitempty"`
-	// Counts pods that are not ready, and those that are being deleted, as ready. Default false.
+	// If true, unready and terminating pods count as ready endpoints.
 	PublishNotReadyAddresses bool `protobuf:"varint,4,opt,name=publish_not_ready_addresses,json=publishNotReadyAddresses,proto3" json:"publish_not_ready_addresses,omitempty"`
 	// "ClusterIP" (default), "NodePort", "LoadBalancer" (works as NodePort) or "ExternalName".
 	Type string `protobuf:"bytes,5,opt,name=type,proto3" json:"type,omitempty"`
@@ -206,15 +207,16 @@ func (x *ServiceSpec) GetExternalTrafficPolicy() string {
 // ServicePort is a port of a Service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A DNS-1123 label, unique in the Service; may be empty where there is one port only.
+	// A DNS-1123 label that is unique in the Service. It may be empty if the Service has only one port.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "TCP" (default) or "UDP".
 	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// 1 to 65535.
+	// The port number, from 1 to 65535.
 	Port int32 `protobuf:"varint,3,opt,name=port,proto3" json:"port,omitempty"`
-	// The pods' port: a number, or the name that a container gives to one. Default: port.
+	// The port on the pods, by number or name. It defaults to the value of port.
 	TargetPort *PortReference `protobuf:"bytes,4,opt,name=target_port,json=targetPort,proto3" json:"target_port,omitempty"`
-	// The port on every node, 30000 to 32767, for NodePort and LoadBalancer. 0: one is allocated, or the stored one is kept.
+	// The port on every node, from 30000 to 32767, for NodePort and LoadBalancer. If it is 0, the current port is kept or
+	// a new one is allocated.
 	NodePort      int32 `protobuf:"varint,5,opt,name=node_port,json=nodePort,proto3" json:"node_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -285,12 +287,12 @@ func (x *ServicePort) GetNodePort() int32 {
 	return 0
 }
 
-// Endpoints are the pods behind one Service.
+// Endpoints lists the addresses behind a Service.
 type Endpoints struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The Service's name and namespace, and its labels.
 	Meta *ObjectMeta `protobuf:"bytes,1,opt,name=meta,proto3" json:"meta,omitempty"`
-	// By address.
+	// The endpoints, sorted by address.
 	Endpoints     []*Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -345,17 +347,17 @@ type Endpoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod's address.
 	Ip string `protobuf:"bytes,1,opt,name=ip,proto3" json:"ip,omitempty"`
-	// Whether clients should be led here.
+	// Whether the endpoint should receive traffic.
 	Ready bool `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
 	// The pod's name, in the Service's namespace.
 	Pod string `protobuf:"bytes,3,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The pod's uid.
+	// The pod's UID.
 	PodUid string `protobuf:"bytes,4,opt,name=pod_uid,json=podUid,proto3" json:"pod_uid,omitempty"`
-	// The node that it runs on.
+	// The node on which the pod runs.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	// Its name below the Service's.
+	// The endpoint's DNS label within the Service's domain.
 	Hostname string `protobuf:"bytes,6,opt,name=hostname,proto3" json:"hostname,omitempty"`
-	// The Service's ports that this pod has.
+	// The Service's ports that this endpoint serves.
 	Ports         []*EndpointPort `protobuf:"bytes,7,rep,name=ports,proto3" json:"ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -440,10 +442,10 @@ func (x *Endpoint) GetPorts() []*EndpointPort {
 	return nil
 }
 
-// EndpointPort is a port of a Service as a pod has it.
+// EndpointPort is a port of a Service, resolved to the port number on an endpoint.
 type EndpointPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The Service's name of it; may be empty.
+	// The name of the port in the Service. It may be empty.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "TCP" or "UDP".
 	Protocol string `protobuf:"bytes,2,opt,name=protocol,proto3" json:"protocol,omitempty"`
@@ -504,14 +506,14 @@ func (x *EndpointPort) GetPort() int32 {
 	return 0
 }
 
-// ServiceFilter chooses Services, or their endpoints; every field that is set must match.
+// ServiceFilter selects Services, or their endpoints. All fields that are set must match.
 type ServiceFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Empty: all namespaces.
+	// If set, selects only this namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// In kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,2,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The Service's name; empty: any.
+	// If set, the Service's name must match.
 	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -568,12 +570,12 @@ func (x *ServiceFilter) GetName() string {
 	return ""
 }
 
-// GetServiceRequest names a Service.
+// GetServiceRequest is the request of GetService.
 type GetServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -623,10 +625,10 @@ func (x *GetServiceRequest) GetName() string {
 	return ""
 }
 
-// GetServiceResponse has it.
+// GetServiceResponse is the response of GetService.
 type GetServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What was asked for.
+	// The requested object.
 	Service       *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -669,14 +671,14 @@ func (x *GetServiceResponse) GetService() *Service {
 	return nil
 }
 
-// ListServicesRequest asks for all that match.
+// ListServicesRequest is the request of ListServices.
 type ListServicesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which ones.
+	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Default 500, at most 5000.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -733,14 +735,14 @@ func (x *ListServicesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListServicesResponse has one page.
+// ListServicesResponse is the response of ListServices.
 type ListServicesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace and name.
+	// The services, sorted by namespace and name.
 	Services []*Service `protobuf:"bytes,1,rep,name=services,proto3" json:"services,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The revision that the list shows.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -797,12 +799,12 @@ func (x *ListServicesResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchServicesRequest asks for what is and what changes.
+// WatchServicesRequest is the request of WatchServices.
 type WatchServicesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which ones.
+	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Go on after this revision; 0: begin with what is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -852,14 +854,14 @@ func (x *WatchServicesRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchServicesResponse is one change.
+// WatchServicesResponse describes one change.
 type WatchServicesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// Unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Service *Service `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
-	// Where to go on.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -916,12 +918,12 @@ func (x *WatchServicesResponse) GetRevision() int64 {
 	return 0
 }
 
-// CreateServiceRequest has the new Service.
+// CreateServiceRequest is the request of CreateService.
 type CreateServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its uid must be empty.
+	// The new object. Its uid must be empty.
 	Service *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Stores nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,2,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -971,12 +973,12 @@ func (x *CreateServiceRequest) GetValidateOnly() bool {
 	return false
 }
 
-// CreateServiceResponse has what was stored.
+// CreateServiceResponse is the response of CreateService.
 type CreateServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With its defaults.
+	// The stored object, with defaults applied.
 	Service *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// What a person should know.
+	// Warnings to show to the user.
 	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1026,14 +1028,14 @@ func (x *CreateServiceResponse) GetWarnings() []string {
 	return nil
 }
 
-// UpdateServiceRequest has the Service as it should be.
+// UpdateServiceRequest is the request of UpdateService.
 type UpdateServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A revision in its meta must be the stored one's or a newer.
+	// The complete desired object. The update fails if meta.revision is set and out of date.
 	Service *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Creates it where there is none.
+	// If true, the object is created if it does not exist.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Stores nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1090,14 +1092,14 @@ func (x *UpdateServiceRequest) GetValidateOnly() bool {
 	return false
 }
 
-// UpdateServiceResponse has what was stored.
+// UpdateServiceResponse is the response of UpdateService.
 type UpdateServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With its defaults.
+	// The stored object, with defaults applied.
 	Service *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	// Created, configured or unchanged.
+	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
-	// What a person should know.
+	// Warnings to show to the user.
 	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1154,14 +1156,14 @@ func (x *UpdateServiceResponse) GetWarnings() []string {
 	return nil
 }
 
-// DeleteServiceRequest names a Service.
+// DeleteServiceRequest is the request of DeleteService.
 type DeleteServiceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Empty, or what its uid must be.
+	// If set, the object must have this UID.
 	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1218,10 +1220,10 @@ func (x *DeleteServiceRequest) GetUid() string {
 	return ""
 }
 
-// DeleteServiceResponse has what was deleted.
+// DeleteServiceResponse is the response of DeleteService.
 type DeleteServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As it was last.
+	// The last state of the deleted object.
 	Service       *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1264,12 +1266,12 @@ func (x *DeleteServiceResponse) GetService() *Service {
 	return nil
 }
 
-// GetEndpointsRequest names a Service.
+// GetEndpointsRequest is the request of GetEndpoints.
 type GetEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1319,10 +1321,10 @@ func (x *GetEndpointsRequest) GetName() string {
 	return ""
 }
 
-// GetEndpointsResponse has it.
+// GetEndpointsResponse is the response of GetEndpoints.
 type GetEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What was asked for.
+	// The requested object.
 	Endpoints     *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1365,14 +1367,14 @@ func (x *GetEndpointsResponse) GetEndpoints() *Endpoints {
 	return nil
 }
 
-// ListEndpointsRequest asks for all that match.
+// ListEndpointsRequest is the request of ListEndpoints.
 type ListEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which ones.
+	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Default 500, at most 5000.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1429,14 +1431,14 @@ func (x *ListEndpointsRequest) GetPageToken() string {
 	return ""
 }
 
-// ListEndpointsResponse has one page.
+// ListEndpointsResponse is the response of ListEndpoints.
 type ListEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace and name.
+	// The endpoints, sorted by namespace and name.
 	Endpoints []*Endpoints `protobuf:"bytes,1,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The revision that the list shows.
+	// The store revision of the list, from which a watch can start.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1493,12 +1495,12 @@ func (x *ListEndpointsResponse) GetRevision() int64 {
 	return 0
 }
 
-// WatchEndpointsRequest asks for what is and what changes.
+// WatchEndpointsRequest is the request of WatchEndpoints.
 type WatchEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which ones.
+	// Selects the Services.
 	Filter *ServiceFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// Go on after this revision; 0: begin with what is there.
+	// The revision after which to resume. If it is 0, the watch starts with the existing objects.
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1548,14 +1550,14 @@ func (x *WatchEndpointsRequest) GetRevision() int64 {
 	return 0
 }
 
-// WatchEndpointsResponse is one change.
+// WatchEndpointsResponse describes one change.
 type WatchEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What happened.
+	// The type of the change.
 	Type ChangeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.ChangeType" json:"type,omitempty"`
-	// Unset for SYNCED.
+	// The changed object. It is unset for SYNCED.
 	Endpoints *Endpoints `protobuf:"bytes,2,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Where to go on.
+	// The revision after which a new watch can resume.
 	Revision      int64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1612,14 +1614,15 @@ func (x *WatchEndpointsResponse) GetRevision() int64 {
 	return 0
 }
 
-// UpdateEndpointsRequest has the endpoints as they should be.
+// UpdateEndpointsRequest is the request of UpdateEndpoints.
 type UpdateEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1,000 addresses, without pods. A revision in the meta must be the stored one's or a newer.
+	// The desired endpoints: up to 1,000 addresses without pod references. The update fails if meta.revision is set and
+	// out of date.
 	Endpoints *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Creates them if there are none.
+	// If true, the object is created if it does not exist.
 	AllowMissing bool `protobuf:"varint,2,opt,name=allow_missing,json=allowMissing,proto3" json:"allow_missing,omitempty"`
-	// Stores nothing.
+	// If true, the request is validated but nothing is stored.
 	ValidateOnly  bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1676,14 +1679,14 @@ func (x *UpdateEndpointsRequest) GetValidateOnly() bool {
 	return false
 }
 
-// UpdateEndpointsResponse has what was stored.
+// UpdateEndpointsResponse is the response of UpdateEndpoints.
 type UpdateEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With their defaults.
+	// The stored object, with defaults applied.
 	Endpoints *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
-	// Created, configured or unchanged.
+	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
-	// What a person should know.
+	// Warnings to show to the user.
 	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1740,14 +1743,14 @@ func (x *UpdateEndpointsResponse) GetWarnings() []string {
 	return nil
 }
 
-// DeleteEndpointsRequest names the endpoints of a Service.
+// DeleteEndpointsRequest is the request of DeleteEndpoints.
 type DeleteEndpointsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default "default".
+	// The namespace, by default "default".
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Required.
+	// The name. Required.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Empty, or what their uid must be.
+	// If set, the object must have this UID.
 	Uid           string `protobuf:"bytes,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1804,10 +1807,10 @@ func (x *DeleteEndpointsRequest) GetUid() string {
 	return ""
 }
 
-// DeleteEndpointsResponse has what was deleted.
+// DeleteEndpointsResponse is the response of DeleteEndpoints.
 type DeleteEndpointsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As they were last.
+	// The last state of the deleted object.
 	Endpoints     *Endpoints `protobuf:"bytes,1,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

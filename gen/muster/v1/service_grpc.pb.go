@@ -33,17 +33,17 @@ const (
 //
 // ServiceService reads and writes Services.
 type ServiceServiceClient interface {
-	// Returns one Service. NotFound NOT_FOUND.
+	// Returns one Service, or fails with NotFound (NOT_FOUND).
 	GetService(ctx context.Context, in *GetServiceRequest, opts ...grpc.CallOption) (*GetServiceResponse, error)
-	// Lists Services, by namespace and name.
+	// Lists Services, sorted by namespace and name.
 	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
-	// First every matching Service and SYNCED, then each change; as WatchPods.
+	// Sends every matching Service, then SYNCED, and then each change, like WatchPods.
 	WatchServices(ctx context.Context, in *WatchServicesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchServicesResponse], error)
-	// Creates a Service. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest.
+	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateService(ctx context.Context, in *CreateServiceRequest, opts ...grpc.CallOption) (*CreateServiceResponse, error)
 	// Replaces labels, annotations and spec.
 	UpdateService(ctx context.Context, in *UpdateServiceRequest, opts ...grpc.CallOption) (*UpdateServiceResponse, error)
-	// Deletes a Service at once; its pods stay.
+	// Deletes a Service immediately. Its pods are not affected.
 	DeleteService(ctx context.Context, in *DeleteServiceRequest, opts ...grpc.CallOption) (*DeleteServiceResponse, error)
 }
 
@@ -130,17 +130,17 @@ func (c *serviceServiceClient) DeleteService(ctx context.Context, in *DeleteServ
 //
 // ServiceService reads and writes Services.
 type ServiceServiceServer interface {
-	// Returns one Service. NotFound NOT_FOUND.
+	// Returns one Service, or fails with NotFound (NOT_FOUND).
 	GetService(context.Context, *GetServiceRequest) (*GetServiceResponse, error)
-	// Lists Services, by namespace and name.
+	// Lists Services, sorted by namespace and name.
 	ListServices(context.Context, *ListServicesRequest) (*ListServicesResponse, error)
-	// First every matching Service and SYNCED, then each change; as WatchPods.
+	// Sends every matching Service, then SYNCED, and then each change, like WatchPods.
 	WatchServices(*WatchServicesRequest, grpc.ServerStreamingServer[WatchServicesResponse]) error
-	// Creates a Service. AlreadyExists ALREADY_EXISTS; InvalidArgument with a BadRequest.
+	// Creates a Service. Fails with AlreadyExists (ALREADY_EXISTS), or with InvalidArgument and BadRequest details.
 	CreateService(context.Context, *CreateServiceRequest) (*CreateServiceResponse, error)
 	// Replaces labels, annotations and spec.
 	UpdateService(context.Context, *UpdateServiceRequest) (*UpdateServiceResponse, error)
-	// Deletes a Service at once; its pods stay.
+	// Deletes a Service immediately. Its pods are not affected.
 	DeleteService(context.Context, *DeleteServiceRequest) (*DeleteServiceResponse, error)
 	mustEmbedUnimplementedServiceServiceServer()
 }
@@ -345,16 +345,17 @@ const (
 // EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
 // for a Service without a selector.
 type EndpointsServiceClient interface {
-	// Returns the endpoints of one Service. NotFound NOT_FOUND.
+	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(ctx context.Context, in *GetEndpointsRequest, opts ...grpc.CallOption) (*GetEndpointsResponse, error)
-	// Lists the endpoints of all Services, by namespace and name.
+	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(ctx context.Context, in *ListEndpointsRequest, opts ...grpc.CallOption) (*ListEndpointsResponse, error)
-	// First those of every matching Service and SYNCED, then each change. A change that comes on the heels of another may be told
-	// together with it. A watch that resumes is told everything again.
+	// Sends the endpoints of every matching Service, then SYNCED, and then each change. Changes in quick succession may
+	// be merged. A resumed watch receives all endpoints again.
 	WatchEndpoints(ctx context.Context, in *WatchEndpointsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchEndpointsResponse], error)
-	// Writes the endpoints of a Service that has no selector or does not exist yet. InvalidArgument with a BadRequest.
+	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
+	// details.
 	UpdateEndpoints(ctx context.Context, in *UpdateEndpointsRequest, opts ...grpc.CallOption) (*UpdateEndpointsResponse, error)
-	// Deletes endpoints that a user wrote. NotFound NOT_FOUND.
+	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).
 	DeleteEndpoints(ctx context.Context, in *DeleteEndpointsRequest, opts ...grpc.CallOption) (*DeleteEndpointsResponse, error)
 }
 
@@ -432,16 +433,17 @@ func (c *endpointsServiceClient) DeleteEndpoints(ctx context.Context, in *Delete
 // EndpointsService shows the addresses behind Services. They are computed from the pods that a Service selects, or written by users
 // for a Service without a selector.
 type EndpointsServiceServer interface {
-	// Returns the endpoints of one Service. NotFound NOT_FOUND.
+	// Returns the endpoints of one Service, or fails with NotFound (NOT_FOUND).
 	GetEndpoints(context.Context, *GetEndpointsRequest) (*GetEndpointsResponse, error)
-	// Lists the endpoints of all Services, by namespace and name.
+	// Lists the endpoints of all Services, sorted by namespace and name.
 	ListEndpoints(context.Context, *ListEndpointsRequest) (*ListEndpointsResponse, error)
-	// First those of every matching Service and SYNCED, then each change. A change that comes on the heels of another may be told
-	// together with it. A watch that resumes is told everything again.
+	// Sends the endpoints of every matching Service, then SYNCED, and then each change. Changes in quick succession may
+	// be merged. A resumed watch receives all endpoints again.
 	WatchEndpoints(*WatchEndpointsRequest, grpc.ServerStreamingServer[WatchEndpointsResponse]) error
-	// Writes the endpoints of a Service that has no selector or does not exist yet. InvalidArgument with a BadRequest.
+	// Writes the endpoints of a Service that has no selector or does not exist yet. Invalid input fails with InvalidArgument and BadRequest
+	// details.
 	UpdateEndpoints(context.Context, *UpdateEndpointsRequest) (*UpdateEndpointsResponse, error)
-	// Deletes endpoints that a user wrote. NotFound NOT_FOUND.
+	// Deletes endpoints that a user wrote, or fails with NotFound (NOT_FOUND).
 	DeleteEndpoints(context.Context, *DeleteEndpointsRequest) (*DeleteEndpointsResponse, error)
 	mustEmbedUnimplementedEndpointsServiceServer()
 }

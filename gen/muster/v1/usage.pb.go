@@ -23,12 +23,12 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Usage is what something uses. What is not known is unset.
+// Usage is a measurement of CPU and memory usage. Unknown values are unset.
 type Usage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Millionths of a core, on average over a window.
+	// The average CPU usage over the measurement window, in millionths of a core.
 	MicroCpu *int64 `protobuf:"varint,1,opt,name=micro_cpu,json=microCpu,proto3,oneof" json:"micro_cpu,omitempty"`
-	// The working set: all memory but the file cache that was not lately used.
+	// The working set, which is all memory in use except inactive file cache.
 	MemoryBytes   *int64 `protobuf:"varint,2,opt,name=memory_bytes,json=memoryBytes,proto3,oneof" json:"memory_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -78,12 +78,12 @@ func (x *Usage) GetMemoryBytes() int64 {
 	return 0
 }
 
-// ContainerUsage is what one container of a pod uses.
+// ContainerUsage is the resource usage of a container.
 type ContainerUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The container's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// What it uses.
+	// The container's usage.
 	Usage         *Usage `protobuf:"bytes,2,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -133,20 +133,20 @@ func (x *ContainerUsage) GetUsage() *Usage {
 	return nil
 }
 
-// PodUsage is what one pod uses.
+// PodUsage is the resource usage of a pod.
 type PodUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
-	// The node it is bound to; empty: none.
+	// The node to which the pod is bound, or empty.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
-	// When it was measured, by the coordinator's clock; unset while nothing is known.
+	// The time of the measurement, by the coordinator's clock. It is unset if there is no measurement.
 	Time *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=time,proto3" json:"time,omitempty"`
-	// What processor time was measured over.
+	// The interval over which CPU usage is averaged.
 	Window *durationpb.Duration `protobuf:"bytes,4,opt,name=window,proto3" json:"window,omitempty"`
-	// The sums over the containers that run; unset what is not known of each of them, or when none does.
+	// The total of the running containers. A value is unset if it is unknown for any of them, or if no container is running.
 	Usage *Usage `protobuf:"bytes,5,opt,name=usage,proto3" json:"usage,omitempty"`
-	// The containers that run, in the spec's order.
+	// The running containers, in the order of the spec.
 	Containers    []*ContainerUsage `protobuf:"bytes,6,rep,name=containers,proto3" json:"containers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -224,26 +224,26 @@ func (x *PodUsage) GetContainers() []*ContainerUsage {
 	return nil
 }
 
-// NodeUsage is what one node uses.
+// NodeUsage is the resource usage of a node.
 type NodeUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// When it was measured, by the coordinator's clock; unset while nothing is known.
+	// The time of the measurement, by the coordinator's clock. It is unset if there is no measurement.
 	Time *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
-	// What processor time was measured over.
+	// The interval over which CPU usage is averaged.
 	Window *durationpb.Duration `protobuf:"bytes,3,opt,name=window,proto3" json:"window,omitempty"`
-	// The whole machine, whatever runs on it.
+	// The usage of all processes on the machine.
 	Machine *Usage `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
-	// What pods may request; unset before the node's first session.
+	// The resources available to pods. It is unset until the node's agent first connects.
 	Allocatable *ResourceList `protobuf:"bytes,5,opt,name=allocatable,proto3" json:"allocatable,omitempty"`
-	// How many pods are bound to it.
+	// The number of pods bound to the node.
 	Pods int32 `protobuf:"varint,6,opt,name=pods,proto3" json:"pods,omitempty"`
-	// What the agent itself uses.
+	// The usage of the agent process.
 	Agent *Usage `protobuf:"bytes,7,opt,name=agent,proto3" json:"agent,omitempty"`
-	// What the supervisors of its pods use; memory is not measured.
+	// The CPU usage of all pod supervisors. Their memory is not measured.
 	Supervisors *Usage `protobuf:"bytes,8,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// How late its probes were asked, over the window; unset while nothing is known.
+	// The delays of the node's probe attempts during the window. It is unset if unknown.
 	Probes        *ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -342,16 +342,16 @@ func (x *NodeUsage) GetProbes() *ProbeLateness {
 	return nil
 }
 
-// ProbeLateness is how late attempts of a node's probes began.
+// ProbeLateness summarizes how far a node's probe attempts are behind schedule.
 type ProbeLateness struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How many began.
+	// The number of attempts that started.
 	Begun int64 `protobuf:"varint,1,opt,name=begun,proto3" json:"begun,omitempty"`
-	// How many of them began more than a tenth of their period, and 500 ms, after their time.
+	// The number of attempts delayed by more than both 500 ms and a tenth of their period.
 	Late int64 `protobuf:"varint,2,opt,name=late,proto3" json:"late,omitempty"`
-	// How late the latest began.
+	// The longest delay.
 	Most *durationpb.Duration `protobuf:"bytes,3,opt,name=most,proto3" json:"most,omitempty"`
-	// Too many are late for the agent to keep up: probes are asked more seldom, and none is taken for failed that was not asked.
+	// Whether the agent cannot keep up. Probes then run less often, but skipped attempts never count as failures.
 	Overloaded    bool `protobuf:"varint,4,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -415,29 +415,30 @@ func (x *ProbeLateness) GetOverloaded() bool {
 	return false
 }
 
-// ProbeUsage is what one probe costs, measured over its last attempts: eight at most.
+// ProbeUsage is the CPU cost of a probe, measured over up to eight recent attempts.
 type ProbeUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The pod.
 	Pod *ObjectReference `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// Which of its probes.
+	// The kind of probe.
 	Kind ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
 	// "exec", "httpGet", "tcpSocket" or "grpc".
 	Handler string `protobuf:"bytes,4,opt,name=handler,proto3" json:"handler,omitempty"`
-	// The node it runs on.
+	// The node on which the pod runs.
 	Node string `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
-	// How often it is asked, 0 while it rests; unset when that is not known.
+	// How often the probe runs. It is 0 while the probe is inactive, and unset if unknown.
 	AttemptsPerMinute *float64 `protobuf:"fixed64,6,opt,name=attempts_per_minute,json=attemptsPerMinute,proto3,oneof" json:"attempts_per_minute,omitempty"`
-	// Processor time of an attempt on average, children included, over those of which it was measured: commands that ended
-	// in time. Unset when it was of none.
+	// The average CPU time of an attempt, including child processes. Only exec attempts that finish in time are measured.
+	// It is unset if there are no such attempts.
 	CpuPerAttempt *durationpb.Duration `protobuf:"bytes,7,opt,name=cpu_per_attempt,json=cpuPerAttempt,proto3" json:"cpu_per_attempt,omitempty"`
-	// Processor time a minute; unset when one of the two before is.
+	// The product of attempts_per_minute and cpu_per_attempt. It is unset if either is unset.
 	CpuPerMinute *durationpb.Duration `protobuf:"bytes,8,opt,name=cpu_per_minute,json=cpuPerMinute,proto3" json:"cpu_per_minute,omitempty"`
-	// The container's CPU limit in thousandths of a core; 0: none.
+	// The container's CPU limit in thousandths of a core, or 0 if it has no limit.
 	LimitMilliCpu int64 `protobuf:"varint,9,opt,name=limit_milli_cpu,json=limitMilliCpu,proto3" json:"limit_milli_cpu,omitempty"`
-	// The part of the limit that it takes, 1 for all of it; unset without a limit, or when the time a minute is.
+	// The fraction of the CPU limit that the probe uses, with 1 meaning 100%. It is unset without a limit or without
+	// cpu_per_minute.
 	LimitShare    *float64 `protobuf:"fixed64,10,opt,name=limit_share,json=limitShare,proto3,oneof" json:"limit_share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -543,14 +544,14 @@ func (x *ProbeUsage) GetLimitShare() float64 {
 	return 0
 }
 
-// ListPodUsagesRequest asks for one page.
+// ListPodUsagesRequest is the request of ListPodUsages.
 type ListPodUsagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which pods.
+	// Selects the pods.
 	Filter *PodFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -607,12 +608,12 @@ func (x *ListPodUsagesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListPodUsagesResponse has one page.
+// ListPodUsagesResponse is the response of ListPodUsages.
 type ListPodUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace and name.
+	// The pods, sorted by namespace and name.
 	Pods []*PodUsage `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -662,16 +663,16 @@ func (x *ListPodUsagesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// ListNodeUsagesRequest asks for one page.
+// ListNodeUsagesRequest is the request of ListNodeUsages.
 type ListNodeUsagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In kubectl's syntax; empty: all. At most 4 KiB.
+	// An optional label selector in kubectl's syntax, at most 4 KiB.
 	LabelSelector string `protobuf:"bytes,1,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
-	// The node's name; empty: any.
+	// If set, the node's name must match.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -735,12 +736,12 @@ func (x *ListNodeUsagesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListNodeUsagesResponse has one page.
+// ListNodeUsagesResponse is the response of ListNodeUsages.
 type ListNodeUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By name.
+	// The nodes, sorted by name.
 	Nodes []*NodeUsage `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -790,14 +791,14 @@ func (x *ListNodeUsagesResponse) GetNextPageToken() string {
 	return ""
 }
 
-// ListProbeUsagesRequest asks for one page.
+// ListProbeUsagesRequest is the request of ListProbeUsages.
 type ListProbeUsagesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which probes.
+	// Selects the probes.
 	Filter *ProbeFilter `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
-	// At most 5,000; 0 means 500.
+	// The number of items per page: by default 500, at most 5,000.
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// From the page before; empty for the first.
+	// The next_page_token of the previous page, or empty for the first page.
 	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -854,12 +855,12 @@ func (x *ListProbeUsagesRequest) GetPageToken() string {
 	return ""
 }
 
-// ListProbeUsagesResponse has one page.
+// ListProbeUsagesResponse is the response of ListProbeUsages.
 type ListProbeUsagesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// By namespace, pod, container and kind.
+	// The probes, sorted by namespace, pod, container and kind.
 	Probes []*ProbeUsage `protobuf:"bytes,1,rep,name=probes,proto3" json:"probes,omitempty"`
-	// Empty on the last page.
+	// Requests the next page. It is empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -28,14 +28,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// UsageService shows what pods, nodes and probes use now. Agents say it every 15 seconds; what was said by a session that
-// is over, or more than 30 s ago, counts as unknown. Nothing of it is stored.
+// UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
+// Measurements are kept only in memory, and expire after 30 seconds or when the agent's session ends.
 type UsageServiceClient interface {
-	// What matching pods use, those left out that have ended for good.
+	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(ctx context.Context, in *ListPodUsagesRequest, opts ...grpc.CallOption) (*ListPodUsagesResponse, error)
-	// What matching nodes use.
+	// Lists the usage of matching nodes.
 	ListNodeUsages(ctx context.Context, in *ListNodeUsagesRequest, opts ...grpc.CallOption) (*ListNodeUsagesResponse, error)
-	// What matching probes cost.
+	// Lists the CPU cost of matching probes.
 	ListProbeUsages(ctx context.Context, in *ListProbeUsagesRequest, opts ...grpc.CallOption) (*ListProbeUsagesResponse, error)
 }
 
@@ -81,14 +81,14 @@ func (c *usageServiceClient) ListProbeUsages(ctx context.Context, in *ListProbeU
 // All implementations must embed UnimplementedUsageServiceServer
 // for forward compatibility.
 //
-// UsageService shows what pods, nodes and probes use now. Agents say it every 15 seconds; what was said by a session that
-// is over, or more than 30 s ago, counts as unknown. Nothing of it is stored.
+// UsageService reports the current resource usage of pods, nodes and probes. Agents send measurements every 15 seconds.
+// Measurements are kept only in memory, and expire after 30 seconds or when the agent's session ends.
 type UsageServiceServer interface {
-	// What matching pods use, those left out that have ended for good.
+	// Lists the usage of matching pods, except for pods that have finished.
 	ListPodUsages(context.Context, *ListPodUsagesRequest) (*ListPodUsagesResponse, error)
-	// What matching nodes use.
+	// Lists the usage of matching nodes.
 	ListNodeUsages(context.Context, *ListNodeUsagesRequest) (*ListNodeUsagesResponse, error)
-	// What matching probes cost.
+	// Lists the CPU cost of matching probes.
 	ListProbeUsages(context.Context, *ListProbeUsagesRequest) (*ListProbeUsagesResponse, error)
 	mustEmbedUnimplementedUsageServiceServer()
 }

@@ -24,18 +24,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// JoinRequest asks for a certificate, with a token or with the node's last certificate.
+// JoinRequest requests a node certificate. It authenticates with a token or with the node's previous certificate.
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token's id. A token lets in nodes that do not exist: FailedPrecondition NODE_EXISTS.
+	// The token's ID. A token admits only new nodes. For an existing node, Join fails with FailedPrecondition (NODE_EXISTS).
 	TokenId string `protobuf:"bytes,1,opt,name=token_id,json=tokenId,proto3" json:"token_id,omitempty"`
 	// The token's secret.
 	Secret string `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
 	// The node's name, a DNS-1123 subdomain.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
-	// A certificate signing request, DER; at most 8 KiB.
+	// A certificate signing request in DER format, at most 8 KiB.
 	Csr []byte `protobuf:"bytes,4,opt,name=csr,proto3" json:"csr,omitempty"`
-	// The node's last certificate, DER, in place of a token; it may have ended. The request is signed with its key.
+	// The node's previous certificate in DER format, instead of a token. It may have expired. The CSR must be signed with
+	// its key.
 	Certificate   []byte `protobuf:"bytes,5,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -106,12 +107,12 @@ func (x *JoinRequest) GetCertificate() []byte {
 	return nil
 }
 
-// JoinResponse has the certificate.
+// JoinResponse is the response of Join.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// The certificate in DER format.
 	Certificate []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	// The cluster's CA, DER.
+	// The cluster's CA certificate in DER format.
 	Ca            []byte `protobuf:"bytes,2,opt,name=ca,proto3" json:"ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -161,10 +162,10 @@ func (x *JoinResponse) GetCa() []byte {
 	return nil
 }
 
-// RotateCertificateRequest asks for a new certificate for the node that asks.
+// RotateCertificateRequest is the request of RotateCertificate.
 type RotateCertificateRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A certificate signing request, DER; at most 8 KiB.
+	// A certificate signing request in DER format, at most 8 KiB.
 	Csr           []byte `protobuf:"bytes,1,opt,name=csr,proto3" json:"csr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -207,10 +208,10 @@ func (x *RotateCertificateRequest) GetCsr() []byte {
 	return nil
 }
 
-// RotateCertificateResponse has the certificate.
+// RotateCertificateResponse is the response of RotateCertificate.
 type RotateCertificateResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// DER.
+	// The certificate in DER format.
 	Certificate   []byte `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -253,10 +254,10 @@ func (x *RotateCertificateResponse) GetCertificate() []byte {
 	return nil
 }
 
-// ConnectRequest is what an agent says. At most 1 MiB.
+// ConnectRequest is a session message from the agent. It is limited to 1 MiB.
 type ConnectRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Message:
 	//
@@ -397,47 +398,47 @@ type isConnectRequest_Message interface {
 }
 
 type ConnectRequest_Hello struct {
-	// First, once.
+	// Sent exactly once, as the first message.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3,oneof"`
 }
 
 type ConnectRequest_Statuses struct {
-	// What is seen of pods.
+	// Pod statuses.
 	Statuses *StatusBatch `protobuf:"bytes,2,opt,name=statuses,proto3,oneof"`
 }
 
 type ConnectRequest_Results struct {
-	// What probes answered.
+	// Probe results.
 	Results *ResultBatch `protobuf:"bytes,3,opt,name=results,proto3,oneof"`
 }
 
 type ConnectRequest_Events struct {
-	// What happened.
+	// Events that occurred on the node.
 	Events *EventBatch `protobuf:"bytes,4,opt,name=events,proto3,oneof"`
 }
 
 type ConnectRequest_Bye struct {
-	// Last, on an orderly stop.
+	// The last message of a graceful shutdown.
 	Bye *Bye `protobuf:"bytes,5,opt,name=bye,proto3,oneof"`
 }
 
 type ConnectRequest_Usage struct {
-	// What is used.
+	// Resource usage.
 	Usage *UsageBatch `protobuf:"bytes,10,opt,name=usage,proto3,oneof"`
 }
 
 type ConnectRequest_Restarts struct {
-	// How pods of guarded owners stand with their restarts.
+	// Reports for the restart limiter.
 	Restarts *RestartBatch `protobuf:"bytes,30,opt,name=restarts,proto3,oneof"`
 }
 
 type ConnectRequest_Holdings struct {
-	// What the node holds: once, at once after a Welcome that asks for it.
+	// The node's local pods. They are sent once, immediately after a Welcome with ask_holdings.
 	Holdings *Holdings `protobuf:"bytes,40,opt,name=holdings,proto3,oneof"`
 }
 
 type ConnectRequest_Facts struct {
-	// The node's facts have changed since Hello. Only after a Welcome that takes them.
+	// Updated node info. It is sent only if Welcome.takes_facts is set.
 	Facts *v1.NodeFacts `protobuf:"bytes,41,opt,name=facts,proto3,oneof"`
 }
 
@@ -459,10 +460,10 @@ func (*ConnectRequest_Holdings) isConnectRequest_Message() {}
 
 func (*ConnectRequest_Facts) isConnectRequest_Message() {}
 
-// Holdings is every binding that a node holds, as it is after Welcome has come. At most 5,000.
+// Holdings lists the pods that are present on a node after it has received Welcome.
 type Holdings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In no order.
+	// Up to 5,000 pods, in no particular order.
 	All           []*Holding `protobuf:"bytes,1,rep,name=all,proto3" json:"all,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -505,16 +506,16 @@ func (x *Holdings) GetAll() []*Holding {
 	return nil
 }
 
-// Holding is one binding that a node holds.
+// Holding is a pod that is present on a node.
 type Holding struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// It may go on under this epoch: it runs, nobody has said that it ends, and if it is fenced its deadline has not passed.
+	// Whether the pod may keep running in this epoch. It is running, is not being stopped, and has not passed a fence deadline.
 	Live bool `protobuf:"varint,3,opt,name=live,proto3" json:"live,omitempty"`
-	// It has finished: nothing of it runs or will.
+	// Whether the pod has finished. None of its containers is running or will restart.
 	Final         bool `protobuf:"varint,4,opt,name=final,proto3" json:"final,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -578,28 +579,28 @@ func (x *Holding) GetFinal() bool {
 	return false
 }
 
-// Hello opens a session. It counts as a renewal received.
+// Hello opens a session. The coordinator also counts it as a received renewal.
 type Hello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node's name; must be the certificate's.
+	// The node's name, which must match the certificate.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The id that was made with the agent's data directory.
+	// The ID that was generated when the agent's data directory was created.
 	Instance string `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
-	// The kernel's boot id.
+	// The kernel's boot ID.
 	BootId string `protobuf:"bytes,3,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
-	// Higher than every number this instance has used before.
+	// The session number, which must exceed all earlier session numbers of this instance.
 	Session int64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
 	// muster's version.
 	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
-	// The node's facts.
+	// Information about the node.
 	Facts *v1.NodeFacts `protobuf:"bytes,6,opt,name=facts,proto3" json:"facts,omitempty"`
-	// The cluster's generation that the agent last saw; 0: none. A coordinator of an earlier one refuses it.
+	// The latest cluster generation that the agent has seen, or 0. A coordinator with an older generation rejects the session.
 	Generation int64 `protobuf:"varint,7,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The agent can say its Holdings.
+	// Whether the agent supports the Holdings message.
 	SaysHoldings bool `protobuf:"varint,8,opt,name=says_holdings,json=saysHoldings,proto3" json:"says_holdings,omitempty"`
-	// Identifies the data directory within the boot; a copy of it has another value. Empty: not known.
+	// Identifies the agent's data directory until the next reboot. A copied directory has a different value. It is empty if unknown.
 	Directory string `protobuf:"bytes,9,opt,name=directory,proto3" json:"directory,omitempty"`
-	// Identifies the data directory and its machine across boots; a copy of either has another value. Empty: not known.
+	// Identifies the agent's data directory and machine across reboots. A copy of either has a different value. It is empty if unknown.
 	Machine       string `protobuf:"bytes,10,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -705,12 +706,13 @@ func (x *Hello) GetMachine() string {
 	return ""
 }
 
-// StatusBatch has statuses of pods; at most 500.
+// StatusBatch contains up to 500 pod statuses.
 type StatusBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Each with its pod's uid and epoch.
+	// The statuses, each identified by pod UID and epoch.
 	Statuses []*v1.HeldStatus `protobuf:"bytes,1,rep,name=statuses,proto3" json:"statuses,omitempty"`
-	// With this one the agent has said everything it holds since Hello: what was not named does not run here.
+	// True if the agent has now reported all of its pods in this session. Pods that were not reported are not running on
+	// the node.
 	Complete      bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -760,26 +762,26 @@ func (x *StatusBatch) GetComplete() bool {
 	return false
 }
 
-// ResultBatch has results of probes, column by column: the i-th entries belong together. At most 20,000.
+// ResultBatch contains up to 20,000 probe attempts in columns. Entries with the same index describe one attempt.
 type ResultBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// What the start offsets count from.
+	// The reference time for start_us.
 	Base *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=base,proto3" json:"base,omitempty"`
-	// Assignment.first_probe_handle plus the probe's place in the pod.
+	// Identifies the probe, as Assignment.first_probe_handle plus the probe's index in the pod.
 	Handle []uint32 `protobuf:"varint,2,rep,packed,name=handle,proto3" json:"handle,omitempty"`
 	// muster.v1.ProbeOutcome in the low 4 bits, muster.v1.ProbeResult in the next 4.
 	Outcome []uint32 `protobuf:"varint,3,rep,packed,name=outcome,proto3" json:"outcome,omitempty"`
-	// From base to the start of the attempt, in microseconds.
+	// The time from base to the start of the attempt, in microseconds.
 	StartUs []uint64 `protobuf:"varint,4,rep,packed,name=start_us,json=startUs,proto3" json:"start_us,omitempty"`
 	// Wall time, in microseconds.
 	DurationUs []uint32 `protobuf:"varint,5,rep,packed,name=duration_us,json=durationUs,proto3" json:"duration_us,omitempty"`
-	// Processor time in microseconds plus one; 0: not measured.
+	// The CPU time in microseconds plus one, or 0 if not measured.
 	CpuUs []uint32 `protobuf:"varint,6,rep,packed,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
-	// Lateness in microseconds plus one; 0: not measured.
+	// The start delay in microseconds plus one, or 0 if not measured.
 	LagUs []uint32 `protobuf:"varint,7,rep,packed,name=lag_us,json=lagUs,proto3" json:"lag_us,omitempty"`
-	// Verdicts that have changed, or all of them after Hello.
+	// The verdicts that have changed. At the start of a session, all verdicts are sent.
 	Changes []*ProbeChange `protobuf:"bytes,8,rep,name=changes,proto3" json:"changes,omitempty"`
-	// Results that were dropped while there was no session.
+	// The number of results that were dropped while the agent had no session.
 	Dropped       uint64 `protobuf:"varint,9,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -878,20 +880,20 @@ func (x *ResultBatch) GetDropped() uint64 {
 	return 0
 }
 
-// ProbeChange is what is believed of a probe now.
+// ProbeChange is the current state of a probe.
 type ProbeChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in ResultBatch.
+	// Identifies the probe, as in ResultBatch.
 	Handle uint32 `protobuf:"varint,1,opt,name=handle,proto3" json:"handle,omitempty"`
-	// After thresholds.
+	// The probe's verdict after applying its thresholds.
 	Verdict v1.ProbeResult `protobuf:"varint,2,opt,name=verdict,proto3,enum=muster.v1.ProbeResult" json:"verdict,omitempty"`
-	// Since when.
+	// When the verdict was reached.
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
-	// Equal results in a row.
+	// The number of consecutive attempts with the same result.
 	RunLength int32 `protobuf:"varint,4,opt,name=run_length,json=runLength,proto3" json:"run_length,omitempty"`
 	// The newest attempt; may be unset.
 	Last *v1.ProbeAttempt `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"`
-	// Why attempts can not be made; empty when the last one could.
+	// Why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string `protobuf:"bytes,6,opt,name=errored_reason,json=erroredReason,proto3" json:"errored_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -969,10 +971,10 @@ func (x *ProbeChange) GetErroredReason() string {
 	return ""
 }
 
-// EventBatch has events; at most 500.
+// EventBatch contains up to 500 events.
 type EventBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Each with its own name, so that it can be said again.
+	// The events. Each has a unique name, so resending an event does not duplicate it.
 	Events        []*v1.Event `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1015,27 +1017,27 @@ func (x *EventBatch) GetEvents() []*v1.Event {
 	return nil
 }
 
-// UsageBatch is what a node uses, the containers' column by column: the i-th entries belong together. At most 64,000. It
-// takes the place of the one before.
+// UsageBatch reports a node's resource usage and replaces the previous batch. It describes up to 64,000 containers in
+// columns, with one index per container.
 type UsageBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long ago it was measured.
+	// The time since the measurement.
 	Age *durationpb.Duration `protobuf:"bytes,1,opt,name=age,proto3" json:"age,omitempty"`
-	// What processor time was measured over; 0 at the first measurement, which knows none.
+	// The interval over which CPU usage is averaged. It is 0 in the first measurement, which has no CPU usage.
 	Window *durationpb.Duration `protobuf:"bytes,2,opt,name=window,proto3" json:"window,omitempty"`
-	// The whole machine.
+	// The usage of all processes on the machine.
 	Machine *v1.Usage `protobuf:"bytes,3,opt,name=machine,proto3" json:"machine,omitempty"`
-	// The agent.
+	// The usage of the agent process.
 	Agent *v1.Usage `protobuf:"bytes,4,opt,name=agent,proto3" json:"agent,omitempty"`
-	// The supervisors of its pods.
+	// The usage of all pod supervisors.
 	Supervisors *v1.Usage `protobuf:"bytes,5,opt,name=supervisors,proto3" json:"supervisors,omitempty"`
-	// The handle of the container's liveness probe, whether it has one or not.
+	// Identifies a container by the handle that is reserved for its liveness probe, even if it has no such probe.
 	Handle []uint32 `protobuf:"varint,6,rep,packed,name=handle,proto3" json:"handle,omitempty"`
-	// Millionths of a core plus one; 0: not known.
+	// The CPU usage in millionths of a core plus one, or 0 if unknown.
 	MicroCpu []uint64 `protobuf:"varint,7,rep,packed,name=micro_cpu,json=microCpu,proto3" json:"micro_cpu,omitempty"`
-	// The working set plus one; 0: not known.
+	// The working set in bytes plus one, or 0 if unknown.
 	MemoryBytes []uint64 `protobuf:"varint,8,rep,packed,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// How late its probes were asked since the batch before.
+	// The delays of probe attempts since the previous batch.
 	Probes        *v1.ProbeLateness `protobuf:"bytes,9,opt,name=probes,proto3" json:"probes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1134,10 +1136,10 @@ func (x *UsageBatch) GetProbes() *v1.ProbeLateness {
 	return nil
 }
 
-// Bye says that the agent stops on purpose. Its pods run on.
+// Bye announces a graceful shutdown of the agent. Its pods keep running.
 type Bye struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// It means to be back within this time; default 30s, at most 10min; 0: it is not coming back.
+	// The time within which the agent expects to be back: by default 30s, at most 10min. Zero means that it will not return.
 	Restart       *durationpb.Duration `protobuf:"bytes,1,opt,name=restart,proto3" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1180,10 +1182,10 @@ func (x *Bye) GetRestart() *durationpb.Duration {
 	return nil
 }
 
-// ConnectResponse is what a coordinator says. At most 4 MiB.
+// ConnectResponse is a session message from the coordinator. It is limited to 4 MiB.
 type ConnectResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Message:
 	//
@@ -1324,32 +1326,32 @@ type isConnectResponse_Message interface {
 }
 
 type ConnectResponse_Welcome struct {
-	// First, once.
+	// Sent exactly once, as the first message.
 	Welcome *Welcome `protobuf:"bytes,1,opt,name=welcome,proto3,oneof"`
 }
 
 type ConnectResponse_Assignments struct {
-	// What this node is to run.
+	// The pods that the node must run.
 	Assignments *Assignments `protobuf:"bytes,2,opt,name=assignments,proto3,oneof"`
 }
 
 type ConnectResponse_StatusAck struct {
-	// What has become of statuses.
+	// Acknowledges reported statuses.
 	StatusAck *StatusAck `protobuf:"bytes,3,opt,name=status_ack,json=statusAck,proto3,oneof"`
 }
 
 type ConnectResponse_Ask struct {
-	// A question to answer through Answer.
+	// A request that the agent serves by calling Answer or Interact.
 	Ask *Ask `protobuf:"bytes,4,opt,name=ask,proto3,oneof"`
 }
 
 type ConnectResponse_Network struct {
-	// The pod network, to nodes that take part in it.
+	// The routes of the pod network. They are sent only to nodes that are part of it.
 	Network *Network `protobuf:"bytes,5,opt,name=network,proto3,oneof"`
 }
 
 type ConnectResponse_Services struct {
-	// The Services that pods may ask for.
+	// The cluster's Services.
 	Services *Services `protobuf:"bytes,6,opt,name=services,proto3,oneof"`
 }
 
@@ -1359,12 +1361,12 @@ type ConnectResponse_Configs struct {
 }
 
 type ConnectResponse_RestartGuards struct {
-	// Which pods liveness may restart.
+	// The restart limiter's decisions.
 	RestartGuards *RestartGuards `protobuf:"bytes,30,opt,name=restart_guards,json=restartGuards,proto3,oneof"`
 }
 
 type ConnectResponse_StandbyImages struct {
-	// The images to pull ahead.
+	// The images to pull in advance.
 	StandbyImages *StandbyImages `protobuf:"bytes,50,opt,name=standby_images,json=standbyImages,proto3,oneof"`
 }
 
@@ -1386,10 +1388,11 @@ func (*ConnectResponse_RestartGuards) isConnectResponse_Message() {}
 
 func (*ConnectResponse_StandbyImages) isConnectResponse_Message() {}
 
-// StandbyImages are all images that a node keeps for pods that may move to it. A session begins with none.
+// StandbyImages lists all images that a node keeps for pods that may fail over to it. The list is empty at the start of
+// a session.
 type StandbyImages struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 64 different names, and 1 MiB.
+	// The images, limited to 64 distinct names and 1 MiB in total.
 	Images        []*StandbyImage `protobuf:"bytes,1,rep,name=images,proto3" json:"images,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1496,30 +1499,30 @@ func (x *StandbyImage) GetDockerConfigs() [][]byte {
 	return nil
 }
 
-// Welcome says that the session is open.
+// Welcome confirms that the session is open.
 type Welcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The run of the coordinator that owns the node's lease.
+	// The ID of the coordinator process that grants the node's lease.
 	Owner string `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
 	// How long an acknowledged renewal lasts.
 	LeaseTtl *durationpb.Duration `protobuf:"bytes,2,opt,name=lease_ttl,json=leaseTtl,proto3" json:"lease_ttl,omitempty"`
 	// How often to renew.
 	RenewEvery *durationpb.Duration `protobuf:"bytes,3,opt,name=renew_every,json=renewEvery,proto3" json:"renew_every,omitempty"`
-	// The cluster's id.
+	// The cluster's ID.
 	ClusterId string `protobuf:"bytes,4,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Raised by a restore.
+	// The cluster generation, which increases with every restore from a snapshot.
 	Generation int64 `protobuf:"varint,5,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The gossip's key.
+	// The key that encrypts gossip traffic.
 	GossipKey []byte `protobuf:"bytes,6,opt,name=gossip_key,json=gossipKey,proto3" json:"gossip_key,omitempty"`
 	// HOST:PORT of members to join.
 	GossipSeeds []string `protobuf:"bytes,7,rep,name=gossip_seeds,json=gossipSeeds,proto3" json:"gossip_seeds,omitempty"`
 	// The coordinator's version.
 	Version string `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The agent's next message is to be its Holdings: only then assignments come.
+	// If true, the agent's next message must be Holdings. The coordinator sends no assignments before it.
 	AskHoldings bool `protobuf:"varint,9,opt,name=ask_holdings,json=askHoldings,proto3" json:"ask_holdings,omitempty"`
-	// The agent may send its node's facts again when they change.
+	// If true, the agent may send NodeFacts again when they change.
 	TakesFacts bool `protobuf:"varint,41,opt,name=takes_facts,json=takesFacts,proto3" json:"takes_facts,omitempty"`
-	// The coordinator knows nodes that run images. An older one treats them as nodes that refuse images.
+	// Whether the coordinator supports nodes that run images. Older coordinators treat them as nodes that refuse images.
 	SupportsImages bool `protobuf:"varint,50,opt,name=supports_images,json=supportsImages,proto3" json:"supports_images,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -1632,20 +1635,21 @@ func (x *Welcome) GetSupportsImages() bool {
 	return false
 }
 
-// Assignments is what a node is to run.
+// Assignments lists the pods that a node must run.
 type Assignments struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The store revision that this is the state of.
+	// The store revision that the assignments reflect.
 	Revision int64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// These are all: whatever else runs is to be stopped. Otherwise a change to what came before.
+	// If true, this is a full sync, and the agent must stop all pods that are not listed. Otherwise it is an incremental update.
 	Full bool `protobuf:"varint,2,opt,name=full,proto3" json:"full,omitempty"`
-	// New or changed ones.
+	// New and changed assignments.
 	Assignments []*Assignment `protobuf:"bytes,3,rep,name=assignments,proto3" json:"assignments,omitempty"`
-	// Ones that are gone.
+	// Removed assignments.
 	Removed []*HeldKey `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
-	// More of the same set follow; only with the last one is it whole.
+	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
-	// After a restore: what else runs and is not fenced runs on until a message without this, when the pods that take its place are ready.
+	// Set after a restore. Unlisted pods that are not fenced then keep running until a message without this flag arrives.
+	// The coordinator sends that message when their replacements are ready.
 	SpareOthers   bool `protobuf:"varint,6,opt,name=spare_others,json=spareOthers,proto3" json:"spare_others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1723,31 +1727,32 @@ func (x *Assignments) GetSpareOthers() bool {
 	return false
 }
 
-// Assignment is one pod that this node is to run.
+// Assignment is a pod that the node must run.
 type Assignment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// With its spec; the status is unset.
+	// The pod's metadata and spec, without a status.
 	Pod *v1.Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The binding's class.
 	Class v1.FailoverClass `protobuf:"varint,3,opt,name=class,proto3,enum=muster.v1.FailoverClass" json:"class,omitempty"`
-	// Stop it and say Stopped.
+	// If true, the agent must stop the pod and report it as stopped.
 	Stop bool `protobuf:"varint,4,opt,name=stop,proto3" json:"stop,omitempty"`
-	// Why: "delete", "drain", "move", "replace".
+	// Why the pod must stop, as in muster.v1.Stop.reason.
 	StopReason string `protobuf:"bytes,5,opt,name=stop_reason,json=stopReason,proto3" json:"stop_reason,omitempty"`
-	// The handle of the pod's first probe: the probes are numbered by container in the spec's order, then liveness,
-	// readiness, startup, leaving none out, whether declared or not.
+	// The handle of the pod's first probe. Each container, in the order of the spec, has three consecutive handles for
+	// liveness, readiness and startup, even if it lacks those probes.
 	FirstProbeHandle uint32 `protobuf:"varint,6,opt,name=first_probe_handle,json=firstProbeHandle,proto3" json:"first_probe_handle,omitempty"`
-	// The restart counts that the pod comes with from another node, by container.
+	// The restart counts from the pod's previous node, by container name.
 	Restarts map[string]int32 `protobuf:"bytes,7,rep,name=restarts,proto3" json:"restarts,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// It has finished under this epoch: an agent that has nothing of it does not start it.
+	// Whether the pod has finished in this epoch. The agent must not start it again, even if its local state is gone.
 	Finished bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
-	// The pod has restartPolicy Never and may have started under this epoch. An agent without any state of it reports it as failed.
+	// Whether the pod has restartPolicy Never and may have started in this epoch. An agent without local state for it
+	// reports it as failed.
 	MayHaveStarted bool `protobuf:"varint,40,opt,name=may_have_started,json=mayHaveStarted,proto3" json:"may_have_started,omitempty"`
-	// Its owner's restart guard is on: liveness restarts it only when RestartGuards say that it may.
+	// Whether the restart limiter applies to the pod. Liveness restarts then need permission from RestartGuards.
 	Guarded bool `protobuf:"varint,30,opt,name=guarded,proto3" json:"guarded,omitempty"`
-	// The pod has moved here from another node: its start does not wait for a registry if the node has the image.
+	// Whether the pod has moved here from another node. If so, a locally stored image is used without waiting for the registry.
 	Failover      bool `protobuf:"varint,31,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1860,11 +1865,11 @@ func (x *Assignment) GetFailover() bool {
 	return false
 }
 
-// RestartGuards are all pods of the node whose owner's restart guard is on: the others' liveness restarts are free. At most
-// 5,000.
+// RestartGuards lists all pods on the node to which the restart limiter applies, up to 5,000. Other pods restart
+// without permission.
 type RestartGuards struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each pod.
+	// One entry per pod.
 	Pods          []*RestartGuard `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1907,20 +1912,21 @@ func (x *RestartGuards) GetPods() []*RestartGuard {
 	return nil
 }
 
-// RestartGuard is how the restart guard stands for one binding of a pod.
+// RestartGuard is the restart limiter's decision for one binding of a pod.
 type RestartGuard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Liveness may restart it without asking.
+	// Whether the agent may restart the pod after a liveness failure without waiting for the coordinator.
 	Allowed bool `protobuf:"varint,3,opt,name=allowed,proto3" json:"allowed,omitempty"`
-	// Rises with each change of allowed.
+	// Increases whenever allowed changes.
 	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
-	// Too many pods of its owner fail: restarts are held.
+	// Whether restarts are being deferred because too many pods of the Deployment are failing.
 	Holding bool `protobuf:"varint,5,opt,name=holding,proto3" json:"holding,omitempty"`
-	// After how long without a coordinator one held pod of the owner is let go, and then again. 1s to 24h; default 10min.
+	// The interval at which a disconnected agent releases one deferred restart per Deployment. It is 1s to 24h and
+	// defaults to 10min.
 	ReleaseAfter  *durationpb.Duration `protobuf:"bytes,6,opt,name=release_after,json=releaseAfter,proto3" json:"release_after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1998,11 +2004,11 @@ func (x *RestartGuard) GetReleaseAfter() *durationpb.Duration {
 	return nil
 }
 
-// RestartBatch is what an agent says of guarded pods: of all after Hello, then of those of which something has changed. At
-// most 5,000.
+// RestartBatch contains up to 5,000 reports for the restart limiter. After Hello, the agent reports every pod to which
+// the limiter applies. Later it reports only changes.
 type RestartBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One for each pod.
+	// One entry per pod.
 	Words         []*RestartWord `protobuf:"bytes,1,rep,name=words,proto3" json:"words,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2045,22 +2051,22 @@ func (x *RestartBatch) GetWords() []*RestartWord {
 	return nil
 }
 
-// RestartWord is what an agent says of one binding of a guarded pod.
+// RestartWord is an agent's report to the restart limiter about one binding of a pod.
 type RestartWord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The binding's epoch.
 	Epoch int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Of the newest RestartGuard that was taken in; 0: none.
+	// The version of the latest RestartGuard that the agent has applied, or 0.
 	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	// What that said.
+	// The value of allowed in the latest RestartGuard that the agent has applied.
 	Allowed bool `protobuf:"varint,4,opt,name=allowed,proto3" json:"allowed,omitempty"`
-	// Its liveness fails, and the restart waits.
+	// Whether the liveness probe has failed and the restart is deferred.
 	Held bool `protobuf:"varint,5,opt,name=held,proto3" json:"held,omitempty"`
-	// How long ago liveness restarted it last; unset: never.
+	// The time since the latest liveness restart. It is unset if there has been none.
 	RestartedAgo *durationpb.Duration `protobuf:"bytes,6,opt,name=restarted_ago,json=restartedAgo,proto3" json:"restarted_ago,omitempty"`
-	// Its liveness has succeeded since.
+	// Whether the liveness probe has succeeded since the latest restart.
 	Live          bool `protobuf:"varint,7,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2148,9 +2154,9 @@ func (x *RestartWord) GetLive() bool {
 // HeldKey names one binding of one pod.
 type HeldKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// The epoch.
+	// The binding's epoch.
 	Epoch         int64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2200,12 +2206,12 @@ func (x *HeldKey) GetEpoch() int64 {
 	return 0
 }
 
-// StatusAck says what has become of statuses.
+// StatusAck acknowledges the statuses that an agent reported.
 type StatusAck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Those that are stored.
+	// The bindings whose status has been stored.
 	Committed []*HeldKey `protobuf:"bytes,1,rep,name=committed,proto3" json:"committed,omitempty"`
-	// Those of bindings that this node does not hold: what runs of them is to be stopped.
+	// The bindings that do not belong to this node. The agent must stop their pods.
 	NotYours      []*HeldKey `protobuf:"bytes,2,rep,name=not_yours,json=notYours,proto3" json:"not_yours,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2255,20 +2261,20 @@ func (x *StatusAck) GetNotYours() []*HeldKey {
 	return nil
 }
 
-// Network is the flat pod network as a node has to set it up.
+// Network contains a node's configuration of the flat pod network.
 type Network struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The network of the node's own pods, such as 10.77.3.0/24; empty while it has none.
+	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated.
 	PodCidr string `protobuf:"bytes,1,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
-	// What the networks of pods are cut from, such as 10.77.0.0/16.
+	// The range from which pod subnets are allocated, such as 10.77.0.0/16.
 	ClusterCidr string `protobuf:"bytes,2,opt,name=cluster_cidr,json=clusterCidr,proto3" json:"cluster_cidr,omitempty"`
-	// The nodes are all there are. Otherwise a change to what came before.
+	// If true, this is a full sync. Otherwise it is an incremental update.
 	Full bool `protobuf:"varint,3,opt,name=full,proto3" json:"full,omitempty"`
-	// Other nodes whose pods have a network, new or changed. At most 2,000.
+	// Up to 2,000 new or changed routes to other nodes.
 	Nodes []*NetworkNode `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// Names of nodes that have none any more. At most 2,000.
+	// The names of up to 2,000 nodes whose routes must be removed.
 	Removed []string `protobuf:"bytes,5,rep,name=removed,proto3" json:"removed,omitempty"`
-	// More of the same set follow; only with the last one is it whole.
+	// If true, the update is incomplete and continues in the next message.
 	More          bool `protobuf:"varint,6,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2346,14 +2352,14 @@ func (x *Network) GetMore() bool {
 	return false
 }
 
-// NetworkNode is another node, and where its pods are.
+// NetworkNode is the route to the pods of another node.
 type NetworkNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The node's name.
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	// The node's address, an IP: the next hop to its pods.
+	// The node's IP address, which is the next hop to its pods.
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	// The network of its pods.
+	// The node's pod subnet.
 	PodCidr       string `protobuf:"bytes,3,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2410,16 +2416,16 @@ func (x *NetworkNode) GetPodCidr() string {
 	return ""
 }
 
-// Services is what the cluster's names lead to.
+// Services contains the data that a node needs to resolve the names of Services and forward their traffic.
 type Services struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// These are all. Otherwise a change to what came before.
+	// If true, this is a full sync. Otherwise it is an incremental update.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
-	// New or changed ones, with all their endpoints. At most 4 MiB together.
+	// New and changed Services with all their endpoints, up to 4 MiB in total.
 	Services []*NamedService `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`
-	// Ones that are gone.
+	// Deleted Services.
 	Removed []*ObjectKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
-	// More of the same set follow; only with the last one is it whole.
+	// If true, the update is incomplete and continues in the next message.
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	// The network of all cluster IPs, such as 10.96.0.0/16.
 	Cidr          string `protobuf:"bytes,5,opt,name=cidr,proto3" json:"cidr,omitempty"`
@@ -2495,9 +2501,9 @@ func (x *Services) GetCidr() string {
 // NamedService is a Service with its ready endpoints.
 type NamedService struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name and namespace.
+	// The Service's namespace and name.
 	Key *ObjectKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// By address.
+	// The endpoints, sorted by address.
 	Endpoints []*v1.Endpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// The ports for clients that dial pods directly, in the Service's order; at most 100.
 	Ports []*v1.EndpointPort `protobuf:"bytes,3,rep,name=ports,proto3" json:"ports,omitempty"`
@@ -2574,16 +2580,16 @@ func (x *NamedService) GetUnreachable() int32 {
 	return 0
 }
 
-// Configs are the ConfigMaps and Secrets that the node's pods use. They come before the assignments that need them.
+// Configs contains the ConfigMaps and Secrets that the node's pods use. They are sent before the assignments that need them.
 type Configs struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// These are all. Otherwise a change to what came before.
+	// If true, this is a full sync. Otherwise it is an incremental update.
 	Full bool `protobuf:"varint,1,opt,name=full,proto3" json:"full,omitempty"`
-	// New or changed ones. One that is used and not among them does not exist.
+	// New and changed objects. If a pod refers to an object that was never sent, the object does not exist.
 	Objects []*ConfigObject `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"`
-	// Ones that are gone, or used no more.
+	// Objects that were deleted or are no longer used.
 	Removed []*ConfigKey `protobuf:"bytes,3,rep,name=removed,proto3" json:"removed,omitempty"`
-	// More of the same set follow; only with the last one is it whole.
+	// If true, the update is incomplete and continues in the next message.
 	More          bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2650,9 +2656,9 @@ func (x *Configs) GetMore() bool {
 // ConfigObject is a ConfigMap or Secret.
 type ConfigObject struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which one.
+	// Identifies the object.
 	Key *ConfigKey `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Its values, texts and others.
+	// The object's text and binary values.
 	Data          map[string][]byte `protobuf:"bytes,2,rep,name=data,proto3" json:"data,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2707,9 +2713,9 @@ type ConfigKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "ConfigMap" or "Secret".
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
-	// Its namespace.
+	// The object's namespace.
 	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Its name.
+	// The object's name.
 	Name          string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2769,9 +2775,9 @@ func (x *ConfigKey) GetName() string {
 // ObjectKey names an object of a known kind.
 type ObjectKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its namespace.
+	// The object's namespace.
 	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	// Its name.
+	// The object's name.
 	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2821,12 +2827,12 @@ func (x *ObjectKey) GetName() string {
 	return ""
 }
 
-// Ask is a question to answer through Answer.
+// Ask is a request from the coordinator to the agent. The agent responds by calling Answer or Interact.
 type Ask struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// To be named in the answer.
+	// The request ID, which the response must repeat.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Question:
 	//
@@ -2954,37 +2960,38 @@ type isAsk_Question interface {
 }
 
 type Ask_Logs struct {
-	// What a container wrote.
+	// Reads a container's log.
 	Logs *LogsAsk `protobuf:"bytes,2,opt,name=logs,proto3,oneof"`
 }
 
 type Ask_Results struct {
-	// A pod's newest probe results.
+	// Reads a pod's recent probe results.
 	Results *ResultsAsk `protobuf:"bytes,3,opt,name=results,proto3,oneof"`
 }
 
 type Ask_Exec struct {
-	// A command to run on somebody's streams; to be answered through Interact.
+	// Runs a command in a container. The agent responds through Interact.
 	Exec *ExecAsk `protobuf:"bytes,4,opt,name=exec,proto3,oneof"`
 }
 
 type Ask_Follow struct {
-	// A pod's probe results from now on.
+	// Streams a pod's new probe results.
 	Follow *FollowAsk `protobuf:"bytes,20,opt,name=follow,proto3,oneof"`
 }
 
 type Ask_Forward struct {
-	// A connection to a port of a pod; to be answered through Interact: stdin goes to the pod, stdout comes from it.
+	// Connects to a port of a pod. The agent responds through Interact, with stdin carrying data to the pod and stdout
+	// data from it.
 	Forward *ForwardAsk `protobuf:"bytes,21,opt,name=forward,proto3,oneof"`
 }
 
 type Ask_Evidence struct {
-	// What is kept of how a pod's containers have ended, and of their probes.
+	// Reads the termination records and recent probe results of a pod's containers.
 	Evidence *EvidenceAsk `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
 }
 
 type Ask_Image struct {
-	// An operation on the image store; to be answered through Interact, with the resulting images and then exit code 0.
+	// Operates on the image store. The agent responds through Interact with the resulting images, followed by exit code 0.
 	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
 }
 
@@ -3002,10 +3009,10 @@ func (*Ask_Evidence) isAsk_Question() {}
 
 func (*Ask_Image) isAsk_Question() {}
 
-// ImageAsk asks for an operation on the image store.
+// ImageAsk requests an operation on the image store.
 type ImageAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Operation:
 	//
@@ -3111,7 +3118,7 @@ type ImageAsk_Import struct {
 }
 
 type ImageAsk_Remove struct {
-	// Remove this reference or id.
+	// Remove this reference or ID.
 	Remove string `protobuf:"bytes,4,opt,name=remove,proto3,oneof"`
 }
 
@@ -3123,12 +3130,12 @@ func (*ImageAsk_Import) isImageAsk_Operation() {}
 
 func (*ImageAsk_Remove) isImageAsk_Operation() {}
 
-// EvidenceAsk asks how the instances of a pod's containers have ended, and what led to it.
+// EvidenceAsk requests the recent history of a pod's containers.
 type EvidenceAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Empty: all containers.
+	// If set, selects only this container.
 	Container     string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3178,20 +3185,20 @@ func (x *EvidenceAsk) GetContainer() string {
 	return ""
 }
 
-// ContainerEvidence is what the agent keeps of one container.
+// ContainerEvidence is the recent history that an agent keeps of a container.
 type ContainerEvidence struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its name.
+	// The container's name.
 	Container string `protobuf:"bytes,1,opt,name=container,proto3" json:"container,omitempty"`
-	// The last ends of its instances, oldest first. At most 3.
+	// Up to 3 recent termination records, oldest first.
 	Ends []*InstanceEnd `protobuf:"bytes,2,rep,name=ends,proto3" json:"ends,omitempty"`
-	// When the next instance may start; unset while none waits.
+	// When the next instance may start. It is unset if no restart is pending.
 	RestartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=restart_time,json=restartTime,proto3" json:"restart_time,omitempty"`
-	// How long after its end the next failure waits; 0 when the next one does not wait.
+	// The restart delay that will follow the next failure. It may be 0.
 	Backoff *durationpb.Duration `protobuf:"bytes,4,opt,name=backoff,proto3" json:"backoff,omitempty"`
-	// The newest results of its probes, oldest first. At most 24.
+	// Up to 24 recent probe attempts, oldest first.
 	Results []*v1.ProbeAttempt `protobuf:"bytes,5,rep,name=results,proto3" json:"results,omitempty"`
-	// The last lines that the instance wrote that ended last. At most 4 KiB.
+	// Up to 4 KiB from the end of the log of the last terminated instance.
 	Log           []byte `protobuf:"bytes,6,opt,name=log,proto3" json:"log,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3269,30 +3276,30 @@ func (x *ContainerEvidence) GetLog() []byte {
 	return nil
 }
 
-// InstanceEnd is how one instance of a container ended, and what led to it.
+// InstanceEnd records how and why a container instance terminated.
 type InstanceEnd struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its number: 0 for the first.
+	// The instance's number, starting at 0.
 	Attempt int32 `protobuf:"varint,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// How it ended.
+	// The instance's final state.
 	Terminated *v1.ContainerTerminated `protobuf:"bytes,2,opt,name=terminated,proto3" json:"terminated,omitempty"`
-	// The probe that had it killed; UNSPECIFIED: none.
+	// The kind of probe whose failure caused the termination, or UNSPECIFIED.
 	Probe v1.ProbeKind `protobuf:"varint,3,opt,name=probe,proto3,enum=muster.v1.ProbeKind" json:"probe,omitempty"`
-	// Its postStart hook had failed.
+	// Whether the postStart hook failed.
 	HookFailed bool `protobuf:"varint,4,opt,name=hook_failed,json=hookFailed,proto3" json:"hook_failed,omitempty"`
-	// Why it was asked to end, a sentence for people; empty when it ended by itself.
+	// The human-readable reason for stopping the instance. It is empty if the instance exited by itself.
 	Why string `protobuf:"bytes,5,opt,name=why,proto3" json:"why,omitempty"`
-	// When it was asked to end; unset when it ended by itself.
+	// When the agent began to stop the instance. It is unset if the instance exited by itself.
 	StopTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=stop_time,json=stopTime,proto3" json:"stop_time,omitempty"`
-	// What it was given between SIGTERM and SIGKILL.
+	// The grace period between SIGTERM and SIGKILL.
 	Grace *durationpb.Duration `protobuf:"bytes,7,opt,name=grace,proto3" json:"grace,omitempty"`
-	// The attempts of that probe that led to it, oldest first. At most 8.
+	// Up to 8 attempts of the failed probe, oldest first.
 	Results []*v1.ProbeAttempt `protobuf:"bytes,8,rep,name=results,proto3" json:"results,omitempty"`
-	// The memory that it was last seen with; 0 when that is not known.
+	// The last measured memory usage, or 0 if unknown.
 	MemoryBytes int64 `protobuf:"varint,9,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
-	// When that was.
+	// When memory_bytes was measured.
 	MemoryTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=memory_time,json=memoryTime,proto3" json:"memory_time,omitempty"`
-	// The agent's advice on a likely cause; mostly empty.
+	// Suggests a likely cause. It is usually empty.
 	Hint          string `protobuf:"bytes,11,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3405,12 +3412,12 @@ func (x *InstanceEnd) GetHint() string {
 	return ""
 }
 
-// ForwardAsk asks for a connection to a port of a pod.
+// ForwardAsk requests a connection to a port of a pod.
 type ForwardAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// 1 to 65535.
+	// The port number, from 1 to 65535.
 	Port          int32 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3460,20 +3467,20 @@ func (x *ForwardAsk) GetPort() int32 {
 	return 0
 }
 
-// ExecAsk asks for a command in a container.
+// ExecAsk requests that a command be run in a container.
 type ExecAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
 	// The program and its arguments.
 	Command []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	// Somebody writes to it.
+	// If true, the client's input is passed to the command.
 	Stdin bool `protobuf:"varint,4,opt,name=stdin,proto3" json:"stdin,omitempty"`
-	// On a terminal.
+	// If true, the command runs in a terminal.
 	Tty bool `protobuf:"varint,5,opt,name=tty,proto3" json:"tty,omitempty"`
-	// The terminal's size at first; may be unset.
+	// The optional initial size of the terminal.
 	Size          *v1.TerminalSize `protobuf:"bytes,6,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3551,22 +3558,22 @@ func (x *ExecAsk) GetSize() *v1.TerminalSize {
 	return nil
 }
 
-// LogsAsk asks for what a container wrote.
+// LogsAsk requests a container's log.
 type LogsAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
 	// The container's name.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// Of the instance before the newest one.
+	// If true, the log of the previous instance is read.
 	Previous bool `protobuf:"varint,3,opt,name=previous,proto3" json:"previous,omitempty"`
-	// Go on with what comes.
+	// If true, new output is streamed as it is written.
 	Follow bool `protobuf:"varint,4,opt,name=follow,proto3" json:"follow,omitempty"`
-	// The last so many lines; unset: all.
+	// If set, only this many lines from the end of the log are returned.
 	Tail *int32 `protobuf:"varint,5,opt,name=tail,proto3,oneof" json:"tail,omitempty"`
-	// Only lines of this last while; unset: all.
+	// If set, only lines newer than this duration are returned.
 	Since *durationpb.Duration `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
-	// Put each line's time in front.
+	// If true, each line is prefixed with its timestamp.
 	Timestamps    bool `protobuf:"varint,7,opt,name=timestamps,proto3" json:"timestamps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3651,16 +3658,16 @@ func (x *LogsAsk) GetTimestamps() bool {
 	return false
 }
 
-// ResultsAsk asks for a pod's newest probe results.
+// ResultsAsk requests a pod's recent probe results.
 type ResultsAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Empty: all containers.
+	// If set, selects only this container.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// UNSPECIFIED: all kinds.
+	// If set, selects only probes of this kind.
 	Kind v1.ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
-	// 1 to 10,000.
+	// The maximum number of results, from 1 to 10,000.
 	Limit         int32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3724,14 +3731,14 @@ func (x *ResultsAsk) GetLimit() int32 {
 	return 0
 }
 
-// FollowAsk asks for a pod's probe results from now on, until nobody wants them any more.
+// FollowAsk requests a pod's new probe results until the coordinator closes the stream.
 type FollowAsk struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The pod's uid.
+	// The pod's UID.
 	Uid string `protobuf:"bytes,1,opt,name=uid,proto3" json:"uid,omitempty"`
-	// Empty: all containers.
+	// If set, selects only this container.
 	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
-	// UNSPECIFIED: all kinds.
+	// If set, selects only probes of this kind.
 	Kind          v1.ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3788,12 +3795,12 @@ func (x *FollowAsk) GetKind() v1.ProbeKind {
 	return v1.ProbeKind(0)
 }
 
-// AnswerRequest is a piece of an answer. At most 1 MiB.
+// AnswerRequest is one message of the agent's response to an Ask. It is limited to 1 MiB.
 type AnswerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The question's id, in the first piece.
+	// The ID of the Ask. It is set in the first message.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Exactly one, but none in a first or last piece that has nothing more to say.
+	// The payload. Only the first and the last message may omit it.
 	//
 	// Types that are valid to be assigned to Answer:
 	//
@@ -3911,17 +3918,17 @@ type AnswerRequest_Results struct {
 }
 
 type AnswerRequest_Error struct {
-	// The question can not be answered; the last piece.
+	// The request failed. This is the last message.
 	Error *AnswerError `protobuf:"bytes,4,opt,name=error,proto3,oneof"`
 }
 
 type AnswerRequest_Followed struct {
-	// Results as they come. The first has none: it says that from now on all are told.
+	// New probe results. The first message is empty and confirms that the subscription has started.
 	Followed *FollowedResults `protobuf:"bytes,20,opt,name=followed,proto3,oneof"`
 }
 
 type AnswerRequest_Evidence struct {
-	// What is kept of one container; a piece for each.
+	// The history of one container. Each container is sent in a separate message.
 	Evidence *ContainerEvidence `protobuf:"bytes,40,opt,name=evidence,proto3,oneof"`
 }
 
@@ -3935,12 +3942,12 @@ func (*AnswerRequest_Followed) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_Evidence) isAnswerRequest_Answer() {}
 
-// FollowedResults are results of a pod's probes since the piece before.
+// FollowedResults contains a pod's probe results since the previous message.
 type FollowedResults struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// In the order in which they ended. At most 256.
+	// Up to 256 attempts, in order of completion.
 	Results []*v1.ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
-	// How many came before these that were dropped, as they were not taken in time.
+	// The number of results that were dropped before these because the receiver was too slow.
 	Dropped       uint64 `protobuf:"varint,2,opt,name=dropped,proto3" json:"dropped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3993,7 +4000,7 @@ func (x *FollowedResults) GetDropped() uint64 {
 // ProbeResults are results of a pod's probes.
 type ProbeResults struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1,000.
+	// Up to 1,000 attempts.
 	Results       []*v1.ProbeAttempt `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4036,12 +4043,12 @@ func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
 	return nil
 }
 
-// AnswerError says why a question can not be answered.
+// AnswerError explains why the agent could not serve an Ask.
 type AnswerError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of the API's reasons, such as NOT_FOUND.
 	Reason string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
-	// A sentence for people.
+	// A human-readable explanation.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4091,12 +4098,12 @@ func (x *AnswerError) GetMessage() string {
 	return ""
 }
 
-// InteractRequest is what a command has written, or how it has ended.
+// InteractRequest carries output from the agent for an exec, a forwarded connection or an image operation.
 type InteractRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The question's id, in the first message.
+	// The ID of the Ask. It is set in the first message.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Exactly one, but none in a first message that has nothing more to say.
+	// The payload. Only the first message may omit it.
 	//
 	// Types that are valid to be assigned to Output:
 	//
@@ -4234,38 +4241,38 @@ type isInteractRequest_Output interface {
 }
 
 type InteractRequest_Stdout struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stdout []byte `protobuf:"bytes,2,opt,name=stdout,proto3,oneof"`
 }
 
 type InteractRequest_Stderr struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stderr []byte `protobuf:"bytes,3,opt,name=stderr,proto3,oneof"`
 }
 
 type InteractRequest_ExitCode struct {
-	// It has ended: its exit code, 128 + signal for a death by signal. The last message.
+	// The exit code, or 128 + signal if a signal killed the command. This is the last message.
 	ExitCode int32 `protobuf:"varint,4,opt,name=exit_code,json=exitCode,proto3,oneof"`
 }
 
 type InteractRequest_Error struct {
-	// It could not be run, or not to its end. The last message.
+	// The operation could not start or was aborted. This is the last message.
 	Error *AnswerError `protobuf:"bytes,5,opt,name=error,proto3,oneof"`
 }
 
 type InteractRequest_Taken struct {
-	// So many more bytes of what was written to it are taken. At most 64 KiB are under way: the stream is always read, so that
-	// its end is seen whether or not the command reads.
+	// Acknowledges this many additional bytes of stdin. At most 64 KiB may be unacknowledged. The agent can therefore
+	// always read the stream and notice its end, even if the command does not read its input.
 	Taken uint32 `protobuf:"varint,6,opt,name=taken,proto3,oneof"`
 }
 
 type InteractRequest_Connected struct {
-	// The connection that was asked for stands. Always true.
+	// The forwarded connection is established. Always true.
 	Connected bool `protobuf:"varint,20,opt,name=connected,proto3,oneof"`
 }
 
 type InteractRequest_StdoutClosed struct {
-	// The pod sends nothing more over it. Always true.
+	// The pod has closed its sending side of the forwarded connection. Always true.
 	StdoutClosed bool `protobuf:"varint,21,opt,name=stdout_closed,json=stdoutClosed,proto3,oneof"`
 }
 
@@ -4290,10 +4297,10 @@ func (*InteractRequest_StdoutClosed) isInteractRequest_Output() {}
 
 func (*InteractRequest_Image) isInteractRequest_Output() {}
 
-// InteractResponse is what somebody says to a command.
+// InteractResponse carries the client's input to the agent.
 type InteractResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Exactly one.
+	// Exactly one field must be set.
 	//
 	// Types that are valid to be assigned to Input:
 	//
@@ -4374,17 +4381,17 @@ type isInteractResponse_Input interface {
 }
 
 type InteractResponse_Stdin struct {
-	// At most 32 KiB.
+	// Up to 32 KiB of data.
 	Stdin []byte `protobuf:"bytes,1,opt,name=stdin,proto3,oneof"`
 }
 
 type InteractResponse_StdinClosed struct {
-	// Nothing more is written to it. Always true.
+	// Closes stdin. Always true.
 	StdinClosed bool `protobuf:"varint,2,opt,name=stdin_closed,json=stdinClosed,proto3,oneof"`
 }
 
 type InteractResponse_Size struct {
-	// Its terminal has another size.
+	// Resizes the terminal.
 	Size *v1.TerminalSize `protobuf:"bytes,3,opt,name=size,proto3,oneof"`
 }
 
@@ -4394,7 +4401,7 @@ func (*InteractResponse_StdinClosed) isInteractResponse_Input() {}
 
 func (*InteractResponse_Size) isInteractResponse_Input() {}
 
-// AnswerResponse is empty: the whole answer was taken, or nobody wants it any more.
+// AnswerResponse means that the coordinator has received the whole response or no longer needs it.
 type AnswerResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4431,18 +4438,18 @@ func (*AnswerResponse) Descriptor() ([]byte, []int) {
 	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
-// RenewRequest is one renewal. At most 4 KiB, results included.
+// RenewRequest renews a node's lease. It is limited to 4 KiB, including results.
 type RenewRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The session's number.
 	Session int64 `protobuf:"varint,1,opt,name=session,proto3" json:"session,omitempty"`
-	// Counts from 1 in each session.
+	// The renewal's sequence number, which starts at 1 in each session.
 	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	// Whether the full set of assignments has come.
+	// Whether the agent has received a full sync of its assignments.
 	Held bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
-	// The longest time that any fenced pod still has.
+	// The longest remaining time until the fence deadline of any pod on the node.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
-	// The tick's results, when they fit.
+	// Recent probe results, if they fit into the message.
 	Results       *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4518,7 +4525,7 @@ type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The renewal's number.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// How long it lasts, from the moment it was sent.
+	// How long the renewal lasts, counted from when the agent sent it.
 	Ttl           *durationpb.Duration `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

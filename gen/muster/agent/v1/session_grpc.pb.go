@@ -32,21 +32,21 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// AgentService is how an agent and a coordinator talk. All calls but Join need a node's certificate.
+// AgentService is the API that a coordinator provides to agents. All calls except Join need a node certificate.
 type AgentServiceClient interface {
-	// Gives a node its certificate for a token. Needs no client certificate.
+	// Exchanges a token for a node certificate. The call itself needs no client certificate.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// Gives a node a new certificate in place of the one it shows.
+	// Issues a new certificate to the calling node.
 	RotateCertificate(ctx context.Context, in *RotateCertificateRequest, opts ...grpc.CallOption) (*RotateCertificateResponse, error)
 	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
 	ReviewToken(ctx context.Context, in *ReviewTokenRequest, opts ...grpc.CallOption) (*ReviewTokenResponse, error)
-	// The session: Hello and Welcome, then assignments down, status and results up.
+	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ConnectRequest, ConnectResponse], error)
-	// The renewals of a session that Connect has opened: one a second.
+	// Renews the lease of an open session, once per second.
 	Renew(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RenewRequest, RenewResponse], error)
-	// The answer to an Ask: a stream that the agent opens.
+	// Streams the agent's response to an Ask.
 	Answer(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[AnswerRequest, AnswerResponse], error)
-	// The answer to an Ask for a command on somebody's streams: a stream that the agent opens.
+	// Serves an Ask that needs data in both directions: exec, port forwarding or an image operation.
 	Interact(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[InteractRequest, InteractResponse], error)
 }
 
@@ -144,21 +144,21 @@ type AgentService_InteractClient = grpc.BidiStreamingClient[InteractRequest, Int
 // All implementations must embed UnimplementedAgentServiceServer
 // for forward compatibility.
 //
-// AgentService is how an agent and a coordinator talk. All calls but Join need a node's certificate.
+// AgentService is the API that a coordinator provides to agents. All calls except Join need a node certificate.
 type AgentServiceServer interface {
-	// Gives a node its certificate for a token. Needs no client certificate.
+	// Exchanges a token for a node certificate. The call itself needs no client certificate.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// Gives a node a new certificate in place of the one it shows.
+	// Issues a new certificate to the calling node.
 	RotateCertificate(context.Context, *RotateCertificateRequest) (*RotateCertificateResponse, error)
 	// Succeeds if a bearer token that was sent to the agent's HTTPS port is valid and has the role viewer.
 	ReviewToken(context.Context, *ReviewTokenRequest) (*ReviewTokenResponse, error)
-	// The session: Hello and Welcome, then assignments down, status and results up.
+	// Opens a session. After Hello and Welcome, the coordinator sends assignments and the agent sends statuses and probe results.
 	Connect(grpc.BidiStreamingServer[ConnectRequest, ConnectResponse]) error
-	// The renewals of a session that Connect has opened: one a second.
+	// Renews the lease of an open session, once per second.
 	Renew(grpc.BidiStreamingServer[RenewRequest, RenewResponse]) error
-	// The answer to an Ask: a stream that the agent opens.
+	// Streams the agent's response to an Ask.
 	Answer(grpc.ClientStreamingServer[AnswerRequest, AnswerResponse]) error
-	// The answer to an Ask for a command on somebody's streams: a stream that the agent opens.
+	// Serves an Ask that needs data in both directions: exec, port forwarding or an image operation.
 	Interact(grpc.BidiStreamingServer[InteractRequest, InteractResponse]) error
 	mustEmbedUnimplementedAgentServiceServer()
 }
