@@ -20,7 +20,7 @@ var kubernetesDefaults = map[string]string{
 	"appArmorProfile": `{"type":"Unconfined"}`, // on a node without AppArmor
 }
 
-// withoutDefault are the fields, apart from sources of volumes, whose every value asks for something or is invalid.
+// withoutDefault lists the unsupported fields that have no acceptable value. Volume sources are not listed.
 var withoutDefault = strings.Fields("activeDeadlineSeconds schedulingGroup fileKeyRef tcpSocket localhostProfile defaultUser user")
 
 // A new field of Kubernetes fails this test until its default is accepted, or it is listed as having none.

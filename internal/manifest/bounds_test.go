@@ -20,14 +20,14 @@ func TestEscapedSurrogatePairsOfJSONAreRead(t *testing.T) {
 	}
 }
 
-func TestWhatOnlyLooksLikeJSONIsReadAsYAML(t *testing.T) {
+func TestFlowStyleYAMLIsAccepted(t *testing.T) {
 	o := decodeOne(t, "{apiVersion: v1, kind: Pod, metadata: {name: p}, # here\nspec: {containers: [{name: c, command: [x]}]}}", Options{})
 	if o.Value == nil {
 		t.Errorf("%+v", o)
 	}
 }
 
-func TestTheSameInJSONAndYAMLIsTheSame(t *testing.T) {
+func TestJSONAndYAMLDecodeAlike(t *testing.T) {
 	for _, value := range []string{"1", "1.0", "1e2", "1e400", "9223372036854775807", "18446744073709551615", "-0", "true", "null", `"1"`} {
 		text := `"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"terminationGracePeriodSeconds":` + value +
 			`,"containers":[{"name":"c","command":["x"],"resources":{"limits":{"cpu":` + value + `}}}]}`
@@ -40,7 +40,7 @@ func TestTheSameInJSONAndYAMLIsTheSame(t *testing.T) {
 	}
 }
 
-// countErrors counts the findings of objects, and checks that the last one tells how many are not listed.
+// countErrors counts the errors and warnings of all objects, and checks that the last entry reports omitted errors.
 func countErrors(t *testing.T, objects []Object) int {
 	t.Helper()
 	n := 0
@@ -53,13 +53,13 @@ func countErrors(t *testing.T, objects []Object) int {
 		}
 	}
 	last := objects[len(objects)-1].Errors
-	if f := last[len(last)-1]; !strings.Contains(f.Message, "more findings are not listed") {
+	if f := last[len(last)-1]; !strings.Contains(f.Message, "more problems are not listed") {
 		t.Errorf("the last finding is %s", f.String())
 	}
 	return n
 }
 
-func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
+func TestErrorsPerDocumentAreLimited(t *testing.T) {
 	var fields, containers, annotations, items, warnings strings.Builder
 	for i := range 20000 {
 		fmt.Fprintf(&fields, `,"contaners%d":1`, i)
@@ -89,7 +89,7 @@ func TestTheFindingsOfADocumentAreBounded(t *testing.T) {
 					t.Errorf("%s failed is %v, pod %v", o.Source, o.Failed(), o.Value)
 				}
 			}
-			if name == "twice" { // the JSON decoder tells the first hundred, and each field once
+			if name == "twice" { // the JSON decoder has its own limit and reports each duplicate field once
 				return
 			}
 			if n := countErrors(t, objects); n > MaxErrors+1 || name != "validation" && n < MaxErrors/2 {
@@ -109,7 +109,7 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 	if o.Failed() || o.Value == nil || len(o.Errors) != MaxErrors/2+1 {
 		t.Errorf("%v, %v", o.Value, lines(o.Errors))
 	}
-	if last := o.Errors[len(o.Errors)-1]; !last.Warning || last.Message != "10 more findings are not listed, 0 of them errors" {
+	if last := o.Errors[len(o.Errors)-1]; !last.Warning || last.Message != "10 more problems are not listed, 0 of them errors" {
 		t.Error(last)
 	}
 	o = decodeOne(t, fmt.Sprintf(text, `,"tty":true`), Options{})
@@ -118,7 +118,7 @@ func TestWarningsDoNotHideErrors(t *testing.T) {
 	}
 }
 
-func TestAnItemBeyondTheListedFindingsFailsAllTheSame(t *testing.T) {
+func TestItemFailsEvenIfItsErrorsAreOmitted(t *testing.T) {
 	bad := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"bad"},"a":1},`
 	good := `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"good"},"spec":{"containers":[{"name":"c","command":["x"]}]}},`
 	objects, err := Decode([]byte(`{"apiVersion":"v1","kind":"List","items":[`+strings.Repeat(bad, 300)+strings.TrimSuffix(good, ",")+`]}`), "f", Options{})
@@ -136,7 +136,7 @@ func TestAnItemBeyondTheListedFindingsFailsAllTheSame(t *testing.T) {
 	}
 }
 
-func TestLongTextsOfFindingsAreCut(t *testing.T) {
+func TestLongStringsInErrorsAreTruncated(t *testing.T) {
 	long := strings.Repeat("é", 100000)
 	o := decodeOne(t, fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})
 	if !o.Failed() || len(o.Errors) < 2 || len(o.Name) > maxText+len("…") || !strings.HasSuffix(o.Name, "é…") {

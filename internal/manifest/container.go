@@ -103,7 +103,7 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	// In spec.Resources, zero means "not set", so an explicit zero must be checked here.
 	checkZero := func(name corev1.ResourceName, request, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
-			m.fail("requests["+string(name)+"]", spec.NotBuilt, "0", "a request of 0 beside a limit")
+			m.fail("requests["+string(name)+"]", spec.NotBuilt, "0", "a request of 0 together with a limit")
 		}
 		if q, given := limits[name]; given && q.IsZero() && request > 0 {
 			m.fail("requests", spec.Invalid, request, "must be less than or equal to "+string(name)+" limit of 0")

@@ -11,24 +11,24 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fieldSupport is what becomes of a field.
+// fieldSupport defines how Decode treats a field of Kubernetes. The zero value means that the field is not built.
 type fieldSupport uint8
 
 const (
-	// supported fields reach the object.
+	// supported fields are copied to the decoded object.
 	supported fieldSupport = iota + 1
-	// ignored fields are left out with a warning.
+	// ignored fields are dropped with a warning.
 	ignored
-	// nested are structs that are looked into, field by field.
+	// nested fields are objects, or lists of objects, whose fields have their own entries in the table.
 	nested
 )
 
-// fieldTable says what becomes of fields, by their paths without indices and keys.
+// fieldTable has the support of each field. Its keys are paths without list indexes, such as "spec.containers.name".
 type fieldTable map[string]fieldSupport
 
 var listFields = fieldTable{"apiVersion": supported, "kind": supported, "items": supported, "metadata": ignored}
 
-// set gives fields their use, and makes what they are in parts.
+// set adds the space-separated names below the path at, and marks all their parents as nested.
 func (f fieldTable) set(at, names string, u fieldSupport) {
 	for name := range strings.FieldsSeq(names) {
 		path := join(at, name)
@@ -40,9 +40,8 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// acceptedValues lists the values, as JSON, with which an unsupported field asks for nothing that muster lacks: mostly Kubernetes' default.
-// Keys are the last names of a path. For a list, the values are those of its items. A false, 0 or "" that Kubernetes can't tell from a
-// missing field needs no entry.
+// acceptedValues lists, as JSON, the values of unsupported fields that match muster's behaviour. Most are Kubernetes' defaults.
+// Each key is a path suffix. For a list field, the values apply to its items. A zero value of a non-pointer field needs no entry.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
 	"spec.hostnameOverride":    {`""`},
@@ -56,10 +55,10 @@ var acceptedValues = map[string][]string{
 	"mountPropagation":         {`"None"`},
 	"recursiveReadOnly":        {`"Disabled"`, `"IfPossible"`},
 	"appArmorProfile":          {`{"type":"Unconfined"}`},
-	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // they differ only for persistent volumes
+	"fsGroupChangePolicy":      {`"Always"`, `"OnRootMismatch"`}, // the two values differ only for persistent volumes
 	"privileged":               {`false`},
 	"procMount":                {`"Default"`},
-	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // they differ only with seLinuxOptions
+	"seLinuxChangePolicy":      {`"MountOption"`, `"Recursive"`}, // the two values differ only with seLinuxOptions
 	"seLinuxOptions":           {`{}`},
 	"supplementalGroupsPolicy": {`"Merge"`},
 	"windowsOptions":           {`{}`, `{"hostProcess":false}`},
@@ -72,12 +71,12 @@ var acceptedValues = map[string][]string{
 
 var trailingIndex = regexp.MustCompile(`\[[0-9]+\]$`)
 
-// reportUnsupported finds every field that is set in the object, a Kubernetes value, and that is not converted.
+// reportUnsupported reports every field that is set in a Kubernetes object but not supported.
 func (d *decoder) reportUnsupported(object any, table fieldTable) {
 	d.walk("", "", reflect.ValueOf(object).Elem(), table)
 }
 
-// walk looks at the fields of a struct. pattern is path without indices.
+// walk checks the fields of the struct v. pattern is path without its list indexes.
 func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) {
 	for f := range jsonFields(v.Type()) {
 		fv := v.FieldByIndex(f.index)
@@ -104,7 +103,7 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) 
 	}
 }
 
-// walkNested walks a struct, what a pointer leads to, and the items of a list.
+// walkNested calls walk for a struct, a pointer to a struct, or each item of a slice.
 func (d *decoder) walkNested(at, key string, v reflect.Value, table fieldTable) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -118,7 +117,7 @@ func (d *decoder) walkNested(at, key string, v reflect.Value, table fieldTable) 
 	}
 }
 
-// isEmpty tells whether a field was left out, or is a list of nothing. A pointer was set.
+// isEmpty reports whether v is a zero value, an empty slice or an empty map. A pointer to a zero value is not empty.
 func isEmpty(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.Slice, reflect.Map:
@@ -147,7 +146,8 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// isVolumeSource tells whether found, of a volume, is another source than the hostPath that validation misses.
+// isVolumeSource reports whether the path found is a source of a volume and the path missed is the hostPath of the same volume.
+// Validation demands a hostPath if the volume's real source was rejected, and that second error would be misleading.
 func isVolumeSource(found, missed string) bool {
 	volume, ok := strings.CutSuffix(missed, ".hostPath.path")
 	rest, of := strings.CutPrefix(found, volume+".")

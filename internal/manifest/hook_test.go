@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestHooksRunACommandSendAGETOrWait(t *testing.T) {
+func TestDecodeLifecycleHooks(t *testing.T) {
 	pod := func(lifecycle string) string {
 		return `{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{"containers":[{"name":"c","command":["x"],"lifecycle":` + lifecycle + `}]}}`
 	}

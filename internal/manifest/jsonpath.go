@@ -14,8 +14,7 @@ type JSONPath struct {
 	path *jsonpath.JSONPath
 }
 
-// ParseJSONPath understands a template; one without braces is taken as a single path, and its leading dot or dollar may
-// be left out.
+// ParseJSONPath parses a template. A template without braces is a single path, whose leading dot is optional.
 func ParseJSONPath(template string) (*JSONPath, error) {
 	if template == "" {
 		return nil, fmt.Errorf("the jsonpath is empty")
@@ -44,7 +43,7 @@ func (p *JSONPath) Print(w io.Writer, text []byte, asJSON bool) error {
 	return p.path.Execute(w, v)
 }
 
-// Find returns the values that the template's paths lead to in v; none where a key is missing.
+// Find returns the values that the template selects in v. A missing key selects nothing and is not an error.
 func (p *JSONPath) Find(v any) ([]any, error) {
 	results, err := p.path.FindResults(v)
 	if err != nil {

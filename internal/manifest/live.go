@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// serverPaths are the fields that a coordinator fills in and "get -o yaml" prints, by the kind that has them; "" is every kind.
+// serverPaths lists, by kind, the fields that the coordinator sets and "get -o yaml" prints. The key "" applies to all kinds.
 var serverPaths = map[string][]string{
 	"": {
 		"metadata.uid", "metadata.resourceVersion", "metadata.creationTimestamp", "metadata.generation",
@@ -15,14 +15,14 @@ var serverPaths = map[string][]string{
 	"Pod": {"spec.nodeName"},
 }
 
-// ServerField is what a manifest says of a field that is the coordinator's to fill in.
+// ServerField is a field in a manifest that only the coordinator may set, such as metadata.uid.
 type ServerField struct {
 	Path string
-	// Value is as encoding/json decodes it into an any.
+	// Value has the types that json.Unmarshal uses for an any.
 	Value any
 }
 
-// takeServerFields takes the fields that a coordinator fills in out of an object, in the order of serverPaths.
+// takeServerFields removes the server-set fields from object and returns them in the order of serverPaths.
 func takeServerFields(object map[string]any) []ServerField {
 	kind, _ := object["kind"].(string)
 	var taken []ServerField
@@ -42,16 +42,16 @@ func takeServerFields(object map[string]any) []ServerField {
 	return taken
 }
 
-// normalize has every number as encoding/json would.
+// normalize returns a deep copy of v with the types of json.Unmarshal, so all numbers become float64.
 func normalize(v any) any {
 	var plain any
 	if b, err := json.Marshal(v); err == nil {
-		_ = json.Unmarshal(b, &plain) // it has just been written
+		_ = json.Unmarshal(b, &plain) // the output of Marshal is valid JSON
 	}
 	return plain
 }
 
-// WithoutServerFields is a copy of a value, as encoding/json decodes it into an any, without what a coordinator fills in.
+// WithoutServerFields returns a copy of an encoded object without its server-set fields.
 func WithoutServerFields(object any) any {
 	plain := normalize(object)
 	if fields, ok := plain.(map[string]any); ok {

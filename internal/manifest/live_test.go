@@ -28,7 +28,7 @@ spec:
 status: {phase: Running, muster: {epoch: 5}}
 `
 
-func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
+func TestServerFieldsAreKeptForComparison(t *testing.T) {
 	objects, err := Decode([]byte(printed), "test", Options{KeepServerFields: true})
 	if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || objects[0].Value == nil {
 		t.Fatalf("%v, %+v", err, objects)
@@ -47,11 +47,11 @@ func TestWhatACoordinatorFillsInIsKeptForComparison(t *testing.T) {
 		"metadata.ownerReferences": false, "status": true, "spec.nodeName": true,
 	}
 	if diff := cmp.Diff(want, same); diff != "" {
-		t.Errorf("which claims are those of the live object (-want +got):\n%s", diff)
+		t.Errorf("server fields that equal the live object (-want +got):\n%s", diff)
 	}
 }
 
-func TestWithoutComparisonWhatACoordinatorFillsInIsAFinding(t *testing.T) {
+func TestServerFieldsAreReportedByDefault(t *testing.T) {
 	objects, err := Decode([]byte(printed), "test", Options{})
 	if err != nil || !objects[0].Failed() || objects[0].ServerFields != nil {
 		t.Fatalf("%v, %+v", err, objects)
@@ -61,8 +61,7 @@ func TestWithoutComparisonWhatACoordinatorFillsInIsAFinding(t *testing.T) {
 	}
 }
 
-// A Deployment has no node: what is wrong with it there stays a finding.
-func TestAFieldIsOnlyTakenForThePrintedOneWhereTheKindHasIt(t *testing.T) {
+func TestNodeNameIsAServerFieldOnlyForPods(t *testing.T) {
 	text := strings.NewReplacer("kind: Pod", "kind: Deployment", "apiVersion: v1", "apiVersion: apps/v1").Replace(printed)
 	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
 	if err != nil || !objects[0].Failed() {
@@ -73,7 +72,7 @@ func TestAFieldIsOnlyTakenForThePrintedOneWhereTheKindHasIt(t *testing.T) {
 	}
 }
 
-func TestAListIsReadAsItIsPrinted(t *testing.T) {
+func TestPrintedListDecodesWithoutWarnings(t *testing.T) {
 	text := `{"apiVersion":"v1","kind":"List","metadata":{"resourceVersion":"9"},"items":[{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","uid":"u"},"spec":{"containers":[{"name":"c","command":["x"]}]},"status":{"muster":{}}}]}`
 	objects, err := Decode([]byte(text), "test", Options{KeepServerFields: true})
 	if err != nil || len(objects) != 1 || len(objects[0].Errors) > 0 || len(objects[0].ServerFields) != 2 {
@@ -81,7 +80,7 @@ func TestAListIsReadAsItIsPrinted(t *testing.T) {
 	}
 }
 
-func TestAListOfAWholeFleetIsReadThoughItIsLong(t *testing.T) {
+func TestListMayExceedTheDocumentLimit(t *testing.T) {
 	var items []any
 	for i := range 1000 {
 		items = append(items, map[string]any{
@@ -114,7 +113,7 @@ func TestAListOfAWholeFleetIsReadThoughItIsLong(t *testing.T) {
 	}
 }
 
-func TestASecretsDataIsBase64AndNotToldWhereItIsNot(t *testing.T) {
+func TestInvalidSecretDataIsRejectedWithoutShowingIt(t *testing.T) {
 	decode := func(data string) Object {
 		objects, err := Decode([]byte("apiVersion: v1\nkind: Secret\nmetadata: {name: s}\ndata: {a: "+data+"}\n"), "test", Options{})
 		if err != nil || len(objects) != 1 {

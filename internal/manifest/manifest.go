@@ -1,9 +1,11 @@
-// Package manifest understands what people bring from Kubernetes: manifests in YAML or JSON, which Decode turns into
-// plain values, and jsonpath templates. It is the only package that knows Kubernetes' own types.
+// Package manifest converts between Kubernetes manifests and the plain values of internal/spec. [Decode] reads YAML or JSON.
+// [Form.Encode] and the functions in status.go produce the JSON that "muster get" prints.
 //
-// Decode has three answers to a field and never silence: it is converted; it is known to Kubernetes but not to muster,
-// which is an error naming the path, or a warning where leaving it out is harmless; it is unknown, which is an error with
-// the nearest known name.
+// Each type has one mapping function that serves both directions; see [Mapper]. The mappings are in pod.go, container.go,
+// service.go and similar files. forms.go registers the kinds.
+//
+// Decode never drops a field silently. A field that Kubernetes has but muster lacks is an error, or a warning if it is safe to
+// ignore (fields.go). An unknown field is an error that suggests the closest known name (strict.go).
 package manifest
 
 import (
@@ -28,72 +30,70 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The bounds of what Decode reads, in bytes.
+// Size limits of Decode's input, in bytes.
 const (
 	MaxFile     = 16 << 20
 	MaxDocument = 2 << 20
 )
 
-// The bounds of what Decode tells of one document, all items of a List together.
+// Limits on the errors that Decode reports for one document. All items of a List share them.
 const (
-	// MaxErrors are listed; one more then says how many are not. Warnings take at most half of the places, so that they
-	// never hide the first errors.
+	// MaxErrors limits the listed errors and warnings. One more entry counts the rest. Warnings may use only half of the limit,
+	// so that they cannot hide the first errors.
 	MaxErrors = 100
-	// maxText bounds each text in a finding or a name, in bytes; what is longer is cut, and ends in "…".
+	// maxText limits names and the strings in an error, in bytes. Longer strings are truncated.
 	maxText = 1024
 )
 
-// Options are the choices of the person who applies.
+// Options configures Decode.
 type Options struct {
-	// IgnoreUnsupported makes fields that Kubernetes knows and muster does not a warning. Sources of volumes stay errors:
-	// a pod without the volume that it mounts is not what was asked for.
+	// IgnoreUnsupported turns errors about unsupported fields into warnings. An unsupported volume source remains an error,
+	// because the pod could not work without the volume.
 	IgnoreUnsupported bool
-	// KeepServerFields puts the fields that a coordinator fills in into Claims, for the caller to compare with the live object.
-	// Otherwise each is a finding: a warning, or an error where it would be a wish.
+	// KeepServerFields moves server-set fields to Object.ServerFields, so that the caller can compare them with the live object.
+	// Otherwise spec.nodeName and metadata.ownerReferences are errors, and the other server-set fields are warnings.
 	KeepServerFields bool
 }
 
-// Object is what one document, or one item of a List, asks for.
+// Object is the result of decoding one document or one item of a List.
 type Object struct {
-	// Source says where it stands: "FILE:document 2", or "FILE:document 2, item 1" in a List. Empty documents don't count.
+	// Source is the object's position, such as "FILE:document 2" or "FILE:document 2, item 1". Empty documents are not counted.
 	Source string
-	// Kind, Namespace and Name are as written, empty where they could not be read; cut where nothing may be as long.
+	// Kind, Namespace and Name are copied from the manifest. They are empty if unreadable, and truncated if very long.
 	Kind, Namespace, Name string
 	// StoredKind is set if muster stores objects of this kind and apiVersion.
 	StoredKind bool
 	// Value is the converted object, such as a *spec.Pod. It has no defaults yet, not even a namespace.
 	// It is nil if Failed reports true or if muster ignores the kind.
 	Value spec.Object
-	// AnyReplicas is set where the manifest of a Deployment does not say how many pods it has.
+	// AnyReplicas is set if the manifest of a Deployment omits spec.replicas.
 	AnyReplicas bool
-	// Errors are errors and warnings, by their Kubernetes paths within the object. Those beyond MaxErrors are not
-	// listed; an item of a List may then have failed without a finding of its own, and an object after the items, of the
-	// kind List, says how many there are.
+	// Errors has the errors and warnings with their Kubernetes field paths. Beyond MaxErrors, an item of a List can fail without
+	// an entry here. An extra Object of the kind List then follows the items and counts the omitted errors.
 	Errors []spec.FieldError
-	// ServerFields are what the manifest says of a live object; nil without KeepServerFields.
+	// ServerFields is nil unless Options.KeepServerFields is set.
 	ServerFields []ServerField
 
 	failed bool
 }
 
-// Failed tells whether a finding is an error, listed or not, so that nothing of the object may be stored.
+// Failed reports whether the object has an error other than a warning. Such an object must not be stored.
 func (o *Object) Failed() bool { return o.failed }
 
-// Decode reads the documents of one file, which source names. What is wrong with one document is told in its Findings and
-// leaves the others alone, more than MaxDocument among it; an error means that the file as a whole can't be read: more than
-// MaxFile, bytes that are not UTF-8, a broken separator, or nothing in it.
+// Decode reads all documents of the file named source. Problems in one document go into its Object.Errors and do not affect the
+// others. Decode returns an error only if the file is empty, exceeds MaxFile, is not UTF-8 or has an invalid document separator.
 //
-// The objects are also validated as the coordinator does, defaults filled in, so that all their errors come together;
-// warnings of that kind, and what depends on the coordinator's flags, are left to its answer.
+// Decode also runs the coordinator's validation, so that the user sees all errors together. It leaves validation warnings, and
+// checks that depend on the coordinator's flags, to the coordinator.
 func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	if len(data) > MaxFile {
-		return nil, fmt.Errorf("%s: %d bytes; at most %d: part it into smaller files", source, len(data), MaxFile)
+		return nil, fmt.Errorf("%s: %d bytes; at most %d: split it into smaller files", source, len(data), MaxFile)
 	}
 	if at := invalidUTF8Offset(data); at >= 0 {
 		return nil, fmt.Errorf("%s: byte %d is not UTF-8: a manifest is YAML or JSON in UTF-8", source, at)
 	}
 	var objects []Object
-	// The reader loses a last line that no newline ends and that just fills its buffer.
+	// The YAML reader loses the last line if that line has no newline and exactly fills its buffer.
 	text := io.Reader(bytes.NewReader(bytes.TrimPrefix(data, []byte("\ufeff"))))
 	if !bytes.HasSuffix(data, []byte("\n")) {
 		text = io.MultiReader(text, strings.NewReader("\n"))
@@ -121,7 +121,7 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	return objects, nil
 }
 
-// cutJSON cuts off the first of several JSON objects that follow each other. Any other text is one document.
+// cutJSON splits off the first object of a stream of JSON objects. It returns any other text as a single document.
 func cutJSON(text []byte) (doc, rest []byte) {
 	body := withoutSeparator(text)
 	values := json.NewDecoder(bytes.NewReader(body))
@@ -142,10 +142,10 @@ func withoutSeparator(doc []byte) []byte {
 	return doc
 }
 
-// listKind is how the kind of a List is written, by "get -o yaml" and "get -o json" among others.
+// listKind matches the line with the kind of a List in the output of "get -o yaml" and "get -o json".
 var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?\w*List"?,?\s*$`)
 
-// maxSize bounds a document: what "get" prints of a whole fleet is one List, each item of which is bounded for itself.
+// maxSize returns the size limit of a document. A List may contain a whole cluster, so MaxDocument applies to each item instead.
 func maxSize(doc []byte) int {
 	if len(doc) > MaxDocument && listKind.Match(doc) {
 		return MaxFile
@@ -153,7 +153,7 @@ func maxSize(doc []byte) int {
 	return MaxDocument
 }
 
-// invalidUTF8Offset is the offset of the first byte that is not UTF-8, -1 without one.
+// invalidUTF8Offset returns the offset of the first byte that is not valid UTF-8, or -1.
 func invalidUTF8Offset(data []byte) int {
 	if utf8.Valid(data) {
 		return -1
@@ -168,7 +168,7 @@ func invalidUTF8Offset(data []byte) int {
 	return -1
 }
 
-// unreadable is a document of which nothing could be read.
+// unreadable returns the Object for a document that could not be parsed.
 func unreadable(source string, problems ...spec.FieldError) Object {
 	o := Object{Source: source}
 	d := newDecoder(Options{}, &o)
@@ -214,7 +214,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		return []Object{*o}, false
 	}
 	if opts.KeepServerFields {
-		list.ResourceVersion = "" // of the whole list: nothing to compare with
+		list.ResourceVersion = "" // "get" prints this field, so it must not cause a warning
 	}
 	d.reportUnsupported(&list, listFields)
 	items, _ := fields["items"].([]any)
@@ -224,7 +224,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		if fields, ok := items[i].(map[string]any); ok && len(raw.Raw) > MaxDocument {
 			d.add("", spec.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
-			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // as an API server writes them
+			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both in the items of a typed list
 				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
 			}
 			d.decode(raw.Raw, fields)
@@ -245,8 +245,8 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 	return objects, false
 }
 
-// parse reads the value of a document, and the same as JSON in which every number is written as v has it. What begins like
-// JSON is read as that if it can be, because YAML refuses some of its escapes; otherwise it may still be YAML.
+// parse returns a document both as normalized JSON text and as a parsed value. It tries JSON before YAML if the document starts
+// with a brace or bracket, because YAML rejects some JSON escapes.
 func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 	invalid := func(message string) []spec.FieldError {
 		return []spec.FieldError{{Kind: spec.Invalid, Message: message}}
@@ -259,7 +259,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 		case err != nil:
 			notJSON = "; as JSON: " + err.Error()
 		case hasLoneSurrogate(text):
-			return nil, nil, invalid(`a text has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
+			return nil, nil, invalid(`a string has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
 		case len(duplicates) > 0:
 			for _, err := range duplicates {
 				bad = append(bad, spec.FieldError{Kind: spec.Invalid, Message: err.Error()})
@@ -286,9 +286,9 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 	return j, v, nil
 }
 
-// hasLoneSurrogate tells whether a text in valid JSON escapes half of a surrogate pair, which stands for no character.
+// hasLoneSurrogate reports whether a string in doc contains an unpaired UTF-16 surrogate escape. doc must be valid JSON.
 func hasLoneSurrogate(doc []byte) bool {
-	half := func(escape []byte) rune { // of \uXXXX
+	half := func(escape []byte) rune { // escape starts with \uXXXX
 		n, _ := strconv.ParseUint(string(escape[2:6]), 16, 16)
 		return rune(n)
 	}
@@ -314,8 +314,8 @@ func hasLoneSurrogate(doc []byte) bool {
 	}
 }
 
-// checkYAML says what is wrong with a document that the conversion to JSON would not see or not survive: something that
-// follows its value, and aliases that grow it beyond twice MaxDocument.
+// checkYAML returns an error message if doc is invalid, has text after its value, or has aliases that expand too far. It returns
+// "" otherwise. The conversion to JSON would ignore the extra text and would expand aliases of any size.
 func checkYAML(doc []byte) string {
 	values := goyaml.NewDecoder(bytes.NewReader(doc))
 	var v any
@@ -331,12 +331,12 @@ func checkYAML(doc []byte) string {
 	}
 	var more any
 	if err := values.Decode(&more); !errors.Is(err, io.EOF) {
-		return `there is more after the object: part documents with a line "---"`
+		return `there is more after the object: separate documents with a line "---"`
 	}
 	return ""
 }
 
-// fits takes what a value's text needs at least off room, and tells whether there was enough.
+// fits subtracts the minimum size of v from budget, and reports whether the budget was large enough.
 func fits(v any, budget *int) bool {
 	*budget--
 	switch v := v.(type) {
@@ -358,10 +358,10 @@ func fits(v any, budget *int) bool {
 	return *budget >= 0
 }
 
-// errorCounts counts the findings of one document.
+// errorCounts counts the errors and warnings of one document.
 type errorCounts struct{ listed, warnings, omitted, omittedErrors int }
 
-// decoder collects the findings of one object.
+// decoder collects the errors and warnings of one object.
 type decoder struct {
 	opts   Options
 	object *Object
@@ -380,10 +380,10 @@ func (d *decoder) warn(path, message string) {
 	d.record(spec.FieldError{Path: path, Message: message, Warning: true})
 }
 
-// full tells whether no more errors are listed.
+// full reports whether the document has reached MaxErrors.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
-// record lists a finding, or counts it where enough are listed.
+// record adds an error or warning to the object. Beyond the limits, it only counts it.
 func (d *decoder) record(f spec.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
@@ -404,7 +404,7 @@ func (d *decoder) record(f spec.FieldError) {
 	d.object.Errors = append(d.object.Errors, f)
 }
 
-// reportOmitted says how many findings of the document are not listed.
+// reportOmitted adds an entry with the number of omitted errors and warnings, if there are any.
 func (d *decoder) reportOmitted() {
 	if d.counts.omitted == 0 {
 		return
@@ -412,11 +412,11 @@ func (d *decoder) reportOmitted() {
 	d.object.failed = d.object.failed || d.counts.omittedErrors > 0
 	d.object.Errors = append(d.object.Errors, spec.FieldError{
 		Kind: spec.TooLong, Warning: d.counts.omittedErrors == 0,
-		Message: fmt.Sprintf("%d more findings are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
+		Message: fmt.Sprintf("%d more problems are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
 	})
 }
 
-// truncate is a text of at most maxText bytes and an ellipsis.
+// truncate shortens s to maxText bytes and marks the cut with an ellipsis.
 func truncate(s string) string {
 	if len(s) <= maxText {
 		return s
@@ -424,7 +424,7 @@ func truncate(s string) string {
 	return strings.ToValidUTF8(s[:maxText], "") + "…"
 }
 
-// notBuilt finds a field that Kubernetes knows and muster does not.
+// notBuilt reports a field that Kubernetes has but muster does not support.
 func (d *decoder) notBuilt(path string) {
 	if d.opts.IgnoreUnsupported {
 		d.warn(path, "ignored: not built yet")
@@ -441,7 +441,7 @@ const (
 // unstoredKinds are the kinds that Decode accepts although they have no Form.
 var unstoredKinds = map[string]struct{ version, warning string }{
 	"List":               {version: "v1"},
-	"Namespace":          {"v1", "is ignored: a namespace is there as soon as something is in it"},
+	"Namespace":          {"v1", "is ignored: namespaces are created automatically"},
 	"ServiceAccount":     {"v1", noAPI},
 	"Role":               {rbacV1, noAPI},
 	"RoleBinding":        {rbacV1, noAPI},
@@ -450,7 +450,7 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 	"NetworkPolicy":      {"networking.k8s.io/v1", "is not enforced: all traffic to and from pods is allowed"},
 }
 
-// unsupportedKinds are the others that Kubernetes itself has and people apply.
+// unsupportedKinds are common Kubernetes kinds that muster lacks. They are reported as not built rather than unknown.
 var unsupportedKinds = map[string]bool{
 	"ControllerRevision": true, "CronJob": true, "CSIDriver": true,
 	"CustomResourceDefinition": true, "DaemonSet": true, "EndpointSlice": true, "Event": true,
@@ -461,7 +461,7 @@ var unsupportedKinds = map[string]bool{
 	"StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
 }
 
-// identify reads what the object is and tells whether it is a kind that is decoded.
+// identify reads the object's kind, name and namespace, and reports whether a Form can decode the object.
 func (d *decoder) identify(fields map[string]any) bool {
 	meta, _ := fields["metadata"].(map[string]any)
 	name, _ := meta["name"].(string)
@@ -510,10 +510,10 @@ func (d *decoder) identify(fields map[string]any) bool {
 	return ok
 }
 
-// anyHost allows every address in a probe: which ones are allowed is a flag of the coordinator.
+// anyHost allows probes of any address. Only the coordinator knows its --allow-probe-host flag.
 var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}}
 
-// decode turns one object into its value. j is its JSON and fields the same as a map.
+// decode converts one object, given both as JSON text and as parsed fields.
 func (d *decoder) decode(j []byte, fields map[string]any) {
 	if d.object.StoredKind = d.identify(fields); !d.object.StoredKind {
 		return
@@ -530,7 +530,7 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 	formOf(d.object.Kind).decode(d, j, fields)
 }
 
-// addValidationErrors takes over validation's errors, but for those that repeat what is known of the same field or of a part of it.
+// addValidationErrors records the errors of validation. It skips warnings, and errors in fields that decoding has already rejected.
 func (d *decoder) addValidationErrors(found []spec.FieldError) {
 	own := len(d.object.Errors)
 	for _, f := range found {

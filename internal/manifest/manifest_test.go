@@ -52,9 +52,8 @@ func lines(problems []spec.FieldError) []string {
 	return out
 }
 
-// TestEveryFindingOfAManifestIsToldWithItsPath compares testdata/NAME.yaml with NAME.golden: what is found, and whether
-// the object would be stored.
-func TestEveryFindingOfAManifestIsToldWithItsPath(t *testing.T) {
+// Each testdata/NAME.golden has the errors of NAME.yaml and shows which objects would be stored.
+func TestErrorsMatchGoldenFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.yaml")
 	if err != nil || len(files) == 0 {
 		t.Fatal("no manifests", err)
@@ -183,7 +182,7 @@ spec:
 	}
 }
 
-func TestWhatIsLeftOutStaysUnset(t *testing.T) {
+func TestOmittedFieldsStayUnset(t *testing.T) {
 	o := decodeOne(t, minimalPod, Options{})
 	if o.Value == nil || o.Value.(*spec.Pod).Namespace != "" || o.Value.(*spec.Pod).Spec.TerminationGrace != spec.UnsetGrace || o.Value.(*spec.Pod).Spec.RestartPolicy != "" {
 		t.Errorf("%+v", o)
@@ -195,7 +194,7 @@ func TestWhatIsLeftOutStaysUnset(t *testing.T) {
 	}
 }
 
-func TestAFileThatCannotBeReadIsRefusedWhole(t *testing.T) {
+func TestUnreadableFileIsAnError(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"empty", "", "f: no object in it"},
 		{"comments only", "# hello\n---\n# there\n", "f: no object in it"},
@@ -217,7 +216,7 @@ func TestAFileThatCannotBeReadIsRefusedWhole(t *testing.T) {
 	}
 }
 
-func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
+func TestInvalidDocumentDoesNotAffectOthers(t *testing.T) {
 	for _, c := range []struct{ name, bad, want string }{
 		{"malformed", "a: [1, 2", "Invalid value: "},
 		{"truncated JSON", `{"apiVersion": "v1", "kind": "Po`, "Invalid value: "},
@@ -253,15 +252,15 @@ func TestABadDocumentLeavesItsNeighboursAlone(t *testing.T) {
 	}
 }
 
-func TestAliasesAreWrittenOut(t *testing.T) {
+func TestAliasesAreExpanded(t *testing.T) {
 	o := decodeOne(t, strings.Replace(minimalPod, "[/bin/true]", "&c [/bin/true]\n    args: *c", 1), Options{})
 	if o.Failed() || o.Value.(*spec.Pod).Spec.Containers[0].Args[0] != "/bin/true" {
 		t.Errorf("%+v", o)
 	}
 }
 
-// leaves calls f with every field that t can have, its path, and the root with that field alone filled in. Lists have
-// one item.
+// leaves calls f for every leaf field of the type t. f gets the field's path and a function that sets only that field in a value
+// of type t. Lists get one item.
 func leaves(t reflect.Type, path string, depth int, f func(path string, fill func(reflect.Value))) {
 	switch {
 	case t == reflect.TypeFor[resource.Quantity](), t == reflect.TypeFor[intstr.IntOrString](), t == reflect.TypeFor[metav1.Time](),
@@ -309,7 +308,7 @@ func fillLeaf(v reflect.Value) {
 	}
 	switch v.Kind() {
 	case reflect.String:
-		v.SetString("In") // an operator, and a value like any other elsewhere
+		v.SetString("In") // valid as an operator, and as good as any other string elsewhere
 	case reflect.Bool:
 		v.SetBool(true)
 	case reflect.Int32, reflect.Int64, reflect.Int:
@@ -332,9 +331,9 @@ func fillLeaf(v reflect.Value) {
 	}
 }
 
-// TestNoFieldThatIsSetIsDroppedInSilence sets every field that Kubernetes' types have, one at a time: the object changes,
-// or a finding names the field or what it is a part of.
-func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
+// The test sets each field of the Kubernetes types in turn. Either the decoded object must change, or an error must name the
+// field or one of its parents.
+func TestNoFieldIsDroppedSilently(t *testing.T) {
 	for _, c := range forms {
 		for _, ignore := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s ignore=%v", c.Kind, ignore), func(t *testing.T) {
@@ -361,7 +360,7 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 							return
 						}
 					}
-					// The same without the last value: its parents alone make no difference.
+					// The change must come from the field itself, not from the presence of its parents.
 					defaultsToTrue := strings.HasSuffix(path, "spec.hostUsers") || strings.HasSuffix(path, "spec.enableServiceLinks")
 					if reflect.DeepEqual(got, convertWithZeroLeaf(convert, fill, c.schema)) && !defaultsToTrue {
 						t.Errorf("%s is dropped in silence", path)
@@ -378,7 +377,7 @@ func TestNoFieldThatIsSetIsDroppedInSilence(t *testing.T) {
 	}
 }
 
-// convertWithZeroLeaf converts an object with the same structs around a field, but that field zero.
+// convertWithZeroLeaf converts an object that has the parents of a field but not the field itself.
 func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
@@ -387,7 +386,7 @@ func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldErr
 	return got
 }
 
-// zeroLeaves empties what is no struct, list or pointer to one.
+// zeroLeaves sets all leaf fields of v to zero and keeps the structs that contain them.
 func zeroLeaves(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -440,8 +439,8 @@ func TestEveryFieldOfTheTableExistsInKubernetes(t *testing.T) {
 	}
 }
 
-// TestAChangeOfAPodIsToldByAFieldOfKubernetes changes every field that a pod's spec has, one at a time.
-func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
+// The test changes each field of a pod's spec in turn.
+func TestPodUpdateErrorsUseKubernetesPaths(t *testing.T) {
 	keys := regexp.MustCompile(`\[[^]]*\]`)
 	seen := 0
 	leaves(reflect.TypeFor[spec.PodSpec](), "", 0, func(path string, fill func(reflect.Value)) {
@@ -464,7 +463,7 @@ func TestAChangeOfAPodIsToldByAFieldOfKubernetes(t *testing.T) {
 	}
 }
 
-// withValidFileKinds gives volumes of files kinds that there are: others where the kind is the field that is changed.
+// withValidFileKinds replaces the kinds in file volumes by valid ones. A kind that was set still differs from one that was empty.
 func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	for _, v := range volumes {
 		if v.Files == nil {
@@ -490,7 +489,7 @@ func withValidFileKinds(volumes []spec.Volume) []spec.Volume {
 	return volumes
 }
 
-func TestTheNearestNameIsTheOneThatWasMeant(t *testing.T) {
+func TestClosestNameSuggestsTheIntendedField(t *testing.T) {
 	known := slices.Sorted(func(yield func(string) bool) {
 		for name := range fieldTypes(reflect.TypeFor[corev1.Container]()) {
 			yield(name)
@@ -506,7 +505,7 @@ func TestTheNearestNameIsTheOneThatWasMeant(t *testing.T) {
 	}
 }
 
-// FuzzDecode holds that no input makes Decode panic, store what failed, or say nothing.
+// FuzzDecode checks that Decode never panics, never returns a value for a failed object, and never drops an object silently.
 func FuzzDecode(f *testing.F) {
 	files, _ := filepath.Glob("testdata/*.yaml")
 	for _, file := range files {
@@ -532,8 +531,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// internal/oracle writes the file, and holds what is in it against Kubernetes itself.
-func TestGeneratedPodsAreJudgedAsKubernetesJudgesThem(t *testing.T) {
+// internal/oracle generates oracle.jsonl and checks its contents against Kubernetes.
+func TestValidationMatchesKubernetes(t *testing.T) {
 	data, err := os.ReadFile("testdata/oracle.jsonl")
 	if err != nil {
 		t.Fatal(err)

@@ -10,22 +10,22 @@ import (
 	"testing"
 )
 
-// page is for those who come from Kubernetes; what follows the mark is made from the code.
+// page documents the supported fields. The text after mark is generated from the mappings.
 const (
 	page = "../../docs/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
 )
 
-// known are the kinds that a manifest may have, and what becomes of their fields.
+// known lists the kinds in the order of the page.
 var known = []*Form{PodForm, DeploymentForm, ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm}
 
-// row is one struct whose fields differ in what becomes of them.
+// row is a table row that groups the fields of one struct by their support.
 type row struct {
 	path                       string
 	supported, warned, refused []string
 }
 
-// rows describes a struct, and those in it that are looked into.
+// rows returns the rows of a struct and of its nested structs.
 func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice {
 		t = t.Elem()
@@ -55,7 +55,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 	return all
 }
 
-// below are the rows at and below a path, with paths relative to it.
+// below returns the rows at and below path, with paths relative to it.
 func below(all []row, path string) (out []row) {
 	for _, r := range all {
 		if rest, ok := strings.CutPrefix(r.path, path); ok && (rest == "" || rest[0] == '.') {
@@ -119,7 +119,7 @@ func list(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
+func TestDocsListEveryField(t *testing.T) {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)
@@ -137,7 +137,7 @@ func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
 	if rest != generated() {
 		t.Errorf("%s is stale: UPDATE_GOLDEN=1 go test ./internal/manifest", page)
 	}
-	// Every field of the kinds is in the page: in a row, or as part of one that is.
+	// Every field must appear on the page, either by itself or through a parent.
 	for _, k := range known {
 		n := 0
 		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {
@@ -152,8 +152,7 @@ func TestThePageForThoseWhoComeFromKubernetesHasEveryField(t *testing.T) {
 	}
 }
 
-// supportOf is what becomes of a field, by its own path or that of what it is in; false when it ends in the middle of one that is
-// looked into.
+// supportOf returns the support of a field or of its closest listed parent. It returns false if the field itself is marked as nested.
 func supportOf(path string, table fieldTable) (fieldSupport, bool) {
 	for at := path; ; {
 		switch u := table[at]; {

@@ -79,6 +79,6 @@ func mapPodTerm(m *Mapper, t *spec.PodTerm) {
 	}
 	// Namespaces have no labels in muster. Ignoring the selector would select the wrong pods, so this is always an error.
 	if len(namespaces.MatchLabels)+len(namespaces.MatchExpressions) > 0 {
-		m.fail("namespaceSelector", spec.NotBuilt, nil, "only the empty one, which chooses every namespace")
+		m.fail("namespaceSelector", spec.NotBuilt, nil, "only an empty selector, which selects all namespaces, is supported")
 	}
 }

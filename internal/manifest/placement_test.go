@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestWhereAPodWantsToBeIsConvertedFieldByField(t *testing.T) {
+func TestDecodePlacementFields(t *testing.T) {
 	o := decodeOne(t, `
 apiVersion: v1
 kind: Pod

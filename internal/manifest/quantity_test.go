@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAQuantityWithAHugeExponentIsRefusedAtOnce(t *testing.T) {
+func TestOversizedQuantityIsRejectedQuickly(t *testing.T) {
 	for _, q := range []string{`"1e999999999"`, `"1e-2147483647"`, `1e999999999`, `"` + strings.Repeat("9", 1000) + `"`} {
 		for _, field := range []string{"limits", "requests"} {
 			doc := fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, command: [x], resources: {%s: {cpu: %s}}}]}}`, field, q)
@@ -23,7 +23,7 @@ func TestAQuantityWithAHugeExponentIsRefusedAtOnce(t *testing.T) {
 	}
 }
 
-func TestAHugeQuantityIsFoundByItsPathInEveryField(t *testing.T) {
+func TestOversizedQuantityErrorNamesTheField(t *testing.T) {
 	for field, text := range map[string]string{
 		"spec.volumes[0].emptyDir.sizeLimit":                           `"volumes":[{"name":"v","emptyDir":{"sizeLimit":%s}}],"containers":[]`,
 		"spec.overhead[cpu]":                                           `"overhead":{"cpu":%s},"containers":[]`,

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestADeploymentSaysHowItRolls(t *testing.T) {
+func TestDecodeRolloutFields(t *testing.T) {
 	text := `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{%s"selector":{"matchLabels":{"a":"b"}},
 		"template":{"metadata":{"labels":{"a":"b"}},"spec":{"containers":[{"name":"c","command":["x"]}]}}}}`
 	limit := int32(3)

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// unmarshalStrict decodes j, which is v as JSON, into target: every unknown field and every value of a wrong type is found with
-// its path. It tells whether target can be used.
+// unmarshalStrict unmarshals j into target and reports unknown fields and wrong types with their paths. v is the parsed form of
+// j. It returns false if target is unusable.
 func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	before := *d.counts
 	if !d.checkType("", v, reflect.TypeOf(target).Elem()) {
@@ -30,7 +30,7 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 		d.add("", spec.Invalid, nil, err.Error())
 		return false
 	}
-	if *d.counts == before { // else the comparison has found the same, with a better text
+	if *d.counts == before { // otherwise checkType has already reported these errors more clearly
 		for _, err := range strict {
 			d.add("", spec.Invalid, nil, err.Error())
 		}
@@ -40,10 +40,10 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 
 var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 
-// quantityPattern is what is parsed as one: an exponent of many digits would take minutes.
+// quantityPattern limits the digits of a quantity and of its exponent, which bounds the time to parse it.
 var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// checkType finds how a JSON value differs from what t takes; false where decoding it would fail.
+// checkType reports the parts of a JSON value that do not match the type t. It returns false if unmarshaling would fail.
 func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	if v == nil {
 		return true
@@ -131,7 +131,7 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	return ok
 }
 
-// checkBase64 finds what is no base64, which bytes are written in. What it is is not told: it may be secret.
+// checkBase64 reports an error unless v is a base64 string. The error omits the value, which may be secret.
 func (d *decoder) checkBase64(path string, v any) bool {
 	text, is := v.(string)
 	if is {
@@ -144,7 +144,7 @@ func (d *decoder) checkBase64(path string, v any) bool {
 	return is
 }
 
-// unmarshalError says what a type of its own wants.
+// unmarshalError returns a readable message for a type with a custom UnmarshalJSON method.
 func unmarshalError(t reflect.Type, err error) string {
 	switch t.Name() {
 	case "Quantity":
@@ -157,7 +157,7 @@ func unmarshalError(t reflect.Type, err error) string {
 	return err.Error()
 }
 
-// describe is a JSON value as a finding shows it, and what it is.
+// describe returns the value to show in an error, which is nil for objects and lists, and the name of its JSON type.
 func describe(v any) (value any, is string) {
 	switch v := v.(type) {
 	case map[string]any:
@@ -179,7 +179,7 @@ func join(path, name string) string {
 	return path + "." + name
 }
 
-// fieldTypes are the types of a struct's fields by their JSON names, those of inlined structs among them.
+// fieldTypes returns the types of a struct's fields by JSON name.
 func fieldTypes(t reflect.Type) map[string]reflect.Type {
 	fields := map[string]reflect.Type{}
 	for f := range jsonFields(t) {
@@ -221,7 +221,7 @@ func fieldsAt(t reflect.Type, at []int, yield func(field) bool) bool {
 func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type) {
 	message := "unknown field"
 	if d.full() {
-		known = nil // it is only counted
+		known = nil // the error will be omitted, so skip the search for a suggestion
 	}
 	if near := closestName(name, slices.Sorted(maps.Keys(known))); near != "" {
 		message += fmt.Sprintf("; did you mean %s?", near)
@@ -229,7 +229,7 @@ func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type
 	d.add(path, spec.Invalid, nil, message)
 }
 
-// closestName is the name that was probably meant; empty where none is near.
+// closestName returns the known name that the user probably meant, or "" if none is similar.
 func closestName(name string, known []string) string {
 	best, threshold := "", max(2, len(name)/3)+1
 	for _, k := range known {
@@ -238,7 +238,7 @@ func closestName(name string, known []string) string {
 		}
 		n := editDistance(strings.ToLower(name), strings.ToLower(k))
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
-			n = min(n, 1) // a name cut short
+			n = min(n, 1) // a prefix counts as one typo
 		}
 		if n < threshold && n < len(k) {
 			best, threshold = k, n
@@ -247,7 +247,8 @@ func closestName(name string, known []string) string {
 	return best
 }
 
-// editDistance counts the letters to insert, delete, replace or swap with their neighbour; names over 64 bytes are far.
+// editDistance counts the insertions, deletions, replacements and swaps of adjacent letters that turn a into b. It returns 64 if
+// a name is longer than 64 bytes.
 func editDistance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64

@@ -59,7 +59,7 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 // mapFiles maps a volume of files. A projected volume has a list of sources. The other kinds have the fields of their one source inline.
 func mapFiles(m *Mapper, f *spec.Files) {
 	if m.Field("defaultMode", &f.DefaultMode) && f.DefaultMode == 0 {
-		m.fail("defaultMode", spec.NotBuilt, 0, "files that nobody may read")
+		m.fail("defaultMode", spec.NotBuilt, 0, "a mode of 0, which makes the files unreadable")
 	}
 	if f.Kind == spec.FilesProjected {
 		List(m, "sources", &f.Sources, mapProjection)

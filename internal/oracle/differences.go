@@ -8,11 +8,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// difference is a judgement that one side makes and the other does not, on purpose.
+// difference is an error that, by design, only muster or only Kubernetes reports.
 type difference struct {
-	// ours is set where it is muster that finds something.
+	// ours is set if muster reports the error.
 	ours bool
-	// path is general, or the end of a general one after a *, or its beginning before a *.
+	// path has no list indexes. A leading * matches any prefix.
 	path string
 	kind spec.ErrorKind
 	why  string
@@ -21,15 +21,15 @@ type difference struct {
 var differences = []difference{
 	{false, "*.image", spec.Required, "a container without an image runs a command of the node"},
 	{true, "*.command", spec.Required, "the same"},
-	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "a negative one means 1 s to Kubernetes; it can only be a mistake"},
+	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
 	{true, "*.volumeMounts.mountPath", spec.Invalid, "a relative path, one with .. and / itself are refused before anything is mounted there"},
-	{true, "*.resources.requests[cpu]", spec.NotBuilt, "a request of 0 beside a limit"},
-	{true, "*.resources.requests[memory]", spec.NotBuilt, "a request of 0 beside a limit"},
-	{true, "*.defaultMode", spec.NotBuilt, "files that nobody may read"},
-	{true, "*.fieldRef.apiVersion", spec.NotSupported, "Kubernetes finds the path wrong, not the version"},
+	{true, "*.resources.requests[cpu]", spec.NotBuilt, "muster does not support a request of 0 together with a limit"},
+	{true, "*.resources.requests[memory]", spec.NotBuilt, "the same"},
+	{true, "*.defaultMode", spec.NotBuilt, "muster does not support a mode of 0"},
+	{true, "*.fieldRef.apiVersion", spec.NotSupported, "Kubernetes reports the path instead of the version"},
 	{false, "*.fieldRef.fieldPath", spec.Invalid, "the same"},
-	{true, "*.downwardAPI", spec.Required, "besides the finding about its fieldRef"},
-	{true, "spec.dnsConfig.options", spec.Required, "Kubernetes stops at the first finding of dnsConfig"},
+	{true, "*.downwardAPI", spec.Required, "follows from an error in its fieldRef"},
+	{true, "spec.dnsConfig.options", spec.Required, "Kubernetes stops at the first error in dnsConfig"},
 	{true, "spec.dnsConfig.searches", spec.Invalid, "the same"},
 	{true, "*.items.key", spec.Invalid, "no ConfigMap or Secret can have such a key"},
 	{true, "spec.volumes.configMap.name", spec.Invalid, "no object can have such a name"},
@@ -38,7 +38,7 @@ var differences = []difference{
 	{true, "spec.volumes.projected.sources.secret.name", spec.Invalid, "no object can have such a name"},
 }
 
-// Where muster names an element of a list, Kubernetes names the list, or something else.
+// pathRewrites maps muster's error paths to those of Kubernetes, which often names a list instead of its item.
 var pathRewrites = []struct {
 	ours *regexp.Regexp
 	as   string
@@ -51,7 +51,7 @@ var pathRewrites = []struct {
 	{regexp.MustCompile(`(spec\.initContainers)\[[0-9]+\](\.ports\[[0-9]+\]\.hostPort)$`), "$1[0]$2"},
 }
 
-// withKubernetesPath is muster's finding with Kubernetes' path.
+// withKubernetesPath returns muster's error with the path that Kubernetes uses for it.
 func withKubernetesPath(f FieldError) FieldError {
 	for _, e := range pathRewrites {
 		if e.as == "$1.downwarAPI" && f.Kind != spec.Forbidden || strings.HasSuffix(e.as, "[0]$2") && f.Kind != spec.Duplicate {
@@ -67,7 +67,7 @@ func withKubernetesPath(f FieldError) FieldError {
 
 const duplicatePaths = "conflicting duplicate paths"
 
-// meant tells whether a difference is on the list.
+// isIntended reports whether the error is listed in differences.
 func isIntended(ours bool, f FieldError) bool {
 	path := withoutIndexes(f.Path)
 	for i := range differences {
@@ -88,8 +88,8 @@ var (
 	owner  = regexp.MustCompile(`^(spec\.volumes\[[0-9]+\]|.*\.env\[[0-9]+\]\.valueFrom|.*\.envFrom)`)
 )
 
-// Compare is what muster does not find, and what it finds besides, but for what is meant. Where both agree that something is
-// wrong as a whole, its parts are not compared: each side looks into them as far as it likes.
+// Compare returns the errors of Kubernetes (wanted) that muster misses, and the extra errors of muster (got). It skips intended
+// differences. If both reject a volume or a variable's source as a whole, errors inside it are not compared.
 func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	for i := range got {
 		got[i] = withKubernetesPath(got[i])
@@ -108,18 +108,18 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 		switch {
 		case f.Path == "" && f.Kind == spec.TooLong, strings.HasSuffix(f.text, `Unsupported value: "": supported values: "HTTP1", "HTTP2"`),
 			strings.HasSuffix(f.text, `Unsupported value: "": supported values: "Plaintext", "TLS"`):
-			return true // more findings than muster lists; and an empty text is to muster one that was left out
+			return true // muster truncates long error lists, and treats an empty string as unset
 		case f.Kind == spec.NotFound, f.Kind == spec.Duplicate && volume.MatchString(f.Path):
-			// Kubernetes forgets volumes that are wrong.
+			// Kubernetes treats an invalid volume as undeclared.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
-			// Of a wrong limit Kubernetes says it again for the request that follows from it.
+			// Kubernetes repeats the error of a limit for the request that defaults to it.
 			limits := strings.Split(f.Path, ".requests")[0] + ".limits["
 			return both(func(g FieldError) bool { return strings.HasPrefix(g.Path, limits) })
 		case strings.HasSuffix(f.Path, ".sleep"):
 			return slices.ContainsFunc(got, func(g FieldError) bool { return g.Path == "spec.terminationGracePeriodSeconds" })
 		case strings.Contains(f.text, duplicatePaths):
-			// Kubernetes lets the last one win, but in a projected volume; there muster looks at what else is wrong of the path first.
+			// Kubernetes allows duplicate paths except in projected volumes. There, muster reports other errors in the path first.
 			return !strings.HasSuffix(f.Path, ".projected") || both(func(g FieldError) bool { return strings.HasPrefix(g.Path, f.Path+".") })
 		}
 		return false

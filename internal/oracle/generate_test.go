@@ -10,17 +10,17 @@ import (
 	"pgregory.net/rapid"
 )
 
-// draw makes one random pod. Most values are right; about one in flaw draws is not.
+// draw generates random pods in which most values are valid.
 type draw struct {
 	*rapid.T
-	// flaws is how often, in a thousand, a value is one that may be wrong.
+	// flaws is the number of values per thousand that may be invalid.
 	flaws int
 }
 
-// some tells with that many chances in a hundred.
+// chance returns true with the given probability.
 func (t draw) chance(percent int) bool { return t.upTo(100) < percent }
 
-// upTo is a number below n, each as likely as any other: rapid's own ranges prefer the small ones.
+// upTo returns a random number below n. It avoids rapid's integer ranges, which prefer small numbers.
 func (t draw) upTo(n int) int { return rapid.SampledFrom(numbers[:n]).Draw(t.T, "") }
 
 var numbers = func() (all [1000]int) {
@@ -30,7 +30,7 @@ var numbers = func() (all [1000]int) {
 	return all
 }()
 
-// pick is one of the right values, or now and then one of the odd ones.
+// pick returns one of the right values or, at the rate t.flaws, one of the odd ones.
 func pick[V any](t draw, right, odd []V) V {
 	if len(odd) > 0 && t.upTo(1000) < t.flaws {
 		return rapid.SampledFrom(odd).Draw(t.T, "")
@@ -38,7 +38,7 @@ func pick[V any](t draw, right, odd []V) V {
 	return rapid.SampledFrom(right).Draw(t.T, "")
 }
 
-// maybe is a pointer to a value, or nil.
+// maybe returns a pointer to a generated value with the given probability, and nil otherwise.
 func maybe[V any](t draw, percent int, v func() V) *V {
 	if !t.chance(percent) {
 		return nil
@@ -47,7 +47,7 @@ func maybe[V any](t draw, percent int, v func() V) *V {
 	return &x
 }
 
-// many is a short list.
+// many returns a list of up to limit generated values.
 func many[V any](t draw, limit int, v func(i int) V) []V {
 	var all []V
 	for i := range t.upTo(limit + 1) {
@@ -83,7 +83,7 @@ func (t draw) pod() *corev1.Pod {
 	return p
 }
 
-// repair takes out what does not go together; a pod without flaws is mostly right then.
+// repair removes conflicts between fields, so that most pods without flaws are valid.
 func repair(s *corev1.PodSpec) {
 	if s.HostPID {
 		s.ShareProcessNamespace = nil
@@ -113,7 +113,7 @@ func repair(s *corev1.PodSpec) {
 	for i := range s.Volumes {
 		if p := s.Volumes[i].Projected; p != nil {
 			for j := range p.Sources {
-				for k, source := 0, &p.Sources[j]; k < 2; k++ { // a path of each item's own
+				for k, source := 0, &p.Sources[j]; k < 2; k++ { // give each item a unique path
 					own := strings.Repeat("x", 1+2*j+k)
 					switch {
 					case source.ConfigMap != nil && k < len(source.ConfigMap.Items):

@@ -1,5 +1,5 @@
-// Package oracle holds muster's defaults and validation of pods against Kubernetes' own code. It is a module of its own, so that
-// nothing of Kubernetes is ever linked into muster. What the two are meant to judge differently is named in differences.go.
+// Package oracle tests muster's pod defaults and validation against the code of Kubernetes. It is a separate module, so that
+// k8s.io/kubernetes is never linked into muster. differences.go lists the intended differences.
 package oracle
 
 import (
@@ -23,7 +23,7 @@ import (
 )
 
 func init() {
-	// Both are on in muster.
+	// muster always enables these features.
 	for _, gate := range []string{string(features.H2CContainerProbe), string(features.GRPCContainerProbeTLS)} {
 		if err := utilfeature.DefaultMutableFeatureGate.Set(gate + "=true"); err != nil {
 			panic(err)
@@ -31,17 +31,17 @@ func init() {
 	}
 }
 
-// FieldError is one error by its path and kind: what it says in words is each side's own.
+// FieldError is a validation error. Errors are compared by path and kind, not by message.
 type FieldError struct {
 	Path string         `json:"path"`
 	Kind spec.ErrorKind `json:"kind"`
-	// text is what the side says itself, for people.
+	// text is the full message.
 	text string
 }
 
 func (f FieldError) same(g FieldError) bool { return f.Path == g.Path && f.Kind == g.Kind }
 
-// Kubernetes defaults and validates a pod as its API server does at its creation, and returns the pod with its defaults.
+// Kubernetes defaults and validates a new pod like the Kubernetes API server. It returns the pod with defaults, and its errors.
 func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	corev1api.SetObjectDefaults_Pod(p)
@@ -71,7 +71,7 @@ var kinds = map[field.ErrorType]spec.ErrorKind{
 	field.ErrorTypeTooMany: spec.TooMany, field.ErrorTypeTypeInvalid: spec.Invalid, field.ErrorTypeNotFound: spec.NotFound,
 }
 
-// Muster decodes, defaults and validates the same pod.
+// Muster decodes, defaults and validates a pod with muster's code.
 func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 	p = p.DeepCopy()
 	p.APIVersion, p.Kind = "v1", "Pod"
@@ -84,7 +84,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 		return nil, nil, err
 	}
 	if len(objects) != 1 {
-		return nil, nil, fmt.Errorf("%d objects of one", len(objects))
+		return nil, nil, fmt.Errorf("decoded %d objects, want 1", len(objects))
 	}
 	var all []FieldError
 	_, errs := spec.SplitWarnings(objects[0].Errors)
@@ -98,7 +98,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 	return pod, sortedUnique(all), nil
 }
 
-// tidy sorts findings, and leaves one of those that are alike.
+// sortedUnique sorts errors and removes duplicates.
 func sortedUnique(all []FieldError) []FieldError {
 	slices.SortFunc(all, func(a, b FieldError) int {
 		if a.Path != b.Path {
@@ -120,5 +120,5 @@ func sortedUnique(all []FieldError) []FieldError {
 
 var indices = regexp.MustCompile(`\[[0-9]+\]`)
 
-// general is a path without its indices.
+// withoutIndexes removes the list indexes from a path.
 func withoutIndexes(path string) string { return indices.ReplaceAllString(path, "") }

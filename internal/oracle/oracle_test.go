@@ -18,13 +18,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// golden is where pods and what is found of them are kept for the tests of the package that has no Kubernetes to ask.
+// golden stores pods and their errors for the tests of internal/manifest, which cannot import Kubernetes.
 const golden = "../manifest/testdata/oracle.jsonl"
 
-var update = flag.Bool("update", false, "write "+golden+" anew")
+var update = flag.Bool("update", false, "regenerate "+golden)
 
-// Whatever Kubernetes says of a pod muster says, too, and fills in the same defaults, but for the differences that are named.
-func TestMusterAndKubernetesJudgePodsAlike(t *testing.T) {
+// muster must report the same errors and apply the same defaults as Kubernetes, except for the listed differences.
+func TestValidationAndDefaultsMatchKubernetes(t *testing.T) {
 	pods, invalid, counts := 0, 0, map[string]int{}
 	rapid.Check(t, func(r *rapid.T) {
 		p := draw{r, rapid.SampledFrom([]int{0, 0, 5, 30}).Draw(r, "flaws")}.pod()
@@ -43,7 +43,7 @@ func TestMusterAndKubernetesJudgePodsAlike(t *testing.T) {
 		count(p, counts)
 		if missed, extra := Compare(wanted, slices.Clone(got)); len(missed)+len(extra) > 0 {
 			data, _ := json.MarshalIndent(p, "", " ")
-			r.Fatalf("muster misses %v and has besides %v of\n%s", missed, extra, data)
+			r.Fatalf("muster misses %v and has the extra errors %v for\n%s", missed, extra, data)
 		}
 		if len(wanted)+len(got) > 0 {
 			return
@@ -59,7 +59,7 @@ func TestMusterAndKubernetesJudgePodsAlike(t *testing.T) {
 	rare := slices.MinFunc(slices.Sorted(maps.Keys(counts)), func(a, b string) int { return counts[a] - counts[b] })
 	t.Logf("%d pods, %d of them invalid, %d fields; the rarest, %s, in %d", pods, invalid, len(counts), rare, counts[rare])
 	if pods < 1000 {
-		return // too few to tell
+		return // the sample is too small for the coverage checks
 	}
 	if invalid*10 < pods*3 {
 		t.Errorf("%d of %d pods are invalid, want 30 in a hundred", invalid, pods)
@@ -71,7 +71,7 @@ func TestMusterAndKubernetesJudgePodsAlike(t *testing.T) {
 	}
 }
 
-func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
+func TestGoldenPodsMatchKubernetes(t *testing.T) {
 	if *update {
 		var out bytes.Buffer
 		for seed := range 60 {
@@ -114,10 +114,10 @@ func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.EqualFunc(got, kept.Findings, FieldError.same) {
-			t.Errorf("line %d: muster finds %v; go test -update writes the file anew", lines, got)
+			t.Errorf("line %d: muster reports %v; regenerate the file with go test -update", lines, got)
 		}
 		if missed, extra := Compare(wanted, got); len(missed)+len(extra) > 0 {
-			t.Errorf("line %d: muster misses %v and has besides %v", lines, missed, extra)
+			t.Errorf("line %d: muster misses %v and has the extra errors %v", lines, missed, extra)
 		}
 	}
 	if lines < 50 {
@@ -125,25 +125,25 @@ func TestTheGoldenPodsAreJudgedAlike(t *testing.T) {
 	}
 }
 
-func TestADifferenceThatIsNotNamedIsFound(t *testing.T) {
+func TestCompareReportsUnlistedDifferences(t *testing.T) {
 	found := FieldError{Path: "spec.containers[0].livenessProbe.periodSeconds", Kind: spec.Invalid}
 	if missed, extra := Compare([]FieldError{found}, nil); len(missed) != 1 || len(extra) != 0 {
-		t.Errorf("missed %v, besides %v", missed, extra)
+		t.Errorf("missed %v, extra %v", missed, extra)
 	}
 	if missed, extra := Compare(nil, []FieldError{found}); len(missed) != 0 || len(extra) != 1 {
-		t.Errorf("missed %v, besides %v", missed, extra)
+		t.Errorf("missed %v, extra %v", missed, extra)
 	}
 	other := found
 	other.Kind = spec.Required
 	if missed, extra := Compare([]FieldError{found}, []FieldError{other}); len(missed) != 1 || len(extra) != 1 {
-		t.Errorf("missed %v, besides %v", missed, extra)
+		t.Errorf("missed %v, extra %v", missed, extra)
 	}
 }
 
-// free are maps whose keys are no fields.
+// userMaps are the maps whose keys are user data rather than field names.
 var userMaps = map[string]bool{"labels": true, "annotations": true, "nodeSelector": true, "matchLabels": true}
 
-// count counts the fields that are set in a pod, each once. An init container's are those of a container.
+// count increments the counter of every field that the pod sets. Init containers count as containers.
 func count(p *corev1.Pod, counts map[string]int) {
 	data, _ := json.Marshal(p)
 	var v any
@@ -174,5 +174,5 @@ func count(p *corev1.Pod, counts map[string]int) {
 	}
 }
 
-// String is what a failing test shows.
+// String formats the error for test failures.
 func (f FieldError) String() string { return fmt.Sprintf("%s %s", f.Path, f.Kind) }
