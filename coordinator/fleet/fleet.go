@@ -1,6 +1,9 @@
-// Package fleet joins the families of the store into the objects that people and the leader speak of: a pod with its
-// binding and the status that may be shown, a node with its facts, its verdict and its lease. It only reads, from one
-// view of the store at a time.
+// Package fleet joins the separate records in the store into whole pods and nodes. A [Pod] combines the user's spec with its
+// binding and its reported status. A [Node] combines the user's settings with the agent's info, the leader's verdict and the
+// lease.
+//
+// The package never writes to the store. fleet.go joins single objects, index.go keeps all of them up to date incrementally, and
+// status.go computes the status that users see.
 package fleet
 
 import (
@@ -22,24 +25,24 @@ var NodeFamilies = []store.Family{store.Nodes, store.NodeFacts, store.NodeStatus
 // IsPodRecord reports whether the key belongs to one of PodFamilies.
 func IsPodRecord(k store.Key) bool { return slices.Contains(PodFamilies, k.Family) }
 
-// Pod is a pod with all that is stored of it.
+// Pod combines all stored records of a pod.
 type Pod struct {
 	*spec.Pod
 	// PodRevision is the revision of the pod's own record.
 	PodRevision int64
-	// Binding is nil while the pod is bound nowhere; Epoch is its revision.
+	// Binding is nil if the pod is not bound to a node. Epoch is the binding's revision.
 	Binding *spec.Binding
 	Epoch   int64
-	// Stop is set while the holder of this binding is asked to stop it.
+	// Stop is set if the leader has told the agent to stop the current binding.
 	Stop *spec.Stop
-	// Reported is what a holder said last, of whatever epoch; ReportedRevision is its revision. Nil before.
+	// Reported is the last status from an agent, or nil. It may belong to an earlier epoch; see Current.
 	Reported         *spec.ReportedStatus
 	ReportedRevision int64
-	// Revision is the newest of all of these.
+	// Revision is the highest revision of all the records.
 	Revision int64
 }
 
-// Current is what the holder of the present binding said, nil before it has said anything.
+// Current returns the status that was reported for the current binding, or nil if there is none yet.
 func (p *Pod) Current() *spec.ReportedStatus {
 	if p.Reported == nil || p.Binding == nil || p.Reported.Epoch != p.Epoch || p.Reported.UID != p.UID {
 		return nil
@@ -47,13 +50,13 @@ func (p *Pod) Current() *spec.ReportedStatus {
 	return p.Reported
 }
 
-// Stopped tells whether the holder of the present binding has ended it for good.
+// Stopped reports whether the agent has permanently stopped the current binding.
 func (p *Pod) Stopped() bool {
 	h := p.Current()
 	return h != nil && h.Stopped
 }
 
-// Node is the name of the node the pod is bound to, empty without a binding.
+// Node returns the name of the pod's node, or "" if the pod is not bound.
 func (p *Pod) Node() string {
 	if p.Binding == nil {
 		return ""
@@ -61,7 +64,7 @@ func (p *Pod) Node() string {
 	return p.Binding.Node
 }
 
-// LookupPod returns one pod.
+// LookupPod returns the named pod and reports whether it exists.
 func LookupPod(v *store.View, name spec.ObjectName) (Pod, bool) {
 	pod, rev, ok := store.Get[*spec.Pod](v, store.PodKey(name))
 	if !ok {
@@ -93,7 +96,7 @@ func join(v *store.View, name spec.ObjectName, pod *spec.Pod, rev int64) Pod {
 	return p
 }
 
-// Pods returns every pod, by namespace and name.
+// Pods returns all pods, sorted by namespace and name.
 func Pods(v *store.View) []Pod {
 	var pods []Pod
 	for rec := range v.All(store.Pods) {
@@ -106,21 +109,20 @@ func Pods(v *store.View) []Pod {
 	return pods
 }
 
-// Node is a node with all that is stored of it. Parts that are not there are nil.
+// Node combines all stored records of a node. Missing records are nil.
 type Node struct {
 	Name   string
 	User   *spec.Node
 	Info   *spec.NodeInfo
 	Status *spec.NodeStatus
 	Lease  *spec.NodeLease
-	// Network is what its pods have addresses of.
+	// Network is the address range of the node's pods.
 	Network *spec.NodeNetwork
-	// UserRevision, InfoRevision and LeaseRevision are those of the records, 0 where there is none; Revision is the
-	// newest of all.
+	// These are the revisions of the records, or 0 for a missing record. Revision is the highest of all the node's records.
 	UserRevision, InfoRevision, LeaseRevision, Revision int64
 }
 
-// Meta is the node's name with its labels: those of its facts, and above them the user's.
+// Meta returns the node's metadata. Labels that the user has set override those from the agent.
 func (n *Node) Meta() spec.Meta {
 	m := spec.Meta{Name: n.Name}
 	if n.User != nil {
@@ -135,7 +137,7 @@ func (n *Node) Meta() spec.Meta {
 	return m
 }
 
-// Label is one of the node's labels, empty where it has none of that name.
+// Label returns the value of a label as in Meta, or "" if it is not set.
 func (n *Node) Label(name string) string {
 	if n.User != nil {
 		if v, ok := n.User.Labels[name]; ok {
@@ -148,10 +150,10 @@ func (n *Node) Label(name string) string {
 	return ""
 }
 
-// InNetwork tells whether the node takes part in the flat pod network.
+// InNetwork reports whether the node is part of the host-gw pod network.
 func (n *Node) InNetwork() bool { return n.Info != nil && n.Info.Network == spec.NetworkHostGW }
 
-// Verdict is what the leader believes of the node, empty before it has said.
+// Verdict returns the leader's verdict on the node, or "" if there is none yet.
 func (n *Node) Verdict() spec.Verdict {
 	if n.Status == nil {
 		return ""
@@ -159,7 +161,7 @@ func (n *Node) Verdict() spec.Verdict {
 	return n.Status.Verdict
 }
 
-// LookupNode returns one node: a name that a user or an agent has spoken for.
+// LookupNode returns the named node and reports whether it exists. A node exists once a user or an agent has registered it.
 func LookupNode(v *store.View, name string) (Node, bool) {
 	n := Node{Name: name}
 	for _, family := range NodeFamilies {
@@ -181,7 +183,7 @@ func LookupNode(v *store.View, name string) (Node, bool) {
 	return n, n.User != nil || n.Info != nil
 }
 
-// Nodes returns every node, by name.
+// Nodes returns all nodes, sorted by name.
 func Nodes(v *store.View) []Node {
 	seen := map[string]bool{}
 	var nodes []Node

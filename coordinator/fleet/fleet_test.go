@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fixture is a store in memory, written step by step.
+// fixture is an in-memory store with a cache.
 type fixture struct {
 	t     testing.TB
 	store *memory.Store
@@ -58,10 +58,10 @@ func (w *fixture) pod() Pod {
 	return p
 }
 
-func TestAPodIsJoinedFromWhatIsStoredOfIt(t *testing.T) {
+func TestLookupPodJoinsItsRecords(t *testing.T) {
 	w := newFixture(t)
 	if _, ok := LookupPod(w.cache.View(), name); ok {
-		t.Error("a pod that nobody has made is found")
+		t.Error("found a pod that was never created")
 	}
 	rev := w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	if p := w.pod(); p.PodRevision != rev || p.Revision != rev || p.Node() != "" || p.Stopped() || p.Epoch != 0 {
@@ -78,7 +78,7 @@ func TestAPodIsJoinedFromWhatIsStoredOfIt(t *testing.T) {
 	}
 }
 
-func TestWhatIsOfAnotherBindingOrAnotherPodDoesNotCount(t *testing.T) {
+func TestIgnoresRecordsOfOtherBindingsAndPods(t *testing.T) {
 	w := newFixture(t)
 	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	w.put(store.BindingKey(name), &spec.Binding{UID: "older", Node: "n1"})
@@ -94,11 +94,11 @@ func TestWhatIsOfAnotherBindingOrAnotherPodDoesNotCount(t *testing.T) {
 	}
 	w.put(store.StatusKey(name), &spec.ReportedStatus{UID: "older", Epoch: old})
 	if p := w.pod(); p.Reported != nil {
-		t.Errorf("an older pod speaks for this one: %+v", p)
+		t.Errorf("has the status of an earlier pod: %+v", p)
 	}
 }
 
-func TestPodsComeByNamespaceAndName(t *testing.T) {
+func TestPodsAreSortedByNamespaceAndName(t *testing.T) {
 	w := newFixture(t)
 	for _, n := range []spec.ObjectName{{Namespace: "b", Name: "a"}, {Namespace: "a", Name: "z"}, {Namespace: "a", Name: "b"}} {
 		w.put(store.PodKey(n), &spec.Pod{Meta: spec.Meta{Namespace: n.Namespace, Name: n.Name}})
@@ -112,7 +112,7 @@ func TestPodsComeByNamespaceAndName(t *testing.T) {
 	}
 }
 
-func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
+func TestPodStatusReflectsNodeVerdict(t *testing.T) {
 	w := newFixture(t)
 	w.put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "a", UID: "u"}})
 	epoch := w.put(store.BindingKey(name), &spec.Binding{UID: "u", Node: "n1"})
@@ -137,7 +137,7 @@ func TestTheVerdictOnItsNodeIsShownOfAPod(t *testing.T) {
 	}
 }
 
-func TestANodeIsWhatAUserOrAnAgentHasSpokenFor(t *testing.T) {
+func TestNodeExistsOnceAUserOrAgentRegistersIt(t *testing.T) {
 	w := newFixture(t)
 	key := func(f store.Family, n string) store.Key { return store.Key{Family: f, Name: n} }
 	w.put(key(store.NodeStatus, "ghost"), &spec.NodeStatus{})
@@ -162,7 +162,7 @@ func TestANodeIsWhatAUserOrAnAgentHasSpokenFor(t *testing.T) {
 	}
 }
 
-func TestAUIDIsARandomUUID(t *testing.T) {
+func TestNewUIDReturnsRandomUUIDs(t *testing.T) {
 	form := regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`)
 	seen := map[string]bool{}
 	for range 1000 {

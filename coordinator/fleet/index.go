@@ -10,30 +10,30 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Index is the whole fleet for somebody who looks again and again: from one view to a later one only what has changed is joined
-// anew. The zero value has seen nothing. It belongs to one goroutine, and what it shows changes with the next See.
+// Index is a joined view of all pods and nodes, updated incrementally. The zero value is an empty index. It is not safe for
+// concurrent use, and Update modifies its pods and nodes in place.
 type Index struct {
-	// View is what was seen last.
+	// View is the view that was last passed to Update.
 	View *store.View
-	// Pods are by namespace and name, Nodes by name.
+	// Pods is sorted by namespace and name, and Nodes by name.
 	Pods  []*Pod
 	Nodes []*Node
-	// ByNode are the pods that are bound to each node, ByOwner those of each owner, by its uid.
+	// ByNode groups the pods by node name, and ByOwner by the UID of their owner.
 	ByNode, ByOwner map[string][]*Pod
-	// OldBindings are the bindings of each name whose processes may still run, though they count no more.
+	// OldBindings has, by pod name, the replaced bindings whose processes may still run.
 	OldBindings map[spec.ObjectName][]OldBinding
-	// DirtyOwners are the uids of owners of whose pods anything may be shown otherwise than before. Whoever looks empties it.
+	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
-	// DirtyNodes are the names of nodes of which, or of whose pods, anything has changed. Whoever looks empties it.
+	// DirtyNodes has the names of nodes that have changed or whose pods have changed. The caller clears it.
 	DirtyNodes map[string]bool
 
-	// unsettled are the pods that are not simply where they are bound.
+	// unsettled has the pods that are unbound, being deleted or stopped.
 	unsettled map[*Pod]bool
-	// oldByOwner are those of Old that belong to each owner, by its uid.
+	// oldByOwner indexes OldBindings by the UID of the pod's owner.
 	oldByOwner map[string]map[store.Key]OldBinding
 }
 
-// Update looks at a view that is no older than the last, and tells whether any pod or node is another now.
+// Update advances the index to v and reports whether a record of any pod or node has changed. v must not be older than s.View.
 func (s *Index) Update(v *store.View) (changed bool) {
 	if s.View == nil {
 		s.View, s.ByNode, s.ByOwner, s.OldBindings = &store.View{}, map[string][]*Pod{}, map[string][]*Pod{}, map[spec.ObjectName][]OldBinding{}
@@ -42,7 +42,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
-		list = list[:1] // whatever there is of a pod, it is seen if it has a record of its own
+		list = list[:1] // all pods are new, so the Pods family alone names them all
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
@@ -86,7 +86,7 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	return len(pods)+len(nodes) > 0
 }
 
-// markDirty notes that p, nil for none, was or is so.
+// markDirty marks the owner and the node of p as changed. p may be nil.
 func (s *Index) markDirty(p *Pod) {
 	if p == nil {
 		return
@@ -99,14 +99,14 @@ func (s *Index) markDirty(p *Pod) {
 	}
 }
 
-// Unsettled returns pods in order, among them all that have no binding, are deleted, or were stopped for good by their holder, and all
-// on nodes that pods leave.
+// Unsettled returns the pods that are unbound, being deleted, stopped or on an evacuating node, sorted by name. The result may
+// include other pods.
 func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
 	n := len(s.unsettled)
 	for node := range evacuating {
 		n += len(s.ByNode[node])
 	}
-	if n > len(s.Pods)/8 { // all are in order already
+	if n > len(s.Pods)/8 { // returning all pods is cheaper than sorting this many
 		return s.Pods
 	}
 	out := slices.AppendSeq(make([]*Pod, 0, n), maps.Keys(s.unsettled))
@@ -117,7 +117,7 @@ func (s *Index) Unsettled(evacuating map[string]string) []*Pod {
 	return slices.Compact(out)
 }
 
-// Pod returns one pod, nil when there is none of that name.
+// Pod returns the named pod, or nil.
 func (s *Index) Pod(name spec.ObjectName) *Pod {
 	i, ok := find(s.Pods, name)
 	if !ok {
@@ -126,12 +126,12 @@ func (s *Index) Pod(name spec.ObjectName) *Pod {
 	return s.Pods[i]
 }
 
-// find tells where among pods, which are in order of their names, the one of that name is, or would be.
+// find does a binary search for name in sorted pods.
 func find(pods []*Pod, name spec.ObjectName) (int, bool) {
 	return slices.BinarySearchFunc(pods, name, func(p *Pod, n spec.ObjectName) int { return byName(p.Key(), n) })
 }
 
-// ownerUID is empty for a pod without an owner, and for nil.
+// ownerUID returns "" if p is nil or has no owner.
 func (p *Pod) ownerUID() string {
 	if p == nil || p.Owner == nil {
 		return ""
@@ -139,7 +139,7 @@ func (p *Pod) ownerUID() string {
 	return p.Owner.UID
 }
 
-// nodeName is its node, empty for none and for nil.
+// nodeName returns "" if p is nil or not bound.
 func (p *Pod) nodeName() string {
 	if p == nil {
 		return ""
@@ -147,7 +147,7 @@ func (p *Pod) nodeName() string {
 	return p.Node()
 }
 
-// rebuildGroups puts the pods where they belong.
+// rebuildGroups recomputes ByNode and ByOwner from all pods.
 func (s *Index) rebuildGroups() {
 	for _, list := range []map[string][]*Pod{s.ByNode, s.ByOwner} {
 		for k := range list {
@@ -167,13 +167,13 @@ func (s *Index) rebuildGroups() {
 	}
 }
 
-// groupChange is a pod that is in another group than before; empty for none.
+// groupChange moves a pod between two keys of ByNode or ByOwner. An empty key means no group.
 type groupChange struct {
 	pod      *Pod
 	from, to string
 }
 
-// regroup puts single pods where they belong now.
+// regroup applies the changes and keeps each group sorted.
 func regroup(groups map[string][]*Pod, pods []groupChange) {
 	for _, m := range pods {
 		if m.from != "" {
@@ -189,7 +189,7 @@ func regroup(groups map[string][]*Pod, pods []groupChange) {
 	}
 }
 
-// changedNames are the names, in order, of the records of some families that have changed.
+// changedNames returns the sorted names of the records in families that differ between the two views.
 func changedNames(v, earlier *store.View, families ...store.Family) []spec.ObjectName {
 	var names []spec.ObjectName
 	for _, f := range families {
@@ -205,12 +205,12 @@ func byName(a, b spec.ObjectName) int {
 	return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 }
 
-// slabSize is how many that came at once lie beside each other in memory, where those who look at all find them sooner. One that
-// stays keeps the room of the others.
+// slabSize is the number of new entries that share one allocation, which makes full scans faster. It is small because a single
+// remaining entry keeps its whole slab in memory.
 const slabSize = 64
 
-// merge looks up what has changed among all, which are in order of their names as changed are, and returns all as they are
-// now. What there was and is stays where it was, and has the new value. It tells each of what was and is, nil for nothing.
+// merge looks up the changed names and returns all with entries added, updated or removed. Both slices must be sorted by name.
+// Updated entries keep their address. onChange gets the old and the new value of each entry, with nil for a missing one.
 func merge[T any](all []*T, changed []spec.ObjectName, nameOf func(*T) spec.ObjectName, lookup func(spec.ObjectName) (T, bool), onChange func(before, current *T)) []*T {
 	var added []*T
 	var slab []T
@@ -243,7 +243,7 @@ func merge[T any](all []*T, changed []spec.ObjectName, nameOf func(*T) spec.Obje
 	if len(removed) > 0 {
 		all = slices.DeleteFunc(all, func(p *T) bool { return p == nil })
 	}
-	// What is fresh comes in from behind, each moving what is after it once.
+	// Insert the new entries from the back, so that each existing entry moves only once.
 	end := len(all)
 	all = append(all, added...)
 	for n, entry := range slices.Backward(added) {

@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
+func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		w := newFixture(t)
 		var s Index
 		if s.Update(w.cache.View()) {
-			r.Fatal("something has changed where nothing is")
+			r.Fatal("an empty store counts as changed")
 		}
-		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") { // few changes among many pods are seen in another way
+		for i := range rapid.SampledFrom([]int{0, 40}).Draw(r, "others") { // with many pods, Update uses regroup instead of rebuildGroups
 			other := spec.Meta{Namespace: []string{"a", "b", "c"}[i%3], Name: fmt.Sprint("w", i), UID: fmt.Sprint(i), Owner: &spec.OwnerRef{UID: "d1"}}
 			w.put(store.PodKey(other.Key()), &spec.Pod{Meta: other})
 		}
@@ -84,13 +84,13 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 				r.Fatalf("old bindings %v, of owners %v, want %v and %v", s.OldBindings, s.oldByOwner, fresh.OldBindings, fresh.oldByOwner)
 			}
 			for _, uid := range []string{"d1", "d2"} {
-				if before, current := podsWithStatus(before, uid), podsWithStatus(v, uid); !reflect.DeepEqual(before, current) && !s.DirtyOwners[uid] {
-					r.Fatalf("%s is not said to be touched: from %+v to %+v", uid, before, current)
+				if was, current := podsWithStatus(before, uid), podsWithStatus(v, uid); !reflect.DeepEqual(was, current) && !s.DirtyOwners[uid] {
+					r.Fatalf("%s is not marked dirty: from %+v to %+v", uid, was, current)
 				}
 			}
 			for _, node := range []string{"n1", "n2", "n3"} {
-				if before, current := nodeWithPods(before, node), nodeWithPods(v, node); !reflect.DeepEqual(before, current) && !s.DirtyNodes[node] {
-					r.Fatalf("%s is not said to be touched: from %+v to %+v", node, before, current)
+				if was, current := nodeWithPods(before, node), nodeWithPods(v, node); !reflect.DeepEqual(was, current) && !s.DirtyNodes[node] {
+					r.Fatalf("%s is not marked dirty: from %+v to %+v", node, was, current)
 				}
 			}
 			evacuating := map[string]string{}
@@ -128,7 +128,7 @@ func TestASightIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
 	})
 }
 
-// values are what pointers point to.
+// values dereferences each pointer.
 func values[T any](all []*T) (out []T) {
 	for _, p := range all {
 		out = append(out, *p)
@@ -136,7 +136,7 @@ func values[T any](all []*T) (out []T) {
 	return out
 }
 
-// podsWithStatus is what is shown of an owner's pods.
+// podsWithStatus returns an owner's pods and their statuses.
 func podsWithStatus(v *store.View, uid string) (all []any) {
 	for _, p := range Pods(v) {
 		if p.Owner.UID == uid {
@@ -146,7 +146,7 @@ func podsWithStatus(v *store.View, uid string) (all []any) {
 	return all
 }
 
-// nodeWithPods is a node with the pods that are bound to it.
+// nodeWithPods returns a node and the pods that are bound to it.
 func nodeWithPods(v *store.View, node string) (all []any) {
 	if n, ok := LookupNode(v, node); ok {
 		all = append(all, n)
@@ -159,8 +159,8 @@ func nodeWithPods(v *store.View, node string) (all []any) {
 	return all
 }
 
-// BenchmarkSee is what one pod costs somebody who looks again, among 150,000.
-func BenchmarkSee(b *testing.B) {
+// BenchmarkUpdate measures the cost of one changed pod in an index of 150,000 pods.
+func BenchmarkUpdate(b *testing.B) {
 	w := newFixture(b)
 	var txn store.Txn
 	name := func(i int) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: fmt.Sprint(i)} }

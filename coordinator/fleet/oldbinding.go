@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// StayReason says why a bound pod does not leave a lost node without a person's word; empty if it does. Only the processes of a binding
-// with the class fenced end by themselves, so only those can be replaced safely. A class that was edited since counts at once.
+// StayReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if the pod moves
+// automatically. Only a binding of the class fenced stops its own processes, so only such a binding can be replaced safely. If
+// the user has changed the pod's class since it was bound, the new class applies immediately.
 func (p *Pod) StayReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {
@@ -27,14 +28,14 @@ func (p *Pod) StayReason() string {
 	return fmt.Sprintf("%s: it moves with \"muster move %s --accept-risk\", once you know that it no longer runs there", why, p.Name)
 }
 
-// OldBinding is a binding that was replaced, or whose pod was deleted, before its processes had certainly ended.
+// OldBinding is a binding whose processes may still run, although it was replaced or its pod was deleted.
 type OldBinding struct {
 	Key   store.Key
 	Epoch int64
 	*spec.Binding
 }
 
-// updateOldBindings takes in which old bindings have come and gone.
+// updateOldBindings applies the changes to old bindings between two views.
 func (s *Index) updateOldBindings(v, earlier *store.View) {
 	for k := range v.Since(earlier, store.Bindings) {
 		name, epoch, ok := k.OldBinding()
@@ -64,8 +65,8 @@ func (s *Index) updateOldBindings(v, earlier *store.View) {
 	}
 }
 
-// BlockingBindings are the old bindings that have to end before a pod is bound: those of its name, if its class is fenced, and those of its owner's
-// other pods, if a Deployment also wants all of them gone first.
+// BlockingBindings returns the old bindings that must end before p can be bound. Only a fenced pod waits. It waits for the
+// bindings of its own name and, if its Deployment has the Recreate strategy, for those of the Deployment's other pods.
 func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	if len(s.OldBindings) == 0 || p.FailoverClass() != spec.Fenced {
 		return nil
@@ -86,7 +87,7 @@ func (s *Index) BlockingBindings(p *spec.Pod) []OldBinding {
 	return all
 }
 
-// WaitReason says why a pod must not be bound yet, wherever it fits; empty if it may be.
+// WaitReason explains why old bindings keep p from being bound. It returns "" if there are none.
 func (s *Index) WaitReason(p *spec.Pod) string {
 	before := s.BlockingBindings(p)
 	if len(before) == 0 {

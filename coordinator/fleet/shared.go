@@ -7,11 +7,11 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// idleTimeout is how long after its last use a shared sight is kept: what scrapes metrics each minute does not have it made anew.
+// idleTimeout is how long an unused SharedIndex keeps its data. It exceeds the usual interval between metrics scrapes.
 const idleTimeout = 2 * time.Minute
 
-// SharedIndex is one Sight for all who look now and then, from any goroutine. Whoever looks brings it up to date. When nobody has
-// looked for a while it is forgotten, for it is large, and made anew for the next.
+// SharedIndex is an Index for occasional readers. It is safe for concurrent use. The index is large, so it is freed after
+// idleTimeout and rebuilt on the next Read.
 type SharedIndex struct {
 	cache *store.Cache
 
@@ -20,11 +20,11 @@ type SharedIndex struct {
 	idleTimer *time.Timer
 }
 
-// NewSharedIndex makes the sight of a cache.
+// NewSharedIndex returns an index of the cache's contents.
 func NewSharedIndex(cache *store.Cache) *SharedIndex { return &SharedIndex{cache: cache} }
 
-// Read calls f with the fleet as it is now, one caller at a time. What f keeps of it must be copied; what the store holds, which
-// copies refer to, changes no more. Another sight than the last one has begun anew, with all that it saw touched.
+// Read updates the index and calls f with it under a lock. f must copy any Pod or Node that it keeps. A shallow copy is enough,
+// because stored records are immutable. After a rebuild, f gets a different *Index in which all nodes are dirty.
 func (s *SharedIndex) Read(f func(*Index)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

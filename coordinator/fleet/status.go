@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// PodStatus is the status to show of a pod, with what the verdict on its node does to it.
+// PodStatus returns the status that users see. Unlike Pod.LastStatus, it marks the pod as not ready if its node's verdict
+// requires that, or if the pod runs once and is orphaned.
 func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	var node *spec.NodeStatus
 	if p.Binding != nil {
@@ -20,7 +21,7 @@ func PodStatus(v *store.View, p *Pod) spec.PodStatus {
 	return p.statusOn(node)
 }
 
-// Phase is that of the status to show, which no verdict on a node changes.
+// Phase returns the pod's phase, which does not depend on the health of its node.
 func (p *Pod) Phase() spec.Phase { return p.LastStatus().Phase }
 
 // LastStatus returns the status that the agent reported for the current binding, or a Pending status if there is none.
@@ -50,14 +51,14 @@ func (p *Pod) statusOn(node *spec.NodeStatus) spec.PodStatus {
 	for i := range s.Containers {
 		s.Containers[i].Ready = false
 	}
-	for i := range s.InitContainers { // one that has completed stays so
+	for i := range s.InitContainers { // a completed init container stays ready
 		s.InitContainers[i].Ready = s.InitContainers[i].Ready && s.InitContainers[i].State.Running == nil
 	}
 	return s
 }
 
-// FailedStatus returns the final status of a pod whose holder can't report its end. s is the last known status, and is not modified.
-// Containers without a known end get the kubelet's ContainerStatusUnknown and exit code 137.
+// FailedStatus returns the final status of a pod whose agent can no longer report. s is the last known status, and is not
+// modified. As with the kubelet, containers that have not terminated get the reason ContainerStatusUnknown and exit code 137.
 func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.PodStatus {
 	s.Phase, s.Reason, s.Message = spec.PhaseFailed, reason, message
 	s.Conditions, s.InitContainers, s.Containers = slices.Clone(s.Conditions), slices.Clone(s.InitContainers), slices.Clone(s.Containers)
@@ -82,7 +83,7 @@ func FailedStatus(s spec.PodStatus, now time.Time, reason, message string) spec.
 	return s
 }
 
-// pending is a pod that nobody speaks for yet. Restart counts of an earlier holder go on.
+// pendingStatus returns the status of a pod before its agent's first report. It keeps the restart counts of earlier bindings.
 func (p *Pod) pendingStatus() spec.PodStatus {
 	scheduled := spec.Condition{
 		Type: spec.ConditionPodScheduled, Status: spec.ConditionFalse, Reason: "Unschedulable", TransitionTime: p.CreateTime,

@@ -9,7 +9,7 @@ import (
 
 var wall = time.Unix(1_800_000_000, 0)
 
-// readyPod is a pod with one container, bound at epoch 7, and a holder that says that it is ready.
+// readyPod returns the records of a ready pod with one container, bound at epoch 7.
 func readyPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u", CreateTime: wall}}
 	p.Spec.Containers = []spec.Container{{Name: "c", Image: "img"}}
@@ -23,7 +23,7 @@ func readyPod() (*spec.Pod, *spec.Binding, *spec.ReportedStatus) {
 	}}
 }
 
-func TestTheHoldersWordIsShown(t *testing.T) {
+func TestStatusIsTheAgentsReport(t *testing.T) {
 	p, b, h := readyPod()
 	for _, node := range []*spec.NodeStatus{nil, {Verdict: spec.VerdictUnreachable}, {Verdict: spec.VerdictAgentDown}} {
 		if s := statusOf(p, b, 7, h, node); s.Phase != spec.PhaseRunning || !s.Ready() || s.PodIP != "10.0.0.1" {
@@ -32,7 +32,7 @@ func TestTheHoldersWordIsShown(t *testing.T) {
 	}
 }
 
-func TestAStatusOfAnotherBindingIsNotShown(t *testing.T) {
+func TestStatusOfOtherBindingsIsIgnored(t *testing.T) {
 	p, b, h := readyPod()
 	other := *h
 	other.UID = "of a pod that had the name before"
@@ -61,7 +61,7 @@ func TestAStatusOfAnotherBindingIsNotShown(t *testing.T) {
 	}
 }
 
-func TestPodsOfANodeThatIsUnreachableAreShownNotReady(t *testing.T) {
+func TestPodsOnUnreachableNodeAreNotReady(t *testing.T) {
 	p, b, h := readyPod()
 	node := &spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true, Cause: "silent", Since: wall.Add(time.Minute)}
 	s := statusOf(p, b, 7, h, node)

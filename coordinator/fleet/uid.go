@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// NewUID makes the uid of a new object: a random UUID.
+// NewUID returns a random UUID for a new object.
 func NewUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails
