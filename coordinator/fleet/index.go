@@ -36,9 +36,11 @@ type Index struct {
 // Update advances the index to v and reports whether a record of any pod or node has changed. v must not be older than s.View.
 func (s *Index) Update(v *store.View) (changed bool) {
 	if s.View == nil {
-		s.View, s.ByNode, s.ByOwner, s.OldBindings = &store.View{}, map[string][]*Pod{}, map[string][]*Pod{}, map[spec.ObjectName][]OldBinding{}
-		s.DirtyOwners, s.DirtyNodes, s.unsettled = map[string]bool{}, map[string]bool{}, map[*Pod]bool{}
-		s.oldByOwner = map[string]map[store.Key]OldBinding{}
+		*s = Index{
+			View: &store.View{}, ByNode: map[string][]*Pod{}, ByOwner: map[string][]*Pod{}, unsettled: map[*Pod]bool{},
+			DirtyOwners: map[string]bool{}, DirtyNodes: map[string]bool{},
+			OldBindings: map[spec.ObjectName][]OldBinding{}, oldByOwner: map[string]map[store.Key]OldBinding{},
+		}
 	}
 	list := PodFamilies
 	if len(s.Pods) == 0 {
@@ -50,7 +52,8 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	s.View = v
 	if len(pods) > 0 {
 		var bound, owned []groupChange
-		s.Pods = merge(s.Pods, pods, (*Pod).Key, func(n spec.ObjectName) (Pod, bool) { return LookupPod(v, n) }, func(before, current *Pod) {
+		lookup := func(n spec.ObjectName) (Pod, bool) { return LookupPod(v, n) }
+		s.Pods = merge(s.Pods, pods, (*Pod).Key, lookup, func(before, current *Pod) {
 			s.markDirty(before)
 			s.markDirty(current)
 			p := cmp.Or(current, before)
@@ -211,7 +214,10 @@ const slabSize = 64
 
 // merge looks up the changed names and returns all with entries added, updated or removed. Both slices must be sorted by name.
 // Updated entries keep their address. onChange gets the old and the new value of each entry, with nil for a missing one.
-func merge[T any](all []*T, changed []spec.ObjectName, nameOf func(*T) spec.ObjectName, lookup func(spec.ObjectName) (T, bool), onChange func(before, current *T)) []*T {
+func merge[T any](
+	all []*T, changed []spec.ObjectName, nameOf func(*T) spec.ObjectName, lookup func(spec.ObjectName) (T, bool),
+	onChange func(before, current *T),
+) []*T {
 	var added []*T
 	var slab []T
 	var removed []int

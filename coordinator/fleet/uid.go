@@ -1,14 +1,6 @@
 package fleet
 
-import (
-	"crypto/rand"
-	"fmt"
-)
+import "github.com/google/uuid"
 
 // NewUID returns a random UUID for a new object.
-func NewUID() string {
-	var b [16]byte
-	_, _ = rand.Read(b[:]) // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
-}
+func NewUID() string { return uuid.NewString() }

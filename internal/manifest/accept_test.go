@@ -31,7 +31,7 @@ func TestNoFieldIsRefusedWithItsDefault(t *testing.T) {
 		for typ.Kind() == reflect.Pointer || typ.Kind() == reflect.Slice {
 			typ = typ.Elem()
 		}
-		for f := range jsonFields(typ) {
+		for _, f := range jsonFields(typ) {
 			key, parent := join(pattern, f.name), reflect.New(typ).Elem()
 			v := parent.FieldByIndex(f.index)
 			if table[key] == nested {

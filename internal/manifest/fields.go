@@ -78,7 +78,7 @@ func (d *decoder) reportUnsupported(object any, table fieldTable) {
 
 // walk checks the fields of the struct v. pattern is path without its list indexes.
 func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) {
-	for f := range jsonFields(v.Type()) {
+	for _, f := range jsonFields(v.Type()) {
 		fv := v.FieldByIndex(f.index)
 		if isEmpty(fv) {
 			continue

@@ -17,6 +17,7 @@ import (
 	"io"
 	"net/netip"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -451,14 +452,11 @@ var unstoredKinds = map[string]struct{ version, warning string }{
 }
 
 // unsupportedKinds are common Kubernetes kinds that muster lacks. They are reported as not built rather than unknown.
-var unsupportedKinds = map[string]bool{
-	"ControllerRevision": true, "CronJob": true, "CSIDriver": true,
-	"CustomResourceDefinition": true, "DaemonSet": true, "EndpointSlice": true, "Event": true,
-	"HorizontalPodAutoscaler": true, "Ingress": true, "IngressClass": true, "Job": true, "Lease": true, "LimitRange": true,
-	"MutatingWebhookConfiguration": true, "Node": true, "PersistentVolume": true, "PersistentVolumeClaim": true,
-	"PodTemplate": true, "PriorityClass": true, "ReplicaSet": true, "ReplicationController": true,
-	"ResourceQuota": true, "RuntimeClass": true,
-	"StatefulSet": true, "StorageClass": true, "ValidatingWebhookConfiguration": true, "VolumeSnapshot": true,
+var unsupportedKinds = []string{
+	"ControllerRevision", "CronJob", "CSIDriver", "CustomResourceDefinition", "DaemonSet", "EndpointSlice", "Event",
+	"HorizontalPodAutoscaler", "Ingress", "IngressClass", "Job", "Lease", "LimitRange", "MutatingWebhookConfiguration", "Node",
+	"PersistentVolume", "PersistentVolumeClaim", "PodTemplate", "PriorityClass", "ReplicaSet", "ReplicationController",
+	"ResourceQuota", "RuntimeClass", "StatefulSet", "StorageClass", "ValidatingWebhookConfiguration", "VolumeSnapshot",
 }
 
 // identify reads the object's kind, name and namespace, and reports whether a Form can decode the object.
@@ -468,19 +466,13 @@ func (d *decoder) identify(fields map[string]any) bool {
 	namespace, _ := meta["namespace"].(string)
 	d.object.Name, d.object.Namespace = truncate(name), truncate(namespace)
 	text := func(name string) (string, bool) {
-		switch v := fields[name].(type) {
-		case nil:
-			d.add(name, spec.Required, nil, "")
-		case string:
-			if v != "" {
-				return v, true
-			}
-			d.add(name, spec.Required, nil, "")
-		default:
-			value, _ := describe(v)
+		s, isString := fields[name].(string)
+		if value, _ := describe(fields[name]); !isString && fields[name] != nil {
 			d.add(name, spec.Invalid, value, "must be a string")
+		} else if s == "" {
+			d.add(name, spec.Required, nil, "")
 		}
-		return "", false
+		return s, s != ""
 	}
 	kind, hasKind := text("kind")
 	version, hasVersion := text("apiVersion")
@@ -493,7 +485,7 @@ func (d *decoder) identify(fields map[string]any) bool {
 		want.version, want.warning, ok = form.APIVersion, "", true
 	}
 	switch {
-	case !ok && unsupportedKinds[kind]:
+	case !ok && slices.Contains(unsupportedKinds, kind):
 		d.add("kind", spec.NotBuilt, kind, "")
 	case !ok:
 		d.add("kind", spec.NotSupported, kind, supportedKinds())

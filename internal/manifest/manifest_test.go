@@ -281,7 +281,7 @@ func leaves(t reflect.Type, path string, depth int, f func(path string, fill fun
 			})
 		})
 	case t.Kind() == reflect.Struct:
-		for x := range jsonFields(t) {
+		for _, x := range jsonFields(t) {
 			leaves(t.FieldByIndex(x.index).Type, join(path, x.name), depth+1, func(p string, fill func(reflect.Value)) {
 				f(p, func(v reflect.Value) { fill(v.FieldByIndex(x.index)) })
 			})

@@ -31,7 +31,7 @@ func rows(t reflect.Type, path, pattern string, table fieldTable) []row {
 		t = t.Elem()
 	}
 	own, inner := row{path: path}, []row(nil)
-	for f := range jsonFields(t) {
+	for _, f := range jsonFields(t) {
 		key, ft := join(pattern, f.name), t.FieldByIndex(f.index).Type
 		switch table[key] {
 		case supported:

@@ -5,13 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"math"
 	"reflect"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	kjson "sigs.k8s.io/json"
 
@@ -182,7 +182,7 @@ func join(path, name string) string {
 // fieldTypes returns the types of a struct's fields by JSON name.
 func fieldTypes(t reflect.Type) map[string]reflect.Type {
 	fields := map[string]reflect.Type{}
-	for f := range jsonFields(t) {
+	for _, f := range jsonFields(t) {
 		fields[f.name] = t.FieldByIndex(f.index).Type
 	}
 	return fields
@@ -193,29 +193,27 @@ type field struct {
 	index []int
 }
 
-// jsonFields yields the fields of a struct as JSON has them.
-func jsonFields(t reflect.Type) iter.Seq[field] {
-	return func(yield func(field) bool) { fieldsAt(t, nil, yield) }
-}
+// jsonFieldCache has the results of jsonFields by type.
+var jsonFieldCache sync.Map
 
-func fieldsAt(t reflect.Type, at []int, yield func(field) bool) bool {
-	for i := range t.NumField() {
-		f := t.Field(i)
-		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
-		index := append(slices.Clone(at), i)
-		switch {
+// jsonFields returns the fields of a struct with their JSON names. It includes the fields of inlined structs.
+func jsonFields(t reflect.Type) (fields []field) {
+	if cached, ok := jsonFieldCache.Load(t); ok {
+		return cached.([]field)
+	}
+	for f := range t.Fields() {
+		switch name, _, _ := strings.Cut(f.Tag.Get("json"), ","); {
 		case name == "-" || !f.IsExported():
 		case name == "" && f.Anonymous:
-			if !fieldsAt(f.Type, index, yield) {
-				return false
+			for _, inner := range jsonFields(f.Type) {
+				fields = append(fields, field{inner.name, slices.Concat(f.Index, inner.index)})
 			}
 		default:
-			if !yield(field{name, index}) {
-				return false
-			}
+			fields = append(fields, field{name, f.Index})
 		}
 	}
-	return true
+	jsonFieldCache.Store(t, fields)
+	return fields
 }
 
 func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type) {

@@ -127,7 +127,11 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	if slices.ContainsFunc(got, func(f FieldError) bool { return f.Path == "" && f.Kind == spec.TooLong }) {
 		return nil, nil
 	}
-	missed = slices.DeleteFunc(slices.Clone(wanted), func(f FieldError) bool { return slices.ContainsFunc(got, f.same) || isIntended(false, f) || skip(f) })
-	extra = slices.DeleteFunc(slices.Clone(got), func(f FieldError) bool { return slices.ContainsFunc(wanted, f.same) || isIntended(true, f) || skip(f) })
+	missed = slices.DeleteFunc(slices.Clone(wanted), func(f FieldError) bool {
+		return slices.ContainsFunc(got, f.same) || isIntended(false, f) || skip(f)
+	})
+	extra = slices.DeleteFunc(slices.Clone(got), func(f FieldError) bool {
+		return slices.ContainsFunc(wanted, f.same) || isIntended(true, f) || skip(f)
+	})
 	return missed, extra
 }

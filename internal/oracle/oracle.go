@@ -3,6 +3,7 @@
 package oracle
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -100,21 +101,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 
 // sortedUnique sorts errors and removes duplicates.
 func sortedUnique(all []FieldError) []FieldError {
-	slices.SortFunc(all, func(a, b FieldError) int {
-		if a.Path != b.Path {
-			if a.Path < b.Path {
-				return -1
-			}
-			return 1
-		}
-		switch {
-		case a.Kind < b.Kind:
-			return -1
-		case a.Kind > b.Kind:
-			return 1
-		}
-		return 0
-	})
+	slices.SortFunc(all, func(a, b FieldError) int { return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Kind, b.Kind)) })
 	return slices.CompactFunc(all, FieldError.same)
 }
 
