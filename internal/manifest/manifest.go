@@ -16,17 +16,11 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
 
-	goyaml "go.yaml.in/yaml/v2"
 	corev1 "k8s.io/api/core/v1"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
-	kjson "sigs.k8s.io/json"
 
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -122,53 +116,6 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 	return objects, nil
 }
 
-// cutJSON splits off the first object of a stream of JSON objects. It returns any other text as a single document.
-func cutJSON(text []byte) (doc, rest []byte) {
-	body := withoutSeparator(text)
-	values := json.NewDecoder(bytes.NewReader(body))
-	var first json.RawMessage
-	if values.Decode(&first) == nil && first[0] == '{' {
-		if rest = bytes.TrimSpace(body[values.InputOffset():]); bytes.HasPrefix(rest, []byte("{")) {
-			return first, rest
-		}
-	}
-	return text, nil
-}
-
-// withoutSeparator drops the line "---" that a document may begin with.
-func withoutSeparator(doc []byte) []byte {
-	if bytes.HasPrefix(doc, []byte("---")) {
-		_, doc, _ = bytes.Cut(doc, []byte("\n"))
-	}
-	return doc
-}
-
-// listKind matches the line with the kind of a List in the output of "get -o yaml" and "get -o json".
-var listKind = regexp.MustCompile(`(?m)^ {0,4}"?kind"?: *"?\w*List"?,?\s*$`)
-
-// maxSize returns the size limit of a document. A List may contain a whole cluster, so MaxDocument applies to each item instead.
-func maxSize(doc []byte) int {
-	if len(doc) > MaxDocument && listKind.Match(doc) {
-		return MaxFile
-	}
-	return MaxDocument
-}
-
-// invalidUTF8Offset returns the offset of the first byte that is not valid UTF-8, or -1.
-func invalidUTF8Offset(data []byte) int {
-	if utf8.Valid(data) {
-		return -1
-	}
-	for i := 0; i < len(data); {
-		r, size := utf8.DecodeRune(data[i:])
-		if r == utf8.RuneError && size == 1 {
-			return i
-		}
-		i += size
-	}
-	return -1
-}
-
 // unreadable returns the Object for a document that could not be parsed.
 func unreadable(source string, problems ...spec.FieldError) Object {
 	o := Object{Source: source}
@@ -244,194 +191,6 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		objects = append(objects, *o)
 	}
 	return objects, false
-}
-
-// parse returns a document both as normalized JSON text and as a parsed value. It tries JSON before YAML if the document starts
-// with a brace or bracket, because YAML rejects some JSON escapes.
-func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
-	invalid := func(message string) []spec.FieldError {
-		return []spec.FieldError{{Kind: spec.Invalid, Message: message}}
-	}
-	var notJSON string
-	if text := bytes.TrimSpace(withoutSeparator(doc)); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
-		var raw any
-		duplicates, err := kjson.UnmarshalStrict(text, &raw)
-		switch {
-		case err != nil:
-			notJSON = "; as JSON: " + err.Error()
-		case hasLoneSurrogate(text):
-			return nil, nil, invalid(`a string has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
-		case len(duplicates) > 0:
-			for _, err := range duplicates {
-				bad = append(bad, spec.FieldError{Kind: spec.Invalid, Message: err.Error()})
-			}
-			return nil, nil, bad
-		default:
-			if j, err = json.Marshal(raw); err != nil {
-				return nil, nil, invalid(err.Error())
-			}
-		}
-	}
-	if j == nil {
-		if why := checkYAML(doc); why != "" {
-			return nil, nil, invalid(why + notJSON)
-		}
-		var err error
-		if j, err = yamlToJSON(doc); err != nil {
-			return nil, nil, invalid(err.Error() + notJSON)
-		}
-	}
-	if err := kjson.UnmarshalCaseSensitivePreserveInts(j, &v); err != nil {
-		return nil, nil, invalid(err.Error())
-	}
-	return j, v, nil
-}
-
-// hasLoneSurrogate reports whether a string in doc contains an unpaired UTF-16 surrogate escape. doc must be valid JSON.
-func hasLoneSurrogate(doc []byte) bool {
-	half := func(escape []byte) rune { // escape starts with \uXXXX
-		n, _ := strconv.ParseUint(string(escape[2:6]), 16, 16)
-		return rune(n)
-	}
-	for {
-		i := bytes.IndexByte(doc, '\\')
-		if i < 0 {
-			return false
-		}
-		doc = doc[i:]
-		if doc[1] != 'u' {
-			doc = doc[2:]
-			continue
-		}
-		r := half(doc)
-		doc = doc[6:]
-		if !utf16.IsSurrogate(r) {
-			continue
-		}
-		if !bytes.HasPrefix(doc, []byte(`\u`)) || utf16.DecodeRune(r, half(doc)) == utf8.RuneError {
-			return true
-		}
-		doc = doc[6:]
-	}
-}
-
-// checkYAML returns an error message if doc is invalid, has text after its value, or has aliases that expand too far. It returns
-// "" otherwise. The conversion to JSON would ignore the extra text and would expand aliases of any size.
-func checkYAML(doc []byte) string {
-	values := goyaml.NewDecoder(bytes.NewReader(doc))
-	var v any
-	if err := values.Decode(&v); err != nil {
-		if errors.Is(err, io.EOF) {
-			return ""
-		}
-		return err.Error()
-	}
-	limit := 2 * max(MaxDocument, len(doc))
-	if budget := limit; !fits(v, &budget) {
-		return fmt.Sprintf("more than %d bytes with its aliases written out", limit)
-	}
-	var more any
-	if err := values.Decode(&more); !errors.Is(err, io.EOF) {
-		return `there is more after the object: separate documents with a line "---"`
-	}
-	return ""
-}
-
-// fits subtracts the minimum size of v from budget, and reports whether the budget was large enough.
-func fits(v any, budget *int) bool {
-	*budget--
-	switch v := v.(type) {
-	case string:
-		*budget -= len(v)
-	case []any:
-		for i := 0; i < len(v) && *budget >= 0; i++ {
-			fits(v[i], budget)
-		}
-	case map[any]any:
-		for key, value := range v {
-			if *budget < 0 {
-				break
-			}
-			fits(key, budget)
-			fits(value, budget)
-		}
-	}
-	return *budget >= 0
-}
-
-// errorCounts counts the errors and warnings of one document.
-type errorCounts struct{ listed, warnings, omitted, omittedErrors int }
-
-// decoder collects the errors and warnings of one object.
-type decoder struct {
-	opts   Options
-	object *Object
-	counts *errorCounts
-}
-
-func newDecoder(opts Options, o *Object) decoder {
-	return decoder{opts: opts, object: o, counts: &errorCounts{}}
-}
-
-func (d *decoder) add(path string, kind spec.ErrorKind, value any, message string) {
-	d.record(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
-}
-
-func (d *decoder) warn(path, message string) {
-	d.record(spec.FieldError{Path: path, Message: message, Warning: true})
-}
-
-// full reports whether the document has reached MaxErrors.
-func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
-
-// record adds an error or warning to the object. Beyond the limits, it only counts it.
-func (d *decoder) record(f spec.FieldError) {
-	d.object.failed = d.object.failed || !f.Warning
-	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
-		d.counts.omitted++
-		if !f.Warning {
-			d.counts.omittedErrors++
-		}
-		return
-	}
-	d.counts.listed++
-	if f.Warning {
-		d.counts.warnings++
-	}
-	f.Path, f.Message = truncate(f.Path), truncate(f.Message)
-	if s, ok := f.Value.(string); ok {
-		f.Value = truncate(s)
-	}
-	d.object.Errors = append(d.object.Errors, f)
-}
-
-// reportOmitted adds an entry with the number of omitted errors and warnings, if there are any.
-func (d *decoder) reportOmitted() {
-	if d.counts.omitted == 0 {
-		return
-	}
-	d.object.failed = d.object.failed || d.counts.omittedErrors > 0
-	d.object.Errors = append(d.object.Errors, spec.FieldError{
-		Kind: spec.TooLong, Warning: d.counts.omittedErrors == 0,
-		Message: fmt.Sprintf("%d more problems are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
-	})
-}
-
-// truncate shortens s to maxText bytes and marks the cut with an ellipsis.
-func truncate(s string) string {
-	if len(s) <= maxText {
-		return s
-	}
-	return strings.ToValidUTF8(s[:maxText], "") + "…"
-}
-
-// notBuilt reports a field that Kubernetes has but muster does not support.
-func (d *decoder) notBuilt(path string) {
-	if d.opts.IgnoreUnsupported {
-		d.warn(path, "ignored: not built yet")
-	} else {
-		d.add(path, spec.NotBuilt, nil, "")
-	}
 }
 
 const (
@@ -520,20 +279,4 @@ func (d *decoder) decode(j []byte, fields map[string]any) {
 		}
 	}
 	formOf(d.object.Kind).decode(d, j, fields)
-}
-
-// addValidationErrors records the errors of validation. It skips warnings, and errors in fields that decoding has already rejected.
-func (d *decoder) addValidationErrors(found []spec.FieldError) {
-	own := len(d.object.Errors)
-	for _, f := range found {
-		f.Path = truncate(f.Path)
-		known := f.Warning
-		for i := range own {
-			o := &d.object.Errors[i]
-			known = known || !o.Warning && (o.Path == f.Path || isVolumeSource(o.Path, f.Path))
-		}
-		if !known {
-			d.record(f)
-		}
-	}
 }

@@ -1,0 +1,99 @@
+package manifest
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// errorCounts counts the errors and warnings of one document.
+type errorCounts struct{ listed, warnings, omitted, omittedErrors int }
+
+// decoder collects the errors and warnings of one object.
+type decoder struct {
+	opts   Options
+	object *Object
+	counts *errorCounts
+}
+
+func newDecoder(opts Options, o *Object) decoder {
+	return decoder{opts: opts, object: o, counts: &errorCounts{}}
+}
+
+func (d *decoder) add(path string, kind spec.ErrorKind, value any, message string) {
+	d.record(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
+}
+
+func (d *decoder) warn(path, message string) {
+	d.record(spec.FieldError{Path: path, Message: message, Warning: true})
+}
+
+// full reports whether the document has reached MaxErrors.
+func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
+
+// record adds an error or warning to the object. Beyond the limits, it only counts it.
+func (d *decoder) record(f spec.FieldError) {
+	d.object.failed = d.object.failed || !f.Warning
+	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
+		d.counts.omitted++
+		if !f.Warning {
+			d.counts.omittedErrors++
+		}
+		return
+	}
+	d.counts.listed++
+	if f.Warning {
+		d.counts.warnings++
+	}
+	f.Path, f.Message = truncate(f.Path), truncate(f.Message)
+	if s, ok := f.Value.(string); ok {
+		f.Value = truncate(s)
+	}
+	d.object.Errors = append(d.object.Errors, f)
+}
+
+// reportOmitted adds an entry with the number of omitted errors and warnings, if there are any.
+func (d *decoder) reportOmitted() {
+	if d.counts.omitted == 0 {
+		return
+	}
+	d.object.failed = d.object.failed || d.counts.omittedErrors > 0
+	d.object.Errors = append(d.object.Errors, spec.FieldError{
+		Kind: spec.TooLong, Warning: d.counts.omittedErrors == 0,
+		Message: fmt.Sprintf("%d more problems are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
+	})
+}
+
+// truncate shortens s to maxText bytes and marks the cut with an ellipsis.
+func truncate(s string) string {
+	if len(s) <= maxText {
+		return s
+	}
+	return strings.ToValidUTF8(s[:maxText], "") + "…"
+}
+
+// notBuilt reports a field that Kubernetes has but muster does not support.
+func (d *decoder) notBuilt(path string) {
+	if d.opts.IgnoreUnsupported {
+		d.warn(path, "ignored: not built yet")
+	} else {
+		d.add(path, spec.NotBuilt, nil, "")
+	}
+}
+
+// addValidationErrors records the errors of validation. It skips warnings, and errors in fields that decoding has already rejected.
+func (d *decoder) addValidationErrors(found []spec.FieldError) {
+	own := len(d.object.Errors)
+	for _, f := range found {
+		f.Path = truncate(f.Path)
+		known := f.Warning
+		for i := range own {
+			o := &d.object.Errors[i]
+			known = known || !o.Warning && (o.Path == f.Path || isVolumeSource(o.Path, f.Path))
+		}
+		if !known {
+			d.record(f)
+		}
+	}
+}
