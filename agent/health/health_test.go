@@ -57,7 +57,7 @@ func TestRulesOfOneStep(t *testing.T) {
 	}
 }
 
-func TestStartupIsOnHoldAfterEitherVerdict(t *testing.T) {
+func TestStartupProbePausesAfterAnyVerdict(t *testing.T) {
 	for _, r := range []spec.Result{spec.ResultSuccess, spec.ResultFailure} {
 		tr := tracker(spec.Startup, 1, 1)
 		f := running("a")
@@ -82,7 +82,7 @@ func TestGates(t *testing.T) {
 	f := running("a")
 	f.Started = false
 	slow.SetContainer(f, t0)
-	f.Started = true // long after its start
+	f.Started = true // startup succeeds long after the container started
 	if slow.SetContainer(f, t0.Add(20*time.Second)); !slow.Open(t0.Add(20 * time.Second)) {
 		t.Error("5.3.1: the initial delay counts from the end of startup")
 	}
@@ -123,7 +123,7 @@ func TestANewInstanceStartsAfresh(t *testing.T) {
 	}
 }
 
-func TestAnInstanceFromBeforeTheAgentHasNoVerdictAtFirst(t *testing.T) {
+func TestAdoptedInstanceStartsWithoutVerdict(t *testing.T) {
 	tr := tracker(spec.Readiness, 1, 1)
 	f := running("a")
 	f.Adopted = true
@@ -147,7 +147,7 @@ func TestAContainerThatHasEndedIsAFailure(t *testing.T) {
 	}
 }
 
-func TestNoVerdictFlipsWithoutAFullRun(t *testing.T) {
+func TestVerdictChangesOnlyAtThreshold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kind := rapid.SampledFrom([]spec.ProbeKind{spec.Liveness, spec.Readiness, spec.Startup}).Draw(t, "kind")
 		success, failure := rapid.Int32Range(1, 4).Draw(t, "success"), rapid.Int32Range(1, 4).Draw(t, "failure")
@@ -185,7 +185,7 @@ func TestNoVerdictFlipsWithoutAFullRun(t *testing.T) {
 	})
 }
 
-func TestAFailingVerdictThatIsHeldGoesOnBeingAskedAndASuccessEndsIt(t *testing.T) {
+func TestDeferredLivenessFailureCanRecover(t *testing.T) {
 	const s, f = spec.ResultSuccess, spec.ResultFailure
 	tr := tracker(spec.Liveness, 1, 2)
 	tr.SetContainer(running("a"), t0)
@@ -211,6 +211,6 @@ func TestAFailingVerdictThatIsHeldGoesOnBeingAskedAndASuccessEndsIt(t *testing.T
 		t.Error("let go, it is asked on")
 	}
 	if tr.SetContainer(running("b"), t0); !tr.Open(t0) || tr.Verdict() != s {
-		t.Error("a new instance does not begin anew")
+		t.Error("a new instance does not reset the tracker")
 	}
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// opened is a file of the least size.
+// opened opens a history file of the minimum size.
 func opened(t testing.TB, path string, log *bytes.Buffer) *File {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
@@ -33,7 +33,7 @@ func opened(t testing.TB, path string, log *bytes.Buffer) *File {
 	return f
 }
 
-func TestAHistoryOutlivesItsProcessAndGoesOn(t *testing.T) {
+func TestHistorySurvivesRestart(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	h := New(opened(t, path, nil))
 	for i := range 100 {
@@ -42,7 +42,7 @@ func TestAHistoryOutlivesItsProcessAndGoesOn(t *testing.T) {
 	if got := h.Last(id, 1000); len(got) != 100 || got[0].Start.Unix() != 0 {
 		t.Errorf("%d are told: %s", len(got), starts(got))
 	}
-	h = New(opened(t, path, nil)) // the first was not closed: as if it had been killed
+	h = New(opened(t, path, nil)) // reopen without closing, as after a crash
 	h.Add(id, spec.Attempt{Start: time.Unix(100, 0)})
 	got := h.Last(id, 50)
 	if len(got) != 50 || got[49].Start.Unix() != 100 || got[0].Start.Unix() != 51 {
@@ -57,7 +57,7 @@ func TestAHistoryOutlivesItsProcessAndGoesOn(t *testing.T) {
 	}
 }
 
-func TestTheOldestIsOverwrittenAndTheNewestAreWhole(t *testing.T) {
+func TestFullFileOverwritesOldestAttempts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	f := opened(t, path, nil)
 	const total = 3 * MinFile / attemptBytes
@@ -81,14 +81,14 @@ func TestTheOldestIsOverwrittenAndTheNewestAreWhole(t *testing.T) {
 	}
 }
 
-// Whatever is added to whichever probe, with restarts between, what is told is a tail of it.
-func TestTheFileTellsWhatWasAdded(t *testing.T) {
+// For any sequence of additions and restarts, Last returns the most recently added attempts.
+func TestFileReturnsAddedAttempts(t *testing.T) {
 	dir := t.TempDir()
 	run := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		run++
 		path := filepath.Join(dir, fmt.Sprint(run))
-		var all []*File // closed at the end: a process that is killed closes nothing
+		var all []*File // closed only at the end, to simulate crashes
 		reopen := func() *File {
 			f, err := OpenFile(path, MinFile, slog.New(slog.DiscardHandler))
 			if err != nil {
@@ -107,7 +107,7 @@ func TestTheFileTellsWhatWasAdded(t *testing.T) {
 		ids := []spec.ProbeID{{PodUID: "u", Container: "a", Kind: spec.Liveness}, {PodUID: "u", Container: "a", Kind: spec.Readiness}, {PodUID: "v", Container: "b", Kind: spec.Startup}}
 		added := map[spec.ProbeID][]spec.Attempt{}
 		for i := range rapid.IntRange(1, 60).Draw(rt, "steps") {
-			// Each restart begins a block: as many of them as there are blocks overwrite the oldest.
+			// Each restart uses a new block, so limit restarts to avoid overwriting data.
 			if rapid.IntRange(0, 9).Draw(rt, "restart") == 0 && len(all) < MinFile/blockBytes-2 {
 				f = reopen()
 			}
@@ -127,7 +127,7 @@ func TestTheFileTellsWhatWasAdded(t *testing.T) {
 	})
 }
 
-func TestABlockThatACrashHasTornIsLeftOutAndTheRestIsKept(t *testing.T) {
+func TestDamagedBlockIsSkipped(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	f := opened(t, path, nil)
 	const total = 3 * blockBytes / attemptBytes
@@ -154,7 +154,7 @@ func TestABlockThatACrashHasTornIsLeftOutAndTheRestIsKept(t *testing.T) {
 	}
 }
 
-func TestAFileThatCannotBeReadIsPutAside(t *testing.T) {
+func TestUnusableFileIsRenamed(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change func(p []byte)
 		aside  string
@@ -188,7 +188,7 @@ func TestAFileThatCannotBeReadIsPutAside(t *testing.T) {
 	}
 }
 
-func TestAFileOfAnotherSizeIsTakenOver(t *testing.T) {
+func TestResizeKeepsAttempts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	f := opened(t, path, nil)
 	for i := range 10 {
@@ -227,7 +227,7 @@ func TestOutputsTakeNoMoreThanAQuarterOfABlock(t *testing.T) {
 func TestAnAttemptIsPutInTheFileWithoutAllocating(t *testing.T) {
 	f := opened(t, filepath.Join(t.TempDir(), "history"), nil)
 	a := spec.Attempt{Start: time.Unix(1, 0), Instance: "process://i", Output: "ok"}
-	for range 4 * MinFile / attemptBytes { // every block was begun once
+	for range 4 * MinFile / attemptBytes { // warm up by using every block
 		f.Add(id, &a)
 	}
 	if n := testing.AllocsPerRun(2*blockBytes/attemptBytes, func() { f.Add(id, &a) }); n != 0 {
@@ -235,7 +235,7 @@ func TestAnAttemptIsPutInTheFileWithoutAllocating(t *testing.T) {
 	}
 }
 
-func TestAFileThatTheDiskDoesNotGiveIsGoneOnWithout(t *testing.T) {
+func TestIOErrorFallsBackToMemory(t *testing.T) {
 	for name, touch := range map[string]func(*History){
 		"written": func(h *History) { h.Add(id, spec.Attempt{Start: time.Unix(1, 0)}) },
 		"read":    func(h *History) { h.Last(id, 5) },
@@ -245,7 +245,7 @@ func TestAFileThatTheDiskDoesNotGiveIsGoneOnWithout(t *testing.T) {
 			var log bytes.Buffer
 			h := New(opened(t, path, &log))
 			h.Add(id, spec.Attempt{})
-			if err := os.Truncate(path, pageBytes); err != nil { // what is mapped beyond the end fails as a bad sector does
+			if err := os.Truncate(path, pageBytes); err != nil { // access beyond the end raises SIGBUS, like a bad sector
 				t.Fatal(err)
 			}
 			touch(h)
@@ -276,7 +276,7 @@ func FuzzABlockIsReadWhateverItHas(f *testing.F) {
 	})
 }
 
-func TestOnAFullDiskTheFileStaysAsItIsAndTheOldestIsOverwritten(t *testing.T) {
+func TestFullDiskOverwritesOldestAttempts(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "history")
 	var log bytes.Buffer
 	f, err := OpenFile(path, 4*MinFile, slog.New(slog.NewTextHandler(&log, nil)))
@@ -284,7 +284,7 @@ func TestOnAFullDiskTheFileStaysAsItIsAndTheOldestIsOverwritten(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	f.f.Close() // no room is given from here on
+	f.f.Close() // make further allocation fail
 	const total = 3 * growBytes / attemptBytes
 	for i := range total {
 		f.Add(id, &spec.Attempt{Start: time.Unix(int64(i), 0)})

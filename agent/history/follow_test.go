@@ -10,14 +10,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// told is what a follower was told, a call at a time.
-type told struct {
+// batch records one call of Follow's callback.
+type batch struct {
 	attempts []spec.ProbeAttempt
 	dropped  uint64
 }
 
-// followed runs f while somebody follows the probes of pod u, who waits at the gate before each call but the first.
-func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []told, err error) {
+// followed runs f while following the probes of pod "u". Every callback except the first waits for gate.
+func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []batch, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		h, gate := New(nil), make(chan struct{})
@@ -28,7 +28,7 @@ func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []tol
 				if len(calls) > 0 {
 					<-gate
 				}
-				calls = append(calls, told{as, dropped})
+				calls = append(calls, batch{as, dropped})
 				return nil
 			})
 		}()
@@ -46,12 +46,12 @@ func followed(t *testing.T, f func(h *History, gate chan struct{})) (calls []tol
 
 func at(second int) spec.Attempt { return spec.Attempt{Start: time.Unix(int64(second), 0)} }
 
-func TestWhoFollowsIsToldOfWhatIsAnsweredFromThenOn(t *testing.T) {
+func TestFollowDeliversOnlyNewAttempts(t *testing.T) {
 	calls, err := followed(t, func(h *History, gate chan struct{}) {
 		close(gate)
 		h.Add(id, at(1))
 		h.Add(spec.ProbeID{PodUID: "other", Container: "c", Kind: spec.Liveness}, at(2))
-		h.Forget(id) // as when its container is replaced
+		h.Forget(id) // following must continue after Forget
 		synctest.Wait()
 		h.Add(id, at(3))
 	})
@@ -69,9 +69,9 @@ func TestWhoFollowsIsToldOfWhatIsAnsweredFromThenOn(t *testing.T) {
 	}
 }
 
-func TestWhoIsTooSlowLosesTheOldestAndIsToldHowMany(t *testing.T) {
+func TestSlowFollowerDropsAndCountsOldestAttempts(t *testing.T) {
 	calls, _ := followed(t, func(h *History, gate chan struct{}) {
-		h.Add(id, at(0)) // the one that holds it up
+		h.Add(id, at(0)) // the follower blocks on this attempt
 		synctest.Wait()
 		for i := range QueueSize + 7 {
 			h.Add(id, at(1+i))
@@ -87,7 +87,7 @@ func TestWhoIsTooSlowLosesTheOldestAndIsToldHowMany(t *testing.T) {
 	}
 }
 
-func TestFollowingEndsWithTheErrorOfWhoFollows(t *testing.T) {
+func TestFollowReturnsCallbackError(t *testing.T) {
 	enough := errors.New("enough")
 	if err := New(nil).Follow(t.Context(), nil, func([]spec.ProbeAttempt, uint64) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("ended by %v", err)

@@ -52,7 +52,7 @@ func TestOutputsAreCutToTheirBound(t *testing.T) {
 	}
 }
 
-func TestAForgottenProbeLeavesNothingBehindAndNoOtherGoes(t *testing.T) {
+func TestForgetRemovesOnlyThatProbe(t *testing.T) {
 	h := New(nil)
 	other := id
 	other.Kind = spec.Readiness
@@ -64,7 +64,7 @@ func TestAForgottenProbeLeavesNothingBehindAndNoOtherGoes(t *testing.T) {
 	}
 }
 
-func TestWhatWasReadIsNotOverwritten(t *testing.T) {
+func TestLastReturnsCopy(t *testing.T) {
 	h := New(nil)
 	h.Add(id, spec.Attempt{Start: time.Unix(1, 0)})
 	got := h.Last(id, 1)
@@ -76,7 +76,7 @@ func TestWhatWasReadIsNotOverwritten(t *testing.T) {
 	}
 }
 
-func TestWhatAttemptsHaveCostIsKeptLongerThanTheyAre(t *testing.T) {
+func TestUsageIncludesOverwrittenAttempts(t *testing.T) {
 	h := New(nil)
 	for range 10 * RingSize {
 		h.Add(id, spec.Attempt{CPU: time.Millisecond})
@@ -91,8 +91,8 @@ func TestWhatAttemptsHaveCostIsKeptLongerThanTheyAre(t *testing.T) {
 	}
 }
 
-// However attempts come and go, what is told of them is what was added, and texts that nobody has take no room.
-func TestWhatIsToldIsWhatWasAdded(t *testing.T) {
+// For any sequence of operations, Last returns the added attempts, and unreferenced outputs are freed.
+func TestHistoryReturnsAddedAttempts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := New(nil)
 		ids := []spec.ProbeID{{PodUID: "u"}, {PodUID: "v"}, {PodUID: "w", Kind: spec.Startup}}

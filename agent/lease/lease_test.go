@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// fakePage is a page that one process has.
+// fakePage is a Page in ordinary memory.
 type fakePage struct {
 	epoch           [MaxSlots + 1]int64
 	deadline, armed [MaxSlots + 1]time.Duration
@@ -42,8 +42,8 @@ const (
 	ttl = 10 * time.Second
 )
 
-// bench is a lease with its page and its clock.
-type bench struct {
+// fixture is a Lease with a fake page and a fake clock.
+type fixture struct {
 	*Lease
 	t    *testing.T
 	dir  string
@@ -51,14 +51,14 @@ type bench struct {
 	now  time.Duration
 }
 
-func newBench(t *testing.T) *bench {
-	b := &bench{t: t, dir: t.TempDir(), page: &fakePage{}, now: t0}
+func newFixture(t *testing.T) *fixture {
+	b := &fixture{t: t, dir: t.TempDir(), page: &fakePage{}, now: t0}
 	b.restart()
 	return b
 }
 
-// restart is another life of the agent on the same directory.
-func (b *bench) restart() {
+// restart simulates an agent restart with the same directory.
+func (b *fixture) restart() {
 	b.t.Helper()
 	var err error
 	cfg := Config{Dir: b.dir, Page: func() Page { return b.page }, Now: func() time.Duration { return b.now }}
@@ -67,8 +67,8 @@ func (b *bench) restart() {
 	}
 }
 
-// session opens a session that assigns these, and has renewal 1 acknowledged.
-func (b *bench) session(all ...fence.Binding) int64 {
+// session opens a session, assigns the bindings and acknowledges the first renewal.
+func (b *fixture) session(all ...fence.Binding) int64 {
 	b.t.Helper()
 	n, err := b.Hello()
 	if err != nil {
@@ -80,7 +80,7 @@ func (b *bench) session(all ...fence.Binding) int64 {
 	return n
 }
 
-func (b *bench) slot(x fence.Binding) int {
+func (b *fixture) slot(x fence.Binding) int {
 	b.t.Helper()
 	slot, err := b.Slot(b.t.Context(), x.UID, x.Epoch)
 	if err != nil {
@@ -92,7 +92,7 @@ func (b *bench) slot(x fence.Binding) int {
 var web, db = fence.Binding{UID: "web", Epoch: 7}, fence.Binding{UID: "db", Epoch: 9}
 
 func TestSessionNumbersRiseAcrossRestartsAndTheInstanceStays(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	last := int64(0)
 	for range 3 {
 		for range 2 {
@@ -113,7 +113,7 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 	here := fence.Incarnation{Boot: "b", Directory: "d", Machine: "m"}
 	for _, c := range []struct {
 		name  string
-		then  fence.Incarnation // zero: an agent that did not say
+		then  fence.Incarnation // zero for an older agent that recorded no location
 		now   fence.Incarnation
 		moved bool
 	}{
@@ -148,8 +148,8 @@ func TestACopiedDirectoryIsANewInstanceAndARebootedOneIsNot(t *testing.T) {
 	}
 }
 
-func TestASessionThatCanNotBeNumberedOnDiskIsNotBegun(t *testing.T) {
-	b := newBench(t)
+func TestHelloFailsIfSessionNumberCannotBeSaved(t *testing.T) {
+	b := newFixture(t)
 	n := b.session(web)
 	if err := os.RemoveAll(b.dir); err != nil {
 		t.Fatal(err)
@@ -176,7 +176,7 @@ func TestADamagedSessionFileIsRefused(t *testing.T) {
 }
 
 func TestAnAcknowledgementMovesTheDeadlineOnThePage(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	n := b.session(web)
 	slot := b.slot(web)
 	if got := b.page.Deadline(slot, web.Epoch); got != t0+ttl {
@@ -200,8 +200,8 @@ func TestAnAcknowledgementMovesTheDeadlineOnThePage(t *testing.T) {
 	}
 }
 
-func TestNoSlotBeforeThisSessionHasAssignedAndGivenTime(t *testing.T) {
-	b := newBench(t)
+func TestSlotNeedsAssignmentAndAcknowledgement(t *testing.T) {
+	b := newFixture(t)
 	n, err := b.Hello()
 	if err != nil {
 		t.Fatal(err)
@@ -230,16 +230,16 @@ func TestNoSlotBeforeThisSessionHasAssignedAndGivenTime(t *testing.T) {
 	refused("under a newer session")
 }
 
-func TestAStartWaitsForTheAcknowledgementThatGivesItTimeButNotForLong(t *testing.T) {
+func TestSlotWaitsBrieflyForAcknowledgement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t)
+		b := newFixture(t)
 		n := b.session(web)
 		b.Assign(n, false, []fence.Binding{db})
 		b.Sent(n, 2)
 		start := time.Now()
 		go func() {
 			time.Sleep(5 * time.Millisecond)
-			b.Acked(n, 1, ttl) // was sent before the assignment came
+			b.Acked(n, 1, ttl) // this renewal was sent before the assignment arrived
 			time.Sleep(5 * time.Millisecond)
 			b.Acked(n, 2, ttl)
 		}()
@@ -257,8 +257,8 @@ func TestAStartWaitsForTheAcknowledgementThatGivesItTimeButNotForLong(t *testing
 	})
 }
 
-func TestEverySlotIsGivenOnceAndThenNoMore(t *testing.T) {
-	b := newBench(t)
+func TestSlotsAreUniqueUntilExhausted(t *testing.T) {
+	b := newFixture(t)
 	all := make([]fence.Binding, MaxSlots+1)
 	for i := range all {
 		all[i] = fence.Binding{UID: "p", Epoch: int64(i + 1)}
@@ -279,17 +279,17 @@ func TestEverySlotIsGivenOnceAndThenNoMore(t *testing.T) {
 	b.slot(all[MaxSlots])
 }
 
-func TestASlotThatSomebodyUnknownHasArmedIsNotGivenAway(t *testing.T) {
-	b := newBench(t)
-	b.page.armed[1] = t0 + time.Second // by a supervisor of the agent before
+func TestSlotArmedByUnknownSupervisorIsSkipped(t *testing.T) {
+	b := newFixture(t)
+	b.page.armed[1] = t0 + time.Second // armed by a supervisor from before the agent restarted
 	b.session(web)
 	if slot := b.slot(web); slot != 2 {
 		t.Errorf("slot %d", slot)
 	}
 }
 
-func TestAnAdoptedPodKeepsItsSlotAndItsTime(t *testing.T) {
-	b := newBench(t)
+func TestAdoptedPodKeepsSlotAndDeadline(t *testing.T) {
+	b := newFixture(t)
 	b.session(web)
 	slot := b.slot(web)
 	b.now += time.Second
@@ -305,7 +305,7 @@ func TestAnAdoptedPodKeepsItsSlotAndItsTime(t *testing.T) {
 }
 
 func TestLongestCountsDeadlinesTimersAndPodsThatAreNotAdoptedYet(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	if got := b.Longest(); got != 0 {
 		t.Errorf("without pods %v", got)
 	}
@@ -325,8 +325,8 @@ func TestLongestCountsDeadlinesTimersAndPodsThatAreNotAdoptedYet(t *testing.T) {
 	}
 }
 
-func TestAPageMadeAnewIsToldWhatHoldsItsSlots(t *testing.T) {
-	b := newBench(t)
+func TestSlotsAreAssignedAgainOnNewPage(t *testing.T) {
+	b := newFixture(t)
 	n := b.session(web)
 	slot := b.slot(web)
 	b.page = &fakePage{}
@@ -343,7 +343,7 @@ func TestAPageMadeAnewIsToldWhatHoldsItsSlots(t *testing.T) {
 }
 
 func TestNothingIsKeptOfPodsThatAreGone(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	for i := range int64(1000) {
 		x := fence.Binding{UID: "p", Epoch: i + 1}
 		n := b.session(x, db)

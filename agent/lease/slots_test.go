@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-func TestAReleasedSlotAllowsNothing(t *testing.T) {
-	b := newBench(t)
+func TestReleaseClearsDeadline(t *testing.T) {
+	b := newFixture(t)
 	b.session(web)
 	slot := b.slot(web)
 	b.page.armed[slot] = t0 + ttl
@@ -17,14 +17,14 @@ func TestAReleasedSlotAllowsNothing(t *testing.T) {
 	if got := b.page.Latest(); got != 0 {
 		t.Errorf("%v counts as the latest: a hold would never be taken back for it", got)
 	}
-	b.Release(web.UID, web.Epoch) // again: nothing
+	b.Release(web.UID, web.Epoch) // Release is idempotent
 	if b.taken[slot] {
 		t.Error("taken")
 	}
 }
 
-func TestAPodIsAdoptedOnceAndNoSlotTwice(t *testing.T) {
-	b := newBench(t)
+func TestAdoptIgnoresDuplicatePodsAndSlots(t *testing.T) {
+	b := newFixture(t)
 	b.page.epoch[3], b.page.deadline[3] = web.Epoch, t0+time.Second
 	b.page.epoch[4], b.page.deadline[4] = web.Epoch, t0+2*time.Second
 	for _, slot := range []int{0, MaxSlots + 1, 3, 4} {
@@ -40,8 +40,8 @@ func TestAPodIsAdoptedOnceAndNoSlotTwice(t *testing.T) {
 	}
 }
 
-func TestAnAdoptedPodGetsTimeOnAPageThatIsNewerThanItself(t *testing.T) {
-	b := newBench(t) // its page knows of no epoch, as after a reboot
+func TestAdoptedPodGetsDeadlineOnNewPage(t *testing.T) {
+	b := newFixture(t) // the page is empty, as after a reboot
 	b.Adopt(web.UID, web.Epoch, 3)
 	b.session(web)
 	if got := b.slot(web); got != 3 || b.page.Deadline(got, web.Epoch) == 0 {
@@ -50,7 +50,7 @@ func TestAnAdoptedPodGetsTimeOnAPageThatIsNewerThanItself(t *testing.T) {
 }
 
 func TestABindingIsLiveUntilItsDeadlineAndAtItsEpochOnly(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.session(web)
 	b.slot(web)
 	if !b.Live(web.UID, web.Epoch) || b.Live(web.UID, web.Epoch+1) || b.Live(db.UID, db.Epoch) {

@@ -10,15 +10,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// weighed is one look at an instance's probes: how long after the one before, and what each kind has spent in all.
-type weighed struct {
+// costSample is the input of one check: the time since the previous check and each probe's cumulative CPU time.
+type costSample struct {
 	after               time.Duration
 	instance            string
 	liveness, readiness time.Duration
 	attempts            int
 }
 
-func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
+func TestProbeCostAboveThresholdWarns(t *testing.T) {
 	const (
 		s   = time.Second
 		min = time.Minute
@@ -26,24 +26,24 @@ func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
 	for name, tc := range map[string]struct {
 		limit   int64
 		percent int
-		looks   []weighed
-		// reportAt are the looks that brought an event.
+		looks   []costSample
+		// reportAt lists the samples that cause an event.
 		reportAt []int
 	}{
-		"over a tenth":                          {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
-		"just a tenth":                          {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
-		"both kinds together":                   {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 400 * time.Millisecond, 400 * time.Millisecond, 6}}, []int{1}},
-		"what was spent before the first look":  {100, 10, []weighed{{0, "a", min, 0, 9}, {min, "a", min + 500*time.Millisecond, 0, 9}}, nil},
-		"not yet a minute":                      {100, 10, []weighed{{0, "a", 0, 0, 0}, {59 * s, "a", 30 * s, 0, 9}, {s, "a", 30 * s, 0, 9}}, []int{2}},
-		"a peak that is over":                   {100, 10, []weighed{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
-		"a new instance begins anew":            {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "b", 30 * s, 0, 9}, {min, "b", 31 * s, 0, 9}}, []int{2}},
-		"counted anew meanwhile":                {100, 10, []weighed{{0, "a", 30 * s, 0, 9}, {min, "a", 3 * s, 0, 1}, {min, "a", 6 * s, 0, 2}}, []int{2}},
-		"once, and again after an hour":         {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {min, "a", 10 * s, 0, 9}, {58 * min, "a", 600 * s, 0, 9}, {min, "a", 605 * s, 0, 9}}, []int{1, 4}},
-		"of another instance at once":           {100, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3}},
-		"without a limit":                       {0, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
-		"where nobody wants to know":            {100, 0, []weighed{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
-		"of a large limit":                      {8000, 10, []weighed{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2}},
-		"without an instance there is no event": {100, 10, []weighed{{0, "", 0, 0, 0}, {min, "", 30 * s, 0, 9}}, nil},
+		"over a tenth":                          {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 601 * time.Millisecond, 0, 6}}, []int{1}},
+		"just a tenth":                          {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 600 * time.Millisecond, 0, 6}}, nil},
+		"both kinds together":                   {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 400 * time.Millisecond, 400 * time.Millisecond, 6}}, []int{1}},
+		"usage before the first check":          {100, 10, []costSample{{0, "a", min, 0, 9}, {min, "a", min + 500*time.Millisecond, 0, 9}}, nil},
+		"not yet a minute":                      {100, 10, []costSample{{0, "a", 0, 0, 0}, {59 * s, "a", 30 * s, 0, 9}, {s, "a", 30 * s, 0, 9}}, []int{2}},
+		"a peak that is over":                   {100, 10, []costSample{{0, "a", 0, 0, 0}, {10 * min, "a", 5 * s, 0, 9}}, nil},
+		"a new instance begins anew":            {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "b", 30 * s, 0, 9}, {min, "b", 31 * s, 0, 9}}, []int{2}},
+		"counted anew meanwhile":                {100, 10, []costSample{{0, "a", 30 * s, 0, 9}, {min, "a", 3 * s, 0, 1}, {min, "a", 6 * s, 0, 2}}, []int{2}},
+		"once, and again after an hour":         {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {min, "a", 10 * s, 0, 9}, {58 * min, "a", 600 * s, 0, 9}, {min, "a", 605 * s, 0, 9}}, []int{1, 4}},
+		"of another instance at once":           {100, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 5 * s, 0, 9}, {s, "b", 0, 0, 0}, {min, "b", 5 * s, 0, 9}}, []int{1, 3}},
+		"without a limit":                       {0, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
+		"where nobody wants to know":            {100, 0, []costSample{{0, "a", 0, 0, 0}, {min, "a", 30 * s, 0, 9}}, nil},
+		"of a large limit":                      {8000, 10, []costSample{{0, "a", 0, 0, 0}, {min, "a", 48 * s, 0, 9}, {min, "a", 97 * s, 0, 9}}, []int{2}},
+		"without an instance there is no event": {100, 10, []costSample{{0, "", 0, 0, 0}, {min, "", 30 * s, 0, 9}}, nil},
 	} {
 		var cost ProbeCost
 		now := time.Unix(1_700_000_000, 0)
@@ -64,7 +64,7 @@ func TestProbesThatTakeTooMuchOfALimitAreTold(t *testing.T) {
 	}
 }
 
-func TestTheEventHasTheFiguresAndTheDearestProbe(t *testing.T) {
+func TestCostWarningNamesCostliestProbe(t *testing.T) {
 	var cost ProbeCost
 	now := time.Unix(1_700_000_000, 0)
 	cost.Check(now, "a", map[spec.ProbeKind]ProbeUsage{spec.Readiness: {time.Second, 10}}, 100, 10)
@@ -77,13 +77,13 @@ func TestTheEventHasTheFiguresAndTheDearestProbe(t *testing.T) {
 	}
 }
 
-func TestProbesWithinTheirShareAreNeverToldAndOthersWithinTwoMinutes(t *testing.T) {
+func TestCostWarningComesWithinTwoMinutesAndOnlyAboveThreshold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit, percent := rapid.Int64Range(1, 64_000).Draw(t, "limit"), rapid.IntRange(1, 100).Draw(t, "percent")
-		allowed := float64(limit) / 1000 * float64(percent) / 100 // of a core
+		allowed := float64(limit) / 1000 * float64(percent) / 100 // in cores
 		share := rapid.Float64Range(0, 2).Draw(t, "share")
 		if share > 0.99 && share < 1.01 {
-			return // too near to tell
+			return // too close to the threshold
 		}
 		var cost ProbeCost
 		start := time.Unix(1_700_000_000, 0)

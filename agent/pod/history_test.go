@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// evidenceMachine is a machine of a pod with one container that has a liveness probe and runs.
-func evidenceMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
+// runningMachine returns the machine of a pod with one running container that has a liveness probe.
+func runningMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
 	t.Helper()
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u"}, Spec: spec.PodSpec{TerminationGrace: 30 * time.Second,
 		Containers: []spec.Container{{Name: "c", Liveness: &spec.Probe{Period: time.Second, FailureThreshold: 3}}}}}
@@ -20,8 +20,8 @@ func evidenceMachine(t *testing.T) (*Machine, Desired, *Observed, time.Time) {
 	return m, Desired{Pod: p}, s, now
 }
 
-func TestWhatLedToAKillIsKeptWithTheEnd(t *testing.T) {
-	m, w, s, now := evidenceMachine(t)
+func TestTerminationRecordHasCauseOfKill(t *testing.T) {
+	m, w, s, now := runningMachine(t)
 	m.Probe(ProbeReport{Container: "c", Kind: spec.Liveness, Instance: "i0", Outcome: spec.OutcomeFailure, Verdict: spec.ResultFailure})
 	now = now.Add(10 * time.Second)
 	plan := m.Decide(now, w, *s)
@@ -53,14 +53,14 @@ func TestWhatLedToAKillIsKeptWithTheEnd(t *testing.T) {
 	}
 }
 
-func TestTheLastThreeEndsAreKeptOnceEachAndTheMemoryOfThoseThatLackedIt(t *testing.T) {
-	m, w, s, now := evidenceMachine(t)
+func TestHistoryKeepsLastThreeTerminationsWithOOMMemory(t *testing.T) {
+	m, w, s, now := runningMachine(t)
 	for i := range int32(5) {
 		id := string(rune('a' + i))
 		now = now.Add(time.Hour)
 		s.Instances = []Instance{{ID: id, Name: "c", Attempt: i + 1, StartedAt: now, FinishedAt: now.Add(time.Second), ExitCode: 137, Signal: 9, Reason: "OOMKilled"}}
 		asked := 0
-		for range 3 { // it is listed again and again
+		for range 3 { // repeated listings must not add records
 			plan := m.Decide(now.Add(2*time.Second), w, *s)
 			for _, a := range plan.DetailRequests {
 				asked++
@@ -82,8 +82,8 @@ func TestTheLastThreeEndsAreKeptOnceEachAndTheMemoryOfThoseThatLackedIt(t *testi
 	}
 }
 
-func TestEvidenceSaysWhenAContainerStartsAgain(t *testing.T) {
-	m, w, s, now := evidenceMachine(t)
+func TestHistoryHasNextRestartTime(t *testing.T) {
+	m, w, s, now := runningMachine(t)
 	m.containers["c"].Backoff = Backoff{Delay: 40 * time.Second, Stamp: now}
 	in := s.Instances[0]
 	in.Running, in.FinishedAt, in.ExitCode = false, now.Add(10*time.Second), 1

@@ -16,7 +16,7 @@ func withPostStart(_ *spec.Pod, c *spec.Container) {
 
 func withPreStop(_ *spec.Pod, c *spec.Container) { c.PreStop = &spec.Hook{Sleep: &spec.SleepAction{}} }
 
-// stops are the actions that stop containers, as they are held.
+// stops returns the pending StopContainer actions.
 func (w *world) stops() (all []pod.Action) {
 	for _, a := range w.held {
 		if a.Kind == pod.StopContainer {
@@ -27,7 +27,7 @@ func (w *world) stops() (all []pod.Action) {
 }
 
 // Rule 5.3.4.
-func TestUntilItsPostStartHookHasEndedAContainerHasNotStarted(t *testing.T) {
+func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	w := newWorld(t, onePod(withPostStart, withProbes(spec.Liveness, spec.Readiness, spec.Startup), withContainer("log")))
 	w.hold[pod.RunPostStart] = true
 	w.step()
@@ -61,7 +61,7 @@ func TestUntilItsPostStartHookHasEndedAContainerHasNotStarted(t *testing.T) {
 	}
 }
 
-func TestAContainerWhosePostStartHookFailsIsKilledAndRestartedByItsPolicy(t *testing.T) {
+func TestFailedPostStartKillsContainerAndAppliesRestartPolicy(t *testing.T) {
 	for policy, restarted := range map[spec.RestartPolicy]bool{spec.RestartAlways: true, spec.RestartOnFailure: true, spec.RestartNever: false} {
 		t.Run(string(policy), func(t *testing.T) {
 			w := newWorld(t, onePod(withPostStart, withPolicy(policy), withContainer("log")))
@@ -86,7 +86,7 @@ func TestAContainerWhosePostStartHookFailsIsKilledAndRestartedByItsPolicy(t *tes
 	}
 }
 
-func TestARestartOfTheAgentNeitherForgetsNorRepeatsAPostStartHook(t *testing.T) {
+func TestPostStartStateSurvivesAgentRestart(t *testing.T) {
 	w := newWorld(t, onePod(withPostStart))
 	w.step()
 	w.restart()
@@ -112,7 +112,7 @@ func TestARestartOfTheAgentNeitherForgetsNorRepeatsAPostStartHook(t *testing.T) 
 	}
 }
 
-func TestAPostStartHookOfAnInstanceThatHasGoneSaysNothing(t *testing.T) {
+func TestPostStartResultOfOldInstanceIsIgnored(t *testing.T) {
 	w := newWorld(t, onePod(withPostStart))
 	w.hold[pod.RunPostStart] = true
 	w.step()
@@ -132,7 +132,7 @@ func TestAPostStartHookOfAnInstanceThatHasGoneSaysNothing(t *testing.T) {
 }
 
 // Rule 8.2.
-func TestAPreStopHookIsDoneOnceForEachInstanceThatIsStopped(t *testing.T) {
+func TestPreStopRunsOncePerInstance(t *testing.T) {
 	deleted := func(grace time.Duration) func(*world) {
 		return func(w *world) { w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, grace }
 	}
@@ -165,7 +165,7 @@ func TestAPreStopHookIsDoneOnceForEachInstanceThatIsStopped(t *testing.T) {
 	w.hold[pod.StopContainer] = true
 	deleted(time.Minute)(w)
 	w.step()
-	w.w.Pod.DeleteGrace = time.Second // the deletion is shortened
+	w.w.Pod.DeleteGrace = time.Second // shorten the grace period
 	w.step()
 	if s := w.stops(); len(s) != 2 || !s[0].PreStop || s[1].PreStop || s[1].Grace != pod.MinGrace {
 		t.Errorf("%+v", s)

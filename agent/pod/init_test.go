@@ -70,7 +70,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	if s := w.plan.Status; s.Phase != spec.PhaseRunning || !s.Ready() || condition(s, spec.ConditionInitialized).Status != spec.ConditionTrue {
 		t.Errorf("status %+v", s)
 	}
-	w.exit("web", 1) // a restart of a regular container initializes nothing anew
+	w.exit("web", 1) // restarting a regular container does not rerun init containers
 	w.step()
 	w.wantActions(t, "start container web")
 }
@@ -114,7 +114,7 @@ func TestFailedInitContainerIsTriedAgainUnlessThePolicyIsNever(t *testing.T) {
 	}
 }
 
-// idOf is the id of an earlier instance, by its end.
+// idOf returns the ID of a terminated instance.
 func idOf(w *world, name string, attempt int) string {
 	for id := range w.ends {
 		if strings.Contains(id, "/"+name+"/"+string(rune('0'+attempt))+"-") {
@@ -125,8 +125,8 @@ func idOf(w *world, name string, attempt int) string {
 	return ""
 }
 
-// Rule 9.1 for sidecars: running is enough, unless there is a startup probe; readiness holds nothing back.
-func TestSidecarLetsTheNextStartOnceItHasStarted(t *testing.T) {
+// Rule 9.1 for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
+func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "a"), sidecarProbe(0, spec.Startup)))
 	w.step()
 	w.wantActions(t, "ensure sandbox", "start container s")
@@ -140,7 +140,7 @@ func TestSidecarLetsTheNextStartOnceItHasStarted(t *testing.T) {
 	w = newWorld(t, onePod(withInit("s+"), sidecarProbe(0, spec.Readiness)))
 	w.step()
 	w.wantActions(t, "ensure sandbox", "start container s", "start container web")
-	// Rule 9.3: its readiness counts for the pod's.
+	// Rule 9.3: a sidecar's readiness is part of the pod's readiness.
 	ready := condition(w.plan.Status, spec.ConditionContainersReady)
 	if ready.Status != spec.ConditionFalse || ready.Message != "containers with unready status: [s]" {
 		t.Errorf("ContainersReady %+v", ready)
@@ -173,7 +173,7 @@ func TestSidecarIsRestartedWhateverThePolicy(t *testing.T) {
 }
 
 // Rules 9.3 and 10.4.
-func TestSidecarsEndInReverseOnceTheRegularContainersHave(t *testing.T) {
+func TestSidecarsStopInReverseOrderAfterRegularContainers(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "z+"), withPolicy(spec.RestartNever)))
 	w.step()
 	w.actions = nil
@@ -188,7 +188,7 @@ func TestSidecarsEndInReverseOnceTheRegularContainersHave(t *testing.T) {
 
 	w = newWorld(t, onePod(withInit("s+", "z+")))
 	w.step()
-	w.actions, w.term = nil, -1 // nothing heeds SIGTERM
+	w.actions, w.term = nil, -1 // all containers ignore SIGTERM
 	w.w.Pod = w.w.Pod.Clone()
 	w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, 10*time.Second
 	w.after(time.Minute)
@@ -198,12 +198,12 @@ func TestSidecarsEndInReverseOnceTheRegularContainersHave(t *testing.T) {
 	}
 }
 
-func TestNewSandboxIsInitializedAnewWithoutBackOff(t *testing.T) {
+func TestNewSandboxRerunsInitContainersWithoutBackOff(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "s+")))
 	w.step()
 	w.exit("a", 0)
 	w.step()
-	w.restart() // of the agent: what is done stays done
+	w.restart() // an agent restart does not rerun init containers
 	w.actions = nil
 	w.after(time.Second)
 	w.wantActions(t)
@@ -222,9 +222,8 @@ func TestNewSandboxIsInitializedAnewWithoutBackOff(t *testing.T) {
 	w.wantActions(t, "start container s", "start container web")
 }
 
-// Whatever happens to it, a pod's regular containers never run in a sandbox in which the plain init containers have not
-// completed, and nothing runs once its phase is final.
-func TestNothingRunsBeforeItsTurn(t *testing.T) {
+// Regular containers only run after the init containers have completed in the same sandbox. No container runs in a final phase.
+func TestStartOrderHoldsUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")
 		inits := rapid.SliceOfNDistinct(rapid.SampledFrom([]string{"a", "b", "s+", "z+"}), 1, 4, strings.Clone).Draw(t, "inits")

@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// guarded is a running pod of a Deployment whose restart guard stands so.
-func guarded(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
+// limited returns a running pod of a Deployment with the given limiter state.
+func limited(t fataler, g pod.Limiter, kinds ...spec.ProbeKind) *world {
 	w := newWorld(t, onePod(withProbes(kinds...), withContainer("other"), func(p *spec.Pod, _ *spec.Container) {
 		p.Owner = &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}
 	}))
 	w.w.Limiter = g
 	w.step()
-	w.starts = w.starts[1:] // the other container's
+	w.starts = w.starts[1:] // count only one start for the two containers
 	return w
 }
 
@@ -30,9 +30,9 @@ func heldCondition(w *world) string {
 	return ""
 }
 
-func TestALivenessThatFailsRestartsAtOnceWhereItIsAllowedOrNotGuarded(t *testing.T) {
+func TestLivenessFailureRestartsImmediatelyIfAllowedOrUnlimited(t *testing.T) {
 	for name, g := range map[string]pod.Limiter{"not guarded": {}, "allowed": {On: true, Allowed: true}, "allowed while others are held": {On: true, Allowed: true, Limiting: true}} {
-		w := guarded(t, g, spec.Liveness)
+		w := limited(t, g, spec.Liveness)
 		w.verdict("web", spec.Liveness, spec.ResultFailure)
 		w.step()
 		if len(w.starts) != 2 || heldCondition(w) != "" || !w.m.Restarts().DeferredSince.IsZero() {
@@ -44,13 +44,13 @@ func TestALivenessThatFailsRestartsAtOnceWhereItIsAllowedOrNotGuarded(t *testing
 	}
 }
 
-func TestALivenessThatFailsWhereItIsNotAllowedIsHeldAndProbedOn(t *testing.T) {
-	w := guarded(t, pod.Limiter{On: true}, spec.Liveness, spec.Readiness)
+func TestDeferredRestartKeepsProbing(t *testing.T) {
+	w := limited(t, pod.Limiter{On: true}, spec.Liveness, spec.Readiness)
 	w.verdict("web", spec.Readiness, spec.ResultSuccess)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	if len(w.starts) != 1 || !w.m.Restarts().DeferredSince.Equal(w.now) || heldCondition(w) != "" || w.hasEvent("RestartHeld") {
-		t.Errorf("at first: %d starts, %+v, condition %q; want it held, and nobody told", len(w.starts), w.m.Restarts(), heldCondition(w))
+		t.Errorf("at first: %d starts, %+v, condition %q; want a deferred restart that is not yet reported", len(w.starts), w.m.Restarts(), heldCondition(w))
 	}
 	row := w.plan.Probes[0]
 	if row.Kind != spec.Liveness || !row.Deferred || !row.ReportFirst || w.plan.Probes[1].Deferred || w.plan.Probes[1].ReportFirst {
@@ -81,8 +81,8 @@ func TestALivenessThatFailsWhereItIsNotAllowedIsHeldAndProbedOn(t *testing.T) {
 	}
 }
 
-func TestAHeldRestartIsDoneOnceItIsAllowed(t *testing.T) {
-	w := guarded(t, pod.Limiter{On: true}, spec.Liveness)
+func TestDeferredRestartRunsOnceAllowed(t *testing.T) {
+	w := limited(t, pod.Limiter{On: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.after(time.Minute)
@@ -116,8 +116,8 @@ func TestAHeldRestartIsDoneOnceItIsAllowed(t *testing.T) {
 	}
 }
 
-func TestARestartOfTheAgentLeavesWhatWasToldOfAHeldRestart(t *testing.T) {
-	w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
+func TestRestartHeldConditionSurvivesAgentRestart(t *testing.T) {
+	w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.after(time.Minute)
@@ -134,8 +134,8 @@ func TestARestartOfTheAgentLeavesWhatWasToldOfAHeldRestart(t *testing.T) {
 	}
 }
 
-func TestTakingTheAllowanceBackEndsNoRestartThatHasBegun(t *testing.T) {
-	w := guarded(t, pod.Limiter{On: true, Allowed: true}, spec.Liveness)
+func TestRevokedPermitDoesNotCancelRestartInProgress(t *testing.T) {
+	w := limited(t, pod.Limiter{On: true, Allowed: true}, spec.Liveness)
 	w.hold[pod.StopContainer] = true
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
@@ -154,21 +154,21 @@ func TestTakingTheAllowanceBackEndsNoRestartThatHasBegun(t *testing.T) {
 	}
 }
 
-func TestTheGuardHoldsNoCrashNoStartupAndNoDeletion(t *testing.T) {
+func TestLimiterIgnoresCrashesStartupFailuresAndDeletion(t *testing.T) {
 	for name, end := range map[string]func(w *world){
 		"a crash":             func(w *world) { w.exit("web", 1) },
 		"a failing startup":   func(w *world) { w.verdict("web", spec.Startup, spec.ResultFailure) },
 		"a crash while held":  func(w *world) { w.verdict("web", spec.Liveness, spec.ResultFailure); w.step(); w.exit("web", 1) },
 		"an end by a success": func(w *world) { w.exit("web", 0) },
 	} {
-		w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness, spec.Startup)
+		w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness, spec.Startup)
 		end(w)
 		w.step()
 		if len(w.starts) != 2 || !w.m.Restarts().Last.IsZero() {
 			t.Errorf("%s: %d starts, %+v", name, len(w.starts), w.m.Restarts())
 		}
 	}
-	w := guarded(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
+	w := limited(t, pod.Limiter{On: true, Limiting: true}, spec.Liveness)
 	w.verdict("web", spec.Liveness, spec.ResultFailure)
 	w.step()
 	w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, time.Second
@@ -178,8 +178,8 @@ func TestTheGuardHoldsNoCrashNoStartupAndNoDeletion(t *testing.T) {
 	}
 }
 
-// Two machines see the same; one has a guard that allows, or is off with more said. Nothing else may differ.
-func TestAGuardThatIsOffChangesNothing(t *testing.T) {
+// Two machines get the same input. The one whose limiter is off or allows restarts must behave like the one without a limiter.
+func TestInactiveLimiterChangesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var worlds []*world
 		for _, g := range []pod.Limiter{{}, {Limiting: true}, {Limiting: true, Allowed: true}} {

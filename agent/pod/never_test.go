@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// interruptions end a pod from outside, by the reason that they leave in its status.
+// interruptions maps a status reason to the external failure that causes it.
 var interruptions = map[string]func(*world){
 	pod.ReasonLeaseExpired:   func(w *world) { w.s.Dead, w.s.DeadReason = true, pod.ReasonLeaseExpired },
 	pod.ReasonSupervisorDied: func(w *world) { w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied },
@@ -66,7 +66,7 @@ func TestNeverPodFailsOnlyAfterItsContainersHaveEnded(t *testing.T) {
 	w.step()
 	w.restart()
 	w.hold[pod.StopContainer] = true
-	for _, w.w.Stop = range []bool{false, true, false} { // a drain that is called off
+	for _, w.w.Stop = range []bool{false, true, false} { // a drain that is canceled
 		if phase := w.step().Status.Phase; phase != spec.PhaseRunning {
 			t.Fatalf("phase %s while the container runs", phase)
 		}

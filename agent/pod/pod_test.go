@@ -43,7 +43,7 @@ func TestPodComesUpInOrder(t *testing.T) {
 }
 
 // Rule 8.4, with 7.7 rows 5 to 7.
-func TestExitIsAnsweredByPolicy(t *testing.T) {
+func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	rules := func(in bool, codes ...int32) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) {
 			c.RestartPolicy, c.RestartRules = spec.RestartNever, []spec.RestartRule{{Action: "Restart", In: in, ExitCodes: codes}}
@@ -58,18 +58,18 @@ func TestExitIsAnsweredByPolicy(t *testing.T) {
 		again bool
 		phase spec.Phase
 	}{
-		"always, 0":                     {onePod(), 0, true, spec.PhaseRunning},
-		"always, 1":                     {onePod(), 1, true, spec.PhaseRunning},
-		"on failure, 0":                 {onePod(withPolicy(spec.RestartOnFailure)), 0, false, spec.PhaseSucceeded},
-		"on failure, 1":                 {onePod(withPolicy(spec.RestartOnFailure)), 1, true, spec.PhaseRunning},
-		"never, 0":                      {onePod(withPolicy(spec.RestartNever)), 0, false, spec.PhaseSucceeded},
-		"never, 1":                      {onePod(withPolicy(spec.RestartNever)), 1, false, spec.PhaseFailed},
-		"own always beats never":        {onePod(withPolicy(spec.RestartNever), own(spec.RestartAlways)), 0, true, spec.PhaseRunning},
-		"own never beats always":        {onePod(own(spec.RestartNever)), 1, false, spec.PhaseFailed},
-		"rule In matches":               {onePod(rules(true, 42)), 42, true, spec.PhaseRunning},
-		"rule In does not match":        {onePod(rules(true, 42)), 41, false, spec.PhaseFailed},
-		"rule NotIn matches":            {onePod(rules(false, 0)), 3, true, spec.PhaseRunning},
-		"rules without policy are mute": {onePod(withPolicy(spec.RestartNever), rules(true, 42), own("")), 42, false, spec.PhaseFailed},
+		"always, 0":                          {onePod(), 0, true, spec.PhaseRunning},
+		"always, 1":                          {onePod(), 1, true, spec.PhaseRunning},
+		"on failure, 0":                      {onePod(withPolicy(spec.RestartOnFailure)), 0, false, spec.PhaseSucceeded},
+		"on failure, 1":                      {onePod(withPolicy(spec.RestartOnFailure)), 1, true, spec.PhaseRunning},
+		"never, 0":                           {onePod(withPolicy(spec.RestartNever)), 0, false, spec.PhaseSucceeded},
+		"never, 1":                           {onePod(withPolicy(spec.RestartNever)), 1, false, spec.PhaseFailed},
+		"own always beats never":             {onePod(withPolicy(spec.RestartNever), own(spec.RestartAlways)), 0, true, spec.PhaseRunning},
+		"own never beats always":             {onePod(own(spec.RestartNever)), 1, false, spec.PhaseFailed},
+		"rule In matches":                    {onePod(rules(true, 42)), 42, true, spec.PhaseRunning},
+		"rule In does not match":             {onePod(rules(true, 42)), 41, false, spec.PhaseFailed},
+		"rule NotIn matches":                 {onePod(rules(false, 0)), 3, true, spec.PhaseRunning},
+		"rules without a policy are ignored": {onePod(withPolicy(spec.RestartNever), rules(true, 42), own("")), 42, false, spec.PhaseFailed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, tt.pod)
@@ -155,7 +155,7 @@ func TestRestartDelaysDouble(t *testing.T) {
 	if !slices.Equal(delays, want) {
 		t.Errorf("delays %v, want %v", delays, want)
 	}
-	// An instance that ran for over 10 minutes since the last restart makes the delays begin anew.
+	// Running for more than 10 minutes resets the back-off.
 	w.after(10*time.Minute + time.Second)
 	w.exit("web", 1)
 	at := w.now
@@ -168,7 +168,7 @@ func TestRestartDelaysDouble(t *testing.T) {
 	}
 }
 
-func TestBackoffHoldsOverRestartOfAgentAndClockJump(t *testing.T) {
+func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	for range 3 {
@@ -186,7 +186,7 @@ func TestBackoffHoldsOverRestartOfAgentAndClockJump(t *testing.T) {
 	if w.after(time.Second); len(w.starts) != n+1 {
 		t.Error("not restarted after the back-off")
 	}
-	// An end that lies in the future of a clock that was set back delays no longer than the back-off.
+	// After the clock is set back, the exit time is in the future. That must not extend the back-off.
 	in := w.instance("web")
 	in.Running, in.FinishedAt, in.ExitCode = false, w.now.Add(time.Hour), 1
 	w.step()
@@ -242,8 +242,8 @@ func TestProbeKills(t *testing.T) {
 	}
 }
 
-// How long an instance ran is the time from the stamp to its end: by the wall's clock alone, one that is set would have it run for hours.
-func TestABackoffGoesByAClockThatNobodySets(t *testing.T) {
+// With the wall clock, a clock jump could look like a long run and reset the back-off.
+func TestBackoffUsesMonotonicClock(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.now = time.Now()
 	w.step()
@@ -254,8 +254,8 @@ func TestABackoffGoesByAClockThatNobodySets(t *testing.T) {
 	}
 }
 
-// Unlike with the kubelet, the back-off sees the instance that was just killed, and an owed restart is not forgotten
-// while it waits, nor by a restart of the agent.
+// Unlike in the kubelet, back-off applies to an instance that a probe has just killed. The pending restart survives both the
+// back-off and an agent restart.
 func TestSecondProbeKillWaitsAndIsNotForgotten(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness), withPolicy(spec.RestartOnFailure)))
 	w.term = 0
@@ -291,7 +291,7 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 }
 
 // Rules 7.1, 7.1.1, 7.2, 7.5 and 5.4.3.
-func TestStandingFollowsVerdicts(t *testing.T) {
+func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	check := func(when string, started, ready bool) {
 		t.Helper()
@@ -324,8 +324,8 @@ func TestStandingFollowsVerdicts(t *testing.T) {
 	}
 }
 
-// Rules 5.5, 5.5.1 and 5.5.2: readiness is triggered by news while it is not ready, and not by time alone more than once a minute.
-func TestReadinessIsTriggeredByNews(t *testing.T) {
+// Rules 5.5, 5.5.1 and 5.5.2: an unready container gets an extra readiness probe after each change, and otherwise once a minute.
+func TestChangesTriggerReadinessProbe(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Readiness)))
 	w.step()
 	if w.triggers == 0 {
@@ -353,7 +353,7 @@ func TestReadinessIsTriggeredByNews(t *testing.T) {
 }
 
 // Rules 5.1.6, 5.2.7, 10.1, 10.2 and 10.5, and 8.3 row 1.
-func TestDeletionStopsAllAtOnceAndForGood(t *testing.T) {
+func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
 	w.verdict("web", spec.Startup, spec.ResultSuccess)
@@ -394,7 +394,7 @@ func TestDeletionStopsAllAtOnceAndForGood(t *testing.T) {
 	if !w.plan.Stopped || w.removed != 1 || w.plan.Status.Phase != spec.PhaseSucceeded || len(w.starts) != 2 || len(w.plan.Probes) != 0 {
 		t.Errorf("stopped %v, removed %d, phase %s, starts %d, rows %v", w.plan.Stopped, w.removed, w.plan.Status.Phase, len(w.starts), w.plan.Probes)
 	}
-	// Stopped is final, whatever is asked for afterwards.
+	// A stopped pod stays stopped even if it is assigned again.
 	w.w.Pod, w.w.Stop = onePod(), false
 	w.m.Reassigned()
 	if w.after(time.Hour); len(w.starts) != 2 || !w.plan.Stopped {
@@ -402,7 +402,7 @@ func TestDeletionStopsAllAtOnceAndForGood(t *testing.T) {
 	}
 }
 
-// Rule 7.8: a deleted pod is Failed unless all exited 0; one that is moved keeps its phase.
+// Rule 7.8: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
 func TestPhaseAfterAStop(t *testing.T) {
 	for name, tt := range map[string]struct {
 		deleted bool
@@ -446,7 +446,7 @@ func TestStopWaitsForAStartInFlight(t *testing.T) {
 	}
 }
 
-func TestStopWaitsForASandboxInTheMaking(t *testing.T) {
+func TestStopWaitsForSandboxCreation(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.hold[pod.EnsureSandbox] = true
 	w.step()
@@ -461,12 +461,12 @@ func TestStopWaitsForASandboxInTheMaking(t *testing.T) {
 	}
 }
 
-func TestInstanceThatCouldNotStartIsNotMistakenForTheOneBefore(t *testing.T) {
+func TestFailedStartIsNotConfusedWithPreviousInstance(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.exit("web", 7)
 	w.fail[pod.StartContainer] = pod.Result{Failure: pod.CannotStart, Text: "gone"}
-	w.step() // the runtime still lists the instance before
+	w.step() // the runtime still lists the previous instance
 	for range 3 {
 		w.now = w.now.Add(time.Second)
 		w.step()
@@ -479,7 +479,7 @@ func TestInstanceThatCouldNotStartIsNotMistakenForTheOneBefore(t *testing.T) {
 	}
 }
 
-// listedWhileItStarts has a container that ended started again: that is still under way, and listed. It returns the instance before.
+// listedWhileItStarts sets up a restart that is still in flight but already listed by the runtime. It also returns the previous instance.
 func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 	t.Helper()
 	w := newWorld(t, onePod())
@@ -493,7 +493,7 @@ func listedWhileItStarts(t *testing.T) (*world, pod.Instance) {
 	return w, before
 }
 
-func TestInstanceThatWasListedWhileItStartedEndsWhenItCouldNot(t *testing.T) {
+func TestListedInstanceTerminatesIfItsStartFails(t *testing.T) {
 	w, before := listedWhileItStarts(t)
 	w.fail[pod.StartContainer], w.hold[pod.StartContainer] = pod.Result{Failure: pod.CannotStart, Text: "gone"}, false
 	w.finish(w.held[0])
@@ -507,9 +507,9 @@ func TestInstanceThatWasListedWhileItStartedEndsWhenItCouldNot(t *testing.T) {
 	}
 }
 
-func TestInstanceThatIsListedNoMoreWhileItStartsHasNotVanished(t *testing.T) {
+func TestInstanceMissingDuringStartIsNotLost(t *testing.T) {
 	w, before := listedWhileItStarts(t)
-	w.s.Instances = []pod.Instance{before} // it could not start, which is only about to be told
+	w.s.Instances = []pod.Instance{before} // the start has failed, but Done has not been called yet
 	w.step()
 	w.fail[pod.StartContainer], w.hold[pod.StartContainer] = pod.Result{Failure: pod.CannotStart, Text: "gone"}, false
 	w.finish(w.held[0])
@@ -527,11 +527,11 @@ func TestSandboxThatOutlivedItsLeaseIsNotUsedAgain(t *testing.T) {
 	w.after(time.Minute)
 	w.m.Reassigned()
 	if w.after(0); w.removed != 1 || len(w.starts) != 2 || w.plan.Fenced {
-		t.Errorf("removed %d, starts %d, fenced %v; want it made anew", w.removed, len(w.starts), w.plan.Fenced)
+		t.Errorf("removed %d, starts %d, fenced %v; want a new sandbox", w.removed, len(w.starts), w.plan.Fenced)
 	}
 }
 
-func TestStopThatHangsEndsWithTheSandbox(t *testing.T) {
+func TestHangingStopRemovesSandbox(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	w.hold[pod.StopContainer] = true
@@ -549,7 +549,7 @@ func TestStopThatHangsEndsWithTheSandbox(t *testing.T) {
 	}
 }
 
-func TestNothingIsDecidedFromUnknownFacts(t *testing.T) {
+func TestNoActionsWhileRuntimeStateIsUnknown(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.s.Known = false
 	w.w.Stop = true
@@ -558,7 +558,7 @@ func TestNothingIsDecidedFromUnknownFacts(t *testing.T) {
 	}
 }
 
-func TestLeaseStopIsNoExit(t *testing.T) {
+func TestRestartPolicyDoesNotApplyToLeaseExpiry(t *testing.T) {
 	for _, policy := range []spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure} {
 		t.Run(string(policy), func(t *testing.T) {
 			w := newWorld(t, onePod(withPolicy(policy)))
@@ -580,7 +580,7 @@ func TestLeaseStopIsNoExit(t *testing.T) {
 			w.m.Reassigned()
 			w.after(0)
 			if len(w.starts) != 2 || w.removed != 1 || w.plan.Fenced {
-				t.Errorf("assigned anew: starts %d, sandboxes removed %d, fenced %v", len(w.starts), w.removed, w.plan.Fenced)
+				t.Errorf("after reassignment: starts %d, sandboxes removed %d, fenced %v", len(w.starts), w.removed, w.plan.Fenced)
 			}
 			if c := w.status("web"); c.Restarts != 1 || c.Last.Terminated.Reason != "LeaseExpired" || w.hasEvent("BackOff") {
 				t.Errorf("status %+v", c)
@@ -608,7 +608,7 @@ func TestFencedPodFromDiskMakesNoSandboxUntilAssigned(t *testing.T) {
 func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b")))
 	w.step()
-	w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // its instances still say that they run
+	w.s.Dead, w.s.DeadReason = true, pod.ReasonSupervisorDied // the instances are still listed as running
 	w.after(time.Minute)
 	if len(w.starts) != 4 || w.removed != 1 {
 		t.Errorf("starts %d, sandboxes removed %d; want 4 and 1", len(w.starts), w.removed)
@@ -626,8 +626,7 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	}
 }
 
-// Section 11, and: a restart of the agent changes nothing that can be seen.
-// Rules 11.1, 11.3 and 11.4.
+// Rules 11.1, 11.3 and 11.4: clients cannot see an agent restart.
 func TestAgentRestartChangesNothing(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -675,14 +674,14 @@ func TestVanishedInstanceCountsAsEnded(t *testing.T) {
 	}
 }
 
-func TestAnOlderInstanceIsNoSignThatTheNewestLives(t *testing.T) {
+func TestListedOlderInstanceMeansNewestIsGone(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
 	old := *w.instance("web")
 	old.Running, old.ExitCode, old.Reason = false, 1, "Error"
 	w.exit("web", 1)
 	w.step()
-	w.s.Instances = []pod.Instance{old} // what is left of the sandbox
+	w.s.Instances = []pod.Instance{old} // only the older instance is still listed
 	w.step()
 	w.after(time.Minute)
 	if c := w.status("web"); len(w.starts) != 3 || c.Restarts != 2 || c.Last.Terminated.Reason != pod.ReasonUnknown {
@@ -792,13 +791,12 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	}
 }
 
-// The texts of section 12.
-// Rules 4.2 and 12.1.
+// Rules 4.2 and 12.1, with the event messages of section 12.
 func TestProbeEvents(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness)))
 	w.step()
-	w.news("web", spec.Liveness, spec.OutcomeFailure, spec.ResultSuccess, "HTTP probe failed with statuscode: 500")
-	w.news("web", spec.Readiness, spec.OutcomeErrored, spec.ResultUnknown, `port "x" not found`)
+	w.report("web", spec.Liveness, spec.OutcomeFailure, spec.ResultSuccess, "HTTP probe failed with statuscode: 500")
+	w.report("web", spec.Readiness, spec.OutcomeErrored, spec.ResultUnknown, `port "x" not found`)
 	w.step()
 	wantEvent(t, w, "Warning Unhealthy web Liveness probe failed: HTTP probe failed with statuscode: 500")
 	wantEvent(t, w, `Warning Unhealthy web Readiness probe errored and resulted in unknown state: port "x" not found`)
@@ -806,30 +804,30 @@ func TestProbeEvents(t *testing.T) {
 		t.Errorf("ProbeErrored %+v", c)
 	}
 	n := w.statuses
-	w.news("web", spec.Readiness, spec.OutcomeErrored, spec.ResultUnknown, "another text, attempt 2")
+	w.report("web", spec.Readiness, spec.OutcomeErrored, spec.ResultUnknown, "another text, attempt 2")
 	if w.step(); w.statuses != n {
 		t.Error("a second errored attempt changed the status")
 	}
-	w.news("web", spec.Readiness, spec.OutcomeWarning, spec.ResultSuccess, "Probe terminated redirects, Response body: ")
+	w.report("web", spec.Readiness, spec.OutcomeWarning, spec.ResultSuccess, "Probe terminated redirects, Response body: ")
 	w.step()
 	wantEvent(t, w, "Warning ProbeWarning web Readiness probe warning: Probe terminated redirects, Response body: ")
 	if c := condition(w.plan.Status, spec.ConditionProbeErrored); c.Status != spec.ConditionFalse {
 		t.Errorf("ProbeErrored %+v after a good attempt", c)
 	}
-	w.news("web", spec.Readiness, spec.OutcomeFailure, spec.ResultFailure, "refused")
+	w.report("web", spec.Readiness, spec.OutcomeFailure, spec.ResultFailure, "refused")
 	w.step()
 	if w.hasEvent("Normal Healthy") {
 		t.Error("healthy before it was")
 	}
-	w.news("web", spec.Readiness, spec.OutcomeSuccess, spec.ResultSuccess, "")
+	w.report("web", spec.Readiness, spec.OutcomeSuccess, spec.ResultSuccess, "")
 	w.step()
 	wantEvent(t, w, "Normal Healthy web Readiness probe succeeded again")
-	w.news("web", spec.Liveness, spec.OutcomeFailure, spec.ResultSuccess, "bad \xff bytes")
+	w.report("web", spec.Liveness, spec.OutcomeFailure, spec.ResultSuccess, "bad \xff bytes")
 	w.step()
 	wantEvent(t, w, "Warning Unhealthy web Liveness probe failed: bad \uFFFD bytes")
 }
 
-func TestRestartCountGoesOnFromAnotherNode(t *testing.T) {
+func TestRestartCountContinuesFromAnotherNode(t *testing.T) {
 	p := onePod()
 	w := newWorld(t, p)
 	w.m = pod.New(p, nil, map[string]int32{"web": 4}, true)
@@ -856,9 +854,9 @@ func TestBlockedPodMakesNoSandbox(t *testing.T) {
 	}
 }
 
-func TestDrainThatIsCalledOffGoesOn(t *testing.T) {
+func TestCanceledDrainRestartsContainers(t *testing.T) {
 	w := newWorld(t, onePod(withPolicy(spec.RestartOnFailure)))
-	w.term = 0 // the end was muster's doing: the policy is not asked
+	w.term = 0 // muster stopped the container, so it restarts despite exit code 0
 	w.step()
 	w.hold[pod.StopContainer] = true
 	w.w.Stop = true
@@ -872,11 +870,11 @@ func TestDrainThatIsCalledOffGoesOn(t *testing.T) {
 	}
 }
 
-func TestEvictedPodFailsForGoodOnceItsContainersHaveEnded(t *testing.T) {
+func TestEvictedPodFailsAfterItsContainersExit(t *testing.T) {
 	const why = `Usage of EmptyDir volume "v" exceeds the limit "1Mi".`
 	w := newWorld(t, onePod(withContainer("side"), withProbes(spec.Liveness)))
 	w.step()
-	for range 2 { // it waits to be started again
+	for range 2 { // put the container into back-off
 		w.exit("side", 1)
 		w.after(time.Second)
 	}
@@ -888,7 +886,7 @@ func TestEvictedPodFailsForGoodOnceItsContainersHaveEnded(t *testing.T) {
 		t.Fatalf("phase %s, held %+v", plan.Status.Phase, w.held)
 	}
 	wantEvent(t, w, "Warning Evicted  "+why)
-	w.restart() // what is under way is forgotten, the eviction is not
+	w.restart() // the restart loses pending actions but not the eviction
 	w.hold = map[pod.ActionKind]bool{}
 	starts := len(w.starts)
 	plan = w.after(20 * time.Minute)

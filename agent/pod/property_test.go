@@ -10,10 +10,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// A random life of a pod: exits, verdicts, failures of the runtime, dead supervisors, fences, restarts of the agent and
-// stops. The world fails by itself when two instances of a container run at once, when something starts outside a
-// sandbox, or when the machine never rests.
-func TestAnyLifeKeepsTheRules(t *testing.T) {
+// The test applies random exits, verdicts, runtime failures, supervisor deaths, lease expiries, agent restarts and stops. The
+// fake runtime also fails the test if two instances of a container overlap, a container starts without a sandbox, or the machine
+// never settles.
+func TestInvariantsHoldUnderRandomEvents(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		policy := rapid.SampledFrom([]spec.RestartPolicy{spec.RestartAlways, spec.RestartOnFailure, spec.RestartNever}).Draw(t, "policy")
 		p := onePod(withProbes(spec.Liveness, spec.Readiness, spec.Startup), withPolicy(policy), withContainer("b"))
@@ -30,7 +30,7 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 		lastStart := map[string]time.Time{}
 		ids := map[string]string{}
 
-		// observe holds what has happened since against the rules.
+		// observe checks the invariants for everything since its last call.
 		observe := func() {
 			if phase := w.plan.Status.Phase; final != "" && phase != final {
 				t.Fatalf("phase %s after %s", phase, final)
@@ -62,7 +62,7 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 					}
 					delay[name] = min(max(2*delay[name], pod.BackoffFirst), pod.BackoffMax)
 				}
-				if starts[name] == 0 || exited { // the back-off knows nothing of a start after a fence
+				if starts[name] == 0 || exited { // a start after a lease expiry does not count for back-off
 					lastStart[name] = in.StartedAt
 				}
 				starts[name]++
@@ -143,7 +143,7 @@ func TestAnyLifeKeepsTheRules(t *testing.T) {
 			}
 			step(time.Duration(rapid.IntRange(0, 120).Draw(t, "seconds")) * time.Second)
 		}
-		// Progress: whatever has happened, a pod that is asked to stop does so.
+		// The pod must be able to stop from any state.
 		w.fail = map[pod.ActionKind]pod.Result{}
 		w.w.Stop = true
 		if step(5 * time.Minute); !w.plan.Stopped {

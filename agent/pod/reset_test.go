@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// resetOn has the container web restart all containers when it exits with one of the codes.
+// resetOn gives the container "web" a RestartAllContainers rule for the exit codes.
 func resetOn(codes ...int32) func(*spec.Pod, *spec.Container) {
 	return func(_ *spec.Pod, c *spec.Container) {
 		c.RestartPolicy = spec.RestartNever
@@ -30,7 +30,7 @@ func withPreStopOn(name string) func(*spec.Pod, *spec.Container) {
 }
 
 // Rule 8.4, RestartAllContainers.
-func TestAnExitThatRestartsAllContainersBeginsAtTheFirstInitContainerInTheSameSandbox(t *testing.T) {
+func TestRestartAllRerunsInitContainersInSameSandbox(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "side+"), withContainer("b"), withPolicy(spec.RestartNever), resetOn(88), withPreStopOn("b")))
 	w.step()
 	w.exit("a", 0)
@@ -57,7 +57,7 @@ func TestAnExitThatRestartsAllContainersBeginsAtTheFirstInitContainerInTheSameSa
 	w.hold = map[pod.ActionKind]bool{}
 	w.finish(w.held[0])
 	w.step()
-	w.wantActions(t) // nothing starts while anything of the old round runs
+	w.wantActions(t) // no container starts until all old instances have exited
 	w.finish(w.held[1])
 	w.step()
 	w.wantActions(t, "start container a")
@@ -83,7 +83,7 @@ func TestAnExitThatRestartsAllContainersBeginsAtTheFirstInitContainerInTheSameSa
 	}
 }
 
-func TestOnlyTheContainerThatAskedWaitsOutABackOff(t *testing.T) {
+func TestRestartAllBacksOffOnlyTheTriggeringContainer(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever), resetOn(88)))
 	w.step()
 	for range 2 {
@@ -114,7 +114,7 @@ func TestTheFirstRuleThatMatchesAnExitDecides(t *testing.T) {
 	w.wantActions(t, "stop container b", "start container b")
 	w.after(pod.BackoffFirst)
 	w.actions = nil
-	w.exit("web", 1) // none matches, and the policy is Never
+	w.exit("web", 1) // no rule matches, and the policy is Never
 	w.exit("b", 0)
 	w.after(time.Minute)
 	w.wantActions(t)
@@ -123,7 +123,7 @@ func TestTheFirstRuleThatMatchesAnExitDecides(t *testing.T) {
 	}
 }
 
-func TestAnExitWhileAContainerIsBeingStartedEndsThatOne(t *testing.T) {
+func TestRestartAllIncludesStartInFlight(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever), resetOn(88)))
 	w.step()
 	w.exit("b", 0)
@@ -140,7 +140,7 @@ func TestAnExitWhileAContainerIsBeingStartedEndsThatOne(t *testing.T) {
 	w.wantActions(t, "stop container b", "start container web", "start container b")
 }
 
-func TestARestartOfAllContainersSurvivesTheAgentsAndYieldsToDeletion(t *testing.T) {
+func TestRestartAllSurvivesAgentRestartAndYieldsToDeletion(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a"), withContainer("b"), withPolicy(spec.RestartNever), resetOn(88)))
 	w.step()
 	w.exit("a", 0)
@@ -159,8 +159,8 @@ func TestARestartOfAllContainersSurvivesTheAgentsAndYieldsToDeletion(t *testing.
 	}
 }
 
-// Whatever exits when, a regular container starts only after the init container of the same round has completed.
-func TestNoRoundOfAPodsContainersOvertakesItsInitContainer(t *testing.T) {
+// After each RestartAllContainers, regular containers start only when the init container has completed again.
+func TestRestartAllKeepsInitOrderUnderRandomExits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, onePod(withInit("a"), withContainer("b"), withPolicy(spec.RestartOnFailure), resetOn(88)))
 		reset := w.w.Pod.Spec.Containers[0]

@@ -8,12 +8,12 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Rules 5.1.4 and 5.2.2: an end for good is the end of the probes, one that is not is not.
+// Rules 5.1.4 and 5.2.2: a container's probes are removed only if it will not restart.
 func TestProbesEndWithTheLastInstanceOfTheirContainer(t *testing.T) {
 	for name, tt := range map[string]struct {
 		policy spec.RestartPolicy
 		code   int32
-		rows   int // of the container that has ended
+		rows   int // probes left after the exit
 	}{
 		"never, 0":      {spec.RestartNever, 0, 0},
 		"never, 1":      {spec.RestartNever, 1, 0},
@@ -60,7 +60,7 @@ func TestTheRestartCountRisesWithTheNewInstanceAndNotWithTheKill(t *testing.T) {
 	}
 }
 
-// Rule 10.3, different on purpose: a sidecar's liveness and startup end with its pod's deletion, as all others do.
+// Rule 10.3: unlike in the kubelet, deletion also ends the liveness and startup probes of sidecars.
 func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), sidecarProbe(0, spec.Liveness)))
 	w.step()
@@ -77,7 +77,7 @@ func TestASidecarsProbesEndWithItsPodsDeletion(t *testing.T) {
 }
 
 // Rule 7.8.
-func TestWhatIsFinalStaysWhateverComes(t *testing.T) {
+func TestFinalPhaseNeverChanges(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.term = 0
 	w.step()
@@ -93,7 +93,7 @@ func TestWhatIsFinalStaysWhateverComes(t *testing.T) {
 	}
 }
 
-// Rule 8.2, different on purpose: containers that fail are killed at the same time.
+// Rule 8.2: unlike the kubelet, muster kills failing containers in parallel.
 func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	both := func(p *spec.Pod, c *spec.Container) { p.Spec.Containers[1].Liveness = c.Liveness }
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness), both))
@@ -106,7 +106,7 @@ func TestContainersThatFailTogetherAreKilledTogether(t *testing.T) {
 	}
 }
 
-// Rule 10.4 with 8.2: a sidecar's preStop hook is done when its turn to end has come.
+// Rules 10.4 and 8.2: a sidecar's preStop hook runs only when that sidecar is stopped.
 func TestASidecarsPreStopHookWaitsForItsTurn(t *testing.T) {
 	w := newWorld(t, onePod(withInit("side+"), withPreStopOn("side")))
 	w.step()

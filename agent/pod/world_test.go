@@ -14,7 +14,7 @@ import (
 
 var epoch = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 
-// world is a runtime of a few lines: it does what a machine asks for, at once unless told otherwise.
+// world drives a Machine with a minimal fake runtime. By default it completes each action immediately.
 type world struct {
 	t    fataler
 	m    *pod.Machine
@@ -29,15 +29,15 @@ type world struct {
 	events  []string
 	triggers,
 	ids int
-	// fail answers the next action of a kind with a failure.
+	// fail has the failure to return for the next action of a kind.
 	fail map[pod.ActionKind]pod.Result
-	// hold keeps actions of these kinds open; they are in held.
+	// hold selects the kinds of action that stay pending. They are collected in held.
 	hold map[pod.ActionKind]bool
 	held []pod.Action
-	// term is the exit code after SIGTERM; negative: it ignores it until the grace is over.
+	// term is the exit code after SIGTERM. If it is negative, containers ignore SIGTERM.
 	term    int32
 	removed int
-	// ends are when instances ended.
+	// ends has the exit time of each instance.
 	ends     map[string]time.Time
 	statuses int
 }
@@ -54,7 +54,7 @@ func newWorld(t fataler, p *spec.Pod) *world {
 	return w
 }
 
-// onePod has the container web, changed by each f.
+// onePod returns a pod with the container "web", modified by each function in fs.
 func onePod(fs ...func(*spec.Pod, *spec.Container)) *spec.Pod {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "u1"}}
 	p.Spec = spec.PodSpec{RestartPolicy: spec.RestartAlways, TerminationGrace: 30 * time.Second,
@@ -100,7 +100,7 @@ func (w *world) instance(name string) *pod.Instance {
 	return nil
 }
 
-// step decides and acts until nothing is left to do at this time.
+// step calls Decide and executes the actions until there are no more.
 func (w *world) step() pod.Plan {
 	w.t.Helper()
 	for i := 0; ; i++ {
@@ -133,7 +133,7 @@ func (w *world) step() pod.Plan {
 	}
 }
 
-// finish carries an action out.
+// finish executes an action.
 func (w *world) finish(a pod.Action) {
 	w.t.Helper()
 	res, failed := w.fail[a.Kind]
@@ -189,7 +189,7 @@ func (w *world) exit(name string, code int32) {
 	w.ends[in.ID] = w.now
 }
 
-// after lets time pass, deciding whenever the machine wants to.
+// after advances the time by d and calls step at each requested recheck.
 func (w *world) after(d time.Duration) pod.Plan {
 	w.t.Helper()
 	end := w.now.Add(d)
@@ -201,7 +201,7 @@ func (w *world) after(d time.Duration) pod.Plan {
 	return w.step()
 }
 
-func (w *world) news(name string, kind spec.ProbeKind, outcome spec.Outcome, verdict spec.Result, output string) {
+func (w *world) report(name string, kind spec.ProbeKind, outcome spec.Outcome, verdict spec.Result, output string) {
 	w.t.Helper()
 	in := w.instance(name)
 	w.m.Probe(pod.ProbeReport{Container: name, Kind: kind, Instance: in.ID, Outcome: outcome, Verdict: verdict, Output: output})
@@ -213,7 +213,7 @@ func (w *world) verdict(name string, kind spec.ProbeKind, verdict spec.Result) {
 	if verdict == spec.ResultFailure {
 		outcome = spec.OutcomeFailure
 	}
-	w.news(name, kind, outcome, verdict, "")
+	w.report(name, kind, outcome, verdict, "")
 }
 
 func (w *world) status(name string) spec.ContainerStatus {
@@ -227,7 +227,7 @@ func (w *world) status(name string) spec.ContainerStatus {
 	return spec.ContainerStatus{}
 }
 
-// restart is a restart of the agent: all that is kept is the memory, as JSON.
+// restart simulates an agent restart by rebuilding the machine from its JSON checkpoint.
 func (w *world) restart() {
 	w.t.Helper()
 	data, err := json.Marshal(w.m.Checkpoint())

@@ -18,17 +18,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// told counts the answers of one attempt.
-type told struct {
+// resultRecorder is a Callback that records the results of one attempt.
+type resultRecorder struct {
 	mu      sync.Mutex
 	answers []Result
 	at      time.Time
 	over    chan struct{}
 }
 
-func newTold() *told { return &told{over: make(chan struct{})} }
+func newResultRecorder() *resultRecorder { return &resultRecorder{over: make(chan struct{})} }
 
-func (d *told) Done(a Result) {
+func (d *resultRecorder) Done(a Result) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.answers, d.at = append(d.answers, a), time.Now()
@@ -37,7 +37,7 @@ func (d *told) Done(a Result) {
 	}
 }
 
-func (d *told) wait(t *testing.T) Result {
+func (d *resultRecorder) wait(t *testing.T) Result {
 	t.Helper()
 	select {
 	case <-d.over:
@@ -49,19 +49,19 @@ func (d *told) wait(t *testing.T) Result {
 	return d.answers[0]
 }
 
-func TestOnlyAddressesAreAskedQuickly(t *testing.T) {
+func TestFastPathNeedsIPAddress(t *testing.T) {
 	a := New(nil)
 	port := port32(t)
 	quick := func(name string, q *Request, want Progress) {
 		t.Helper()
 		for end := time.Now().Add(enough); ; {
-			d := newTold()
+			d := newResultRecorder()
 			_, got := a.Begin(t.Context(), q, d)
 			if got == Pending {
 				d.wait(t)
 			}
 			if got == Pending && want == Finished && time.Now().Before(end) {
-				continue // a busy kernel connects a moment later
+				continue // on a busy machine the connect may still be in progress
 			}
 			if got != want {
 				t.Errorf("%s: %v, want %v", name, got, want)
@@ -79,12 +79,12 @@ func TestOnlyAddressesAreAskedQuickly(t *testing.T) {
 	quick("gRPC", check("127.0.0.1", port, "", time.Second), NotStarted)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, got := a.Begin(ended, get(port, nil), newTold()); got != NotStarted {
+	if _, got := a.Begin(ended, get(port, nil), newResultRecorder()); got != NotStarted {
 		t.Errorf("after the end: %v", got)
 	}
 }
 
-func TestWhatIsSentQuicklyIsWhatNetHTTPSends(t *testing.T) {
+func TestRequestSentByFastPathMatchesNetHTTP(t *testing.T) {
 	hosts := []string{"127.0.0.1", "::1", "0::1", "::ffff:127.0.0.1", "10.1.2.3"}
 	rapid.Check(t, func(t *rapid.T) {
 		q := get(rapid.SampledFrom([]int32{1, 80, 443, 8080, 65535}).Draw(t, "port"), func(a *spec.HTTPAction) {
@@ -97,7 +97,7 @@ func TestWhatIsSentQuicklyIsWhatNetHTTPSends(t *testing.T) {
 		q.Address = rapid.SampledFrom(hosts).Draw(t, "host")
 		to, ok := q.target()
 		if !ok {
-			return // it is left to net/http
+			return // this request does not use the fast path
 		}
 		req, err := request(t.Context(), q.Probe.HTTP, q.Address, int(to.Port()))
 		if err != nil {
@@ -109,19 +109,19 @@ func TestWhatIsSentQuicklyIsWhatNetHTTPSends(t *testing.T) {
 	})
 }
 
-func TestManyAttemptsAtOnceEachHaveTheirOwnAnswerOnce(t *testing.T) {
+func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 	a := New(nil)
-	ports := []int32{hostile(t, answers[0], nil, closes), hostile(t, answers[3], []byte{1, 2, 30}, resets), hostile(t, answers[5], nil, closes), 1, hostile(t, "", nil, hangs)}
+	ports := []int32{rawServer(t, responses[0], nil, closes), rawServer(t, responses[3], []byte{1, 2, 30}, resets), rawServer(t, responses[5], nil, closes), 1, rawServer(t, "", nil, hangs)}
 	want := []string{"ok", "HTTP probe failed with statuscode: 503", "ok", "connection refused", "context deadline exceeded"}
 	for range 3 {
-		var dones []*told
+		var dones []*resultRecorder
 		var began []time.Time
 		for i := range 300 {
 			q := get(ports[i%len(ports)], nil)
 			if i%len(ports) == 4 {
 				q.Probe.Timeout = 2 * time.Second
 			}
-			d := newTold()
+			d := newResultRecorder()
 			began = append(began, time.Now())
 			if result, begun := a.Begin(t.Context(), q, d); begun == Finished {
 				d.Done(result)
@@ -155,9 +155,9 @@ func TestManyAttemptsAtOnceEachHaveTheirOwnAnswerOnce(t *testing.T) {
 	}
 }
 
-func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
+func TestSocketIsReusedAfterSuccessAndPeerClose(t *testing.T) {
 	a := New(nil)
-	// closing returns a server whose answer and end come in one packet.
+	// closing starts a server that sends its response and FIN in one packet.
 	closing := func(result string) int32 {
 		return serve(t, func(c net.Conn, _ string) {
 			raw, err := c.(*net.TCPConn).SyscallConn()
@@ -172,7 +172,7 @@ func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
 			_, _ = io.WriteString(c, result)
 		})
 	}
-	good, bad, open := closing(answers[0]), closing(answers[3]), hostile(t, answers[0], nil, hangs)
+	good, bad, open := closing(responses[0]), closing(responses[3]), rawServer(t, responses[0], nil, hangs)
 	tcp := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Timeout: enough, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: good}}}}}
 	for i, c := range []struct {
 		q     *Request
@@ -189,7 +189,7 @@ func TestASocketIsConnectedAgainAfterASuccessWhosePeerHasClosed(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatComesAfterTheTimeIsNone(t *testing.T) {
+func TestResponseAfterTimeoutIsIgnored(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -201,7 +201,7 @@ func TestAnAnswerThatComesAfterTheTimeIsNone(t *testing.T) {
 			if err != nil {
 				return
 			}
-			time.AfterFunc(200*time.Millisecond, func() { _, _ = c.Write([]byte(answers[0])) })
+			time.AfterFunc(200*time.Millisecond, func() { _, _ = c.Write([]byte(responses[0])) })
 		}
 	}()
 	q := get(int32(l.Addr().(*net.TCPAddr).Port), nil)
@@ -211,12 +211,12 @@ func TestAnAnswerThatComesAfterTheTimeIsNone(t *testing.T) {
 	}
 }
 
-func TestTheEndOfItsContextEndsAnAttemptThatWaits(t *testing.T) {
+func TestCancelEndsPendingAttempt(t *testing.T) {
 	a := New(nil)
 	ctx, cancel := context.WithCancel(t.Context())
-	q := get(hostile(t, "", nil, hangs), nil)
+	q := get(rawServer(t, "", nil, hangs), nil)
 	q.Probe.Timeout = time.Hour
-	d := newTold()
+	d := newResultRecorder()
 	if _, begun := a.Begin(ctx, q, d); begun != Pending {
 		t.Fatalf("%v", begun)
 	}
@@ -231,7 +231,7 @@ func TestTheEndOfItsContextEndsAnAttemptThatWaits(t *testing.T) {
 	}
 }
 
-func TestASocketThatIsConnectedToItselfIsNoConnection(t *testing.T) {
+func TestSelfConnectionIsDetected(t *testing.T) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -261,21 +261,21 @@ func TestASocketThatIsConnectedToItselfIsNoConnection(t *testing.T) {
 	}
 }
 
-func TestABugInAnAttemptEndsThatAttemptAlone(t *testing.T) {
-	c := &conn{} // there is no question
+func TestPanicAffectsOnlyItsAttempt(t *testing.T) {
+	c := &conn{} // the nil request causes a panic
 	if next := c.advance(nil); next != finished || c.result.Outcome != spec.OutcomeErrored || !strings.HasPrefix(c.result.Output, "a bug in muster: panic: ") {
 		t.Errorf("%v %+v", next, c.result)
 	}
 }
 
-func TestWithoutDescriptorsAnAttemptFailsAsNetsDoes(t *testing.T) {
+func TestDescriptorExhaustionFailsLikePackageNet(t *testing.T) {
 	var was syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &was); err != nil {
 		t.Fatal(err)
 	}
 	port := port32(t)
 	a := New(nil)
-	a.Attempt(t.Context(), get(hostile(t, answers[3], nil, closes), nil)) // what is opened once is open; a socket is kept after a success only
+	a.Attempt(t.Context(), get(rawServer(t, responses[3], nil, closes), nil)) // create the epoll instance; a failed attempt leaves no spare socket
 	none := was
 	none.Cur = 3
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {
@@ -293,9 +293,9 @@ func TestWithoutDescriptorsAnAttemptFailsAsNetsDoes(t *testing.T) {
 	}
 }
 
-// BenchmarkQuick has many attempts under way, as an agent has: what one costs beside the work of those that answer.
+// BenchmarkQuick measures the fast path with many attempts in flight, as in an agent.
 func BenchmarkQuick(b *testing.B) {
-	port := hostile(b, answers[0], nil, hangs)
+	port := rawServer(b, responses[0], nil, hangs)
 	tcp := &spec.Probe{Timeout: time.Second, Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}
 	for name, p := range map[string]*spec.Probe{"HTTP": get(port, nil).Probe, "TCP": tcp} {
 		b.Run(name, func(b *testing.B) {

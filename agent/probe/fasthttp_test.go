@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// How a server ends a connection once it has said all.
+// The ways in which a test server ends a connection after its response.
 const (
 	closes = iota
 	resets
@@ -25,8 +25,8 @@ const (
 	endings
 )
 
-// hostile says text to everybody who asks, in parts that end where splits say, and then ends the connection in one way.
-func hostile(t testing.TB, text string, splits []byte, ending int) int32 {
+// rawServer responds to every request with text, split into several writes by splits, and then ends the connection as ending specifies.
+func rawServer(t testing.TB, text string, splits []byte, ending int) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -75,23 +75,23 @@ func hostile(t testing.TB, text string, splits []byte, ending int) int32 {
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-// ephemeral is the client's own port in an error's text.
+// ephemeral matches the client's source address in an error message.
 var ephemeral = regexp.MustCompile(`(127\.0\.0\.1|\[::1\]):[0-9]+->`)
 
-// enough is time for any answer that comes at all.
+// enough is a timeout that any responding server meets.
 const enough = 10 * time.Second
 
-// again makes quick attempts with sockets that have been connected before.
-var again = New(nil)
+// reusing is shared between tests, so that the fast path also runs on reused sockets.
+var reusing = New(nil)
 
-// both makes an attempt in both ways and holds the quick one to the exact one. Where the time of one may have been over before
-// its answer came, both get more.
+// both runs an attempt on the fast and the standard path and requires equal results. If either may have timed out under load, it
+// retries with a longer timeout.
 func both(t testing.TB, q *Request) Result {
 	t.Helper()
 	exact := New(nil)
 	exact.noFastPath = true
 	attempt := func() (got, want Result) {
-		got, want = again.Attempt(context.Background(), q), exact.Attempt(context.Background(), q)
+		got, want = reusing.Attempt(context.Background(), q), exact.Attempt(context.Background(), q)
 		got.Output, want.Output = ephemeral.ReplaceAllString(got.Output, "$1:0->"), ephemeral.ReplaceAllString(want.Output, "$1:0->")
 		return got, want
 	}
@@ -101,13 +101,13 @@ func both(t testing.TB, q *Request) Result {
 		got, want = attempt()
 	}
 	if got != want {
-		t.Errorf("the quick way: %v %q\nthe exact way: %v %q", got.Outcome, got.Output, want.Outcome, want.Output)
+		t.Errorf("fast path: %v %q\nstandard path: %v %q", got.Outcome, got.Output, want.Outcome, want.Output)
 	}
 	return got
 }
 
-// answers are what servers say, well and badly.
-var answers = []string{
+// responses is a collection of valid and malformed HTTP responses.
+var responses = []string{
 	"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 	"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok and more",
 	"HTTP/1.1 200\r\ncontent-length:0\r\n\r\n",
@@ -156,13 +156,13 @@ var answers = []string{
 	"HTTP/1.1 200 OK\r\nA: " + strings.Repeat("a", 20000) + "\r\nContent-Length: 2\r\n\r\nok",
 }
 
-func TestBothWaysOfAnHTTPAttemptAgree(t *testing.T) {
-	for i, result := range answers {
+func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
+	for i, result := range responses {
 		for ending := range endings {
 			for _, splits := range [][]byte{nil, {1, 7, 5, 1}, {16, 1, 1, 1}} {
 				t.Run(fmt.Sprintf("%d %d %v", i, ending, splits), func(t *testing.T) {
 					t.Parallel()
-					q := get(hostile(t, result, splits, ending), nil)
+					q := get(rawServer(t, result, splits, ending), nil)
 					if ending == hangs {
 						q.Probe.Timeout = 300 * time.Millisecond
 					}
@@ -173,21 +173,21 @@ func TestBothWaysOfAnHTTPAttemptAgree(t *testing.T) {
 	}
 }
 
-// FuzzBothWaysOfAnHTTPAttemptAgree holds outcome, output and error of the quick way to those of net/http.
+// FuzzBothWaysOfAnHTTPAttemptAgree checks that the fast path gives the same outcome and output as net/http.
 func FuzzBothWaysOfAnHTTPAttemptAgree(f *testing.F) {
-	for i, result := range answers {
+	for i, result := range responses {
 		f.Add(result, []byte{byte(i), 3, 200}, uint8(i))
 	}
 	f.Fuzz(func(t *testing.T, result string, splits []byte, ending uint8) {
 		if len(splits) > 16 {
 			return
 		}
-		q := get(hostile(t, result, splits, int(ending)%2), nil) // what hangs takes too long to try by the thousand
+		q := get(rawServer(t, result, splits, int(ending)%2), nil) // hanging servers are too slow for fuzzing
 		both(t, q)
 	})
 }
 
-func TestBothWaysFailAlikeWhereNobodyAnswers(t *testing.T) {
+func TestBothPathsReportDialErrorsAlike(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -203,7 +203,7 @@ func TestBothWaysFailAlikeWhereNobodyAnswers(t *testing.T) {
 	if a := both(t, get(refused, nil)); a.Outcome != spec.OutcomeFailure || !strings.HasSuffix(a.Output, "connect: connection refused") {
 		t.Errorf("refused: %v", a)
 	}
-	// A queue that is full takes no more: connections hang.
+	// Connects hang when the accept queue is full.
 	full, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -248,9 +248,9 @@ func TestBothWaysFailAlikeWhereNobodyAnswers(t *testing.T) {
 	}
 }
 
-func port32(t *testing.T) int32 { return hostile(t, answers[0], nil, closes) }
+func port32(t *testing.T) int32 { return rawServer(t, responses[0], nil, closes) }
 
-func TestAQuickAttemptLeavesNoDescriptorAndNoGoroutine(t *testing.T) {
+func TestFastPathLeaksNoDescriptorOrGoroutine(t *testing.T) {
 	count := func() int {
 		entries, err := os.ReadDir("/proc/self/fd")
 		if err != nil {
@@ -258,7 +258,7 @@ func TestAQuickAttemptLeavesNoDescriptorAndNoGoroutine(t *testing.T) {
 		}
 		return len(entries)
 	}
-	a, ports := New(nil), []int32{hostile(t, answers[0], nil, closes), hostile(t, answers[5], nil, hangs), hostile(t, answers[13], nil, resets), 1}
+	a, ports := New(nil), []int32{rawServer(t, responses[0], nil, closes), rawServer(t, responses[5], nil, hangs), rawServer(t, responses[13], nil, resets), 1}
 	attempt := func() {
 		for _, p := range ports {
 			a.Attempt(t.Context(), get(p, nil))
@@ -280,7 +280,7 @@ func TestAQuickAttemptLeavesNoDescriptorAndNoGoroutine(t *testing.T) {
 
 func TestADialEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	port := hostile(t, "", nil, hangs)
+	port := rawServer(t, "", nil, hangs)
 	q := get(port, nil)
 	q.Probe.Timeout = 30 * time.Second
 	done := make(chan Result)
@@ -303,9 +303,9 @@ func TestADialEndsWithItsContext(t *testing.T) {
 	}
 }
 
-// BenchmarkHTTP is one attempt, target apart: compare quick with exact in one run.
+// BenchmarkHTTP compares the cost of one attempt on the fast and the standard path.
 func BenchmarkHTTP(b *testing.B) {
-	port := hostile(b, answers[0], nil, hangs)
+	port := rawServer(b, responses[0], nil, hangs)
 	for _, way := range []string{"quick", "exact"} {
 		b.Run(way, func(b *testing.B) {
 			a := New(nil)
@@ -321,5 +321,5 @@ func BenchmarkHTTP(b *testing.B) {
 	}
 }
 
-// listenOne makes a listener's queue one long.
+// listenOne limits a listener's accept queue to one connection.
 func listenOne(fd int) error { return syscall.Listen(fd, 0) }

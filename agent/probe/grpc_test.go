@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// healthServer answers Check with a function.
+// healthServer implements Check with a function.
 type healthServer struct {
 	healthpb.UnimplementedHealthServer
 	check func(context.Context, *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error)
@@ -44,7 +44,7 @@ func refusing(code codes.Code, message string) healthServer {
 	}}
 }
 
-// serveGRPC serves on an address of loopback, and returns the port. A nil server knows no health service.
+// serveGRPC starts a gRPC server on a loopback address and returns its port. If s is nil, the server has no health service.
 func serveGRPC(t *testing.T, address string, s healthpb.HealthServer, opts ...grpc.ServerOption) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", net.JoinHostPort(address, "0"))
@@ -99,7 +99,7 @@ func TestAServersHealthIsJudgedByItsStatus(t *testing.T) {
 	}
 }
 
-func TestAServerIsAskedAtAnAddressOfIPv6(t *testing.T) {
+func TestGRPCProbeSupportsIPv6(t *testing.T) {
 	port := serveGRPC(t, "::1", answering(healthpb.HealthCheckResponse_SERVING))
 	if got := New(nil).Attempt(t.Context(), check("::1", port, "", 5*time.Second)); got.Outcome != spec.OutcomeSuccess {
 		t.Errorf("got %v %q", got.Outcome, got.Output)
@@ -111,7 +111,7 @@ func TestAServerIsAskedAtAnAddressOfIPv6(t *testing.T) {
 	}
 }
 
-func TestWhatAServerIsAskedIsTheServiceAndNothingElse(t *testing.T) {
+func TestGRPCProbeSendsOnlyServiceName(t *testing.T) {
 	var asked *healthpb.HealthCheckRequest
 	var md metadata.MD
 	port := serveGRPC(t, "127.0.0.1", healthServer{check: func(ctx context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
@@ -133,7 +133,7 @@ func TestWhatAServerIsAskedIsTheServiceAndNothingElse(t *testing.T) {
 	}
 }
 
-// closedPort is one that nobody listens on.
+// closedPort returns a port without a listener.
 func closedPort(t *testing.T) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -144,7 +144,7 @@ func closedPort(t *testing.T) int32 {
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-func TestNoConnectionIsAFailureInTheKubeletsWords(t *testing.T) {
+func TestGRPCConnectionFailureHasKubeletMessage(t *testing.T) {
 	notGRPC := func(result string) func(*testing.T) int32 {
 		return func(t *testing.T) int32 {
 			return serve(t, func(c net.Conn, _ string) { fmt.Fprint(c, result) })
@@ -152,7 +152,7 @@ func TestNoConnectionIsAFailureInTheKubeletsWords(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		port func(*testing.T) int32
-		// waits is set where only the time-out ends the attempt.
+		// waits is set if the attempt only ends at the timeout.
 		waits bool
 	}{
 		"3.5.1 refused: at once, which differs": {port: closedPort},
@@ -169,7 +169,7 @@ func TestNoConnectionIsAFailureInTheKubeletsWords(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			t.Cleanup(func() { l.Close() }) // the kernel accepts, nobody answers
+			t.Cleanup(func() { l.Close() }) // the kernel accepts connections, but there is no server
 			return int32(l.Addr().(*net.TCPAddr).Port)
 		}},
 	} {
@@ -218,7 +218,7 @@ func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 		close(gone)
 		return nil, ctx.Err()
 	}})
-	const timeout = 3 * time.Second // for connecting, too
+	const timeout = 3 * time.Second // includes the time to connect
 	start := time.Now()
 	got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", timeout))
 	if took := time.Since(start); took < timeout || took > timeout+8*time.Second {
@@ -234,7 +234,7 @@ func TestACallThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	}
 }
 
-func TestAnAnswerLargerThanIsReadIsAFailure(t *testing.T) {
+func TestOversizedGRPCResponseFails(t *testing.T) {
 	port := serveGRPC(t, "127.0.0.1", healthServer{check: func(context.Context, *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 		r := &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}
 		r.ProtoReflect().SetUnknown(append([]byte{0x7a, 0x80, 0x80, 0x01}, make([]byte, 1<<14)...)) // field 15: 16 KiB
@@ -246,7 +246,7 @@ func TestAnAnswerLargerThanIsReadIsAFailure(t *testing.T) {
 	}
 }
 
-func TestAPortThatIsNoneIsNotAsked(t *testing.T) {
+func TestInvalidGRPCPortIsAnError(t *testing.T) {
 	for _, port := range []int32{-1, 0, 65536} {
 		got := New(nil).Attempt(t.Context(), check("127.0.0.1", port, "", time.Second))
 		if want := fmt.Sprintf("invalid port number: %d", port); got.Outcome != spec.OutcomeErrored || got.Output != want {

@@ -40,7 +40,7 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...)) // who waits for the pipe runs out of it
+			got := New(l).Attempt(t.Context(), command(20*time.Second, tc.argv...)) // waiting for the child's pipe would exceed this timeout
 			if got.Outcome != tc.want || got.Output != tc.output {
 				t.Errorf("got %v %.200q, want %v %.200q", got.Outcome, got.Output, tc.want, tc.output)
 			}
@@ -48,10 +48,10 @@ func TestALocalCommandIsJudgedLikeOneInAContainer(t *testing.T) {
 	}
 }
 
-func TestALocalCommandThatHangsIsKilledWithAllItStarted(t *testing.T) {
+func TestLocalTimeoutKillsProcessGroup(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	var child string
-	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 { // on a busy machine it may not have started anything yet
+	for timeout := 300 * time.Millisecond; child == ""; timeout *= 2 { // on a busy machine the child may not have started yet
 		start := time.Now()
 		got := New(Local{Env: os.Environ(), Dir: "/"}).Attempt(t.Context(), command(timeout, "sh", "-c", "sleep 60 & echo $! >"+file+"; wait"))
 		if got.Outcome != spec.OutcomeFailure || !strings.HasSuffix(got.Output, "timed out after "+timeout.String()) {
@@ -60,7 +60,7 @@ func TestALocalCommandThatHangsIsKilledWithAllItStarted(t *testing.T) {
 		if took := time.Since(start); took < timeout || took > timeout+5*time.Second {
 			t.Errorf("after %v, want %v", took, timeout)
 		}
-		pid, _ := os.ReadFile(file) // it may not be there
+		pid, _ := os.ReadFile(file) // the file may not exist yet
 		if child = strings.TrimSpace(string(pid)); child == "" && timeout > 10*time.Second {
 			t.Fatal("it starts nothing")
 		}
@@ -72,7 +72,7 @@ func TestALocalCommandThatHangsIsKilledWithAllItStarted(t *testing.T) {
 	}
 }
 
-// lives tells whether a process has not ended. One that nobody has waited for yet has.
+// lives reports whether a process exists and is not a zombie.
 func lives(pid string) bool {
 	stat, err := os.ReadFile("/proc/" + pid + "/stat")
 	if err != nil {

@@ -54,7 +54,7 @@ func TestCommandsAreJudgedByHowTheyEnd(t *testing.T) {
 	}
 }
 
-// serve answers every connection with raw bytes, and returns its port.
+// serve starts a TCP server that calls the handler for each request, and returns its port.
 func serve(t *testing.T, result func(c net.Conn, request string)) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -89,7 +89,7 @@ func serve(t *testing.T, result func(c net.Conn, request string)) int32 {
 	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
-// get asks a port of loopback, with much time: whoever wants an attempt to run out of it says so.
+// get returns an HTTP probe of a loopback port, with a generous timeout.
 func get(port int32, change func(*spec.HTTPAction)) *Request {
 	a := &spec.HTTPAction{Scheme: "HTTP", Path: "/", Port: spec.PortRef{Number: port}}
 	if change != nil {
@@ -98,7 +98,7 @@ func get(port int32, change func(*spec.HTTPAction)) *Request {
 	return &Request{Probe: &spec.Probe{Handler: spec.Handler{HTTP: a}, Timeout: enough}, Address: "127.0.0.1"}
 }
 
-func TestAnswersOfHTTPAreJudgedByTheirStatus(t *testing.T) {
+func TestHTTPResponsesAreJudgedByStatus(t *testing.T) {
 	for name, tc := range map[string]struct {
 		result string
 		want   spec.Outcome
@@ -130,7 +130,7 @@ func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	for name, result := range map[string]string{
 		"before the header":    "",
 		"3.3.10 in the body":   "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhi",
-		"3.3.10 in a chunk":    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nhi", // net/http's
+		"3.3.10 in a chunk":    "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nhi", // handled by net/http
 		"3.3.11 in the header": "HTTP/1.1 200 OK\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	}
 }
 
-func TestWhatIsSentIsWhatTheKubeletSends(t *testing.T) {
+func TestSentRequestMatchesKubelet(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change func(*spec.HTTPAction)
 		want   string
@@ -209,7 +209,7 @@ func TestCertificatesAreNotVerified(t *testing.T) {
 	}
 }
 
-func TestHTTP2IsSpokenWhereTLSOffersItAndNowhereElse(t *testing.T) {
+func TestHTTP2IsNegotiatedOnlyOverTLS(t *testing.T) {
 	for scheme, want := range map[string]string{"HTTPS": "HTTP/2.0", "HTTP": "HTTP/1.1"} {
 		srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) }))
 		if srv.EnableHTTP2 = true; scheme == "HTTPS" {
@@ -226,7 +226,7 @@ func TestHTTP2IsSpokenWhereTLSOffersItAndNowhereElse(t *testing.T) {
 	}
 }
 
-func TestHTTP2WithoutTLSIsSpokenWhereItIsAskedFor(t *testing.T) {
+func TestCleartextHTTP2IsUsedOnlyIfConfigured(t *testing.T) {
 	asked := func(a *spec.HTTPAction) { a.Protocol = spec.ProtocolHTTP2 }
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/" {
@@ -258,7 +258,7 @@ func TestHTTP2WithoutTLSIsSpokenWhereItIsAskedFor(t *testing.T) {
 	}
 }
 
-func TestAConnectionThatOpensIsEnough(t *testing.T) {
+func TestTCPProbeSucceedsIfConnectionOpens(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -276,7 +276,7 @@ func TestAConnectionThatOpensIsEnough(t *testing.T) {
 	}
 }
 
-func TestAPortThatIsNotDeclaredIsNoAnswer(t *testing.T) {
+func TestNamedPortMustBeDeclared(t *testing.T) {
 	for name, tc := range map[string]struct {
 		port spec.PortRef
 		want string
@@ -291,7 +291,7 @@ func TestAPortThatIsNotDeclaredIsNoAnswer(t *testing.T) {
 	}
 }
 
-func TestAHooksGETIsContentWithAnyAnswer(t *testing.T) {
+func TestHTTPHookAcceptsAnyStatus(t *testing.T) {
 	requests := make(chan string, 1)
 	port := serve(t, func(c net.Conn, request string) {
 		requests <- request

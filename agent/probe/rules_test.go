@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Rule 3.1.2: the pod's address unless a host is given; gRPC knows the pod's alone.
-func TestAProbeAsksThePodUnlessItNamesAHost(t *testing.T) {
+// Rule 3.1.2: the host defaults to the pod's address. A gRPC probe has no host field.
+func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	asked := make(chan string, 1)
 	listen := func(address string, port int) int32 {
 		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(address), Port: port})
@@ -59,8 +59,8 @@ func TestAProbeAsksThePodUnlessItNamesAHost(t *testing.T) {
 	}
 }
 
-// Rule 3.1.4. A reset ends servers that do not expect an error where the end of a connection is meant.
-func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
+// Rule 3.1.4. Probes must close gracefully, because some servers crash on a connection reset.
+func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 	for name, tc := range map[string]struct {
 		question *Request
 		exact    bool
-		// halfClose makes the server close its side with its answer, and read on.
+		// halfClose makes the server shut down its write side after the response and keep reading.
 		halfClose bool
 	}{
 		"http, half closed":   {get(port, nil), false, true},
@@ -92,7 +92,7 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 			if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
-			if tc.halfClose { // the answer and the end go in one packet
+			if tc.halfClose { // send the response and FIN in one packet
 				raw, _ := c.(*net.TCPConn).SyscallConn()
 				_ = raw.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_CORK, 1) })
 			}
@@ -112,12 +112,12 @@ func TestAServerReadsTheEndOfAProbesConnection(t *testing.T) {
 }
 
 // Rule 3.3.5.
-func TestNoProxyIsAsked(t *testing.T) {
+func TestProbesIgnoreProxySettings(t *testing.T) {
 	proxy := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nno") })
 	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY"} {
 		t.Setenv(name, fmt.Sprintf("http://127.0.0.1:%d", proxy))
 	}
-	// Nobody answers there; a proxy would. Loopback is never asked through one, so the name is another.
+	// The target is unreachable, so success would mean that the proxy was used. It is not loopback, which always bypasses proxies.
 	for name, exact := range map[string]bool{"3.3.5 the quick way": false, "3.3.5 net/http": true} {
 		a := New(nil)
 		a.noFastPath = exact

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// beginner answers attempts as it is told, by the address of the question.
+// beginner fakes Config.Begin and Config.Attempt. The address in the request selects the behavior.
 type beginner struct {
 	mu    sync.Mutex
 	asked map[string]int
@@ -32,7 +32,7 @@ func (b *beginner) begin(ctx context.Context, q *probe.Request, done probe.Callb
 		time.AfterFunc(300*time.Millisecond, func() { done.Done(success) })
 		return probe.Result{}, probe.Pending
 	case "at once":
-		done.Done(success) // as by another goroutine that is faster
+		done.Done(success) // simulate a callback that runs before Begin returns
 		return probe.Result{}, probe.Pending
 	case "errored":
 		return probe.Result{Outcome: spec.OutcomeErrored, Output: "no"}, probe.Finished
@@ -54,7 +54,7 @@ func (b *beginner) attempt(_ context.Context, q *probe.Request) probe.Result {
 	return probe.Result{Outcome: spec.OutcomeSuccess, Output: "asked", CPU: -1}
 }
 
-func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
+func TestBeginIsPreferredAndAttemptIsTheFallback(t *testing.T) {
 	b := &beginner{asked: map[string]int{}, begun: map[*probe.Request]int{}}
 	attempts := map[string][]spec.Attempt{}
 	var ended time.Duration
@@ -88,7 +88,7 @@ func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
 			}
 		}
 	}
-	// One that could not be made is made again, by somebody who can wait; one that nobody waits for any more is not told of.
+	// Only errored and unsupported attempts fall back to Attempt. An attempt that ends after shutdown is not reported.
 	if b.asked["errored"] != len(attempts["errored"]) || b.asked["another"] != len(attempts["another"]) || len(b.asked) != 2 || len(attempts["never"]) != 0 {
 		t.Errorf("asked %v, never %v", b.asked, attempts["never"])
 	}
@@ -106,7 +106,7 @@ func TestAnAttemptThatNeedsNobodyIsBegunAndOthersAreMade(t *testing.T) {
 	}
 }
 
-func TestAQuestionIsAnotherWhereItsRowHasChanged(t *testing.T) {
+func TestChangedRowGetsNewRequest(t *testing.T) {
 	var mu sync.Mutex
 	var asked []probe.Request
 	begin := func(_ context.Context, q *probe.Request, _ probe.Callback) (probe.Result, probe.Progress) {

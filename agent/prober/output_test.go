@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// What is no UTF-8 fits into no message: a session would end at it, each time anew.
-func TestAnOutputIsTextHoweverItIsCut(t *testing.T) {
+// Protobuf rejects invalid UTF-8, so such output would break every session.
+func TestTruncatedOutputIsValidUTF8(t *testing.T) {
 	for name, output := range map[string]string{
 		"binary": "\xff\xfe\x00", "cut within a character": strings.Repeat("x", maxOutput-1) + "é", "nothing but binary": strings.Repeat("\xffa", maxOutput),
 	} {

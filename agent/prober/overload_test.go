@@ -14,10 +14,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
+func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {
 	var o overload
 	now := time.Unix(1000, 0)
-	// second has a hundred attempts begin, so many of them late, and says what was told.
+	// second simulates one second with 100 attempts, some of them late, and returns the overload reports.
 	second := func(late int, lag, period time.Duration) (unread []spec.ProbeLateness) {
 		for i := range 100 {
 			is := time.Duration(0)
@@ -58,8 +58,8 @@ func TestTooManyLateAttemptsAreToldOnceAndTheirEndOnceNoneIsLate(t *testing.T) {
 	}
 }
 
-// TestAnOverloadedProberAsksAllEvenlyAndFailsNone has 1,024 probes of a second whose attempts take 400 ms: 640 a second fit.
-func TestAnOverloadedProberAsksAllEvenlyAndFailsNone(t *testing.T) {
+// The test needs 1,024 attempts per second. Each takes 400 ms, so the prober manages only 640.
+func TestOverloadedProberIsFairAndFailsNoProbe(t *testing.T) {
 	const rows = 4 * MaxInFlight
 	var mu sync.Mutex
 	asked, failed := map[string]int{}, 0

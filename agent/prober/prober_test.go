@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// recorder is a prober with what it has told.
+// recorder is a prober that records its callbacks.
 type recorder struct {
 	*Prober
 	mu       sync.Mutex
@@ -38,7 +38,7 @@ func (r *recorder) Run(_ spec.ObjectName, _ spec.ProbeID, result spec.Result, _ 
 }
 func (r *recorder) Lag(time.Duration) {}
 
-// probing runs a prober for so long, in a bubble, after set has given it rows.
+// probing runs a prober for d in a synctest bubble. set adds the rows.
 func probing(t *testing.T, d time.Duration, attempt func(ctx context.Context, q *probe.Request) probe.Result, set func(r *recorder)) *recorder {
 	t.Helper()
 	r := &recorder{starts: map[spec.ProbeID][]time.Duration{}}
@@ -166,8 +166,8 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 	}
 }
 
-// Rules 5.1.2, 5.3.1 and 5.3.3, the first and the last of which differ from the kubelet on purpose.
-func TestTheInitialDelayCountsFromTheStartAndNoFirstProbeComesAPeriodLate(t *testing.T) {
+// Rules 5.1.2, 5.3.1 and 5.3.3. For 5.1.2 and 5.3.3, muster deliberately differs from the kubelet.
+func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 		row = live("p", 30*time.Second)
@@ -179,8 +179,8 @@ func TestTheInitialDelayCountsFromTheStartAndNoFirstProbeComesAPeriodLate(t *tes
 	}
 }
 
-// What is known of a start is a time of day: a clock that is set has it come later or earlier than it was, also of one instance.
-func TestAClockThatIsSetMovesNoInitialDelay(t *testing.T) {
+// StartedAt is a wall-clock time, so setting the clock can shift it even for the same instance.
+func TestClockJumpDoesNotShiftInitialDelay(t *testing.T) {
 	for name, stats := range map[string][2]time.Duration{"back": {time.Hour, 2 * time.Hour}, "forward": {0, -time.Hour}} {
 		row := Row{}
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -200,7 +200,7 @@ func TestAClockThatIsSetMovesNoInitialDelay(t *testing.T) {
 	}
 }
 
-func TestLivenessIsAskedAsSoonAsANewInstanceHasStarted(t *testing.T) {
+func TestLivenessRunsAsSoonAsNewInstanceStarts(t *testing.T) {
 	row := Row{}
 	r := probing(t, 30*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		row = live("p", time.Minute)
@@ -217,7 +217,7 @@ func TestLivenessIsAskedAsSoonAsANewInstanceHasStarted(t *testing.T) {
 	}
 }
 
-func TestANewInstanceWaitsForTheAttemptUnderWayAndNoLonger(t *testing.T) {
+func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 	row := Row{}
 	r := probing(t, 50*time.Second, hanging, func(r *recorder) {
 		row = live("p", time.Minute)
@@ -227,7 +227,7 @@ func TestANewInstanceWaitsForTheAttemptUnderWayAndNoLonger(t *testing.T) {
 		row.Instance, row.StartedAt = "b", time.Now()
 		r.Set(row)
 	})
-	// That of the instance before counts for nothing.
+	// The attempt on the previous instance is discarded.
 	if starts := r.starts[row.ID]; len(starts) != 1 || starts[0] < 20*time.Second || starts[0] > 20*time.Second+MaxSlot {
 		t.Errorf("attempts after %v, want one after 20 s", starts)
 	}
@@ -263,7 +263,7 @@ func TestAThousandWaitingProbesNeedNoGoroutineEach(t *testing.T) {
 	}
 }
 
-func TestAttemptsUnderWayAreBounded(t *testing.T) {
+func TestConcurrentAttemptsAreLimited(t *testing.T) {
 	under, most := 0, 0
 	var mu sync.Mutex
 	probing(t, 30*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {
@@ -284,8 +284,8 @@ func TestAttemptsUnderWayAreBounded(t *testing.T) {
 }
 
 // Rules 4.1, 4.2 and 4.3.
-func TestAnAttemptThatCannotBeMadeIsTriedThriceAndCountsForNothing(t *testing.T) {
-	n := 0 // of one probe, so one at a time
+func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
+	n := 0 // needs no lock, because attempts of one probe never overlap
 	r := probing(t, 15*time.Second, func(context.Context, *probe.Request) probe.Result {
 		n++
 		if n > 3 {
@@ -305,7 +305,7 @@ func TestAnAttemptThatCannotBeMadeIsTriedThriceAndCountsForNothing(t *testing.T)
 }
 
 // Rule 5.1.3 for triggers.
-func TestATriggerAsksAtOnceAndStartsThePeriodAnew(t *testing.T) {
+func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 	row := Row{}
 	r := probing(t, 20*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		row = live("p", 10*time.Second)
@@ -320,7 +320,7 @@ func TestATriggerAsksAtOnceAndStartsThePeriodAnew(t *testing.T) {
 	}
 }
 
-func TestTheStartupGateOpensWithoutAPeriodsWait(t *testing.T) {
+func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 		row = live("p", 30*time.Second)
@@ -336,7 +336,7 @@ func TestTheStartupGateOpensWithoutAPeriodsWait(t *testing.T) {
 }
 
 // Rule 5.1.4.
-func TestARemovedProbeIsAskedNoMore(t *testing.T) {
+func TestRemovedProbeStopsRunning(t *testing.T) {
 	row := Row{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 		row = live("p", time.Second)
@@ -353,7 +353,7 @@ func TestARemovedProbeIsAskedNoMore(t *testing.T) {
 }
 
 // Rule 5.1.3, and section 6.
-func TestASlowProbeHoldsNoOther(t *testing.T) {
+func TestSlowProbeBlocksNoOther(t *testing.T) {
 	slow, quick := Row{}, Row{}
 	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *probe.Request) probe.Result {
 		if q.Probe.Timeout == 5*time.Second {
@@ -374,14 +374,14 @@ func TestASlowProbeHoldsNoOther(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3: as a ticker does that a busy worker, or a process that stood still, has not read.
-func TestAProbeThatWasHeldUpKeepsItsTimes(t *testing.T) {
+// Rule 5.1.3: missed periods are dropped, like the ticks of a time.Ticker.
+func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
 		name        string
-		began, took time.Duration // from when it was due
+		began, took time.Duration // began is relative to the due time
 		overloaded  bool
-		next, then  time.Duration // when it is asked again, and a period after which time once more
+		next, then  time.Duration // the expected row.due and row.at
 	}{
 		{"in time", 0, 100 * ms, false, 1000 * ms, 1000 * ms},
 		{"it takes a period and a bit", 0, 1100 * ms, false, 1100 * ms, 1000 * ms},
@@ -409,7 +409,7 @@ func TestAProbeThatWasHeldUpKeepsItsTimes(t *testing.T) {
 	}
 }
 
-func TestAHeldLivenessIsAskedAPeriodAfterTheLastTimeAndOn(t *testing.T) {
+func TestDeferredLivenessKeepsItsPeriod(t *testing.T) {
 	row := Row{}
 	var well atomic.Bool
 	r := probing(t, time.Minute, func(context.Context, *probe.Request) probe.Result {
@@ -434,7 +434,7 @@ func TestAHeldLivenessIsAskedAPeriodAfterTheLastTimeAndOn(t *testing.T) {
 	}
 }
 
-func TestTheFirstSuccessOfAGuardedRowIsReportedAndOthersAreNot(t *testing.T) {
+func TestReportFirstReportsOnlyFirstSuccess(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
 			row := live("p", 10*time.Second)

@@ -10,7 +10,7 @@ import (
 )
 
 // Rule 3.2.6.
-func TestAnAttemptUnderWayIsNotCutShortByTheEndOfItsProbe(t *testing.T) {
+func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 	cut, over := false, false
 	r := probing(t, 5*time.Second, func(ctx context.Context, _ *probe.Request) probe.Result {
 		select {
@@ -45,13 +45,13 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13: a run counts once, however many attempts it took, and one that errored does not count.
+// Rules 5.2.10, 5.2.11 and 13: a run counts once regardless of retries, and an errored run does not count.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
 	outcomes := []spec.Outcome{
 		spec.OutcomeErrored, spec.OutcomeErrored, spec.OutcomeErrored, // the first run
-		spec.OutcomeErrored, spec.OutcomeFailure, // the second
-		spec.OutcomeWarning, spec.OutcomeSuccess, // two more
+		spec.OutcomeErrored, spec.OutcomeFailure, // the second run
+		spec.OutcomeWarning, spec.OutcomeSuccess, // two more runs
 	}
 	r := probing(t, 35*time.Second, func(context.Context, *probe.Request) probe.Result {
 		o := outcomes[min(n, len(outcomes)-1)]
@@ -67,7 +67,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 }
 
 // Rules 5.5.3, and 5.2.8 and 5.2.9 for a trigger.
-func TestATriggerOpensNoGate(t *testing.T) {
+func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Row{}, Row{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		delayed, gated = live("delayed", 30*time.Second), live("gated", 30*time.Second)
@@ -90,7 +90,7 @@ func TestATriggerOpensNoGate(t *testing.T) {
 }
 
 // Rule 5.6.1.
-func TestWhatIsBelievedIsToldWhenItChangesAndOnlyThen(t *testing.T) {
+func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	n := 0
 	r := probing(t, 95*time.Second, func(context.Context, *probe.Request) probe.Result {
 		n++
@@ -119,12 +119,12 @@ func TestWhatIsBelievedIsToldWhenItChangesAndOnlyThen(t *testing.T) {
 	}
 }
 
-// Rule 5.3.2: unlike the kubelet's, which knows the start to the second, a delay never ends early.
-func TestAnInitialDelayIsNotCutByTheFractionOfASecond(t *testing.T) {
+// Rule 5.3.2: the kubelet truncates the start time to seconds, so its delay can end early. muster does not.
+func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	row := Row{}
 	r := probing(t, 10*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
 		time.Sleep(900 * time.Millisecond)
-		row = live("p", 30*time.Second) // started at a time with a fraction
+		row = live("p", 30*time.Second) // the start time is not a whole second
 		row.Probe.InitialDelay = 2 * time.Second
 		r.Set(row)
 	})
@@ -133,8 +133,8 @@ func TestAnInitialDelayIsNotCutByTheFractionOfASecond(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3: what comes while a step is under way counts, once, and at its end.
-func TestATriggerDuringAnAttemptAsksOnceMoreAtItsEnd(t *testing.T) {
+// Rule 5.1.3: triggers during an attempt merge into one more attempt after it.
+func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 	row := Row{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *probe.Request) probe.Result {
 		select {

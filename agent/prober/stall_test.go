@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// doubting runs a prober for so long in a bubble, whose process is as late as late says, and returns what it reported and when.
-func doubting(t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result, late func(began time.Time) time.Duration) (reports []Report, at []time.Duration) {
+// runStalled runs a prober for d in a synctest bubble, with stalls simulated by late. It returns the reports and their times.
+func runStalled(t *testing.T, d time.Duration, row Row, attempt func(context.Context, *probe.Request) probe.Result, late func(began time.Time) time.Duration) (reports []Report, at []time.Duration) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -32,14 +32,14 @@ func doubting(t *testing.T, d time.Duration, row Row, attempt func(context.Conte
 	return reports, at
 }
 
-func TestATimeOutOfALateAgentIsInconclusiveAndTheEndIsFoundInTwiceTheTimeAllTheSame(t *testing.T) {
+func TestStallsAtMostDoubleFailureDetectionTime(t *testing.T) {
 	for _, c := range []struct {
 		period    time.Duration
 		threshold int32
 	}{{10 * time.Second, 3}, {10 * time.Second, 1}, {time.Second, 3}} {
 		row := live("p", c.period)
 		row.Probe.FailureThreshold = c.threshold
-		reports, at := doubting(t, 5*time.Minute, row, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
+		reports, at := runStalled(t, 5*time.Minute, row, hanging, func(time.Time) time.Duration { return 100 * time.Millisecond })
 		normal := time.Duration(c.threshold)*c.period + row.Probe.Timeout
 		doubts := 0
 		for i, r := range reports {
@@ -51,7 +51,7 @@ func TestATimeOutOfALateAgentIsInconclusiveAndTheEndIsFoundInTwiceTheTimeAllTheS
 			if r.Verdict != spec.ResultFailure {
 				continue
 			}
-			// From the first attempt: one that dies has up to a period before it.
+			// Subtract one period, because a container can hang that long before its first failed attempt.
 			if most := 2*normal + time.Second - c.period; at[i] > most+MaxSlot || doubts == 0 {
 				t.Errorf("period %v, threshold %d: failed after %v and %d doubts, want at most %v", c.period, c.threshold, at[i], doubts, most)
 			}
@@ -63,7 +63,7 @@ func TestATimeOutOfALateAgentIsInconclusiveAndTheEndIsFoundInTwiceTheTimeAllTheS
 	}
 }
 
-func TestAHealthyContainerOfALateAgentStaysSo(t *testing.T) {
+func TestStallsDoNotFailHealthyContainer(t *testing.T) {
 	n := 0
 	// Two of three attempts time out while the agent is late.
 	attempt := func(ctx context.Context, q *probe.Request) probe.Result {
@@ -74,7 +74,7 @@ func TestAHealthyContainerOfALateAgentStaysSo(t *testing.T) {
 	}
 	row := live("p", 10*time.Second)
 	row.Probe.FailureThreshold = 1
-	reports, at := doubting(t, 10*time.Minute, row, attempt, func(time.Time) time.Duration { return time.Second })
+	reports, at := runStalled(t, 10*time.Minute, row, attempt, func(time.Time) time.Duration { return time.Second })
 	for i, r := range reports {
 		if r.Verdict == spec.ResultFailure || r.Outcome == spec.OutcomeFailure {
 			t.Fatalf("after %v: %+v", at[i], r)
@@ -85,7 +85,7 @@ func TestAHealthyContainerOfALateAgentStaysSo(t *testing.T) {
 	}
 }
 
-func TestOnlyATimeOutIsDoubtedAndOnlyWhileTheAgentIsLate(t *testing.T) {
+func TestOnlyTimeoutsDuringStallAreInconclusive(t *testing.T) {
 	refused := func(context.Context, *probe.Request) probe.Result {
 		return probe.Result{Outcome: spec.OutcomeFailure, Output: "refused", CPU: -1}
 	}
@@ -93,7 +93,7 @@ func TestOnlyATimeOutIsDoubtedAndOnlyWhileTheAgentIsLate(t *testing.T) {
 		attempt func(context.Context, *probe.Request) probe.Result
 		late    time.Duration
 	}{"refused": {refused, time.Second}, "in time": {hanging, 49 * time.Millisecond}} {
-		reports, _ := doubting(t, time.Minute, live("p", 10*time.Second), c.attempt, func(time.Time) time.Duration { return c.late })
+		reports, _ := runStalled(t, time.Minute, live("p", 10*time.Second), c.attempt, func(time.Time) time.Duration { return c.late })
 		for _, r := range reports {
 			if r.Outcome != spec.OutcomeFailure {
 				t.Errorf("%s: %+v", name, r)
@@ -105,12 +105,12 @@ func TestOnlyATimeOutIsDoubtedAndOnlyWhileTheAgentIsLate(t *testing.T) {
 	}
 }
 
-func TestAStallIsSeenWhateverTheTimeOut(t *testing.T) {
+func TestStallIsDetectedForAnyTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, timeout := range []time.Duration{10 * time.Millisecond, 20 * time.Millisecond, 100 * time.Millisecond} {
 			w := watch{m: &stallMonitor{}}
 			w.begin(timeout)
-			w.begun = w.begun.Add(-timeout - 25*time.Millisecond) // as if nothing of this process had run since
+			w.begun = w.begun.Add(-timeout - 25*time.Millisecond) // simulate a stall for the whole attempt
 			if late := w.end(); !significantStall(late, timeout) {
 				t.Errorf("a time-out after %v is not doubted, the process was %v late", timeout, late)
 			}
@@ -118,7 +118,7 @@ func TestAStallIsSeenWhateverTheTimeOut(t *testing.T) {
 	})
 }
 
-func TestTheMonitorMeasuresNothingWhereNothingIsLate(t *testing.T) {
+func TestMonitorMeasuresNothingWithoutStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m stallMonitor
 		for _, d := range []time.Duration{0, watchAfter, time.Second} {

@@ -199,7 +199,7 @@ func (r *Runner) warnOfSharedPorts(pe *podEntry, p *spec.Pod) {
 		}
 		for _, port := range ports(p) {
 			if slices.Contains(ports(o.pod), port) {
-				r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
+				r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "PortShared", Message: fmt.Sprintf(
 					"port %d is declared by pod %s on this node too: bind $(POD_IP), not all addresses, or give pods their own networks "+
 						"(run the agent as root with --network host-gw)", port, o.pod.Key())})
 				return

@@ -304,6 +304,6 @@ func (r *Runner) warnOfMount(ctx context.Context, pe *podEntry, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
-		r.recordEvent(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
+		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: fmt.Sprintf("MountVolume.SetUp failed for %v", err)})
 	}
 }

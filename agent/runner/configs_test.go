@@ -24,7 +24,7 @@ func values(pairs ...string) map[string][]byte {
 	return out
 }
 
-// known is a full set of a ConfigMap and a Secret.
+// known returns a full sync with one ConfigMap and one Secret.
 func known() runner.Configs {
 	return runner.Configs{Full: true, Values: map[spec.ConfigKey]map[string][]byte{
 		configKey("ConfigMap", "cfg"): values("mode", "fast", "a.conf", "x=1\n", "MUSTER_EPOCH", "9"),
@@ -32,8 +32,8 @@ func known() runner.Configs {
 	}}
 }
 
-// env is the environment of a container that runs.
-func (b *bench) env(uid, name string) map[string]string {
+// env returns the environment of a running container.
+func (b *fixture) env(uid, name string) map[string]string {
 	b.t.Helper()
 	c, ok := b.fake.Config(uid, name)
 	if !ok {
@@ -47,7 +47,7 @@ func (b *bench) env(uid, name string) map[string]string {
 	return env
 }
 
-func (b *bench) mounts(uid, name string) []container.Mount {
+func (b *fixture) mounts(uid, name string) []container.Mount {
 	c, _ := b.fake.Config(uid, name)
 	return c.Mounts
 }
@@ -71,7 +71,7 @@ func TestVariablesComeFromConfigMapsSecretsAndResources(t *testing.T) {
 		{Name: "MI", Resource: &spec.ResourceRef{Container: c.Name, Resource: "requests.memory", DivisorMilli: 1000 << 20}},
 		{Name: "ALL", Resource: &spec.ResourceRef{Resource: "limits.memory"}},
 	}
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.Allocatable = spec.ResourceList{MilliCPU: 4000, MemoryBytes: 1 << 30}
 		b.start()
@@ -99,7 +99,7 @@ func TestVariablesComeFromConfigMapsSecretsAndResources(t *testing.T) {
 	})
 }
 
-func TestAContainerWaitsForWhatItIsMadeOfAndSaysForWhat(t *testing.T) {
+func TestContainerWaitsForMissingConfigAndReportsIt(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*spec.Container)
 		want   string
@@ -115,7 +115,7 @@ func TestAContainerWaitsForWhatItIsMadeOfAndSaysForWhat(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := pod("u1")
 			c.change(&p.Spec.Containers[0])
-			on(t, func(t *testing.T, b *bench) {
+			on(t, func(t *testing.T, b *fixture) {
 				b.r.Configure(known())
 				b.full(1, fast(p, 5))
 				b.settle(time.Second)
@@ -135,10 +135,10 @@ func TestAContainerWaitsForWhatItIsMadeOfAndSaysForWhat(t *testing.T) {
 	}
 }
 
-func TestNothingIsMissingBeforeTheCoordinatorHasSaidWhatThereIs(t *testing.T) {
+func TestOptionalConfigIsNotMissingBeforeFullSync(t *testing.T) {
 	p := pod("u1")
 	p.Spec.Containers[0].EnvFrom = []spec.EnvFrom{{Kind: "ConfigMap", Name: "cfg", Optional: true}}
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(p, 5))
 		b.settle(time.Second)
 		if len(b.running()) != 0 {
@@ -152,7 +152,7 @@ func TestNothingIsMissingBeforeTheCoordinatorHasSaidWhatThereIs(t *testing.T) {
 	})
 }
 
-// withFiles is a pod with a volume of every kind of source.
+// withFiles returns a pod whose volume uses every kind of source.
 func withFiles() *spec.Pod {
 	p := pod("u1")
 	p.Labels = map[string]string{"app": "web"}
@@ -169,7 +169,7 @@ func withFiles() *spec.Pod {
 
 func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 	ref := container.PodRef{UID: "u1", Epoch: 5}
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.r.Configure(known())
 		p := withFiles()
 		b.full(1, fast(p, 5))
@@ -197,7 +197,7 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) {
 			t.Errorf("after a change %q, want %q", got, want)
 		}
-		// What goes away leaves the files, and a word.
+		// Deleting a source keeps the files and causes a warning.
 		b.r.Configure(runner.Configs{Removed: []spec.ConfigKey{configKey("Secret", "db")}})
 		b.settle(3 * time.Second)
 		if got := b.fake.Files(ref, "v"); !maps.Equal(got, want) || len(b.running()) != 1 {
@@ -218,9 +218,9 @@ func TestFilesFollowTheirSourcesWhileThePodRuns(t *testing.T) {
 	})
 }
 
-func TestASandboxThatIsMadeAnewHasTheFilesOfItsVolumes(t *testing.T) {
+func TestRecreatedSandboxGetsVolumeFiles(t *testing.T) {
 	ref := container.PodRef{UID: "u1", Epoch: 5}
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.r.Configure(known())
 		b.full(1, fast(withFiles(), 5))
 		b.settle(time.Second)
@@ -234,7 +234,7 @@ func TestASandboxThatIsMadeAnewHasTheFilesOfItsVolumes(t *testing.T) {
 }
 
 func TestAContainerWaitsForTheFilesThatItMounts(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.r.Configure(runner.Configs{Full: true})
 		p := withFiles()
 		b.full(1, fast(p, 5))

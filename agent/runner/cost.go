@@ -35,7 +35,7 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) {
 		}
 		if e, expensive := cost.Check(now, instance, spent, limit, r.cfg.ProbeCPUWarning); expensive {
 			e.Container = c.Name
-			r.recordEvent(pe, e)
+			r.eventLocked(pe, e)
 		}
 	}
 }

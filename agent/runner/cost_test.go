@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// expensive are the events that say that probes are.
-func (b *bench) expensive() (all []string) {
+// expensive returns the ProbesExpensive events.
+func (b *fixture) expensive() (all []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.events {
@@ -20,8 +20,8 @@ func (b *bench) expensive() (all []string) {
 	return all
 }
 
-func TestProbesThatTakeMuchOfTheirContainersLimitAreToldOnceAnInstance(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.ProbeCPUWarning = 10
 		b.start()
@@ -72,8 +72,8 @@ func TestProbesThatTakeMuchOfTheirContainersLimitAreToldOnceAnInstance(t *testin
 	})
 }
 
-func TestNobodyIsToldOfProbesWhereTheWarningIsOff(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestProbeCostWarningCanBeDisabled(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"true"}}}}
 		p.Spec.Containers[0].Resources.Limits.MilliCPU = 1

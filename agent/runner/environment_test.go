@@ -18,10 +18,10 @@ import (
 
 func inode(info fs.FileInfo) uint64 { return info.Sys().(*syscall.Stat_t).Ino }
 
-// configOf returns what the container of a pod is started with, or the event that says why it is not.
-func configOf(t *testing.T, p *spec.Pod, set func(*bench)) (cfg container.ContainerConfig, refused string) {
+// configOf returns the runtime configuration of the pod's container, or the event that explains why it was refused.
+func configOf(t *testing.T, p *spec.Pod, set func(*fixture)) (cfg container.ContainerConfig, refused string) {
 	t.Helper()
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		if set != nil {
 			set(b)
@@ -49,7 +49,7 @@ func configOf(t *testing.T, p *spec.Pod, set func(*bench)) (cfg container.Contai
 	return cfg, refused
 }
 
-func TestEnvironmentIsTheManifestsAndTheDefaultsAlone(t *testing.T) {
+func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
 	t.Setenv("LEAKED", "secret")
 	p := pod("u1")
 	p.Labels, p.Annotations = map[string]string{"app": "shop"}, map[string]string{"a/b": "c"}
@@ -81,7 +81,7 @@ func TestEnvironmentIsTheManifestsAndTheDefaultsAlone(t *testing.T) {
 	}
 }
 
-func TestContainersThatCannotBePutTogetherSayWhy(t *testing.T) {
+func TestMisconfiguredContainersReportTheCause(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -103,10 +103,10 @@ func TestContainersThatCannotBePutTogetherSayWhy(t *testing.T) {
 	env := func(v spec.EnvVar) func(*spec.Pod) {
 		return func(p *spec.Pod) { p.Spec.Containers[0].Env = []spec.EnvVar{v} }
 	}
-	privileged := func(b *bench) { b.cfg.AllowPrivileged = true }
+	privileged := func(b *fixture) { b.cfg.AllowPrivileged = true }
 	for name, tt := range map[string]struct {
 		pod  func(*spec.Pod)
-		set  func(*bench)
+		set  func(*fixture)
 		want string
 	}{
 		"no command":         {func(p *spec.Pod) { p.Spec.Containers[0].Command = nil }, nil, "no command"},
@@ -124,24 +124,24 @@ func TestContainersThatCannotBePutTogetherSayWhy(t *testing.T) {
 		"root where forbidden": {func(p *spec.Pod) {
 			p.Spec.Security.RunAsNonRoot, p.Spec.Security.RunAsUser = true, new(int64)
 		}, privileged, "runAs"},
-		"other path without namespaces": {volume(dir, "", "/data"), func(b *bench) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" },
+		"other path without namespaces": {volume(dir, "", "/data"), func(b *fixture) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" },
 			"mounting it at /data needs mount namespaces"},
 		"emptyDir without namespaces": {func(p *spec.Pod) {
 			p.Spec.Volumes = []spec.Volume{{Name: "v", EmptyDir: &spec.EmptyDir{}}}
 			p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
-		}, func(b *bench) { b.cfg.Isolation = "none" }, "mounting it at /data needs mount namespaces"},
+		}, func(b *fixture) { b.cfg.Isolation = "none" }, "mounting it at /data needs mount namespaces"},
 		"read-only root without namespaces": {func(p *spec.Pod) { p.Spec.Containers[0].Security.ReadOnlyRootFilesystem = true },
-			func(b *bench) { b.cfg.Isolation = "none" }, "readOnlyRootFilesystem needs mount namespaces"},
+			func(b *fixture) { b.cfg.Isolation = "none" }, "readOnlyRootFilesystem needs mount namespaces"},
 		"not allowed": {volume(dir, "", dir), nil, "not below --host-path-allow"},
 		"dots":        {volume(dir+"/../x", "", dir+"/../x"), privileged, "must be an absolute path"},
-		"link that leads out": {volume(outside, "", outside), func(b *bench) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
+		"link that leads out": {volume(outside, "", outside), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"path escapes from parent"},
-		"sibling with the same start": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *bench) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
+		"sibling with the same start": {volume(dir+"/allowed-not", "DirectoryOrCreate", dir+"/allowed-not"), func(b *fixture) { b.cfg.HostPathAllow = []string{dir + "/allowed"} },
 			"not below --host-path-allow"},
 		"read-only without namespaces": {func(p *spec.Pod) {
 			volume(dir, "", dir)(p)
 			p.Spec.Containers[0].Mounts[0].ReadOnly = true
-		}, func(b *bench) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" }, "readOnly needs mount namespaces"},
+		}, func(b *fixture) { b.cfg.AllowPrivileged, b.cfg.Isolation = true, "none" }, "readOnly needs mount namespaces"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := pod("u1")
@@ -153,12 +153,12 @@ func TestContainersThatCannotBePutTogetherSayWhy(t *testing.T) {
 	}
 }
 
-func TestHostPathsAreMadeWhereTheirTypeSaysSo(t *testing.T) {
+func TestHostPathIsCreatedAccordingToItsType(t *testing.T) {
 	dir := t.TempDir()
 	p := pod("u1")
 	p.Spec.Volumes = []spec.Volume{{Name: "d", HostPath: dir + "/a/b", HostPathType: "DirectoryOrCreate"}, {Name: "f", HostPath: dir + "/file", HostPathType: "FileOrCreate"}}
 	p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "d", Path: dir + "/a/b/", ReadOnly: true}, {Volume: "f", Path: dir + "/file"}}
-	cfg, refused := configOf(t, p, func(b *bench) { b.cfg.HostPathAllow = []string{dir} })
+	cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.HostPathAllow = []string{dir} })
 	if refused != "" {
 		t.Fatal(refused)
 	}
@@ -173,9 +173,9 @@ func TestHostPathsAreMadeWhereTheirTypeSaysSo(t *testing.T) {
 	}
 }
 
-func TestPodsThatAskForPrivilegesGetNoSandboxWhereNoneAreAllowed(t *testing.T) {
+func TestPrivilegedPodGetsNoSandboxUnlessAllowed(t *testing.T) {
 	for _, allowed := range []bool{false, true} {
-		on(t, func(t *testing.T, b *bench) {
+		on(t, func(t *testing.T, b *fixture) {
 			b.stop()
 			b.cfg.AllowPrivileged = allowed
 			b.start()
@@ -201,7 +201,7 @@ func TestPodsThatAskForPrivilegesGetNoSandboxWhereNoneAreAllowed(t *testing.T) {
 }
 
 func TestPodsShowTheNodesNewAddress(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.AllowPrivileged = true
 		b.start()
@@ -223,7 +223,7 @@ func TestPodsShowTheNodesNewAddress(t *testing.T) {
 
 func TestServiceLinksOutliveTheAgent(t *testing.T) {
 	const link = "DB_SERVICE_PORT=5432"
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.cfg.ServiceLinks = func(string) ([]string, bool) { return []string{link}, true }
 		b.start()

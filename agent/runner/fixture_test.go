@@ -22,19 +22,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// bench is a node: a runner on a fake runtime, with a prober, a lease and events that only take notes.
-type bench struct {
+// fixture is a runner on a fake runtime. It also acts as the prober, lease and event recorder, and records their calls.
+type fixture struct {
 	t    *testing.T
 	dir  string
 	fake *containertest.Fake
-	// listTakes makes a listing tell what was there so long ago.
+	// listTakes delays each listing, so that its result is outdated on arrival.
 	listTakes time.Duration
-	// failures counts how often a start was said to have failed.
+	// failures counts the calls of Deps.Failed.
 	failures atomic.Int64
 	r        *runner.Runner
 	cfg      runner.Config
 	leased   bool
-	// unassigned makes Slot refuse, slotTakes has it wait.
+	// unassigned makes Slot fail, and slotTakes delays it.
 	unassigned bool
 	slotTakes  time.Duration
 	log        *lockedBuffer
@@ -48,11 +48,11 @@ type bench struct {
 	slots   map[string]int
 	adopted []string
 	ips     map[string]string
-	// spent is what each probe has spent.
+	// spent is the CPU usage of each probe.
 	spent map[spec.ProbeID]machine.ProbeUsage
-	// published has what pods publish; nil for a node without a pod network.
+	// published records the host ports of each pod. It is nil for a node without a pod network.
 	published map[string][]spec.Port
-	// notify answers the GETs of hooks.
+	// notify handles httpGet hooks.
 	notify func(ctx context.Context, a *spec.HTTPAction, address string) error
 }
 
@@ -73,52 +73,52 @@ func (b *lockedBuffer) String() string {
 	return b.b.String()
 }
 
-func (b *bench) Set(row prober.Row) {
+func (b *fixture) Set(row prober.Row) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.rows[row.ID] = row
 }
 
-func (b *bench) Remove(id spec.ProbeID) {
+func (b *fixture) Remove(id spec.ProbeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.rows, id)
 }
 
-func (b *bench) Trigger(id spec.ProbeID) {
+func (b *fixture) Trigger(id spec.ProbeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.pulls = append(b.pulls, id)
 }
 
-func (b *bench) Record(ref spec.ObjectRef, kind, reason, message string) {
+func (b *fixture) Record(ref spec.ObjectRef, kind, reason, message string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.events = append(b.events, strings.Join([]string{ref.Name, ref.FieldPath, kind, reason, message}, " "))
 }
 
-// spending is what a probe has spent.
-func (b *bench) spending(id spec.ProbeID) (time.Duration, int) {
+// spending implements Deps.ProbeUsage.
+func (b *fixture) spending(id spec.ProbeID) (time.Duration, int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.spent[id].CPU, b.spent[id].Attempts
 }
 
-// spend adds an attempt of a probe.
-func (b *bench) spend(id spec.ProbeID, cpu time.Duration) {
+// spend adds one attempt with the given CPU time to a probe's usage.
+func (b *fixture) spend(id spec.ProbeID, cpu time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.spent[id]
 	b.spent[id] = machine.ProbeUsage{CPU: s.CPU + cpu, Attempts: s.Attempts + 1}
 }
 
-func (b *bench) hasEvent(part string) bool {
+func (b *fixture) hasEvent(part string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.ContainsFunc(b.events, func(e string) bool { return strings.Contains(e, part) })
 }
 
-func (b *bench) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
+func (b *fixture) Slot(ctx context.Context, uid string, epoch int64) (int, error) {
 	select {
 	case <-time.After(b.slotTakes):
 	case <-ctx.Done():
@@ -135,20 +135,20 @@ func (b *bench) Slot(ctx context.Context, uid string, epoch int64) (int, error) 
 	return b.slots[k], nil
 }
 
-func (b *bench) refuse(on bool) {
+func (b *fixture) refuse(on bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.unassigned = on
 }
 
-func (b *bench) Adopt(uid string, epoch int64, slot int) {
+func (b *fixture) Adopt(uid string, epoch int64, slot int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.slots[fmt.Sprint(uid, ".", epoch)] = slot
 	b.adopted = append(b.adopted, uid)
 }
 
-func (b *bench) lease(uid string, epoch int64) {
+func (b *fixture) lease(uid string, epoch int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.slots, fmt.Sprint(uid, ".", epoch))
@@ -156,8 +156,8 @@ func (b *bench) lease(uid string, epoch int64) {
 
 var _ runner.Lease = (*lease.Lease)(nil)
 
-// leases and addresses are bench's other two faces; both have a Release.
-type leases struct{ *bench }
+// leases and addresses are separate types because both interfaces have a Release method.
+type leases struct{ *fixture }
 
 func (l leases) Live(uid string, epoch int64) bool {
 	l.mu.Lock()
@@ -166,7 +166,7 @@ func (l leases) Live(uid string, epoch int64) bool {
 }
 func (l leases) Release(uid string, epoch int64) { l.lease(uid, epoch) }
 
-type addresses struct{ *bench }
+type addresses struct{ *fixture }
 
 func (a addresses) Allocate(uid string) (string, error) {
 	a.mu.Lock()
@@ -190,22 +190,22 @@ func (a addresses) Release(uid string) {
 	delete(a.ips, uid)
 }
 
-func (b *bench) notified(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port) error {
+func (b *fixture) notified(ctx context.Context, a *spec.HTTPAction, address string, _ []spec.Port) error {
 	return b.notify(ctx, a, address)
 }
 
-// Publish notes a pod's ports.
-func (b *bench) Publish(uid string, ports []spec.Port) error {
+// Publish records a pod's host ports.
+func (b *fixture) Publish(uid string, ports []spec.Port) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.published[uid] = ports
 	return nil
 }
 
-// slowLister is the fake with listings that are old when they come.
+// slowLister is a fake runtime that delays its listings by listTakes.
 type slowLister struct {
 	*containertest.Fake
-	b *bench
+	b *fixture
 }
 
 func (s slowLister) List(ctx context.Context) (container.List, error) {
@@ -214,15 +214,15 @@ func (s slowLister) List(ctx context.Context) (container.List, error) {
 	return l, err
 }
 
-func newBench(t *testing.T) *bench {
-	b := &bench{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
+func newFixture(t *testing.T) *fixture {
+	b := &fixture{t: t, dir: t.TempDir(), fake: containertest.NewFake(), leased: true, rows: map[spec.ProbeID]prober.Row{}, slots: map[string]int{},
 		ips: map[string]string{}, spent: map[spec.ProbeID]machine.ProbeUsage{}, log: &lockedBuffer{}}
 	b.cfg = runner.Config{StateDir: b.dir + "/state", Node: "n1", HostIP: "127.0.0.1", Path: "/bin", RunAsUID: -1, RunAsGID: -1, Isolation: "full"}
 	return b
 }
 
-// start makes a runner and runs it; stop ends it as a kill of the agent would, but orderly.
-func (b *bench) start() {
+// start creates and runs a runner. Calling b.stop ends it and leaves the pods running.
+func (b *fixture) start() {
 	b.t.Helper()
 	b.reports = runner.NewReports()
 	deps := runner.Deps{Reports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.spending, HTTPHook: b.notified, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil))}
@@ -252,18 +252,18 @@ func (b *bench) start() {
 	}
 }
 
-// on runs f in a bubble with a bench that is stopped at the end.
-func on(t *testing.T, f func(*testing.T, *bench)) {
+// on runs f in a synctest bubble with a new fixture, and stops the fixture afterwards.
+func on(t *testing.T, f func(*testing.T, *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t)
+		b := newFixture(t)
 		b.start()
 		defer func() { b.stop() }()
 		f(t, b)
 	})
 }
 
-func (b *bench) settle(d time.Duration) {
+func (b *fixture) settle(d time.Duration) {
 	b.t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
@@ -282,12 +282,12 @@ func fenced(p *spec.Pod, epoch int64) runner.Assignment {
 	return runner.Assignment{Pod: p, Epoch: epoch, Class: spec.Fenced}
 }
 
-func (b *bench) full(session int64, as ...runner.Assignment) {
+func (b *fixture) full(session int64, as ...runner.Assignment) {
 	b.r.Assign(runner.Assignments{Session: session, Full: true, Assigned: as})
 }
 
-// held returns what All says of a pod.
-func (b *bench) held(uid string, epoch int64) (spec.ReportedStatus, bool) {
+// status returns the pod's status from Runner.All.
+func (b *fixture) status(uid string, epoch int64) (spec.ReportedStatus, bool) {
 	b.t.Helper()
 	all, _ := b.r.All(b.t.Context())
 	for _, s := range all {
@@ -298,17 +298,17 @@ func (b *bench) held(uid string, epoch int64) (spec.ReportedStatus, bool) {
 	return spec.ReportedStatus{}, false
 }
 
-func (b *bench) must(uid string, epoch int64) spec.ReportedStatus {
+func (b *fixture) must(uid string, epoch int64) spec.ReportedStatus {
 	b.t.Helper()
-	s, ok := b.held(uid, epoch)
+	s, ok := b.status(uid, epoch)
 	if !ok {
-		b.t.Fatalf("pod %s of epoch %d is not held", uid, epoch)
+		b.t.Fatalf("pod %s of epoch %d is not on the node", uid, epoch)
 	}
 	return s
 }
 
-// running returns the ids of the containers that run.
-func (b *bench) running() (ids []container.ContainerID) {
+// running returns the IDs of the running containers.
+func (b *fixture) running() (ids []container.ContainerID) {
 	l, err := b.fake.List(b.t.Context())
 	if err != nil {
 		b.t.Fatal(err)
@@ -323,7 +323,7 @@ func (b *bench) running() (ids []container.ContainerID) {
 	return ids
 }
 
-func (b *bench) calls(prefix string) (n int) {
+func (b *fixture) calls(prefix string) (n int) {
 	for _, c := range b.fake.Calls() {
 		if strings.HasPrefix(c, prefix) {
 			n++

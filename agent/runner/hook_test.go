@@ -26,23 +26,23 @@ func hooked(postStart, preStop *spec.Hook) *spec.Pod {
 	return p
 }
 
-// probed is how many probes the prober has.
-func (b *bench) probed() int {
+// probed returns the number of registered probes.
+func (b *fixture) probed() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.rows)
 }
 
-func TestAPostStartHookIsDoneInItsContainerBeforeProbesAreAsked(t *testing.T) {
+func TestPostStartHookRunsBeforeProbes(t *testing.T) {
 	for name, hook := range map[string]*spec.Hook{
 		"exec": execHook("warm", "$(UP)"), "sleep": sleepHook(40 * time.Second), "httpGet": {HTTP: &spec.HTTPAction{Path: "/warm"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			on(t, func(t *testing.T, b *bench) {
+			on(t, func(t *testing.T, b *fixture) {
 				said := ""
 				b.fake.OnExec = func(_ context.Context, _ container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error) {
 					said = strings.Join(cmd.Argv, " ")
-					time.Sleep(40 * time.Second) // longer than a call of the runtime may take
+					time.Sleep(40 * time.Second) // longer than callTimeout
 					return container.ExecResult{}, nil
 				}
 				b.notify = func(_ context.Context, a *spec.HTTPAction, address string) error {
@@ -67,8 +67,8 @@ func TestAPostStartHookIsDoneInItsContainerBeforeProbesAreAsked(t *testing.T) {
 	}
 }
 
-func TestAPostStartHookThatFailsIsTold(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestFailedPostStartHookIsReported(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.OnExec = func(context.Context, container.ContainerID, container.ExecConfig) (container.ExecResult, error) {
 			return container.ExecResult{ExitCode: 3, Stderr: []byte("no database")}, nil
 		}
@@ -84,7 +84,7 @@ func TestAPostStartHookThatFailsIsTold(t *testing.T) {
 }
 
 func TestAHookEndsWithItsContainer(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{RunFor: time.Minute, ExitCode: 1}
 		}
@@ -95,17 +95,17 @@ func TestAHookEndsWithItsContainer(t *testing.T) {
 		}
 		b.full(1)
 		b.settle(5 * time.Second)
-		if _, ok := b.held("a", 1); ok || len(b.running()) != 0 {
+		if _, ok := b.status("a", 1); ok || len(b.running()) != 0 {
 			t.Error("a hook holds up a pod that has to go")
 		}
 	})
 }
 
-func TestAPreStopHookComesOffTheGrace(t *testing.T) {
+func TestPreStopHookCountsAgainstGracePeriod(t *testing.T) {
 	for name, tt := range map[string]struct {
 		hook *spec.Hook
 		exec func(ctx context.Context, cmd container.ExecConfig) (container.ExecResult, error)
-		// gone is when the container has gone that ignores SIGTERM; the grace is 30 s.
+		// gone is when a container that ignores SIGTERM is killed. The grace period is 30 s.
 		gone   time.Duration
 		failed bool
 	}{
@@ -125,7 +125,7 @@ func TestAPreStopHookComesOffTheGrace(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			on(t, func(t *testing.T, b *bench) {
+			on(t, func(t *testing.T, b *fixture) {
 				b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 					return containertest.Behaviour{TermTakes: -1}
 				}
@@ -151,8 +151,8 @@ func TestAPreStopHookComesOffTheGrace(t *testing.T) {
 	}
 }
 
-func TestADeletionThatIsShortenedEndsThePreStopHook(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestShorterGracePeriodCancelsPreStopHook(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		p := hooked(nil, sleepHook(time.Hour))
 		b.full(1, fast(p, 1))
 		b.settle(5 * time.Second)

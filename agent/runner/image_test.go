@@ -17,7 +17,7 @@ func TestImageConfigHasKubernetesMeaning(t *testing.T) {
 		sec   = spec.ContainerSecurity
 		list  = []string
 	)
-	// result has the compared parts of a container. A row states those that differ from the default.
+	// result has the compared fields of a container. Each case lists only those that differ from the default.
 	type result struct {
 		Argv, Dir, Volumes string
 		UID, GID, Signal   int

@@ -30,7 +30,7 @@ type limiterRecord struct {
 	ReleaseAfter time.Duration
 }
 
-func (g *limiterState) wanted() pod.Limiter {
+func (g *limiterState) desired() pod.Limiter {
 	return pod.Limiter{On: g.on, Allowed: g.on && (g.Allowed || !g.releasedAt.IsZero()), Limiting: g.Limiting}
 }
 

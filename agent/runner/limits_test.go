@@ -6,7 +6,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAPodsLimitIsTheSumOfWhatRunsTogether(t *testing.T) {
+func TestPodLimitSumsConcurrentContainers(t *testing.T) {
 	c := func(cpu, memory int64, policy spec.RestartPolicy) spec.Container {
 		return spec.Container{RestartPolicy: policy, Resources: spec.Resources{Limits: spec.ResourceList{MilliCPU: cpu, MemoryBytes: memory}}}
 	}

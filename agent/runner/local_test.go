@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestWithoutAPodACommandSeesWhatIsKnownOfIt(t *testing.T) {
+func TestLocalEnvironmentExpandsKnownVariables(t *testing.T) {
 	sc := &spec.Container{
 		Env: []spec.EnvVar{
 			{Name: "PORT", Value: "80"}, {Name: "IP", FieldPath: "status.podIP"}, {Name: "URL", Value: "http://$(IP):$(PORT)$(NOPE)"},

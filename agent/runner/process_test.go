@@ -49,7 +49,7 @@ func startNode(t *testing.T, dir string) *node {
 	}
 	n := &node{events: event.New("agent", "n1")}
 	n.Runner, err = runner.New(runner.Config{StateDir: dir + "/state/pods", Node: "n1", HostIP: "127.0.0.1", Path: os.Getenv("PATH"), RunAsUID: -1, RunAsGID: -1,
-		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses, Prober: &bench{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log})
+		Isolation: "full", HostPathAllow: []string{dir}}, runner.Deps{Runtime: runtime, Reports: runner.NewReports(), Addresses: addresses, Prober: &fixture{rows: map[spec.ProbeID]prober.Row{}}, Events: n.events, Log: log})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func startNode(t *testing.T, dir string) *node {
 		if err := <-done; err != nil {
 			t.Errorf("Run: %v", err)
 		}
-		if t.Failed() { // leave nothing behind
+		if t.Failed() { // remove leftover pods
 			if l, err := runtime.List(context.Background()); err == nil {
 				for _, p := range l.Pods {
 					if err := runtime.RemovePod(context.Background(), p.PodRef); err != nil {
@@ -77,7 +77,7 @@ func startNode(t *testing.T, dir string) *node {
 	return n
 }
 
-// until polls for a status.
+// until polls the pod's status until ok returns true.
 func (n *node) until(t *testing.T, what string, ok func(spec.ReportedStatus, bool) bool) spec.ReportedStatus {
 	t.Helper()
 	deadline := time.Now().Add(15 * time.Second)
@@ -126,7 +126,7 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 
 	crash := func() {
 		for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(2 * time.Millisecond) {
-			if env, _ := os.ReadFile(out + "/epoch"); len(env) > 0 { // the shell is past its start
+			if env, _ := os.ReadFile(out + "/epoch"); len(env) > 0 { // the shell has started
 				break
 			}
 			if time.Now().After(deadline) {
@@ -170,7 +170,7 @@ func TestRealPodLivesThroughCrashAndRestartOfTheAgent(t *testing.T) {
 	n.until(t, "forget", func(_ spec.ReportedStatus, ok bool) bool { return !ok })
 }
 
-func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
+func TestRealInitContainersAndSidecarsRunInOrder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts processes")
 	}
@@ -181,7 +181,7 @@ func TestRealInitContainersAndSidecarsKeepTheirTurns(t *testing.T) {
 	out := filepath.Join(dir, "out")
 	log := filepath.Join(out, "log")
 	p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: out, HostPathType: "DirectoryOrCreate"}}
-	// serve says when it begins and when it ends, and ends when asked to.
+	// serve returns a command that logs its start and its exit on SIGTERM.
 	serve := func(name string) []string {
 		return []string{"/bin/sh", "-c", fmt.Sprintf(`echo %[1]s up >>%[2]s; trap 'echo %[1]s down >>%[2]s; exit 0' TERM; while :; do sleep 0.02; done`, name, log)}
 	}

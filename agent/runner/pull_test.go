@@ -66,18 +66,18 @@ func (s *imageStore) Pull(ctx context.Context, ref string, auth []container.Dock
 	return testImage("pulled"), nil
 }
 
-// withImages runs f in a bubble with a node that runs images. f starts the runner.
-func withImages(t *testing.T, f func(*testing.T, *bench, *imageStore)) {
+// withImages runs f in a synctest bubble with a node that runs images. f must start the runner.
+func withImages(t *testing.T, f func(*testing.T, *fixture, *imageStore)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		b, s := newBench(t), &imageStore{}
+		b, s := newFixture(t), &imageStore{}
 		b.fake.Store = s
 		defer func() { b.stop() }()
 		f(t, b, s)
 	})
 }
 
-// imagePod returns the pod "a" with containers c0, c1 … of these images.
+// imagePod returns the pod "a" with one container per image, named c0, c1 and so on.
 func imagePod(images ...string) *spec.Pod {
 	p := pod("a")
 	p.Spec.Containers = nil
@@ -87,13 +87,13 @@ func imagePod(images ...string) *spec.Pod {
 	return p
 }
 
-func (b *bench) run(p *spec.Pod) {
+func (b *fixture) run(p *spec.Pod) {
 	b.start()
 	b.full(1, fast(p, 1))
 }
 
-// wantAfter waits, and compares the waiting reason or else the imageID of each container of pod "a".
-func (b *bench) wantAfter(d time.Duration, want ...string) {
+// wantAfter waits for d and checks each container of pod "a". want has its waiting reason or, if it is not waiting, its image ID.
+func (b *fixture) wantAfter(d time.Duration, want ...string) {
 	b.t.Helper()
 	b.settle(d)
 	var got []string
@@ -109,7 +109,7 @@ func (b *bench) wantAfter(d time.Duration, want ...string) {
 	}
 }
 
-func (b *bench) wantEvent(part string) {
+func (b *fixture) wantEvent(part string) {
 	b.t.Helper()
 	if !b.hasEvent(part) {
 		b.t.Errorf("no event with %q in %q", part, b.events)
@@ -137,7 +137,7 @@ func TestPullPolicyDecidesTheImage(t *testing.T) {
 		"moved, absent": {image: "slow", failover: true, want: "ContainerCreating"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+			withImages(t, func(t *testing.T, b *fixture, s *imageStore) {
 				if tt.stored {
 					s.local.Store(tt.image, true)
 				}
@@ -156,7 +156,7 @@ func TestPullPolicyDecidesTheImage(t *testing.T) {
 }
 
 func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
-	withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+	withImages(t, func(t *testing.T, b *fixture, s *imageStore) {
 		b.run(imagePod("down:1", "app:1"))
 		b.wantAfter(time.Second, "ErrImagePull", "repo@pulled")
 		for _, delay := range []time.Duration{10, 20, 40, 80, 160, 300, 300} {
@@ -176,7 +176,7 @@ func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
 }
 
 func TestLatePullSecretEndsTheBackOff(t *testing.T) {
-	withImages(t, func(_ *testing.T, b *bench, _ *imageStore) {
+	withImages(t, func(_ *testing.T, b *fixture, _ *imageStore) {
 		p := imagePod("private:1")
 		p.Spec.ImagePullSecrets = []string{"login"}
 		b.run(p)
@@ -188,7 +188,7 @@ func TestLatePullSecretEndsTheBackOff(t *testing.T) {
 }
 
 func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
-	withImages(t, func(t *testing.T, b *bench, s *imageStore) {
+	withImages(t, func(t *testing.T, b *fixture, s *imageStore) {
 		b.run(imagePod("slow", "app:1"))
 		b.wantAfter(4*time.Minute, "ContainerCreating", "ContainerCreating")
 		const progress = "1.0 of 4.0 MB downloaded, 0 of 2 layers unpacked"
@@ -200,17 +200,17 @@ func TestSlowPullKeepsTheStartOrderAndBlocksNoRestartOrDeletion(t *testing.T) {
 		for _, id := range b.running() {
 			b.fake.Exit(id, 1)
 		}
-		b.wantAfter(2*time.Second, "ContainerCreating", "repo@local") // Always pulls again
+		b.wantAfter(2*time.Second, "ContainerCreating", "repo@local") // pull policy Always pulls again
 		b.full(1)
 		b.settle(time.Second)
-		if _, held := b.held("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
+		if _, held := b.status("a", 1); held || s.active.Load() != 0 || b.hasEvent("Failed") {
 			t.Errorf("after the deletion: held %v, %d pulls, events %q", held, s.active.Load(), b.events)
 		}
 	})
 }
 
 func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
-	withImages(t, func(_ *testing.T, b *bench, _ *imageStore) {
+	withImages(t, func(_ *testing.T, b *fixture, _ *imageStore) {
 		a := fenced(imagePod("slow"), 1)
 		b.start()
 		b.full(1, a)
@@ -226,7 +226,7 @@ func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
 }
 
 func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
-	withImages(t, func(_ *testing.T, b *bench, s *imageStore) {
+	withImages(t, func(_ *testing.T, b *fixture, s *imageStore) {
 		s.local.Store("down", true)
 		a := fast(imagePod("down"), 1)
 		a.Failover = true
@@ -242,15 +242,15 @@ func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
 
 func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 	for name, tt := range map[string]struct {
-		set          func(*bench)
+		set          func(*fixture)
 		mapped, hint bool
 	}{
-		"default":       {set: func(*bench) {}, mapped: true},
-		"privileged":    {set: func(b *bench) { b.cfg.AllowPrivileged = true }},
-		"non-root agent": {set: func(b *bench) { b.cfg.Isolation = "user" }, hint: true},
+		"default":        {set: func(*fixture) {}, mapped: true},
+		"privileged":     {set: func(b *fixture) { b.cfg.AllowPrivileged = true }},
+		"non-root agent": {set: func(b *fixture) { b.cfg.Isolation = "user" }, hint: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withImages(t, func(t *testing.T, b *bench, _ *imageStore) {
+			withImages(t, func(t *testing.T, b *fixture, _ *imageStore) {
 				tt.set(b)
 				p := imagePod("app")
 				p.Spec.Security = spec.PodSecurity{RunAsUser: new(int64), FSGroup: new(int64(5))}
@@ -282,7 +282,7 @@ func TestCreatedHostPathBelongsToTheImagesRoot(t *testing.T) {
 		p := imagePod("app")
 		p.Spec.Volumes = []spec.Volume{{Name: "v", HostPath: path, HostPathType: "DirectoryOrCreate"}}
 		p.Spec.Containers[0].Mounts = []spec.Mount{{Volume: "v", Path: "/data"}}
-		_, refused := configOf(t, p, func(b *bench) { b.fake.Store, b.cfg.HostPathAllow = &imageStore{}, []string{dir} })
+		_, refused := configOf(t, p, func(b *fixture) { b.fake.Store, b.cfg.HostPathAllow = &imageStore{}, []string{dir} })
 		var st syscall.Stat_t
 		if err := syscall.Stat(path, &st); err != nil || refused != "" || st.Uid != want {
 			t.Errorf("%s: owner %d, want %d; %v %s", path, st.Uid, want, err, refused)

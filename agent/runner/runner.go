@@ -339,8 +339,8 @@ func (r *Runner) blocked(pe *podEntry) bool {
 	return false
 }
 
-func (pe *podEntry) wanted(r *Runner) pod.Desired {
-	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.wanted(),
+func (pe *podEntry) desired(r *Runner) pod.Desired {
+	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.desired(),
 		RunImages: r.runsImages(), Failover: pe.failover}
 }
 
@@ -353,13 +353,13 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	if r.ctx != nil && r.ctx.Err() != nil {
 		return
 	}
-	now, w, seen := time.Now(), pe.wanted(r), pe.seen
+	now, w, seen := time.Now(), pe.desired(r), pe.seen
 	pe.decided = now
 	w.Blocked = !seen.Exists && r.blocked(pe)
 	seen.Known = seen.Known && !pe.stale && r.ctx != nil
 	plan := pe.machine.Decide(now, w, seen)
 	for _, e := range plan.Events {
-		r.recordEvent(pe, e)
+		r.eventLocked(pe, e)
 	}
 	fenced := plan.Fenced && !pe.fenced
 	if fenced {
@@ -456,7 +456,7 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 	}
 }
 
-func (r *Runner) recordEvent(pe *podEntry, e pod.Event) {
+func (r *Runner) eventLocked(pe *podEntry, e pod.Event) {
 	ref := spec.ObjectRef{Kind: "Pod", Namespace: pe.pod.Namespace, Name: pe.pod.Name, UID: pe.ref.UID}
 	if e.Container != "" {
 		list := "containers"
@@ -468,11 +468,11 @@ func (r *Runner) recordEvent(pe *podEntry, e pod.Event) {
 	r.deps.Events.Record(ref, e.Type, e.Reason, e.Message)
 }
 
-// event records an event about a pod, or about the named container. Unlike recordEvent, it takes the lock.
+// event records an event about a pod, or about the named container. Unlike eventLocked, it takes the lock.
 func (r *Runner) event(pe *podEntry, name, kind, reason, message string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.recordEvent(pe, pod.Event{Type: kind, Reason: reason, Message: message, Container: name})
+	r.eventLocked(pe, pod.Event{Type: kind, Reason: reason, Message: message, Container: name})
 }
 
 // active reports whether the pod is known, has a sandbox and has neither stopped nor finished.

@@ -25,8 +25,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAssignedPodRunsWithinMomentsAndGoesWhenItIsGone(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestPodStartsWhenAssignedAndStopsWhenUnassigned(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.settle(time.Second)
 		begin := time.Now()
 		b.full(1, fenced(pod("a"), 7))
@@ -42,7 +42,7 @@ func TestAssignedPodRunsWithinMomentsAndGoesWhenItIsGone(t *testing.T) {
 		}
 		b.full(1)
 		b.settle(2 * time.Second)
-		if _, ok := b.held("a", 7); ok || len(b.slots) != 0 || len(b.running()) != 0 || len(b.ips) != 0 {
+		if _, ok := b.status("a", 7); ok || len(b.slots) != 0 || len(b.running()) != 0 || len(b.ips) != 0 {
 			t.Errorf("held %v, running %v, addresses %v after a full set without it", ok, b.running(), b.ips)
 		}
 		if files, _ := os.ReadDir(b.cfg.StateDir); len(files) != 0 {
@@ -51,33 +51,33 @@ func TestAssignedPodRunsWithinMomentsAndGoesWhenItIsGone(t *testing.T) {
 	})
 }
 
-func TestWhatIsSparedRunsUntilASetDoesNotSpareItAndFencedPodsAreNotSpared(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestSpareOthersKeepsOnlyUnfencedPods(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1), fenced(pod("b"), 2))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
-		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}}) // the coordinator knows nothing of it
+		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}}) // the coordinator does not know pod a
 		b.settle(10 * time.Second)
-		if _, ok := b.held("a", 1); !ok || len(b.running()) != 2 {
+		if _, ok := b.status("a", 1); !ok || len(b.running()) != 2 {
 			t.Errorf("held %v, %d containers run, want those of a and c", ok, len(b.running()))
 		}
 		b.r.Assign(runner.Assignments{Session: 2})
 		b.settle(10 * time.Second)
-		if _, ok := b.held("a", 1); ok || len(b.running()) != 1 {
+		if _, ok := b.status("a", 1); ok || len(b.running()) != 1 {
 			t.Errorf("held %v, %d containers run, want that of c", ok, len(b.running()))
 		}
 	})
 }
 
-func TestAPodIsNotSparedWhenAnotherOfItsNameIsToStart(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestSparedPodYieldsToNewPodOfSameName(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		again := pod("b")
 		again.Name = pod("a").Name
 		b.r.Assign(runner.Assignments{Session: 2, Full: true, SpareOthers: true, Assigned: []runner.Assignment{fast(again, 2)}})
 		b.settle(10 * time.Second)
-		if _, ok := b.held("a", 1); ok || len(b.running()) != 1 {
+		if _, ok := b.status("a", 1); ok || len(b.running()) != 1 {
 			t.Errorf("the first is held: %v, %d containers run, want that of the second", ok, len(b.running()))
 		}
 		if s := b.must("b", 2); !s.Status.Ready() {
@@ -87,7 +87,7 @@ func TestAPodIsNotSparedWhenAnotherOfItsNameIsToStart(t *testing.T) {
 }
 
 func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		b.r.Assign(runner.Assignments{Session: 1, Assigned: []runner.Assignment{fast(pod("c"), 3)}})
@@ -97,7 +97,7 @@ func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
 		}
 		b.r.Assign(runner.Assignments{Session: 1, Removed: []container.PodRef{{UID: "a", Epoch: 1}, {UID: "b", Epoch: 1}}})
 		b.settle(time.Second)
-		if _, ok := b.held("a", 1); ok || len(b.running()) != 2 {
+		if _, ok := b.status("a", 1); ok || len(b.running()) != 2 {
 			t.Errorf("a held %v, running %v", ok, b.running())
 		}
 		b.full(0)
@@ -108,13 +108,13 @@ func TestDeltaStopsOnlyWhatItRemoves(t *testing.T) {
 	})
 }
 
-func TestStopIsSaidOnlyWhenDurableAndKeptUntilASetIsWithoutIt(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestStoppedIsReportedOnlyWhenDurableAndKeptUntilUnassigned(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		a := fast(pod("a"), 1)
 		a.Stop, a.StopReason = true, "drain"
-		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // as a full disk
+		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
 		b.full(1, a)
@@ -132,7 +132,7 @@ func TestStopIsSaidOnlyWhenDurableAndKeptUntilASetIsWithoutIt(t *testing.T) {
 		if s := b.must("a", 1); !s.Stopped || s.Status.Phase != spec.PhaseRunning {
 			t.Errorf("stopped %v, phase %s", s.Stopped, s.Status.Phase)
 		}
-		for range 2 { // acknowledged, restarted: it is still kept, and final
+		for range 2 { // the stopped state survives an acknowledgement and a restart
 			b.r.Acked([]container.PodRef{{UID: "a", Epoch: 1}}, nil)
 			b.stop()
 			b.start()
@@ -144,15 +144,15 @@ func TestStopIsSaidOnlyWhenDurableAndKeptUntilASetIsWithoutIt(t *testing.T) {
 		}
 		b.full(3)
 		b.settle(2 * time.Second)
-		if _, ok := b.held("a", 1); ok {
+		if _, ok := b.status("a", 1); ok {
 			t.Error("still held after a set without it")
 		}
 	})
 }
 
-func TestAPodThatNeverRanIsLetGoOnAFullDisk(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
-		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // as a full disk
+func TestUnstartedPodCanStopOnFullDisk(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
+		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
 		for range 20 {
@@ -161,7 +161,7 @@ func TestAPodThatNeverRanIsLetGoOnAFullDisk(t *testing.T) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		if b.failures.Load() == 0 {
-			t.Error("nobody was told that a pod did not start")
+			t.Error("Deps.Failed was not called")
 		}
 		a := fast(pod("a"), 1)
 		a.Stop, a.StopReason = true, "cannot-start"
@@ -174,7 +174,7 @@ func TestAPodThatNeverRanIsLetGoOnAFullDisk(t *testing.T) {
 }
 
 func TestNewerEpochWaitsForTheOlder(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{TermTakes: 5 * time.Second}
 		}
@@ -192,17 +192,17 @@ func TestNewerEpochWaitsForTheOlder(t *testing.T) {
 		if s := b.must("a", 2); s.Status.Phase != spec.PhaseRunning || s.Status.PodIP != "127.77.1.1" {
 			t.Errorf("the newer epoch: %+v", s.Status)
 		}
-		if _, ok := b.held("a", 1); ok {
+		if _, ok := b.status("a", 1); ok {
 			t.Error("the older epoch is still held")
 		}
 		if n := b.calls("EnsurePod z"); n != 0 {
-			t.Error("another pod of the name runs beside it")
+			t.Error("two pods of the same name are running")
 		}
 	})
 }
 
 func TestAgentRestartTouchesNothing(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Readiness = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{}}, Period: time.Second}
 		b.full(1, fast(p, 1), fenced(pod("f"), 2))
@@ -241,11 +241,11 @@ func TestAgentRestartTouchesNothing(t *testing.T) {
 }
 
 func TestFencedPodsAfterARebootWaitAndOthersDoNot(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1), fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.stop()
-		b.fake = containertest.NewFake() // nothing has outlived it
+		b.fake = containertest.NewFake() // a reboot leaves no containers
 		b.start()
 		b.settle(time.Minute)
 		if s := b.must("a", 1); s.Status.Phase != spec.PhaseRunning || s.Status.Containers[0].Restarts != 1 {
@@ -263,7 +263,7 @@ func TestFencedPodsAfterARebootWaitAndOthersDoNot(t *testing.T) {
 }
 
 func TestFencedPodStartsAgainOnlyUnderALaterSession(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(4, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.fake.Die("f", "LeaseExpired")
@@ -295,14 +295,14 @@ func TestFencedPodStartsAgainOnlyUnderALaterSession(t *testing.T) {
 		}
 		select {
 		case <-b.r.Reopen():
-			t.Error("another session is asked for, after the sandbox that the lease ended was read anew")
+			t.Error("the expired sandbox caused a second request for a new session")
 		default:
 		}
 	})
 }
 
-func TestASessionThatOpensAfterTheFenceIsNotFollowedByAnother(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestNewSessionClearsReopenRequest(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(4, fenced(pod("f"), 2))
 		b.settle(time.Second)
 		b.fake.Die("f", "LeaseExpired")
@@ -321,7 +321,7 @@ func TestASessionThatOpensAfterTheFenceIsNotFollowedByAnother(t *testing.T) {
 }
 
 func TestStartIsTriedAgainWhileTheLeaseIsShort(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.settle(time.Second)
 		for range 5 {
 			b.fake.FailNext("EnsurePod", fmt.Errorf("page: %w", container.ErrFenced))
@@ -338,7 +338,7 @@ func TestStartIsTriedAgainWhileTheLeaseIsShort(t *testing.T) {
 }
 
 func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.fake.Die("a", "SupervisorDied")
@@ -352,8 +352,8 @@ func TestDeadSupervisorIsReplacedOnce(t *testing.T) {
 	})
 }
 
-func TestStuckCallHoldsNoOtherPod(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestStuckCallBlocksNoOtherPod(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(ref container.PodRef, _ container.ContainerConfig) containertest.Behaviour {
 			if strings.HasPrefix(ref.UID, "stuck") {
 				return containertest.Behaviour{StartTakes: time.Hour}
@@ -361,7 +361,7 @@ func TestStuckCallHoldsNoOtherPod(t *testing.T) {
 			return containertest.Behaviour{}
 		}
 		var set []runner.Assignment
-		for i := range 40 { // more than are started at once
+		for i := range 40 { // more than maxStarts
 			set = append(set, fast(pod(fmt.Sprintf("stuck%02d", i)), int64(i+1)))
 		}
 		b.full(1, set...)
@@ -369,7 +369,7 @@ func TestStuckCallHoldsNoOtherPod(t *testing.T) {
 		b.full(1, append(set, fast(pod("good"), 100))...)
 		b.settle(10 * time.Second)
 		if len(b.running()) != 1 {
-			t.Errorf("running %v, want good to run beside the stuck ones", b.running())
+			t.Errorf("running %v, want good to run despite the stuck pods", b.running())
 		}
 		begin := time.Now()
 		b.stop()
@@ -380,11 +380,11 @@ func TestStuckCallHoldsNoOtherPod(t *testing.T) {
 	})
 }
 
-func TestPodsThatWaitForTheLeaseHoldUpNoOther(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestWaitingForLeaseBlocksNoOtherPod(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.slotTakes = time.Second
 		var set []runner.Assignment
-		for i := range 40 { // more than are started at once
+		for i := range 40 { // more than maxStarts
 			set = append(set, fenced(pod(fmt.Sprintf("waits%02d", i)), int64(i+1)))
 		}
 		b.full(1, set...)
@@ -402,7 +402,7 @@ func TestPodsThatWaitForTheLeaseHoldUpNoOther(t *testing.T) {
 }
 
 func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.stop()
@@ -425,21 +425,21 @@ func TestAbsenceMeansNothingInAnIncompleteList(t *testing.T) {
 	})
 }
 
-func TestOldListingIsNotBelieved(t *testing.T) {
+func TestOutdatedListingIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t)
+		b := newFixture(t)
 		b.listTakes = 700 * time.Millisecond
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
-			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // a listing begins before and ends after
+			return containertest.Behaviour{StartTakes: 900 * time.Millisecond} // the start finishes during a listing
 		}
 		b.start()
-		b.settle(1900 * time.Millisecond) // a listing without the pod is on its way
+		b.settle(1900 * time.Millisecond) // a listing without the pod is in flight
 		b.full(1, fast(pod("a"), 1))
 		b.settle(10 * time.Second)
 		if s := b.must("a", 1); b.calls("EnsurePod") != 1 || b.calls("StartContainer") != 1 || s.Status.Containers[0].Restarts != 0 {
 			t.Errorf("calls %v", b.fake.Calls())
 		}
-		b.full(1) // and now one with it
+		b.full(1) // remove the pod while a listing that contains it is in flight
 		b.settle(10 * time.Second)
 		if n := b.calls("RemovePod"); n != 1 {
 			t.Errorf("removed %d times", n)
@@ -448,8 +448,8 @@ func TestOldListingIsNotBelieved(t *testing.T) {
 	})
 }
 
-func TestUnknownPodIsReportedAndGoesWithTheFirstSet(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestUnknownPodIsReportedThenRemovedByFullSync(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		b.stop()
@@ -477,14 +477,14 @@ func TestUnknownPodIsReportedAndGoesWithTheFirstSet(t *testing.T) {
 		if s := b.must("a", 1); s.Status.Phase != spec.PhaseRunning || b.calls("StartContainer a/") != 1 {
 			t.Errorf("a: %+v, calls %v", s.Status, b.fake.Calls())
 		}
-		if _, ok := b.held("b", 2); ok || len(b.running()) != 1 {
+		if _, ok := b.status("b", 2); ok || len(b.running()) != 1 {
 			t.Errorf("b held %v, running %v", ok, b.running())
 		}
 	})
 }
 
-func TestNotYoursEndsAPod(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestNotYoursReplyStopsPod(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1))
 		b.settle(time.Second)
 		b.r.Acked(nil, []container.PodRef{{UID: "a", Epoch: 1}, {UID: "x", Epoch: 9}})
@@ -492,14 +492,14 @@ func TestNotYoursEndsAPod(t *testing.T) {
 		if said, err := b.r.Next(t.Context(), 100); err != nil || len(said) != 1 || !said[0].Stopped {
 			t.Errorf("said %+v, %v; want that it has stopped", said, err)
 		}
-		if _, ok := b.held("a", 1); ok || len(b.running()) != 0 {
+		if _, ok := b.status("a", 1); ok || len(b.running()) != 0 {
 			t.Errorf("held %v, running %v", ok, b.running())
 		}
 	})
 }
 
-func TestStatusesLatestOfEachPodAndAgainUntilAcknowledged(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestLatestStatusIsResentUntilAcknowledged(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(pod("a"), 1), fast(pod("b"), 2))
 		b.settle(time.Second)
 		first, err := b.r.Next(t.Context(), 100)
@@ -510,7 +510,7 @@ func TestStatusesLatestOfEachPodAndAgainUntilAcknowledged(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 		defer cancel()
 		if again, err := b.r.Next(ctx, 100); err != nil || len(again) != 1 || again[0].UID != "b" {
-			t.Errorf("said again %+v, err %v; want b, which nobody acknowledged", again, err)
+			t.Errorf("resent %+v, err %v; want the unacknowledged b", again, err)
 		}
 		b.r.Acked([]container.PodRef{{UID: "b", Epoch: 2}}, nil)
 		if s, err := b.r.Next(ctx, 100); err == nil {
@@ -520,8 +520,8 @@ func TestStatusesLatestOfEachPodAndAgainUntilAcknowledged(t *testing.T) {
 }
 
 // Rules 5.1.1, 3.2.1 and 8.1.
-func TestLivenessFailureRestartsAndRowsFollow(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.Containers[0].Liveness = &spec.Probe{Handler: spec.Handler{Exec: &spec.ExecAction{Command: []string{"test", "$(FILE)", "$(POD)", "$$x"}}}}
 		p.Spec.Containers[0].Env = []spec.EnvVar{{Name: "FILE", Value: "/x"}, {Name: "POD", FieldPath: "metadata.name"}}
@@ -551,7 +551,7 @@ func TestLivenessFailureRestartsAndRowsFollow(t *testing.T) {
 }
 
 func TestShorterGraceShortensAStop(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{TermTakes: -1}
 		}
@@ -574,13 +574,13 @@ func TestShorterGraceShortensAStop(t *testing.T) {
 	})
 }
 
-func TestAPodThatHasFinishedDoesNotRunAgainWhereItsStateIsLost(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestFinishedPodDoesNotRerunAfterStateLoss(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		job := fast(pod("job"), 1)
 		job.Finished = true
 		b.full(1, job)
 		b.settle(5 * time.Second)
-		if _, ok := b.held("job", 1); ok || len(b.fake.Calls()) > b.calls("List") {
+		if _, ok := b.status("job", 1); ok || len(b.fake.Calls()) > b.calls("List") {
 			t.Errorf("held %v, calls %v", ok, b.fake.Calls())
 		}
 		deleted, stopped := job, fast(pod("other"), 2)
@@ -595,7 +595,7 @@ func TestAPodThatHasFinishedDoesNotRunAgainWhereItsStateIsLost(t *testing.T) {
 }
 
 func TestBadAssignmentsAreRefused(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		for _, a := range []runner.Assignment{fast(pod("../x"), 1), fast(pod(""), 1), fast(pod("a"), 0), fast(&spec.Pod{Meta: spec.Meta{UID: "a"}}, 1)} {
 			b.full(1, a)
 		}
@@ -611,7 +611,7 @@ func TestBadAssignmentsAreRefused(t *testing.T) {
 
 func TestFencedPodsNeedALease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBench(t)
+		b := newFixture(t)
 		b.leased = false
 		b.start()
 		b.full(1, fenced(pod("f"), 1))
@@ -624,7 +624,7 @@ func TestFencedPodsNeedALease(t *testing.T) {
 }
 
 func TestLogsAndExecFindTheInstance(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(_ container.PodRef, c container.ContainerConfig) containertest.Behaviour {
 			return containertest.Behaviour{Output: []string{fmt.Sprintf("attempt %d", c.Attempt)}}
 		}
@@ -658,13 +658,13 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 	})
 }
 
-func TestHostPortsLeadToThePodOrItDoesNotStart(t *testing.T) {
+func TestPodStartsOnlyWithItsHostPortsPublished(t *testing.T) {
 	publishing := func() *spec.Pod {
 		p := pod("a")
 		p.Spec.Containers[0].Ports = []spec.Port{{Number: 8080, Protocol: "TCP", HostPort: 80}, {Number: 8081, Protocol: "TCP"}}
 		return p
 	}
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.published = map[string][]spec.Port{}
 		b.start()
@@ -675,7 +675,7 @@ func TestHostPortsLeadToThePodOrItDoesNotStart(t *testing.T) {
 			t.Errorf("published %v", got)
 		}
 	})
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.full(1, fast(publishing(), 1))
 		b.settle(time.Second)
 		if !b.hasEvent("hostPort 80: this node has no pod network") {
@@ -684,8 +684,8 @@ func TestHostPortsLeadToThePodOrItDoesNotStart(t *testing.T) {
 	})
 }
 
-func TestAPodThatHasFinishedLeavesItsAddressToOthers(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestFinishedPodReleasesItsAddress(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		p := pod("a")
 		p.Spec.RestartPolicy = spec.RestartNever
 		b.full(1, fast(p, 1))
@@ -710,8 +710,8 @@ func TestAPodThatHasFinishedLeavesItsAddressToOthers(t *testing.T) {
 	})
 }
 
-func TestAnAddressThatAKilledAgentOwedIsGivenBackByTheNext(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestRestartedAgentReleasesAddressOfFinishedPod(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		a := fast(pod("a"), 1)
 		a.Stop = true
 		b.full(1, fast(pod("a"), 1))
@@ -723,7 +723,7 @@ func TestAnAddressThatAKilledAgentOwedIsGivenBackByTheNext(t *testing.T) {
 			t.Fatalf("stopped %v, addresses %v", s.Stopped, b.ips)
 		}
 		b.stop()
-		b.ips["a"] = address // as if the agent had been killed once the end was on disk
+		b.ips["a"] = address // simulate a crash between saving the final state and releasing the address
 		b.start()
 		b.settle(time.Second)
 		if len(b.ips) != 0 {
@@ -732,8 +732,8 @@ func TestAnAddressThatAKilledAgentOwedIsGivenBackByTheNext(t *testing.T) {
 	})
 }
 
-func TestAPodThatIsAssignedDuringTheFirstListingStartsAtOnce(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestPodAssignedDuringFirstListingStartsPromptly(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		b.stop()
 		b.listTakes = 100 * time.Millisecond
 		b.start()
@@ -745,8 +745,8 @@ func TestAPodThatIsAssignedDuringTheFirstListingStartsAtOnce(t *testing.T) {
 	})
 }
 
-func TestSharedPortIsToldInAnEvent(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestSharedPortCausesWarning(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		one, two := pod("a"), pod("b")
 		one.Spec.Containers[0].Ports = []spec.Port{{Number: 8080}}
 		two.Spec.Containers[0].Ports = []spec.Port{{Number: 8080}}
@@ -760,8 +760,8 @@ func TestSharedPortIsToldInAnEvent(t *testing.T) {
 	})
 }
 
-func TestCalmNodeWritesAndSaysNothing(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		var set []runner.Assignment
 		for i := range 50 {
 			set = append(set, fast(pod(fmt.Sprintf("p%02d", i)), int64(i+1)))
@@ -787,7 +787,7 @@ func TestCalmNodeWritesAndSaysNothing(t *testing.T) {
 	})
 }
 
-// stamps are the files' inodes by way of their infos: a rewritten file is another one.
+// stamps returns the inode number of each file in dir. Rewriting a file changes its inode.
 func stamps(t *testing.T, dir string) map[string]uint64 {
 	t.Helper()
 	all := map[string]uint64{}
@@ -806,7 +806,7 @@ func stamps(t *testing.T, dir string) map[string]uint64 {
 }
 
 func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		var used atomic.Int64
 		b.fake.Volumes = func(_ container.PodRef, name string) int64 {
 			if name == "small" {
@@ -840,12 +840,12 @@ func TestAPodWhoseVolumeOutgrowsItsLimitIsEvicted(t *testing.T) {
 	})
 }
 
-func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+func TestLocalPodsReportsLiveBindings(t *testing.T) {
+	on(t, func(t *testing.T, b *fixture) {
 		a, c := fast(pod("a"), 1), fast(pod("c"), 3)
 		b.full(1, a, fenced(pod("b"), 2), c)
 		b.settle(time.Second)
-		c.Stop, c.StopReason = true, "drain" // it ends
+		c.Stop, c.StopReason = true, "drain"
 		b.full(1, a, fenced(pod("b"), 2), c)
 		b.settle(10 * time.Second)
 		is := func() map[string]spec.LocalPod {
@@ -860,7 +860,7 @@ func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
 		if !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		b.refuse(true) // its deadline has passed, though its process is still seen
+		b.refuse(true) // the deadline has passed, but the process is still listed
 		if got := is()["b"]; got.Live {
 			t.Errorf("live by its process alone: %v", got)
 		}
@@ -871,8 +871,8 @@ func TestHoldingsSayWhatMayGoOnUnderItsEpoch(t *testing.T) {
 }
 
 func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
-		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // as a full disk
+	on(t, func(t *testing.T, b *fixture) {
+		if err := os.Rename(b.cfg.StateDir, b.dir+"/away"); err != nil { // make state writes fail
 			t.Fatal(err)
 		}
 		a := fast(pod("a"), 1)
@@ -891,7 +891,7 @@ func TestNeverPodStartsOnlyAfterItsStartIsOnDisk(t *testing.T) {
 }
 
 func TestNeverPodWithLostStateFails(t *testing.T) {
-	on(t, func(t *testing.T, b *bench) {
+	on(t, func(t *testing.T, b *fixture) {
 		a := fast(pod("a"), 1)
 		a.Pod.Spec.RestartPolicy, a.MayHaveStarted = spec.RestartNever, true
 		b.full(1, a)

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAContainersSecurityWinsOverItsPods(t *testing.T) {
+func TestContainerSecurityContextOverridesPod(t *testing.T) {
 	yes, no := true, false
 	p := pod("u1")
 	p.Spec.Security = spec.PodSecurity{RunAsNonRoot: true, Seccomp: "RuntimeDefault"}
@@ -33,7 +33,7 @@ func TestAContainersSecurityWinsOverItsPods(t *testing.T) {
 		t.Errorf("limits %+v", cfg.Limits)
 	}
 	c.Security = spec.ContainerSecurity{Seccomp: "Unconfined", AllowPrivilegeEscalation: &yes, RunAsNonRoot: &no}
-	if cfg, refused := configOf(t, p, func(b *bench) { b.cfg.AllowPrivileged = true }); refused != "" || cfg.SeccompDefault || cfg.NoNewPrivileges {
+	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); refused != "" || cfg.SeccompDefault || cfg.NoNewPrivileges {
 		t.Errorf("config %+v, %s: has what the container switched off", cfg, refused)
 	}
 }
@@ -47,7 +47,7 @@ func TestOnlyNodesThatAllowPrivilegedPodsAllowPrivilegeEscalation(t *testing.T) 
 			init.Spec.InitContainers = []spec.Container{container.Spec.Containers[0]}
 			init.Spec.InitContainers[0].Name = "init"
 			for name, p := range map[string]*spec.Pod{"container": container, "init container": init} {
-				cfg, refused := configOf(t, p, func(b *bench) { b.cfg.AllowPrivileged = allowed })
+				cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = allowed })
 				if refused != "" || cfg.NoNewPrivileges == allowed {
 					t.Errorf("%s, privileged pods allowed %v: no_new_privs is %v, %s", name, allowed, cfg.NoNewPrivileges, refused)
 				}
@@ -56,9 +56,9 @@ func TestOnlyNodesThatAllowPrivilegedPodsAllowPrivilegeEscalation(t *testing.T) 
 	}
 }
 
-func TestNoUserOrGroupOfAPodOwnsADirectoryOfMuster(t *testing.T) {
+func TestPodCannotRunAsOwnerOfMusterDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root runs containers as somebody else")
+		t.Skip("only root can run containers as another user")
 	}
 	dirs := []string{filepath.Join(t.TempDir(), "missing"), t.TempDir(), t.TempDir()}
 	admins := filepath.Join(dirs[2], "client.yaml")
@@ -83,7 +83,7 @@ func TestNoUserOrGroupOfAPodOwnsADirectoryOfMuster(t *testing.T) {
 		for _, allowed := range []bool{false, true} {
 			p := pod("u1")
 			p.Spec.Security, p.Spec.Containers[0].Security = x.pod, x.container
-			cfg, refused := configOf(t, p, func(b *bench) {
+			cfg, refused := configOf(t, p, func(b *fixture) {
 				b.cfg.RunAsUID, b.cfg.RunAsGID = cmp.Or(x.runAs, 65534), 65534
 				b.cfg.MusterDirs, b.cfg.AllowPrivileged = func() []string { return dirs }, allowed
 			})
@@ -97,12 +97,12 @@ func TestNoUserOrGroupOfAPodOwnsADirectoryOfMuster(t *testing.T) {
 	}
 }
 
-func TestOnlyRootRunsContainersAsSomebodyElse(t *testing.T) {
+func TestOnlyRootAgentCanSwitchUser(t *testing.T) {
 	user, group, other := int64(12345), int64(54321), int64(777)
 	p := pod("u1")
 	p.Spec.Security = spec.PodSecurity{RunAsUser: &other, RunAsGroup: &group, RunAsNonRoot: true, SupplementalGroups: []int64{5}, FSGroup: &group}
 	p.Spec.Containers[0].Security.RunAsUser = &user
-	cfg, refused := configOf(t, p, func(b *bench) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 })
+	cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 })
 	if os.Geteuid() != 0 {
 		if !strings.Contains(refused, "this agent is not root") {
 			t.Errorf("refused with %q", refused)
@@ -113,11 +113,11 @@ func TestOnlyRootRunsContainersAsSomebodyElse(t *testing.T) {
 		t.Errorf("runs as %d:%d with groups %d, %s", cfg.UID, cfg.GID, cfg.Groups, refused)
 	}
 	p.Spec.Security.RunAsGroup = nil
-	if cfg, refused := configOf(t, p, func(b *bench) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 }); refused != "" || cfg.GID != 65533 {
+	if cfg, refused := configOf(t, p, func(b *fixture) { b.cfg.RunAsUID, b.cfg.RunAsGID = 65534, 65533 }); refused != "" || cfg.GID != 65533 {
 		t.Errorf("a user that this machine does not know runs in group %d, want that of --run-as; %s", cfg.GID, refused)
 	}
 	p.Spec.Containers[0].Security.RunAsUser = new(int64)
-	if _, refused := configOf(t, p, func(b *bench) { b.cfg.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
+	if _, refused := configOf(t, p, func(b *fixture) { b.cfg.AllowPrivileged = true }); !strings.Contains(refused, "runAsNonRoot: it would run as user 0") {
 		t.Errorf("user 0 is refused with %q", refused)
 	}
 }

@@ -14,7 +14,7 @@ func TestPodAboveItsEphemeralStorageIsEvicted(t *testing.T) {
 		`Container c0 exceeded its local ephemeral storage limit "1Ki".`:               {1025, 0},
 		"Pod ephemeral local storage usage exceeds the total limit of containers 4Ki.": {1024, 2049},
 	} {
-		withImages(t, func(t *testing.T, b *bench, _ *imageStore) {
+		withImages(t, func(t *testing.T, b *fixture, _ *imageStore) {
 			b.fake.Storage = func(container.ContainerID) int64 { return used.layer }
 			b.fake.Volumes = func(container.PodRef, string) int64 { return used.volume }
 			p := imagePod("app", "app")

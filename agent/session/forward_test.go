@@ -11,22 +11,22 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 )
 
-// line is a connection to a pod.
-type line struct {
+// pipeConn is a fake connection to a pod.
+type pipeConn struct {
 	io.Reader
 	to, from io.Closer
 	io.Writer
 }
 
-func (l *line) CloseWrite() error { return l.to.Close() }
-func (l *line) Close() error      { l.to.Close(); return l.from.Close() }
+func (l *pipeConn) CloseWrite() error { return l.to.Close() }
+func (l *pipeConn) Close() error      { l.to.Close(); return l.from.Close() }
 
-// lineTo connects to a pod that does this with what it reads and writes.
-func lineTo(pod func(in io.Reader, out io.WriteCloser)) *line {
+// dialFake returns a connection whose other end is served by the function pod.
+func dialFake(pod func(in io.Reader, out io.WriteCloser)) *pipeConn {
 	in, to := io.Pipe()
 	from, out := io.Pipe()
 	go pod(in, out)
-	return &line{from, to, from, to}
+	return &pipeConn{from, to, from, to}
 }
 
 func askForward(id uint64, uid string) *agentv1.ConnectResponse {
@@ -35,9 +35,9 @@ func askForward(id uint64, uid string) *agentv1.ConnectResponse {
 	}}}
 }
 
-func TestAConnectionMovesWhatComesAndEachDirectionEndsForItself(t *testing.T) {
+func TestPortForwardCopiesDataAndSupportsHalfClose(t *testing.T) {
 	bubble(t, func(w *world) {
-		w.said = []*agentv1.InteractResponse{
+		w.input = []*agentv1.InteractResponse{
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("one ")}},
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("two")}},
 			{Input: &agentv1.InteractResponse_StdinClosed{StdinClosed: true}},
@@ -46,8 +46,8 @@ func TestAConnectionMovesWhatComesAndEachDirectionEndsForItself(t *testing.T) {
 			if port != 80 {
 				t.Errorf("port %d", port)
 			}
-			return lineTo(func(in io.Reader, out io.WriteCloser) {
-				text, _ := io.ReadAll(in) // to the end of that direction
+			return dialFake(func(in io.Reader, out io.WriteCloser) {
+				text, _ := io.ReadAll(in) // read until the client closes its side
 				_, _ = out.Write(append(text, make([]byte, chunkBytes)...))
 				out.Close()
 			}), nil
@@ -79,7 +79,7 @@ func TestAConnectionMovesWhatComesAndEachDirectionEndsForItself(t *testing.T) {
 	})
 }
 
-func TestAConnectionThatIsRefusedSaysWhy(t *testing.T) {
+func TestPortForwardReportsDialError(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.dial = func(context.Context, int) (container.Conn, error) {
 			return nil, fmt.Errorf("%w: nothing listens there", container.ErrCannotConnect)
@@ -95,15 +95,15 @@ func TestAConnectionThatIsRefusedSaysWhy(t *testing.T) {
 	})
 }
 
-func TestAConnectionThatNobodyWantsIsClosedThoughThePodWritesOn(t *testing.T) {
+func TestPortForwardClosesWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / chunkBytes { // as much as may be under way
-			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
+		for range maxInbox / chunkBytes { // fill the inbox
+			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.dial = func(context.Context, int) (container.Conn, error) {
-			return lineTo(func(_ io.Reader, out io.WriteCloser) {
+			return dialFake(func(_ io.Reader, out io.WriteCloser) {
 				_, err := out.Write(make([]byte, 1))
 				for err == nil {
 					_, err = out.Write(make([]byte, 1))

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// restartsSaid has the words about restarts that came in the n-th session.
-func (w *world) restartsSaid(n int) (reports []*agentv1.RestartWord) {
+// restartReports returns the restart reports that were received in the n-th session.
+func (w *world) restartReports(n int) (reports []*agentv1.RestartWord) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	l := w.links[n]
@@ -23,11 +23,11 @@ func (w *world) restartsSaid(n int) (reports []*agentv1.RestartWord) {
 	return reports
 }
 
-func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {
+func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 	held := spec.RestartReport{UID: "u1", Epoch: 3, Version: 4, Deferred: true}
-	bubble(t, func(w *world) { w.words = []spec.RestartReport{held} }, func(w *world) {
+	bubble(t, func(w *world) { w.allReports = []spec.RestartReport{held} }, func(w *world) {
 		l := w.links[0]
-		if got := w.restartsSaid(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 || !got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
+		if got := w.restartReports(0); len(got) != 1 || got[0].GetUid() != "u1" || got[0].GetVersion() != 4 || !got[0].GetHeld() || got[0].GetRestartedAgo() != nil {
 			t.Fatalf("at the start: %v, want what there is to say of all", got)
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: &agentv1.RestartGuards{Pods: []*agentv1.RestartGuard{
@@ -35,12 +35,12 @@ func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {
 		}}}})
 		synctest.Wait()
 		want := spec.RestartPermit{UID: "u1", Epoch: 3, Allowed: true, Version: 5, Limiting: true, ReleaseAfter: time.Minute}
-		if len(w.guards) != 1 || len(w.guards[0]) != 2 || w.guards[0][0] != want || w.guards[0][1].ReleaseAfter != 10*time.Minute {
-			t.Errorf("told: %+v", w.guards)
+		if len(w.permits) != 1 || len(w.permits[0]) != 2 || w.permits[0][0] != want || w.permits[0][1].ReleaseAfter != 10*time.Minute {
+			t.Errorf("told: %+v", w.permits)
 		}
 		w.restarts <- []spec.RestartReport{{UID: "u1", Epoch: 3, Version: 5, Allowed: true, Restarted: true, Ago: time.Second, Live: true}}
 		synctest.Wait()
-		if got := w.restartsSaid(0); len(got) != 2 || got[1].GetRestartedAgo().AsDuration() != time.Second || !got[1].GetLive() || !got[1].GetAllowed() {
+		if got := w.restartReports(0); len(got) != 2 || got[1].GetRestartedAgo().AsDuration() != time.Second || !got[1].GetLive() || !got[1].GetAllowed() {
 			t.Errorf("then: %v", got)
 		}
 		if w.cutOff != 0 {
@@ -51,18 +51,18 @@ func TestRestartGuardsComeDownAndWordsOfRestartsGoUp(t *testing.T) {
 		}}}})
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
-		cutOff, links, told := w.cutOff, len(w.links), len(w.guards)
+		cutOff, links, told := w.cutOff, len(w.links), len(w.permits)
 		w.mu.Unlock()
 		if cutOff != 1 || links != 2 || told != 1 {
 			t.Errorf("cut off %d times, %d sessions, told %d times; want what is out of bounds to end the session", cutOff, links, told)
 		}
-		if got := w.restartsSaid(1); len(got) != 1 || got[0].GetVersion() != 4 {
+		if got := w.restartReports(1); len(got) != 1 || got[0].GetVersion() != 4 {
 			t.Errorf("in the next session: %v, want all once more", got)
 		}
 	})
 }
 
-func TestAnAssignmentSaysWhetherItsPodIsGuarded(t *testing.T) {
+func TestAssignmentCarriesLimitRestarts(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		pod := &musterv1.Pod{Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "a", Uid: "u1"}, Spec: &musterv1.PodSpec{}}
 		w.assign(w.links[0], &agentv1.Assignments{Assignments: []*agentv1.Assignment{

@@ -22,7 +22,7 @@ func member(name, cidr string) *agentv1.NetworkNode {
 	return &agentv1.NetworkNode{Node: name, Address: "192.0.2.9", PodCidr: cidr}
 }
 
-func TestTheNetworkIsToldWholeAtEachChange(t *testing.T) {
+func TestEachNetworkUpdateDeliversWholeNetwork(t *testing.T) {
 	var told []string
 	bubble(t, func(w *world) {
 		w.network = func(n Network) {
@@ -38,10 +38,10 @@ func TestTheNetworkIsToldWholeAtEachChange(t *testing.T) {
 		l.network(&agentv1.Network{ClusterCidr: all, Full: true, More: true, Nodes: []*agentv1.NetworkNode{member("c", "10.77.3.0/24")}})
 		l.network(&agentv1.Network{ClusterCidr: all, Full: true, Nodes: []*agentv1.NetworkNode{member("b", "10.77.2.0/24")}})
 		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("b", "10.77.4.0/24")}, Removed: []string{"c", "x"}})
-		// What a part of a change says is told with its last.
+		// An update in several messages is delivered after the last one.
 		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Nodes: []*agentv1.NetworkNode{member("d", "10.77.5.0/24")}, More: true})
 		l.network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Removed: []string{"b"}})
-		// The next session begins anew.
+		// The next session starts with an empty network.
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Second)
 		w.link(2).network(&agentv1.Network{ClusterCidr: all, PodCidr: "10.77.1.0/24", Full: true})
@@ -57,7 +57,7 @@ func TestTheNetworkIsToldWholeAtEachChange(t *testing.T) {
 	}
 }
 
-func TestANetworkThatMakesNoSenseIsRefused(t *testing.T) {
+func TestInvalidNetworkUpdateIsRefused(t *testing.T) {
 	for name, tc := range map[string]struct {
 		n    *agentv1.Network
 		says string

@@ -38,10 +38,10 @@ import (
 )
 
 const (
-	// welcomeTimeout limits the wait for Welcome, and fullSetTimeout the following wait for the full sync. The first is long
+	// welcomeTimeout limits the wait for Welcome, and fullSyncTimeout the following wait for the full sync. The first is long
 	// because a coordinator admits a reconnecting fleet in batches, and a retry would go to the back of the queue. gRPC
 	// keepalives detect a dead coordinator sooner.
-	welcomeTimeout, fullSetTimeout = time.Minute, 15 * time.Second
+	welcomeTimeout, fullSyncTimeout = time.Minute, 15 * time.Second
 	// minRetry and maxRetry limit the back-off between attempts to open a session.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
 	// stableAfter is how long a session must last to reset the back-off. Each new session costs a disk sync and a write to the store.
@@ -260,7 +260,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if welcome == nil {
 		return false, errors.New("the coordinator's first message is not welcome")
 	}
-	watchdog.Reset(fullSetTimeout)
+	watchdog.Reset(fullSyncTimeout)
 	s.generation = welcome.GetGeneration()
 	s.cfg.Welcomed(Welcome{ClusterID: welcome.GetClusterId(), GossipKey: welcome.GetGossipKey(), GossipSeeds: welcome.GetGossipSeeds()})
 	if s.deps.Images != nil && !welcome.GetSupportsImages() {

@@ -38,19 +38,19 @@ type link struct {
 	hello  *agentv1.Hello
 	at     time.Time
 	stream agentv1.AgentService_ConnectServer
-	ended  chan error // what the coordinator ends it with
+	ended  chan error // receives the error with which the coordinator ends the session
 	got    []*agentv1.ConnectRequest
 	eof    bool
 }
 
-// world is a session, the parts that it speaks for, and a coordinator that does what the test says.
+// world is a Session with fakes for all its dependencies and a scripted coordinator.
 type world struct {
 	agentv1.UnimplementedAgentServiceServer
 
 	t *testing.T
 	s *Session
 
-	// opening answers each Hello; nil welcomes and sends an empty full set.
+	// opening handles each Hello. If it is nil, the coordinator sends Welcome and an empty full sync.
 	opening func(l *link) error
 
 	mu       sync.Mutex
@@ -59,7 +59,7 @@ type world struct {
 	renewed  []time.Time
 	answers  map[uint64][]*agentv1.AnswerRequest
 	answered map[uint64]error
-	// unwanted is closed when nobody wants answers any more.
+	// unwanted is closed to simulate clients that leave.
 	unwanted chan struct{}
 	// stuck keeps the coordinator from reading its Connect streams.
 	stuck bool
@@ -82,20 +82,20 @@ type world struct {
 	logs      func(ctx context.Context, o container.LogOptions, w io.Writer) error
 	command   func(ctx context.Context, cmd container.Interaction) (int32, error)
 	dial      func(ctx context.Context, port int) (container.Conn, error)
-	// commands has what came of each command that was asked for.
+	// commands records the messages of each Interact stream, by request ID.
 	commands map[uint64][]*agentv1.InteractRequest
-	// said is sent to each command at once.
-	said  []*agentv1.InteractResponse
+	// input is sent at the start of each Interact stream.
+	input []*agentv1.InteractResponse
 	usage Usage
-	// attempts are told to whoever follows.
+	// attempts feeds Follow.
 	attempts chan spec.ProbeAttempt
-	// unfollowed is closed when nobody follows any more.
+	// unfollowed is closed when Follow returns.
 	unfollowed chan struct{}
-	// guards has what was told of restart guards, and words what there is to say of all pods; restarts has what is new.
-	guards   [][]spec.RestartPermit
-	words    []spec.RestartReport
-	restarts chan []spec.RestartReport
-	cutOff   int
+	// permits records the received restart permits. NextRestarts returns allReports first, and then the values from restarts.
+	permits    [][]spec.RestartPermit
+	allReports []spec.RestartReport
+	restarts   chan []spec.RestartReport
+	cutOff     int
 }
 
 func (w *world) Hello() (int64, error) {
@@ -113,7 +113,7 @@ func (w *world) Sent(session int64, n uint64) {
 
 func (w *world) Longest() time.Duration { return 7 * time.Second }
 
-// lease is apart because its Acked is not that of the pods.
+// lease is a separate type because both Lease and Pods have an Acked method.
 type lease struct{ *world }
 
 func (l lease) Acked(session int64, n uint64, ttl time.Duration) {
@@ -127,7 +127,7 @@ func (w *world) Configure(runner.Configs) {}
 func (w *world) SetRestartPermits(all []spec.RestartPermit) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.guards = append(w.guards, all)
+	w.permits = append(w.permits, all)
 }
 
 func (w *world) Disconnected() {
@@ -140,7 +140,7 @@ func (w *world) LocalPods(context.Context) []spec.LocalPod { return w.holds }
 
 func (w *world) NextRestarts(ctx context.Context, all bool) ([]spec.RestartReport, error) {
 	if all {
-		return w.words, nil
+		return w.allReports, nil
 	}
 	return next(ctx, w.restarts)
 }
@@ -214,7 +214,7 @@ func (w *world) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return as[max(0, len(as)-n):]
 }
 
-// Follow tells of what the test sends.
+// Follow forwards the values from w.attempts.
 func (w *world) Follow(ctx context.Context, match func(spec.ProbeID) bool, take func([]spec.ProbeAttempt, uint64) error) error {
 	defer close(w.unfollowed)
 	if err := take(nil, 0); err != nil {
@@ -239,7 +239,7 @@ func attempt(second int64) spec.Attempt {
 	return spec.Attempt{Start: time.Unix(second, 0), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, CPU: -1, Lag: -1}
 }
 
-// bubble runs f with a session that Run holds in fake time, until f returns.
+// bubble runs f with a running Session in a synctest bubble.
 func bubble(t *testing.T, prepare, f func(w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -329,7 +329,7 @@ func (w *world) Connect(stream agentv1.AgentService_ConnectServer) error {
 	}
 }
 
-func (l *link) send(m *agentv1.ConnectResponse) { _ = l.stream.Send(m) } // a broken stream shows in what follows
+func (l *link) send(m *agentv1.ConnectResponse) { _ = l.stream.Send(m) } // later checks detect a broken stream
 
 func (l *link) welcome() {
 	l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: &agentv1.Welcome{
@@ -342,7 +342,7 @@ func (l *link) assign(a *agentv1.Assignments) {
 	l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: a}})
 }
 
-// assign is link.assign for the test itself: it waits until the agent has taken it in.
+// assign sends assignments and waits until the agent has processed them.
 func (w *world) assign(l *link, a *agentv1.Assignments) {
 	l.assign(a)
 	synctest.Wait()
@@ -385,14 +385,14 @@ func (w *world) Answer(stream agentv1.AgentService_AnswerServer) error {
 		return err
 	case <-w.unwanted:
 		go func() { <-received }()
-		return status.Error(codes.Canceled, "nobody wants this answer any more")
+		return status.Error(codes.Canceled, "the client has left")
 	}
 }
 
 func (w *world) Interact(stream agentv1.AgentService_InteractServer) error {
 	go func() {
-		for _, m := range w.said {
-			_ = stream.Send(m) // it may be over
+		for _, m := range w.input {
+			_ = stream.Send(m) // the stream may have ended
 		}
 	}()
 	received := make(chan error, 1)
@@ -421,7 +421,7 @@ func (w *world) Interact(stream agentv1.AgentService_InteractServer) error {
 	}
 }
 
-// link returns the newest session, of which there have been n.
+// link checks that n sessions were opened and returns the last.
 func (w *world) link(n int) *link {
 	w.t.Helper()
 	synctest.Wait()
@@ -440,8 +440,8 @@ func (w *world) opened() int {
 	return len(w.links)
 }
 
-// took returns what a session said, by kind, and forgets it.
-func (w *world) took(l *link) (said []*agentv1.ConnectRequest) {
+// received returns and clears the messages that the coordinator has received in a session.
+func (w *world) received(l *link) (said []*agentv1.ConnectRequest) {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -466,7 +466,7 @@ func liveness(p *spec.Pod) spec.ProbeID {
 	return spec.ProbeID{PodUID: p.UID, Container: "c", Kind: spec.Liveness}
 }
 
-func TestASessionSaysWhoItIsAndThenEverythingItHolds(t *testing.T) {
+func TestSessionSendsHelloThenAllStatuses(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		l := w.link(1)
 		if h := l.hello; h.GetNode() != "node-1" || h.GetInstance() != "i" || h.GetBootId() != "b" || h.GetSession() != 1 ||
@@ -479,11 +479,11 @@ func TestASessionSaysWhoItIsAndThenEverythingItHolds(t *testing.T) {
 		if len(w.welcomes) != 1 || w.welcomes[0].ClusterID != "c1" || string(w.welcomes[0].GossipKey) != "key" {
 			t.Errorf("welcomed %+v", w.welcomes)
 		}
-		said := w.took(l)
+		said := w.received(l)
 		if len(said) != 1 || !said[0].GetStatuses().GetComplete() || said[0].GetStatuses().GetStatuses()[0].GetUid() != "u1" {
 			t.Errorf("said %v, want the whole of what is held", said)
 		}
-		// The generation that it was told goes into the next Hello.
+		// The next Hello carries the generation from the last Welcome.
 		l.ended <- status.Error(codes.Unavailable, "restart")
 		time.Sleep(time.Second)
 		if h := w.link(2).hello; h.GetGeneration() != 4 || h.GetSession() != 2 {
@@ -496,7 +496,7 @@ func TestARenewalGoesOutEveryInterval(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		time.Sleep(10*renewEvery + renewEvery/2)
 		synctest.Wait()
-		// One at once, one for the full set, then one an interval.
+		// Expect one renewal at the start, one after the full sync, and one per interval.
 		if n := len(w.renewals); n != 12 {
 			t.Fatalf("%d renewals", n)
 		}
@@ -516,7 +516,7 @@ func TestARenewalGoesOutEveryInterval(t *testing.T) {
 	})
 }
 
-func TestNothingIsHeldBeforeTheWholeFullSet(t *testing.T) {
+func TestPartialFullSyncIsNotApplied(t *testing.T) {
 	p, q := pod("a"), pod("b")
 	bubble(t, func(w *world) {
 		w.opening = func(l *link) error {
@@ -527,7 +527,7 @@ func TestNothingIsHeldBeforeTheWholeFullSet(t *testing.T) {
 	}, func(w *world) {
 		time.Sleep(2 * renewEvery)
 		l := w.link(1)
-		if r := w.renewals[len(w.renewals)-1]; r.GetHeld() || len(w.assigned) != 0 || len(w.took(l)) != 0 {
+		if r := w.renewals[len(w.renewals)-1]; r.GetHeld() || len(w.assigned) != 0 || len(w.received(l)) != 0 {
 			t.Errorf("half a set is held: %v, assigned %v", r, w.assigned)
 		}
 		n := len(w.renewals)
@@ -542,7 +542,7 @@ func TestNothingIsHeldBeforeTheWholeFullSet(t *testing.T) {
 	})
 }
 
-func TestAnAssignmentSaysThatItsPodHasFinished(t *testing.T) {
+func TestAssignmentCarriesFinished(t *testing.T) {
 	done, runs := assignment(pod("a"), 5, 1), assignment(pod("b"), 6, 4)
 	done.Finished = true
 	bubble(t, func(w *world) {
@@ -559,21 +559,21 @@ func TestAnAssignmentSaysThatItsPodHasFinished(t *testing.T) {
 	})
 }
 
-func TestWithoutAFullSetInTimeTheSessionIsOpenedAnew(t *testing.T) {
+func TestSessionReopensIfFullSyncTimesOut(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.opening = func(l *link) error {
 			l.welcome()
 			return nil
 		}
 	}, func(w *world) {
-		time.Sleep(fullSetTimeout - time.Millisecond)
+		time.Sleep(fullSyncTimeout - time.Millisecond)
 		w.link(1)
 		time.Sleep(2*time.Millisecond + minRetry)
 		w.link(2)
 	})
 }
 
-func TestACoordinatorMayTakeItsTimeToWelcomeButNotForEver(t *testing.T) {
+func TestSessionWaitsForWelcomeUntilTimeout(t *testing.T) {
 	for name, tc := range map[string]struct {
 		welcome  time.Duration
 		sessions int
@@ -592,21 +592,21 @@ func TestACoordinatorMayTakeItsTimeToWelcomeButNotForEver(t *testing.T) {
 					return nil
 				}
 			}, func(w *world) {
-				time.Sleep(welcomeTimeout + fullSetTimeout/2)
+				time.Sleep(welcomeTimeout + fullSyncTimeout/2)
 				w.link(tc.sessions)
 			})
 		})
 	}
 }
 
-func TestWithTheFullSetASessionGoesOn(t *testing.T) {
+func TestSessionStaysOpenAfterFullSync(t *testing.T) {
 	bubble(t, nil, func(w *world) {
-		time.Sleep(10 * fullSetTimeout)
+		time.Sleep(10 * fullSyncTimeout)
 		w.link(1)
 	})
 }
 
-func TestASecondFullSetEndsTheSession(t *testing.T) {
+func TestSecondFullSyncEndsSession(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		w.assign(w.link(1), &agentv1.Assignments{Full: true})
 		if _, err := w.s.Up(); err == nil || !strings.Contains(err.Error(), "second full sync") {
@@ -615,7 +615,7 @@ func TestASecondFullSetEndsTheSession(t *testing.T) {
 	})
 }
 
-func TestASessionThatEndsSoonIsNotReopenedInALoop(t *testing.T) {
+func TestShortSessionsBackOff(t *testing.T) {
 	bad := assignment(pod("a"), 1, 1)
 	bad.Class = 99
 	for name, opening := range map[string]func(l *link) error{
@@ -635,7 +635,7 @@ func TestASessionThatEndsSoonIsNotReopenedInALoop(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) { w.opening = opening }, func(w *world) {
 				time.Sleep(time.Minute)
-				// Pauses are random below 0.1, 0.2, … 5 s: about 24 + 7 attempts.
+				// The pauses are random, with a limit that doubles from 0.1 s to 5 s. That gives about 31 attempts in a minute.
 				if n := w.opened(); n < 10 || n > 100 {
 					t.Errorf("%d sessions in a minute", n)
 				}
@@ -644,7 +644,7 @@ func TestASessionThatEndsSoonIsNotReopenedInALoop(t *testing.T) {
 	}
 }
 
-func TestASessionThatWasWellIsFollowedByTheNextAtOnce(t *testing.T) {
+func TestStableSessionReconnectsImmediately(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		for n := 1; n <= 5; n++ {
 			time.Sleep(10 * time.Second)
@@ -675,7 +675,7 @@ func TestAMachineThatHasLostItsAddressOpensANewSession(t *testing.T) {
 	})
 }
 
-func TestChangedFactsAreReportedToCoordinatorsThatTakeThem(t *testing.T) {
+func TestNodeInfoChangesAreSentIfSupported(t *testing.T) {
 	for _, takes := range []bool{true, false} {
 		bubble(t, func(w *world) {
 			w.opening = func(l *link) error {
@@ -698,12 +698,12 @@ func TestChangedFactsAreReportedToCoordinatorsThatTakeThem(t *testing.T) {
 	}
 }
 
-func TestResultsRideOnRenewals(t *testing.T) {
+func TestResultsAreAttachedToRenewals(t *testing.T) {
 	p := pod("a")
 	bubble(t, nil, func(w *world) {
 		l := w.link(1)
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
-		w.took(l)
+		w.received(l)
 		n := len(w.renewals)
 		w.s.deps.Results.AddAttempt(liveness(p), attempt(1))
 		w.s.deps.Results.AddAttempt(spec.ProbeID{PodUID: "unknown"}, attempt(2))
@@ -716,25 +716,25 @@ func TestResultsRideOnRenewals(t *testing.T) {
 		if len(got) != 1 || got[0] != 7 {
 			t.Errorf("renewals had the results of handles %v", got)
 		}
-		if said := w.took(l); len(said) != 0 {
+		if said := w.received(l); len(said) != 0 {
 			t.Errorf("the other stream had %v", said)
 		}
 	})
 }
 
-func TestManyResultsTakeTheOtherStreamAndRenewalsStaySmall(t *testing.T) {
+func TestLargeResultBatchesUseMainStream(t *testing.T) {
 	p := pod("a")
 	bubble(t, nil, func(w *world) {
 		l := w.link(1)
 		w.assign(l, &agentv1.Assignments{Assignments: []*agentv1.Assignment{assignment(p, 5, 7)}})
-		w.took(l)
+		w.received(l)
 		n := len(w.renewals)
 		for range 5000 {
 			w.s.deps.Results.AddAttempt(liveness(p), attempt(1))
 		}
 		time.Sleep(2 * renewEvery)
 		results := 0
-		for _, m := range w.took(l) {
+		for _, m := range w.received(l) {
 			results += len(m.GetResults().GetHandle())
 		}
 		if results != 5000 {
@@ -767,7 +767,7 @@ func TestResultsBeyondTheBoundDropTheOldestAndAreCounted(t *testing.T) {
 		var results int
 		var dropped uint64
 		var base time.Time
-		for _, m := range w.took(w.link(1)) {
+		for _, m := range w.received(w.link(1)) {
 			if b := m.GetResults(); len(b.GetHandle()) > 0 {
 				got, err := wire.ResultsFromProto(b)
 				if err != nil {
@@ -802,7 +802,7 @@ func TestTheCountOfDroppedResultsWaitsForABatch(t *testing.T) {
 	}
 }
 
-func TestVerdictsGoOutAtOnceAndAgainInTheNextSession(t *testing.T) {
+func TestVerdictsAreSentImmediatelyAndInEachSession(t *testing.T) {
 	p := pod("a")
 	state := spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}
 	bubble(t, func(w *world) {
@@ -814,10 +814,10 @@ func TestVerdictsGoOutAtOnceAndAgainInTheNextSession(t *testing.T) {
 	}, func(w *world) {
 		time.Sleep(10 * time.Second)
 		l := w.link(1)
-		w.took(l)
+		w.received(l)
 		w.s.deps.Results.SetState(state)
 		changes := func(l *link) (handles []uint32) {
-			for _, m := range w.took(l) {
+			for _, m := range w.received(l) {
 				for _, c := range m.GetResults().GetChanges() {
 					handles = append(handles, c.GetHandle())
 				}
@@ -841,7 +841,7 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{liveness(p): 7}}
 	o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultUnknown}) // before the session
 	o.deps.Results.resync(func() []spec.ProbeState {
-		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // by an attempt that waited for the states
+		o.deps.Results.SetState(spec.ProbeState{ID: liveness(p), Verdict: spec.ResultFailure}) // a concurrent attempt changes the verdict
 		return []spec.ProbeState{{ID: liveness(p), Verdict: spec.ResultSuccess}}
 	})
 	if c := o.batch(true).GetChanges(); len(c) != 1 || c[0].GetVerdict() != musterv1.ProbeResult_PROBE_RESULT_FAILURE {
@@ -849,7 +849,7 @@ func TestAVerdictThatChangesWhileASessionBeginsIsNotLost(t *testing.T) {
 	}
 }
 
-func TestNothingIsKeptOfAPodThatHasLeftTheNode(t *testing.T) {
+func TestVerdictsOfUnassignedPodsAreDropped(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true}
 	o.deps.Results.SetState(spec.ProbeState{ID: spec.ProbeID{PodUID: "moved"}, Verdict: spec.ResultFailure})
 	if b := o.batch(true); b != nil || len(o.deps.Results.verdicts) != 0 {
@@ -857,8 +857,8 @@ func TestNothingIsKeptOfAPodThatHasLeftTheNode(t *testing.T) {
 	}
 }
 
-// The coordinator of the test takes 4 MiB, as the real one does, and ends the session at more.
-func TestANodeWithManyLongTextsKeepsItsSession(t *testing.T) {
+// Like the real coordinator, the fake ends the session if a message exceeds 4 MiB.
+func TestLargeReportsAreSplitIntoBatches(t *testing.T) {
 	p := pod("a")
 	p.Spec.Containers = nil
 	text := strings.Repeat("x", 1<<10)
@@ -887,7 +887,7 @@ func TestANodeWithManyLongTextsKeepsItsSession(t *testing.T) {
 		w.statuses <- statuses
 		time.Sleep(time.Second)
 		changes, said := 0, 0
-		for _, m := range w.took(w.link(1)) {
+		for _, m := range w.received(w.link(1)) {
 			changes += len(m.GetResults().GetChanges())
 			said += len(m.GetStatuses().GetStatuses())
 		}
@@ -897,7 +897,7 @@ func TestANodeWithManyLongTextsKeepsItsSession(t *testing.T) {
 	})
 }
 
-func TestARenewalWaitsForNoOtherStream(t *testing.T) {
+func TestBlockedMainStreamDoesNotDelayRenewals(t *testing.T) {
 	p := pod("a")
 	bubble(t, func(w *world) { w.stuck = true }, func(w *world) {
 		l := w.link(1)
@@ -916,7 +916,7 @@ func TestARenewalWaitsForNoOtherStream(t *testing.T) {
 	})
 }
 
-func TestWhatIsTakenAwayLeavesNothingBehind(t *testing.T) {
+func TestRemovedAssignmentFreesProbeHandles(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), handles: map[spec.ProbeID]uint32{}}
 	set := runner.Assignments{}
 	for i := range int64(3) {
@@ -938,7 +938,7 @@ func TestWhatIsTakenAwayLeavesNothingBehind(t *testing.T) {
 func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 	bubble(t, nil, func(w *world) {
 		l := w.link(1)
-		w.took(l)
+		w.received(l)
 		many := make([]spec.ReportedStatus, batchStatuses+1)
 		for i := range many {
 			many[i] = spec.ReportedStatus{UID: fmt.Sprint(i), Status: spec.PodStatus{Phase: spec.PhaseRunning}}
@@ -947,7 +947,7 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 		w.events <- []spec.Event{{Reason: "Started"}}
 		var sizes []int
 		var reasons []string
-		for _, m := range w.took(l) {
+		for _, m := range w.received(l) {
 			if b := m.GetStatuses(); b != nil {
 				sizes = append(sizes, len(b.GetStatuses()))
 				if b.GetComplete() {
@@ -971,7 +971,7 @@ func TestChangedStatusesAndEventsAreReportedAndAcknowledged(t *testing.T) {
 	})
 }
 
-func TestAnOrderlyStopSaysByeLast(t *testing.T) {
+func TestShutdownSendsByeLast(t *testing.T) {
 	var l *link
 	var w *world
 	bubble(t, nil, func(world *world) { w, l = world, world.link(1) })
@@ -996,7 +996,7 @@ func askLogs(id uint64, uid string) *agentv1.ConnectResponse {
 	return m
 }
 
-func TestQuestionsAreAnsweredInPieces(t *testing.T) {
+func TestResponsesAreSentInChunks(t *testing.T) {
 	p := pod("a")
 	bubble(t, func(w *world) {
 		w.states = []spec.ProbeState{{ID: liveness(p)}}
@@ -1051,13 +1051,13 @@ func TestQuestionsAreAnsweredInPieces(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatNobodyWantsEndsWithoutAnotherLine(t *testing.T) {
+func TestIdleLogFollowEndsWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
 		w.logs = func(ctx context.Context, _ container.LogOptions, out io.Writer) error {
 			_, _ = out.Write([]byte("one\n"))
-			<-ctx.Done() // a log that is followed and stays silent
+			<-ctx.Done() // the followed log has no more output
 			close(ended)
 			return ctx.Err()
 		}
@@ -1074,12 +1074,12 @@ func TestAnAnswerThatNobodyWantsEndsWithoutAnotherLine(t *testing.T) {
 		select {
 		case <-ended:
 		default:
-			t.Error("the log is followed on, for nobody")
+			t.Error("the log is still followed after the client left")
 		}
 	})
 }
 
-func TestARenewalWithAllThatMayRideStaysSmall(t *testing.T) {
+func TestRenewalWithMaxResultsStaysSmall(t *testing.T) {
 	o := &connection{Session: New(Config{}, Deps{Results: NewResults()}), synced: true, handles: map[spec.ProbeID]uint32{{PodUID: "a"}: 1 << 31}}
 	for i := range maxRenewalResults {
 		o.deps.Results.AddAttempt(spec.ProbeID{PodUID: "a"}, spec.Attempt{
@@ -1099,9 +1099,9 @@ func askExec(id uint64, uid string, q *agentv1.ExecAsk) *agentv1.ConnectResponse
 	return m
 }
 
-func TestACommandHearsWhatIsSaidAndItsOutputComesInPieces(t *testing.T) {
+func TestExecForwardsInputAndChunksOutput(t *testing.T) {
 	bubble(t, func(w *world) {
-		w.said = []*agentv1.InteractResponse{
+		w.input = []*agentv1.InteractResponse{
 			{Input: &agentv1.InteractResponse_Stdin{Stdin: []byte("one ")}},
 			{Input: &agentv1.InteractResponse_Size{Size: &musterv1.TerminalSize{Columns: 90, Rows: 20}}},
 			{Input: &agentv1.InteractResponse_Size{Size: &musterv1.TerminalSize{Columns: 100_000, Rows: 30}}},
@@ -1146,12 +1146,12 @@ func TestACommandHearsWhatIsSaidAndItsOutputComesInPieces(t *testing.T) {
 	})
 }
 
-func TestACommandThatNobodyWantsIsEndedThoughItNeitherReadsNorWrites(t *testing.T) {
+func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 	var ended chan struct{}
 	bubble(t, func(w *world) {
 		ended = make(chan struct{})
-		for range maxInbox / chunkBytes { // as much as may be under way
-			w.said = append(w.said, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
+		for range maxInbox / chunkBytes { // fill the inbox
+			w.input = append(w.input, &agentv1.InteractResponse{Input: &agentv1.InteractResponse_Stdin{Stdin: make([]byte, chunkBytes)}})
 		}
 		w.command = func(ctx context.Context, _ container.Interaction) (int32, error) {
 			<-ctx.Done()
@@ -1171,7 +1171,7 @@ func TestACommandThatNobodyWantsIsEndedThoughItNeitherReadsNorWrites(t *testing.
 	})
 }
 
-func TestWhatIsHeldIsSaidOnceWhenTheCoordinatorAsksForIt(t *testing.T) {
+func TestLocalPodsAreSentOnceOnRequest(t *testing.T) {
 	for _, ask := range []bool{true, false} {
 		var said *agentv1.Holdings
 		bubble(t, func(w *world) {

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// meter has the measurements that a test makes.
+// meter is a fake Usage whose measurements the test sets.
 type meter struct {
 	mu     sync.Mutex
 	newest spec.NodeUsage
@@ -44,9 +44,9 @@ func (m *meter) Next(ctx context.Context, after uint64) (spec.NodeUsage, uint64,
 	}
 }
 
-// usages are what a session said of usage since it was asked the last time.
+// usages returns the usage reports received since the last call.
 func (w *world) usages(l *link) (all []*agentv1.UsageBatch) {
-	for _, m := range w.took(l) {
+	for _, m := range w.received(l) {
 		if m.GetUsage() != nil {
 			all = append(all, m.GetUsage())
 		}
@@ -54,7 +54,7 @@ func (w *world) usages(l *link) (all []*agentv1.UsageBatch) {
 	return all
 }
 
-func TestWhatIsUsedIsSaidOnceAMeasurementAndAtOnceInANewSession(t *testing.T) {
+func TestUsageIsSentPerMeasurementAndAtSessionStart(t *testing.T) {
 	var m *meter
 	web := pod("web")
 	using := func(micro int64) spec.NodeUsage {

@@ -18,7 +18,7 @@ import (
 
 var ref = container.PodRef{UID: "u1", Epoch: 3}
 
-// bubble runs f with a meter over a fake runtime with one pod, in fake time.
+// bubble runs f in a synctest bubble, with a Meter on a fake runtime that has one pod.
 func bubble(t *testing.T, f func(t *testing.T, m *Meter, r *containertest.Fake)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -57,7 +57,7 @@ func run(t *testing.T, r *containertest.Fake, name string) container.ContainerID
 	return c.ID
 }
 
-// next is the measurement after that number.
+// next waits for the next measurement and updates after.
 func next(t *testing.T, m *Meter, after *uint64) spec.NodeUsage {
 	t.Helper()
 	u, n, err := m.Next(t.Context(), *after)
@@ -68,7 +68,7 @@ func next(t *testing.T, m *Meter, after *uint64) spec.NodeUsage {
 	return u
 }
 
-func TestTheFirstMeasurementKnowsMemoryAndTheSecondProcessorTime(t *testing.T) {
+func TestCPUUsageNeedsTwoMeasurements(t *testing.T) {
 	bubble(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
 		run(t, r, "busy")
 		run(t, r, "idle")
@@ -99,7 +99,7 @@ func TestTheFirstMeasurementKnowsMemoryAndTheSecondProcessorTime(t *testing.T) {
 	})
 }
 
-func TestANewInstanceIsMeasuredAnewAndOneThatEndedNoMore(t *testing.T) {
+func TestNewInstanceRestartsMeasurement(t *testing.T) {
 	bubble(t, func(t *testing.T, m *Meter, r *containertest.Fake) {
 		number := uint64(0)
 		id := run(t, r, "busy")
@@ -119,7 +119,7 @@ func TestANewInstanceIsMeasuredAnewAndOneThatEndedNoMore(t *testing.T) {
 	})
 }
 
-func TestWhatCannotBeReadIsNotKnown(t *testing.T) {
+func TestUnreadableUsageIsUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := containertest.NewFake()
 		dark := func() Reading { return Reading{-1, -1} }
@@ -141,7 +141,7 @@ func TestWhatCannotBeReadIsNotKnown(t *testing.T) {
 	})
 }
 
-func TestWhoAsksLateGetsTheNewestAtOnceAndOnlyThat(t *testing.T) {
+func TestNextReturnsOnlyLatestMeasurement(t *testing.T) {
 	bubble(t, func(t *testing.T, m *Meter, _ *containertest.Fake) {
 		time.Sleep(time.Minute)
 		u, number, err := m.Next(t.Context(), 0)
@@ -178,7 +178,7 @@ func TestNodesMeasureAtDifferentMoments(t *testing.T) {
 	}
 }
 
-func TestTheMachineIsReadFromItsFiles(t *testing.T) {
+func TestMachineUsageIsReadFromProc(t *testing.T) {
 	const stat = "cpu  100 20 300 100000 4000 5 60 7000 50 8\ncpu0 1 2 3 4 5 6 7 8 9 10\n"
 	read := func(stat, meminfo string) Reading {
 		dir := t.TempDir()
