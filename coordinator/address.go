@@ -50,7 +50,7 @@ func (r *run) pinPorts() {
 	r.cfg.GossipListen = withPort(r.cfg.GossipListen, r.addresses.Gossip)
 }
 
-// withPort is an address to listen on with the port of one that is in use.
+// withPort returns the address listen with its port replaced by the port of used.
 func withPort(listen, used string) string {
 	host, _, err := net.SplitHostPort(listen)
 	_, port, err2 := net.SplitHostPort(used)
@@ -60,20 +60,20 @@ func withPort(listen, used string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// loopback is advertised where the machine has no address of its own that could be.
+// loopback is advertised if the machine has no usable address.
 var loopback = netip.MustParseAddr("127.0.0.1")
 
-// errAddressChanged ends a run whose address is no longer this machine's.
-var errAddressChanged = errors.New("this machine has another address")
+// errAddressChanged makes Run restart the coordinator with the machine's new address.
+var errAddressChanged = errors.New("the address of this machine has changed")
 
-// addressCheckInterval is how often the coordinator checks that the machine still has its address.
+// addressCheckInterval is how often the coordinator checks that the machine still has the advertised address.
 const addressCheckInterval = 2 * time.Second
 
-// follow fails when others reach this machine at another address than was.
+// watchAddress returns errAddressChanged when another address has replaced the advertised one.
 func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	find := localaddr.Own
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
-		find = localaddr.Routed // while its network is away, the only address of a machine may be that of a bridge for containers
+		find = localaddr.Routed // during a network outage, the only address left may belong to a container bridge
 	}
 	for {
 		select {
@@ -90,7 +90,7 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	}
 }
 
-// localAddressTTL is how long the addresses of this machine are believed.
+// localAddressTTL is how long the list of this machine's addresses is cached.
 const localAddressTTL = 10 * time.Second
 
 // localAddresses returns a function that reports whether HOST:PORT is on this machine.

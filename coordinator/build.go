@@ -142,7 +142,7 @@ func (r *run) buildAPI() error {
 	return nil
 }
 
-// suffix is what tells pods of one template apart, without letters that make words.
+// podNameSuffix returns a random suffix for the name of a Deployment's pod. As in Kubernetes, it has no vowels, so it cannot form words.
 func podNameSuffix() string {
 	const letters = "bcdfghjklmnpqrstvwxz2456789"
 	b := make([]byte, 5)
@@ -152,7 +152,7 @@ func podNameSuffix() string {
 	return string(b)
 }
 
-// seeds are the agents' gossip addresses: a coordinator that comes back finds its members by them.
+// gossipSeeds returns the gossip addresses of up to 16 agents. A restarted coordinator rejoins the gossip through them.
 func gossipSeeds(v *store.View) []string {
 	var out []string
 	for rec := range v.All(store.NodeFacts) {

@@ -1,5 +1,8 @@
-// Package coordinator builds a coordinator's parts and owns their life: the store and its cache, the API and the agents'
-// sessions, the gossip, and the leader's loop while this coordinator leads.
+// Package coordinator assembles and runs muster's control plane: the store and its cache, the gRPC API, the agent sessions, the
+// gossip and the leader loop. The components themselves are in the subpackages.
+//
+// Start with run.go, which lists the start-up steps in order and contains the shutdown sequence. storage.go opens etcd, build.go
+// wires the components together, and witnesses.go lets the leader check unresponsive nodes through other gossip members.
 package coordinator
 
 import (
@@ -28,48 +31,49 @@ import (
 // maxGrace is the largest allowed Config.AgentGrace.
 const maxGrace = time.Hour
 
-// Heap is who looks after the memory of a coordinator's process.
+// Heap lets the process tune its memory management for the coordinator's start-up, when the heap grows quickly.
 type Heap interface {
-	// Read is called before a store is read whose file has so many bytes; 0 where that is not known, or it is new.
+	// Read is called before the store is loaded, with the size of the database file in bytes. The size is 0 for a new or external store.
 	Read(store int64)
-	// Calm is called a minute after the coordinator began to serve, when agents have come back.
+	// Calm is called when start-up is over: one minute after the coordinator began to serve, or immediately if it has no nodes.
 	Calm()
 }
 
-// Config is what a coordinator is told. Addresses are HOST:PORT; port 0 takes a free one.
+// Config configures a coordinator. Addresses have the form HOST:PORT, and port 0 selects a free port.
 type Config struct {
-	// DataDir is the coordinator's directory.
+	// DataDir contains the embedded etcd, the encryption key for Secrets and the admin's client config. It is required.
 	DataDir string
-	// Listen serves the API and the sessions, HTTPListen metrics and health over HTTPS, GossipListen the gossip.
+	// Listen is the address of the gRPC server, HTTPListen serves metrics and health checks over HTTPS, and GossipListen is for gossip.
 	Listen, HTTPListen, GossipListen string
-	// Advertise is the host that agents reach this coordinator at; empty: the listen host, or the default route's address, or the machine's
-	// only one.
+	// Advertise is the host that agents connect to. It defaults to the host of Listen, then to the source address of the default
+	// route, then to the machine's only address.
 	Advertise string
-	// Name is this coordinator's name in the gossip; empty: the host's name with "coordinator-" in front.
+	// Name is the coordinator's gossip name. It defaults to "coordinator-" followed by the hostname.
 	Name string
-	// LeaseTTL is T, 3 s to 10 min; AgentGrace is at most an hour.
+	// LeaseTTL is the duration of node leases, from 3 s to 10 min. AgentGrace is how long pods stay on a node whose agent is
+	// down, at most one hour.
 	LeaseTTL, AgentGrace time.Duration
-	// PodCIDR is what the networks of nodes' pods are cut from; the zero Prefix: podnet.Default.
+	// PodCIDR is the pool from which nodes get their pod CIDRs. It defaults to podnet.Default.
 	PodCIDR netip.Prefix
-	// ServiceCIDR is the network of cluster IPs; the zero Prefix: servicenet.Choose.
+	// ServiceCIDR is the range of cluster IPs. It defaults to the result of servicenet.Choose.
 	ServiceCIDR netip.Prefix
-	// AllowProbeHosts are the networks that probes may reach besides their pod.
+	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
 	AllowProbeHosts []netip.Prefix
-	// Etcd is a cluster of one's own to keep the records in; nil: an etcd in this process.
+	// Etcd selects an external etcd cluster. If it is nil, the coordinator runs an embedded etcd.
 	Etcd *etcd.ClientConfig
 	// Snapshots configures periodic snapshots. The default directory is DataDir/snapshots.
 	Snapshots snapshot.Schedule
-	// OpenMetrics serves metrics and health to everybody.
+	// OpenMetrics serves metrics and health checks without authentication.
 	OpenMetrics bool
-	// Heap is told how much there is to do; nil: nobody is.
+	// Heap may be nil.
 	Heap Heap
 	Log  *slog.Logger
 }
 
-// Coordinator is one run of a coordinator.
+// Coordinator is a configured coordinator. Call Run to start it.
 type Coordinator struct{ cfg Config }
 
-// New checks the configuration; nothing is opened before Run.
+// New validates cfg and applies its defaults. It does not open any ports or the store.
 func New(cfg Config) (*Coordinator, error) {
 	if cfg.DataDir == "" {
 		return nil, errors.New("data directory: required")
@@ -102,9 +106,9 @@ func New(cfg Config) (*Coordinator, error) {
 	return &Coordinator{cfg: cfg}, nil
 }
 
-// Run serves until ctx ends, then stops in order: the hold first, so that fenced pods outlive it; then the sessions, the
-// leadership, the store. It takes at most 10 s to stop. On a cluster of one's own it waits until no other coordinator serves there.
-// It starts again, as another run, when it is no longer certain of that, and when this machine's address has changed.
+// Run serves until ctx is canceled, and then shuts down within 10 s. With an external etcd, it first waits until no other
+// coordinator is active. Run restarts all components if the claim on the external etcd is lost or if the machine's address
+// changes.
 func (c *Coordinator) Run(ctx context.Context) error {
 	log, flush, err := telemetry.ExportLogs("coordinator", c.cfg.Name, version.Version, c.cfg.Log)
 	if err != nil {
@@ -125,6 +129,6 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		if !errors.Is(err, serving.ErrLost) && !errors.Is(err, errAddressChanged) || ctx.Err() != nil {
 			return err
 		}
-		c.cfg.Log.Error("the coordinator stops serving and starts again", "err", err)
+		c.cfg.Log.Error("coordinator stopped serving and is restarting", "err", err)
 	}
 }

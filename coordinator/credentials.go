@@ -30,13 +30,13 @@ func (r *run) issueCertificate() (err error) {
 
 func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA(), &r.certificate) }
 
-// rotate replaces the certificate at two thirds of its life, and where the clock was set back to before it.
+// rotateCertificate renews the server certificate after two thirds of its lifetime, or if the clock was set back to before its start.
 func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(time.Minute): // a longer wait would not notice that the clock was set, or the machine suspended
+		case <-time.After(time.Minute): // poll, because a long timer would miss a clock change or a suspend
 		}
 		now, cert := time.Now(), h.Get()
 		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
@@ -69,7 +69,7 @@ func (r *run) writeClientFiles() error {
 	return r.dir.WriteAddresses(r.addresses)
 }
 
-// tokenAdapter speaks of tokens as the API does.
+// tokenAdapter implements api.Tokens by converting between the types of package trust and proto messages.
 type tokenAdapter struct{ *trust.Authority }
 
 var roles = map[musterv1.Role]identity.Role{

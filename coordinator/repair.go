@@ -11,10 +11,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// RepairError means that a person has to repair the store or the data directory: starting again does not help.
+// RepairError means that an operator must repair the store or the data directory. Restarting does not help.
 type RepairError struct {
 	Err error
-	// Hint is what to do.
+	// Hint describes the repair.
 	Hint string
 }
 
@@ -24,7 +24,7 @@ func (e *RepairError) Error() string { return e.Err.Error() + ": " + e.Hint }
 // Unwrap returns the cause.
 func (e *RepairError) Unwrap() error { return e.Err }
 
-// withRestoreHint adds the next step to the error of a damaged store.
+// withRestoreHint adds repair instructions to the error of a damaged store.
 func withRestoreHint(err error, external bool) error {
 	if external {
 		return &RepairError{err, "restore a snapshot of this etcd, or delete the record with etcdctl if it is only a Service or a PodDisruptionBudget"}
@@ -32,7 +32,7 @@ func withRestoreHint(err error, external bool) error {
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}
 }
 
-// checkKey refuses a new key of Secrets for a store that has Secrets.
+// checkKey fails if the encryption key is newly generated but the store already contains Secrets.
 func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	if !key.New() {
 		return nil
@@ -48,7 +48,7 @@ func checkKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	}
 }
 
-// saveKey writes a new key of Secrets to disk, where checkKey allows one.
+// saveKey writes a newly generated encryption key to disk, if checkKey allows it.
 func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	if !key.New() {
 		return nil
@@ -62,7 +62,7 @@ func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 	return key.Save()
 }
 
-// logUnreadable names the objects whose data the store can't read.
+// logUnreadable logs each ConfigMap and Secret whose data cannot be decoded or decrypted.
 func logUnreadable(v *store.View, log *slog.Logger) {
 	report := func(r *store.Record, why string) {
 		if why != "" {

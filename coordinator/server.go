@@ -17,30 +17,30 @@ import (
 )
 
 const (
-	// stopTimeout bounds how long calls in flight may take at a stop.
+	// stopTimeout is how long running calls may take to finish during shutdown.
 	stopTimeout = time.Second
-	// flowControlWindow is how many bytes a client may send ahead of who reads them, on one stream and on all of its connection.
+	// flowControlWindow is the HTTP/2 receive window in bytes, both per stream and per connection.
 	flowControlWindow = 1 << 20
 )
 
-// server serves the API and the sessions. Callers without a client certificate have a gRPC server of their own with small limits: gRPC
-// reads a message before the interceptors check the caller's rights.
+// server serves the API and the agent sessions. Peers without a client certificate go to a separate gRPC server with tight
+// limits, because gRPC reads a whole message before the interceptors check permissions.
 type server struct {
 	handshakes                     *dispatch.Handshakes
 	authenticated, unauthenticated *grpc.Server
 }
 
-// newServer builds both servers; register adds the services to each.
+// newServer builds both gRPC servers and calls register on each.
 func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register func(*grpc.Server)) *server {
-	// An agent that has to wait for its handshake is back long before its lease ends, and before it gives up.
+	// Limit the wait for a handshake, so that an agent reconnects well before its lease expires or its dial times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(lease/5, dispatch.ConnectionTimeout))}
 	build := func(options ...grpc.ServerOption) *grpc.Server {
-		unary, streams := trust.Access(log) // each server limits its own lines: strangers can't hide what others are refused
+		unary, streams := trust.Access(log) // one log rate limit per server, so unauthenticated peers cannot hide other denials
 		server := grpc.NewServer(append(options,
-			// Errors are mapped outermost, then rights are checked.
+			// Error mapping is the outermost interceptor, so it also covers the permission check.
 			grpc.ChainUnaryInterceptor(api.UnaryErrors(log), unary),
 			grpc.ChainStreamInterceptor(api.StreamErrors(log), streams),
-			// Thousands of connections say little: a quarter of the usual buffers each, that to write with only while something is written.
+			// There are thousands of mostly idle connections, so use a quarter of the default buffer size.
 			grpc.ReadBufferSize(8<<10), grpc.WriteBufferSize(8<<10),
 			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
 		)...)
@@ -50,25 +50,25 @@ func newServer(cfg *tls.Config, lease time.Duration, log *slog.Logger, register 
 	s.authenticated = build(
 		grpc.Creds(s.handshakes),
 		grpc.MaxRecvMsgSize(4<<20), grpc.MaxHeaderListSize(64<<10),
-		// A watch and a forwarded connection take a stream each.
+		// Each watch and each port-forward connection uses one stream.
 		grpc.MaxConcurrentStreams(1000),
-		// gRPC measures a connection with a ping for each message it receives, to make its windows larger: for a renewal that is more than the
-		// renewal costs. These do for any answer of an agent's, and bound what waits unread.
+		// With dynamic windows, gRPC sends a ping for each received message, which costs more than a lease renewal itself. The
+		// static windows are large enough for any agent response, and they limit unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
-	// Such callers join or log in: one call with less than 2 KiB.
+	// Unauthenticated peers only join or log in, which is one call of less than 2 KiB.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
-		// The connection ends in order before dispatch cuts it off.
+		// Close connections gracefully before package dispatch closes them by force.
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: 10 * time.Second, MaxConnectionAge: 40 * time.Second}),
 	)
 	return s
 }
 
-// serve serves until ctx ends.
+// serve runs both gRPC servers until ctx is canceled.
 func (s *server) serve(ctx context.Context, l net.Listener) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for server, from := range map[*grpc.Server]net.Listener{s.authenticated: l, s.unauthenticated: s.handshakes.Unauthenticated()} {
@@ -80,7 +80,7 @@ func (s *server) serve(ctx context.Context, l net.Listener) error {
 	return g.Wait()
 }
 
-// stop gives calls in flight a moment: streams end with their sessions, or here.
+// stop shuts a gRPC server down gracefully, and aborts the remaining calls after stopTimeout.
 func (s *server) stop(one *grpc.Server) {
 	hard := time.AfterFunc(stopTimeout, func() {
 		s.handshakes.Stop()

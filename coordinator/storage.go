@@ -77,7 +77,7 @@ func (r *run) claimExternalStore(ctx context.Context) error {
 		return err
 	}
 	if used, _, err := r.db.List(ctx, store.Config); err == nil && len(used) > 0 && r.secretKey.New() {
-		r.log.Warn("the key of Secrets is missing: copy it from the coordinator that has served so far", "path", r.secretKey.Path())
+		r.log.Warn("the encryption key for Secrets is missing: copy it from the previously active coordinator", "path", r.secretKey.Path())
 	}
 	r.claim, err = serving.Wait(ctx, serving.Config{Owner: r.id, Home: home, Name: r.cfg.Name, Now: boottime}, r.db, r.log)
 	r.start = time.Now() // lease waits count from here, when no other coordinator can acknowledge renewals
@@ -150,7 +150,7 @@ func (r *run) loadRestoreState() (err error) {
 		return err
 	}
 	if notice := r.restoreNotice(); notice != "" {
-		r.log.Warn("the store comes from a snapshot", "generation", r.generation, "waits", notice)
+		r.log.Warn("the store was restored from a snapshot", "generation", r.generation, "waits", notice)
 	}
 	return nil
 }
@@ -161,8 +161,8 @@ func (r *run) restoreNotice() string {
 	if !pending {
 		return ""
 	}
-	return fmt.Sprintf("restored from a snapshot: fenced pods that their nodes do not hold start in %v, "+
-		"when all leases from before the restore are over", left.Round(time.Second))
+	return fmt.Sprintf("restored from a snapshot: fenced pods that are not already running start in %v, "+
+		"when all leases from before the restore have expired", left.Round(time.Second))
 }
 
 // writeSnapshot writes a consistent copy of the store to out.
@@ -182,18 +182,18 @@ func (r *run) writeSnapshot(ctx context.Context, out io.Writer) error {
 	return w.Close()
 }
 
-// watchDisk warns when the disk of the store is almost full, and again each time half of the rest is used.
+// watchDisk logs a warning when free space drops below warnFreeBytes, and again whenever the remaining space halves.
 func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger) error {
 	limit := int64(warnFreeBytes)
 	for {
 		left, err := free()
 		switch {
-		case err != nil: // the store reports what is wrong with its disk
+		case err != nil: // the store reports disk errors itself
 		case left >= warnFreeBytes:
 			limit = warnFreeBytes
 		case left < limit:
 			limit = left / 2
-			log.Warn("the disk of the data directory is almost full: the coordinator ends when no space is left", "free_mib", left>>20)
+			log.Warn("the disk of the data directory is almost full: the coordinator exits when no space is left", "free_mib", left>>20)
 		}
 		select {
 		case <-ctx.Done():
@@ -203,24 +203,24 @@ func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger
 	}
 }
 
-// boottime reads the clock that goes on while the machine is suspended.
+// boottime reads CLOCK_BOOTTIME, which keeps counting while the machine is suspended.
 func boottime() time.Duration {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
-		panic("no boot time: " + err.Error()) // every kernel that we run on has it
+		panic("read CLOCK_BOOTTIME: " + err.Error()) // all supported kernels have this clock
 	}
 	return time.Duration(now.Nano())
 }
 
-// directoryIDFile has an id of the data directory.
+// directoryIDFile stores the random ID of a data directory.
 const directoryIDFile = "directory.id"
 
-// home identifies a data directory where it is now: by the id in it, the machine's boot and its place, since its lock says nothing
-// about a copy.
+// directoryIdentity combines the directory's ID, the boot ID and the directory's location on disk. A copy of the directory must
+// have a different identity, because the directory lock does not exclude a coordinator that runs on the copy.
 func directoryIdentity(dir, bootFile string) (string, error) {
 	boot, err := os.ReadFile(bootFile)
 	if err != nil {
-		return "", fmt.Errorf("id of the boot: %w", err)
+		return "", fmt.Errorf("read the boot ID: %w", err)
 	}
 	at, err := datadir.PlaceOf(dir)
 	if err != nil {
@@ -230,7 +230,7 @@ func directoryIdentity(dir, bootFile string) (string, error) {
 	return fmt.Sprintf("%s %s %s", id, strings.TrimSpace(string(boot)), at.Directory), err
 }
 
-// directoryID is the id of a data directory, made where there is none.
+// directoryID returns the ID of a data directory, and creates it on first use.
 func directoryID(dir string) (string, error) {
 	path := filepath.Join(dir, directoryIDFile)
 	text, err := os.ReadFile(path)
@@ -238,11 +238,11 @@ func directoryID(dir string) (string, error) {
 		return strings.TrimSpace(string(text)), nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("id of the data directory: %w", err)
+		return "", fmt.Errorf("read the ID of the data directory: %w", err)
 	}
 	id := fleet.NewUID()
 	if err := os.WriteFile(path, []byte(id+"\n"), 0o600); err != nil {
-		return "", fmt.Errorf("id of the data directory: %w", err)
+		return "", fmt.Errorf("write the ID of the data directory: %w", err)
 	}
 	return id, nil
 }

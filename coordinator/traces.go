@@ -12,10 +12,10 @@ import (
 	"github.com/musterhq/muster/coordinator/leader"
 )
 
-// traces makes a trace of every move that has ended: a span "failover", and below it one for each phase.
+// traces records each finished move as a trace, with a root span "failover" and one child span per phase.
 type traces struct{ tracer trace.Tracer }
 
-// Moved makes the spans of a move with the times that they had.
+// Moved emits the spans of a move with their original timestamps.
 func (t *traces) Moved(m *failover.Move, now time.Duration, outcome string) {
 	spans := m.Spans(now, time.Now())
 	if len(spans) == 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/membership"
 )
 
-// guardResult is what a guard's answer means for the verdict on its node.
+// guardResult converts the response of a node's guard to the value that package failover uses.
 func guardResult(s membership.GuardSign) failover.GuardResult {
 	switch s.State {
 	case membership.GuardRefused:
@@ -27,7 +27,7 @@ func guardResult(s membership.GuardSign) failover.GuardResult {
 			return failover.GuardAgentRuns
 		case s.Answer.Supervisors > 0:
 			return failover.GuardAgentDown
-		default: // nothing is left that could run
+		default: // neither the agent nor any supervisor is running
 			return failover.GuardNothingLeft
 		}
 	}
@@ -38,7 +38,7 @@ func askGuard(ctx context.Context, address string) failover.GuardResult {
 	return guardResult(membership.AskGuard(ctx, address))
 }
 
-// memberStates is the gossip's word on each member.
+// memberStates returns a function that lists the gossip state of each member by name.
 func memberStates(m *membership.Membership) func() map[string]string {
 	return func() map[string]string {
 		all := m.Members()
@@ -50,12 +50,12 @@ func memberStates(m *membership.Membership) func() map[string]string {
 	}
 }
 
-// ringSeed is where names are on the circle from which witnesses are chosen.
+// ringSeed positions member names on the hash ring from which witnesses are chosen.
 var ringSeed = maphash.MakeSeed()
 
-// chooseWitnesses are the members to ask about a node in a turn, at most so many: agents that are alive, those of other zones first. They are the
-// next ones on the circle from where the node and the turn are: not the same few for all of a large loss, and the same ones while
-// other members come and go.
+// chooseWitnesses returns up to limit live agents to ask about a node, preferring agents in other zones. It uses consistent
+// hashing on the node and the round. This spreads the requests after a large outage, and keeps the choice stable while other
+// members join or leave.
 func chooseWitnesses(node, zone string, round int, members []membership.Member, limit int) []membership.Member {
 	type candidate struct {
 		sameZone bool
@@ -91,8 +91,8 @@ func chooseWitnesses(node, zone string, round int, members []membership.Member, 
 	return witnesses
 }
 
-// independentMembers leaves out the members on this machine, unless the guard is here, too: they reach other machines through the same network as the
-// coordinator. It changes members.
+// independentMembers removes the members on this machine, because they share the coordinator's network faults. If the guard to
+// check is also on this machine, all members are kept. The slice is modified in place.
 func independentMembers(members []membership.Member, guard string, local func(address string) bool) []membership.Member {
 	if local(guard) {
 		return members
@@ -100,7 +100,7 @@ func independentMembers(members []membership.Member, guard string, local func(ad
 	return slices.DeleteFunc(members, func(m membership.Member) bool { return local(m.Address) })
 }
 
-// askWitnesses asks them.
+// askWitnesses implements leader.WitnessChecker on the gossip. It queries the witnesses in parallel and waits up to 1.5 s.
 func askWitnesses(m *membership.Membership, local func(address string) bool) leader.WitnessChecker {
 	return func(ctx context.Context, q leader.WitnessRequest, report func(failover.Witness)) int {
 		ctx, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
@@ -119,7 +119,7 @@ func askWitnesses(m *membership.Membership, local func(address string) bool) lea
 					Node: n.Name, Gossip: n.Info.GossipAddress, Guard: n.Info.GuardAddress,
 				})
 				if err != nil {
-					return // a witness that does not answer says nothing
+					return // a missing response proves nothing about the node
 				}
 				answered.Add(1)
 				report(failover.Witness{

@@ -15,23 +15,23 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 )
 
-// maxRequests bounds the questions under way to one node, but for connections to its pods, which maxForwards bounds: they may
-// last long, and are to leave room for the others.
+// maxRequests limits the concurrent requests to one node. Port-forward connections have the separate limit maxForwards, because
+// they are long-lived and must not block other requests.
 const (
 	maxRequests = 64
 	maxForwards = 256
 )
 
-// ErrNoSession means that a node can't be asked: there is no session with it.
+// ErrNoSession means that the node's agent is not connected.
 var ErrNoSession = errors.New("no session with the node")
 
-// ErrTooManyAsks means that a node has as many questions under way as it may.
-var ErrTooManyAsks = fmt.Errorf("over %d questions under way", maxRequests)
+// ErrTooManyAsks means that the limit of concurrent requests to a node is reached.
+var ErrTooManyAsks = fmt.Errorf("more than %d concurrent requests", maxRequests)
 
-// ErrTooManyForwards means that there are as many connections to a node's pods as there may be.
-var ErrTooManyForwards = fmt.Errorf("over %d connections to the node's pods under way", maxForwards)
+// ErrTooManyForwards means that the limit of port-forward connections to a node is reached.
+var ErrTooManyForwards = fmt.Errorf("more than %d open connections to the node's pods", maxForwards)
 
-// responsePart is one piece of an answer, an AnswerRequest or InteractRequest, or its end.
+// responsePart is either one message of a response (an AnswerRequest or InteractRequest) or the error that ends the response.
 type responsePart struct {
 	msg proto.Message
 	err error
@@ -40,17 +40,17 @@ type responsePart struct {
 type request struct {
 	to    *session
 	parts chan responsePart
-	done  chan struct{} // closed when the asker has gone
-	// input is what goes to a command; nil where an Answer is asked for, not an Interact.
+	done  chan struct{} // closed when the caller or the session is gone
+	// input carries the input of an exec or port-forward request. It is nil for other requests.
 	input <-chan *agentv1.InteractResponse
-	// forward is set for a connection to a pod.
+	// forward is true for a port-forward request.
 	forward bool
-	// consumed is how much of what was written to the command has been taken since say last looked, which more tells it to.
+	// consumed counts the input bytes that the agent has acknowledged since sendInput last read it. consumedMore signals an increase.
 	consumed     atomic.Int64
 	consumedMore chan struct{}
 }
 
-// inputWindow is how many bytes of what is written to a command may be under way to it: one piece more is sent while there is any.
+// inputWindow is the flow-control window for input, in bytes. The last message sent may exceed it.
 const inputWindow = 32 << 10
 
 type requestTable struct {
@@ -61,13 +61,13 @@ type requestTable struct {
 
 func newRequestTable() *requestTable { return &requestTable{open: map[uint64]*request{}} }
 
-// Ask puts a question to a node and hands each piece of the answer to take, in order, until the answer ends, take
-// fails, or ctx ends. ErrNoSession where the node has no session, or loses it.
+// Ask sends a request to a node and calls take for each message of the response. It returns when the response ends, take fails or
+// ctx is canceled. The error is ErrNoSession if the node has no session or loses it.
 func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
 }
 
-// Exec asks a node to run a command, hands it what is said, and take each piece of what it writes, as Ask does.
+// Exec is like Ask, but also streams input to the node. It serves exec and port-forward.
 func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
 	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
 }
@@ -142,7 +142,7 @@ func (a *requestTable) get(id uint64) *request {
 	return a.open[id]
 }
 
-// drop forgets the questions of a session; their askers see that it has ended.
+// drop cancels all requests of a closed session.
 func (a *requestTable) drop(s *session) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -154,10 +154,10 @@ func (a *requestTable) drop(s *session) {
 	}
 }
 
-// errRequestGone ends a stream that nobody wants.
-var errRequestGone = status.Error(codes.Canceled, "nobody wants this answer")
+// errRequestGone ends a response stream whose request is unknown or was canceled.
+var errRequestGone = status.Error(codes.Canceled, "the request is unknown or was canceled")
 
-// Answer implements AgentService: it hands the pieces to whoever asked, and ends when nobody wants more.
+// Answer implements AgentService. It passes an agent's response to the waiting call of Ask.
 func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	m, err := stream.Recv()
 	if err != nil {
@@ -183,7 +183,8 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 	return stream.SendAndClose(&agentv1.AnswerResponse{})
 }
 
-// findRequest is the question of that number, if it was put to the session that answers, and is one for such an answer.
+// findRequest returns the request with the given ID. The response must come over the connection of the session that received the
+// request, and must use the matching type of stream.
 func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*request, error) {
 	node, err := d.deps.Authority.Caller(ctx)
 	if err != nil {
@@ -195,8 +196,8 @@ func (d *Dispatch) findRequest(ctx context.Context, id uint64, command bool) (*r
 	return nil, errRequestGone
 }
 
-// relay waits for take to end, and tells whoever asked how it has, or for those to go: who answers may have nothing to say for
-// long. take ends with its stream, which ends with the handler that calls this. nil means that all was said.
+// relay runs take, which reads the response stream, and passes its final error to the requester. It returns early if the request
+// is canceled, because the stream may be idle for a long time. take then exits when the gRPC handler returns.
 func (q *request) relay(ctx context.Context, take func() error) error {
 	ended := make(chan error, 1)
 	go func() { ended <- take() }()
@@ -211,7 +212,7 @@ func (q *request) relay(ctx context.Context, take func() error) error {
 	}
 }
 
-// deliver gives whoever asked a piece, and waits until it is taken.
+// deliver blocks until the requester has received the part.
 func (q *request) deliver(ctx context.Context, a responsePart) error {
 	select {
 	case q.parts <- a:
@@ -223,8 +224,7 @@ func (q *request) deliver(ctx context.Context, a responsePart) error {
 	}
 }
 
-// Interact implements AgentService: it moves what is said to a command, and what the command writes, until it has ended or
-// nobody wants it any more.
+// Interact implements AgentService. It relays input and output between an agent and the waiting call of Exec.
 func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	m, err := stream.Recv()
 	if err != nil {
@@ -234,14 +234,14 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	if err != nil {
 		return err
 	}
-	go q.sendInput(stream) // ends with the stream, which ends with this handler
+	go q.sendInput(stream) // exits when this handler returns
 	return q.relay(stream.Context(), func() error {
 		for m, err := m, error(nil); ; m, err = stream.Recv() {
 			if err != nil {
 				return err
 			}
 			switch o := m.GetOutput().(type) {
-			case nil: // it names the question
+			case nil: // the first message carries only the request ID
 			case *agentv1.InteractRequest_Taken:
 				q.consumed.Add(int64(o.Taken))
 				select {
@@ -257,7 +257,7 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	})
 }
 
-// sendInput sends on what is said to the command, as there is room for it.
+// sendInput forwards input to the agent within the flow-control window.
 func (q *request) sendInput(stream agentv1.AgentService_InteractServer) {
 	free := int64(inputWindow)
 	for {

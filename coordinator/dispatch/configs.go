@@ -13,8 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// sendConfigs sends the ConfigMaps and Secrets that the pods of a node use, as far as they have changed since the last time, or all of
-// them. A node is told of nobody else's.
+// sendConfigs sends the changed ConfigMaps and Secrets, or all of them in a full sync. A node receives only those that its pods use.
 func (d *Dispatch) sendConfigs(stream agentv1.AgentService_ConnectServer, s *session, v *store.View, pods []fleet.Pod, full bool) error {
 	used := map[spec.ConfigKey]bool{}
 	for i := range pods {
@@ -60,7 +59,7 @@ func (d *Dispatch) sendConfigs(stream agentv1.AgentService_ConnectServer, s *ses
 	return flush(false)
 }
 
-// lookupConfig finds a ConfigMap or Secret, its values and its revision. One whose data can't be read counts as missing.
+// lookupConfig returns the values and the revision of a ConfigMap or Secret. An unreadable object counts as missing.
 func lookupConfig(v *store.View, k spec.ConfigKey) (values func() map[string][]byte, revision int64, ok bool) {
 	switch k.Kind {
 	case spec.KindConfigMap:

@@ -1,6 +1,9 @@
-// Package dispatch holds the sessions of the agents: it lets them join, tells each what it is to run, takes in what it
-// says of pods, probes and events, and carries questions to it. It only moves messages: who may hold a lease is
-// coordinator/lease's to say, what runs where the leader's, and what is believed of probes coordinator/probes'.
+// Package dispatch implements AgentService, the coordinator's side of agent sessions. It sends each agent its pods and the
+// objects that they need, and receives statuses, probe results, events and lease renewals. It only transports decisions: package
+// lease grants leases, and package leader binds pods.
+//
+// session.go follows a session from Hello to its end. assignments.go sends pods, status.go stores their statuses, and requests.go
+// relays logs, exec and port-forward. handshakes.go keeps TLS handshakes from overloading the server.
 package dispatch
 
 import (
@@ -28,54 +31,53 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Config is what every session is told.
+// Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner is this run of the coordinator.
+	// Owner identifies this run of the coordinator.
 	Owner string
-	// ClusterID and Generation are the cluster's.
+	// ClusterID identifies the cluster. Generation increases with each restore from a snapshot.
 	ClusterID  string
 	Generation int64
-	// Version is muster's.
+	// Version is the coordinator's version.
 	Version string
-	// PodCIDR is what the networks of nodes' pods are cut from.
+	// PodCIDR is the pool from which nodes get their pod CIDRs.
 	PodCIDR netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey is the key of the gossip; GossipSeeds returns members to join, HOST:PORT.
+	// GossipKey encrypts the gossip. GossipSeeds returns the HOST:PORT addresses at which agents can join it.
 	GossipKey   []byte
 	GossipSeeds func() []string
 }
 
-// Leases is what the sessions need of coordinator/lease.
+// Leases grants node leases. See lease.Leases for the methods.
 type Leases interface {
 	Open(ctx context.Context, h lease.Hello) (lease.Opened, error)
 	Renew(node string, session int64, number uint64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
 	Closed(node string, session int64)
-	// Revision is that of a session's lease record now, which a hold changes; false when the session is over.
 	Revision(node string, session int64) (int64, bool)
 	Bye(node string, session int64, restart time.Duration)
 }
 
-// Authority gives certificates to nodes.
+// Authority issues and checks node certificates.
 type Authority interface {
-	// Join redeems a token and signs the request for that node; both results are DER.
+	// Join redeems a join token and signs the node's certificate request. Both results are DER-encoded.
 	Join(ctx context.Context, tokenID, secret, node string, csr []byte) (cert, ca []byte, err error)
-	// Readmit signs a request that is signed with the key of the node's last certificate.
+	// Readmit issues a certificate to a node that proves possession of the key of its last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
-	// Rotate signs a request for the node that makes the call.
+	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert []byte, err error)
 	// Review returns an error unless token is a valid viewer token and the caller is a node.
 	Review(ctx context.Context, token string) error
-	// Caller is the node whose certificate the call was made with. It fails once the certificate is revoked.
+	// Caller returns the node name in the caller's certificate. It fails if the certificate is revoked.
 	Caller(ctx context.Context) (node string, err error)
 }
 
-// Events takes events in.
+// Events queues events for the store.
 type Events interface {
 	Write(events ...spec.Event) (dropped int)
 }
 
-// Deps are the parts that the sessions work on.
+// Deps contains the dependencies of a Dispatch.
 type Deps struct {
 	Store     store.Store
 	Cache     *store.Cache
@@ -87,13 +89,13 @@ type Deps struct {
 	Authority Authority
 	// Registry receives the open sessions. If it is nil, New creates one.
 	Registry *Registry
-	// Restored may be nil: then no store comes from a snapshot.
+	// Restored withholds unconfirmed bindings after a restore from a snapshot. It may be nil.
 	Restored *restored.Window
-	// Restarts may be nil: then no restart is guarded.
+	// Restarts limits liveness restarts. It may be nil.
 	Restarts RestartLimiter
 	// StandbyImages returns the images that a node should pull ahead; Wake signals a change. It may be nil.
 	StandbyImages func(node string) []spec.StandbyImage
-	// Delivered is told when an agent was sent a binding for the first time. It must not block.
+	// Delivered is called when a session sends a binding for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
 	Log       *slog.Logger
 }
@@ -112,17 +114,17 @@ type Dispatch struct {
 	bound  map[spec.ObjectName]string          // node of each binding
 	names  map[string]spec.ObjectName          // by pod uid
 	uids   map[spec.ObjectName]string
-	// routes has each node's facts, as far as the pod network depends on them.
+	// routes contains the routing information of each node.
 	routes map[string]routeInfo
-	// indexed is the revision that the indexes are of; moved is closed and replaced when that rises.
+	// indexed is the revision that the indexes reflect. indexAdvanced is closed and replaced after each update.
 	indexed       int64
 	indexAdvanced chan struct{}
 	statuses      *statusQueues
-	// opening has a place for each session that is being opened.
+	// opening limits how many sessions are being opened concurrently.
 	opening slots
 }
 
-// New builds the sessions' side; nothing is served before Run.
+// New returns a Dispatch. Sessions make progress only while Run is running.
 func New(cfg Config, deps Deps) *Dispatch {
 	return &Dispatch{
 		cfg: cfg, deps: deps, requests: newRequestTable(),
@@ -138,8 +140,7 @@ func New(cfg Config, deps Deps) *Dispatch {
 	}
 }
 
-// Run wakes the sessions that a change concerns and writes what agents say of pods, until ctx ends. It ends every
-// session before it returns.
+// Run maintains the indexes and writes pod statuses until ctx is canceled. It then closes all sessions.
 func (d *Dispatch) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return d.follow(ctx) })
@@ -155,7 +156,7 @@ func (d *Dispatch) Run(ctx context.Context) error {
 	return err
 }
 
-// follow keeps the indexes and wakes sessions: each change wakes the node it concerns.
+// follow applies store changes to the indexes and wakes the affected sessions. If it falls behind, it rebuilds the indexes.
 func (d *Dispatch) follow(ctx context.Context) error {
 	for ctx.Err() == nil {
 		view, sub := d.deps.Cache.Subscribe(4096)
@@ -198,8 +199,7 @@ func (d *Dispatch) index(v *store.View) {
 	}
 }
 
-// declareAllProbes has the table know the probes of all pods that are bound, as their last statuses say: after a start that is what there is to
-// tell of a pod until its agent has come back.
+// declareAllProbes fills the probe table from the stored pods and statuses, so that the API can list probes before agents reconnect.
 func (d *Dispatch) declareAllProbes(v *store.View) {
 	names := make([]spec.ObjectName, 0, v.Len(store.Bindings))
 	for rec := range v.All(store.Bindings) {
@@ -219,7 +219,7 @@ func (d *Dispatch) declareAllProbes(v *store.View) {
 			return nil
 		})
 	}
-	_ = g.Wait() // nothing fails
+	_ = g.Wait() // the goroutines never fail
 	bound := make(map[string]bool, len(uids))
 	for _, uid := range uids {
 		bound[uid] = true
@@ -227,14 +227,14 @@ func (d *Dispatch) declareAllProbes(v *store.View) {
 	d.deps.Probes.Keep(func(uid string) bool { return bound[uid] }, v.Revision())
 }
 
-// declareBatch is how many pods' probes one goroutine declares in a row.
+// declareBatch is the number of pods per goroutine in declareAllProbes.
 const declareBatch = 1000
 
 func (d *Dispatch) declare(p *fleet.Pod) {
 	d.deps.Probes.Declare(p.UID, p.Key(), p.Node(), p.Epoch, probes.Declared(p.Pod, p.Current(), time.Now()))
 }
 
-// shouldRun tells whether a pod that is bound is to run: its holder has not ended it for good.
+// shouldRun reports whether a bound pod belongs in its node's assignments: it is not stopped, and not withheld after a restore.
 func (d *Dispatch) shouldRun(v *store.View, p *fleet.Pod) bool {
 	return !p.Stopped() && (d.deps.Restored == nil || d.deps.Restored.MayAssign(v, p))
 }
@@ -245,12 +245,12 @@ func (d *Dispatch) indexedLocked(revision int64) {
 	d.indexAdvanced = make(chan struct{})
 }
 
-// Wait returns once there is what sessions need; it fails only when ctx ends.
+// Wait blocks until the indexes have caught up with the cache. It fails only if ctx is canceled.
 func (d *Dispatch) Wait(ctx context.Context) error {
 	return d.waitIndexed(ctx, d.deps.Cache.View().Revision())
 }
 
-// waitIndexed waits until the indexes are of that revision or a later one.
+// waitIndexed blocks until the indexes have reached the revision.
 func (d *Dispatch) waitIndexed(ctx context.Context, revision int64) error {
 	for {
 		d.mu.Lock()
@@ -313,11 +313,11 @@ func (d *Dispatch) apply(changes store.Changes) {
 			}
 			d.wakeLocked(d.bound[name])
 		case store.PodStatuses:
-			if c.Record == nil || c.Record.Value.(*spec.ReportedStatus).Stopped { // most are what the agent has just said itself
+			if c.Record == nil || c.Record.Value.(*spec.ReportedStatus).Stopped { // other status changes do not affect assignments
 				d.wakeLocked(d.bound[name])
 			}
 		case store.Config:
-			if c.Key == restored.Key { // what counted for nothing counts now
+			if c.Key == restored.Key { // withheld bindings may have become valid
 				for _, s := range d.sessions {
 					s.wake()
 				}
@@ -330,7 +330,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 			}
 		case store.ConfigMaps, store.Secrets:
 			for _, s := range d.sessions {
-				s.wake() // whether a node's pods use it is looked up there
+				s.wake() // each session checks whether its pods use the object
 			}
 		case store.NodeNetworks, store.NodeFacts:
 			if c.Key.Family == store.NodeFacts && !d.routeChangedLocked(c.Key.Name, c.Record) {
@@ -351,7 +351,7 @@ func (d *Dispatch) apply(changes store.Changes) {
 	d.indexedLocked(changes.Revision)
 }
 
-// nameOf finds a pod by its uid. What the index, which may be behind, does not have yet is looked for in the view.
+// nameOf returns the name of the pod with the given UID. It falls back to scanning the view, because the index may lag behind.
 func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	d.mu.Lock()
 	n, ok := d.names[uid]
@@ -367,9 +367,8 @@ func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 	return spec.ObjectName{}, false
 }
 
-// assigned returns what a session's node is to run: its bindings but for those that it has ended for good. The view
-// alone counts; the index says where to look beside what was sent already. It may be behind the view, so a full set waits for it: where
-// it is ahead instead, what has left the node since is left out.
+// assigned returns the pods that the session's node should run according to v. The index and the pods already sent only supply
+// the names to look up. The index may lag behind v, so a full sync must call waitIndexed first.
 func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	names := map[spec.ObjectName]bool{}
 	for _, was := range s.sent {
@@ -382,7 +381,7 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
 			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
-				continue // this agent may neither start it nor declare it dead
+				continue // it may have run under another data directory, so this agent must not start it or report its end
 			}
 			pods = append(pods, p)
 		}

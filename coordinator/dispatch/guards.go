@@ -14,15 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// RestartLimiter is what the sessions need of coordinator/restarts.
+// RestartLimiter decides which pods may be restarted after a liveness failure. *restarts.Table implements it.
 type RestartLimiter interface {
-	// Permit is how the restart guard stands for a pod's binding; false where there is none.
+	// Permit returns the restart permit for a pod's binding, or false if no limiter applies to the pod.
 	Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool)
-	// Observe takes in what a node's agent says of the restarts of its pods.
+	// Observe records the restart reports of a node's agent.
 	Observe(node string, words []spec.RestartReport)
 }
 
-// sendRestartPermits sends how the restart guards stand for the pods that the agent was told of, if that has changed.
+// sendRestartPermits sends the restart permits of all assigned pods, if any of them has changed.
 func (d *Dispatch) sendRestartPermits(stream agentv1.AgentService_ConnectServer, s *session) error {
 	if d.deps.Restarts == nil {
 		return nil
@@ -32,7 +32,7 @@ func (d *Dispatch) sendRestartPermits(stream agentv1.AgentService_ConnectServer,
 	for _, sent := range s.sent {
 		p, ok := fleet.LookupPod(v, sent.name)
 		if !ok || p.Epoch != sent.epoch {
-			continue // there is a new assignment on its way
+			continue // a newer assignment will follow
 		}
 		if g, ok := d.deps.Restarts.Permit(v, &p); ok {
 			now = append(now, g)
@@ -46,7 +46,7 @@ func (d *Dispatch) sendRestartPermits(stream agentv1.AgentService_ConnectServer,
 	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: wire.RestartPermitsToProto(now)}})
 }
 
-// handleRestarts hands on what an agent says of restarts, as long as its session is the node's.
+// handleRestarts passes restart reports to the limiter, unless a newer session has replaced s.
 func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) error {
 	reports, err := wire.RestartReportsFromProto(pb)
 	if err != nil {

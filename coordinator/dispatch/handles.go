@@ -9,13 +9,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// handles are what an agent's numbers for probes and containers stand for, in one session. A number is never used again.
+// handles maps the numbers that an agent uses in results and usage reports to probes and containers. A session never reuses a number.
 type handles struct {
 	last uint32
-	pods []handleRange // by first
+	pods []handleRange // sorted by first
 }
 
-// handleRange are the numbers of a pod: from first on, one for each kind of probe of each container, whether it has such a probe or not.
+// handleRange contains the consecutive handles of one pod. Each container has one handle per probe kind, even for probes that it lacks.
 type handleRange struct {
 	first      uint32
 	uid        string
@@ -24,7 +24,7 @@ type handleRange struct {
 	probes     []probes.Handle
 }
 
-// declare agrees the numbers of a pod and returns the first.
+// declare allocates the handles of a pod and returns the first one.
 func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
 	of := handleRange{first: h.last + 1, uid: p.UID, epoch: p.Epoch}
 	for _, c := range p.Spec.AllContainers() {
@@ -42,8 +42,8 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find returns the pod that a number is of, and its place there; nil when it is no longer agreed, or never was. near may be the pod of
-// the number before.
+// find returns the range that contains a handle and the offset within it, or nil if the handle is unknown. near is an optional
+// hint, usually the result of the previous call.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

@@ -15,52 +15,53 @@ import (
 )
 
 const (
-	// maxHandshakes limits the handshakes of known agents at a time, and as many of connections that only claim to be agents. One that takes
-	// longer than handshakeSlotTimeout is no longer counted.
+	// maxHandshakes limits concurrent handshakes, separately for known agents and for peers that only claim to be agents. A
+	// handshake stops counting after handshakeSlotTimeout.
 	maxHandshakes        = 64
 	handshakeSlotTimeout = time.Second
 	// ConnectionTimeout is how long a client may take to connect.
 	ConnectionTimeout = 20 * time.Second
-	// maxAgents limits the names of known agents. A coordinator serves fewer agents than that.
+	// maxAgents limits the cache of known agents. It is larger than any supported fleet.
 	maxAgents = 20_000
-	// maxUnauthAge is how long a connection without a client certificate may last.
+	// maxUnauthAge limits the lifetime of a connection without a client certificate.
 	maxUnauthAge = time.Minute
 
-	// maxUnauthBytes limits the memory of all connections whose peers have not shown a certificate. 5,000 agents that wait for their
-	// handshakes fit in. The others are costs in bytes, rounded up: of a connection that waits, of the handshake, and of what gRPC and its
-	// calls take when it is over.
+	// maxUnauthBytes limits the total memory of connections that have not presented a certificate. It is enough for 5,000 waiting
+	// agents. The costs estimate the bytes that one connection needs while it waits, during the handshake, and afterwards in
+	// gRPC.
 	maxUnauthBytes = 64 << 20
 	waitingCost    = 10 << 10
 	handshakeCost  = 32 << 10
 	unauthCost     = 64 << 10
 )
 
-// Handshakes are the credentials of the server for callers with a client certificate. Callers without one are handed to another server,
-// which accepts them from Strangers.
+// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
+// returned by Unauthenticated.
 //
-// Agents wait for each other, and other callers do not wait: when thousands of agents return at once, each handshake costs a millisecond of
-// a processor, and a user's request would have to wait for all of them. An agent that has been here before is known by the name that it asks
-// for. It does not wait for strangers that claim to be agents, and its connection is not limited.
+// Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Agents therefore
+// queue for handshake slots, while other clients do not. An agent that has connected before is recognized by its SNI name. It
+// uses a separate queue and is exempt from the memory limit, so peers that only claim to be agents cannot block it.
 type Handshakes struct {
 	credentials.TransportCredentials
 	limit connlimit.Limit
-	// agents has the names by which known agents ask for the coordinator. A name can be overheard, so it is valid for one connection,
-	// and again after each handshake with a node's certificate.
+	// agents contains the SNI names of known agents. SNI is sent in plain text, so each connection consumes the name, and only a
+	// handshake with a node certificate adds it again.
 	agents *lru.Cache[string, struct{}]
-	// knownSlots are for known agents, claimed for other connections that claim to be agents. These wait for at most patience.
+	// knownSlots is for known agents. unknownSlots is for other peers that claim to be agents, which proceed without a slot after
+	// maxWait.
 	knownSlots, unknownSlots slots
 	maxWait                  time.Duration
 	unauth                   *unauthListener
-	// Stop ends handshakes and the connections of strangers. A gRPC server that stops waits for each peer that has not begun to speak
-	// HTTP/2, and a silent one makes it wait for ConnectionTimeout.
+	// Stop aborts all handshakes and closes unauthenticated connections. Without it, a silent peer could delay the shutdown of
+	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
-	life context.Context // ends with Stop
+	life context.Context // canceled by Stop
 }
 
-// NewHandshakes builds the credentials. An agent that is not known yet waits for its turn for at most patience, which must be much shorter
-// than its lease: strangers take turns, too.
+// NewHandshakes returns the credentials for cfg. maxWait limits how long an unknown agent waits for a slot. It must be much
+// shorter than the lease TTL, because unauthenticated peers can occupy the slots.
 func NewHandshakes(cfg *tls.Config, maxWait time.Duration) *Handshakes {
-	agents, _ := lru.New[string, struct{}](maxAgents) // fails for a negative size only
+	agents, _ := lru.New[string, struct{}](maxAgents) // fails only for an invalid size
 	life, stop := context.WithCancel(context.Background())
 	return &Handshakes{
 		TransportCredentials: credentials.NewTLS(cfg),
@@ -97,8 +98,7 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
-	// The name that the client asks for (SNI) is in plain text at the beginning. The wait comes before crypto/tls sees the connection,
-	// because a handshake that waits takes more than twice the memory.
+	// Peek at the SNI name in the ClientHello. Waiting for a slot inside crypto/tls would take more than twice the memory.
 	first := make([]byte, 512)
 	n, err := conn.Read(first)
 	if err != nil {
@@ -118,7 +118,7 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		if err == nil {
 			defer release()
 		}
-		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // the wait does not count
+		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // restart the timeout after the wait
 			return nil, credentials.TLSInfo{}, err
 		}
 	}
@@ -130,7 +130,7 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	return secure, info.(credentials.TLSInfo), nil
 }
 
-// peekedConn is a connection whose first bytes have been read already.
+// peekedConn replays the bytes that were already read from a connection.
 type peekedConn struct {
 	net.Conn
 	first []byte
@@ -147,8 +147,8 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Unauthenticated accepts the connections of callers without a client certificate. TLS is complete on them: the server that accepts them needs no
-// credentials.
+// Unauthenticated returns a listener for connections without a client certificate. Their TLS handshake is complete, so the server
+// that accepts them needs no credentials.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
 // unauthListener is a listener that gets its connections from Handshakes.
@@ -158,9 +158,10 @@ type unauthListener struct {
 	close  sync.Once
 }
 
-// offer hands a connection on, or closes it when the listener is closed. The connection ends with ctx.
+// offer passes conn to Accept, or closes it if the listener is closed. The connection is closed after maxUnauthAge or when ctx is
+// canceled.
 func (s *unauthListener) offer(ctx context.Context, conn net.Conn) {
-	// Deadlines do not do here: gRPC clears that of a connection when it has been handed on.
+	// A deadline would not work, because gRPC clears it after the connection is handed over.
 	ctx, cancel := context.WithTimeout(ctx, maxUnauthAge)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	c := &unauthConn{conn, func() { stop(); cancel() }}
@@ -187,7 +188,7 @@ func (s *unauthListener) Close() error {
 
 func (s *unauthListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// unauthConn is a connection that ends by itself.
+// unauthConn stops its lifetime timer when it is closed.
 type unauthConn struct {
 	net.Conn
 	closed func()

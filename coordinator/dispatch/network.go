@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// nodesChunk is how many nodes go into one message about the network.
+// nodesChunk is the maximum number of nodes in one Network message.
 const nodesChunk = 2000
 
-// routeInfo are the facts of a node that its peers route by.
+// routeInfo is the part of a node's info that other nodes need for routing.
 type routeInfo struct{ address, network string }
 
-// routeChangedLocked records a node's facts, nil if they were deleted, and reports whether its peers are affected. Facts change with each
-// pull, and that must not wake all sessions.
+// routeChangedLocked records a node's info and reports whether its routing has changed. rec is nil for a deleted node. Node info
+// changes with every image pull, which must not wake all sessions.
 func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	if rec == nil {
 		delete(d.routes, node)
@@ -30,7 +30,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 	return d.routes[node] != before
 }
 
-// mark notes that a node's part of the network may have changed; "" stands for all nodes.
+// mark records that the route to a node may have changed. The empty name marks all nodes.
 func (s *session) mark(node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -45,8 +45,7 @@ func (s *session) takeMarked() map[string]bool {
 	return marked
 }
 
-// sendNetwork sends what has changed of the pod network since the last time, or everything, to a node that takes part in it.
-// The view alone counts: marks only say where to look.
+// sendNetwork sends the changed routes of the pod network, or all routes in a full sync. It skips agents outside the pod network.
 func (d *Dispatch) sendNetwork(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
 	names := s.takeMarked()
 	if !s.inNetwork || !full && len(names) == 0 {
@@ -99,7 +98,7 @@ func (d *Dispatch) sendNetwork(stream agentv1.AgentService_ConnectServer, s *ses
 	return nil
 }
 
-// networkNode is a node as its peers see it; false for one whose pods they do not reach.
+// networkNode returns the route to a node's pods, or false if there is none.
 func networkNode(v *store.View, name string) (spec.NetworkNode, bool) {
 	n, _ := fleet.LookupNode(v, name)
 	if n.Network == nil || !n.InNetwork() {

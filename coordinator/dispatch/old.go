@@ -10,14 +10,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// bindingID names what an agent holds under one binding.
+// bindingID identifies one binding of a pod.
 type bindingID struct {
 	uid   string
 	epoch int64
 }
 
-// oldBindings are the old bindings of a session's node whose processes its agent can speak for: it has the data directory that they were
-// started from.
+// oldBindings returns the node's old bindings that were started from this agent's data directory. The agent cannot know whether
+// the processes of any other binding have exited.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -40,7 +40,7 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	return old, nil
 }
 
-// deleteOldBindings takes in that nothing runs any more of old bindings, so that their names are free.
+// deleteOldBindings deletes old bindings whose processes have exited, which unblocks the fenced pods that wait for them.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn
@@ -48,14 +48,14 @@ func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error
 			txn.Then = append(txn.Then, store.Write{Key: k})
 		}
 		if _, err := d.deps.Store.Commit(ctx, txn); err != nil {
-			return fmt.Errorf("end old bindings: %w", err)
+			return fmt.Errorf("delete old bindings: %w", err)
 		}
 	}
 	return nil
 }
 
-// releaseStopped takes in what an agent says of bindings that its node does not have: the old ones among them that it has stopped have ended. An
-// error ends the session, and the next one says it all again.
+// releaseStopped deletes the old bindings that the agent reports as stopped. An error ends the session, and the agent repeats its
+// reports in the next one.
 func (d *Dispatch) releaseStopped(s *session, notYours []*spec.ReportedStatus) error {
 	if !slices.ContainsFunc(notYours, func(h *spec.ReportedStatus) bool { return h.Stopped }) {
 		return nil

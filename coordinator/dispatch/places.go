@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// slots are how many of something go on at a time.
+// slots is a semaphore whose slots are released automatically after a timeout.
 type slots chan struct{}
 
-// acquire waits for a place; leave gives it up, as does limit: who is slow is no longer counted.
+// acquire waits for a free slot. The slot is freed by release or after limit, so that a slow peer cannot block others.
 func (p slots) acquire(ctx context.Context, limit time.Duration) (release func(), err error) {
 	select {
 	case <-ctx.Done():

@@ -11,7 +11,7 @@ type Registry struct {
 // NewRegistry returns an empty registry.
 func NewRegistry() *Registry { return &Registry{sessions: map[string]*session{}} }
 
-// Wake has sessions look for something new to tell their agents.
+// Wake makes the sessions of these nodes check for updates to send.
 func (r *Registry) Wake(nodes []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -26,14 +26,14 @@ func (r *Registry) wakeLocked(node string) {
 	}
 }
 
-// Connected tells whether a node's session is up.
+// Connected reports whether a node has an open session.
 func (r *Registry) Connected(node string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.sessions[node] != nil
 }
 
-// admit puts the session in the place of an older one of its node.
+// admit registers a session and cancels the previous session of its node.
 func (r *Registry) admit(s *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// maxChunkBytes bounds one message of a set that comes in several; what is one object is sent whole.
+// maxChunkBytes is the size at which a list is split into several messages. A single object is never split.
 const maxChunkBytes = 1 << 20
 
 // drainDelay is how long a pod keeps running after it has left its Services. It covers the update of all nodes' rules and the TTL of
 // DNS answers, so a program that exits at SIGTERM loses no request.
 const drainDelay = time.Second
 
-// draining reports whether the agent must not learn yet that a pod has to end. The session is woken when the delay is over.
+// draining reports whether a pod's stop request must still be withheld from the agent. The session is woken when the delay is over.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
 	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil {
@@ -37,7 +37,7 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	return time.Since(sent.drainStart) < delay
 }
 
-// sendServices sends the ready endpoints of the Services that have changed since the last time, or of all.
+// sendServices sends the routes of the changed Services, or of all Services in a full sync.
 func (d *Dispatch) sendServices(stream agentv1.AgentService_ConnectServer, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	m := &agentv1.Services{Full: full}

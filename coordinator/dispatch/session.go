@@ -30,18 +30,16 @@ import (
 )
 
 const (
-	// helloTimeout is how long a new stream may take to say Hello.
+	// helloTimeout is how long an agent may take to send Hello on a new stream.
 	helloTimeout = 5 * time.Second
-	// localPodsTimeout is how long an agent may take to say what it holds: less than it waits for its assignments.
+	// localPodsTimeout is how long an agent may take to list its local pods. It is shorter than the agent's timeout for the full sync.
 	localPodsTimeout = 4 * time.Second
-	// maxOpening is how many sessions are being opened at a time: the store writes their leases together. One that takes longer than
-	// openSlotTimeout, because its agent is slow, is no longer counted.
+	// maxOpening limits how many sessions are opened concurrently. A slow session stops counting after openSlotTimeout.
 	maxOpening      = 64
 	openSlotTimeout = 2 * time.Second
-	// maxChunkPods is how many assignments go into one message at most, which maxChunkBytes bounds, too.
+	// maxChunkPods limits the assignments in one message, in addition to maxChunkBytes.
 	maxChunkPods = 200
-	// maxQueued bounds the messages that wait for a slow agent: one more ends the session, and the next one starts with a
-	// full set.
+	// maxQueued limits the messages queued for a slow agent. An overflow ends the session, and the next session starts with a full sync.
 	maxQueued = 256
 )
 
@@ -50,52 +48,51 @@ var (
 	errStopping  = status.Error(codes.Unavailable, "the coordinator is stopping")
 	errReplaced  = status.Error(codes.Aborted, "a newer session of this node has opened")
 	errSlow      = status.Error(codes.ResourceExhausted, "the agent does not keep up with its messages")
-	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent does not say what it holds")
+	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent did not list its local pods in time")
 	errLease     = fmt.Errorf("the session is over: %w", lease.ErrSealed)
 )
 
-// session is one agent's Connect stream with what was agreed in it.
+// session is the state of one agent's Connect stream.
 type session struct {
 	node   string
 	number int64
-	// instance is that of the agent's data directory.
+	// instance identifies the agent's data directory.
 	instance string
-	// remote is the agent's end of the connection: the session's other streams come through it, too.
+	// remote is the agent's address. All other streams of the session must come from the same connection.
 	remote string
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	woken  chan struct{}
 	out    chan *agentv1.ConnectResponse
 
-	// inNetwork is whether the node takes part in the flat pod network.
+	// inNetwork is true if the node is part of the pod network.
 	inNetwork bool
 
-	// sent, sentNodes and sentOwn are owned by the sending goroutine.
-	sent      map[string]sentPod
-	sentNodes map[string]spec.NetworkNode // by name
-	sentOwn   netip.Prefix
-	// sentServices and sentConfigs are too: what the agent was told of Services, and the revisions of what its pods use.
+	// The sent fields record the state that the agent has received. Only the sending goroutine uses them.
+	sent         map[string]sentPod
+	sentNodes    map[string]spec.NetworkNode // by name
+	sentOwn      netip.Prefix
 	sentServices map[spec.ObjectName]*spec.ServiceRoute
 	sentConfigs  map[spec.ConfigKey]int64
 	sentPermits  []spec.RestartPermit
 	sentSpare    bool
 	sentStandby  *agentv1.StandbyImages
 
-	// old are the old bindings from before this session that its agent has not named yet. They are owned by the receiving goroutine.
+	// old contains the old bindings that the agent has not yet reported in this session. Only the receiving goroutine uses it.
 	old map[bindingID]store.Key
 
 	mu      sync.Mutex
-	marked  map[string]bool // nodes whose part of the network may have changed; "" stands for all
+	marked  map[string]bool // nodes whose routes may have changed; "" means all
 	handles handles
 }
 
-// sentPod is what an agent was told of a pod.
+// sentPod is the state of a pod as last sent to the agent.
 type sentPod struct {
 	name            spec.ObjectName
 	epoch, revision int64
 	stop            bool
 	handle          uint32
-	// ending is whether the agent knows that the pod has to end. drainStart is set while that is held back.
+	// ending is true once the agent was asked to stop the pod. drainStart is set while that request is delayed.
 	ending     bool
 	drainStart time.Time
 }
@@ -116,7 +113,7 @@ func (s *session) send(m *agentv1.ConnectResponse) {
 	}
 }
 
-// Connect implements AgentService: one session from Hello to its end.
+// Connect implements AgentService. It opens the node's lease, sends a full sync, and then exchanges updates until the session ends.
 func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	hello, err := d.receiveHello(stream)
 	if err != nil {
@@ -125,7 +122,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	log := d.deps.Log.With("node", hello.GetNode(), "session", hello.GetSession())
-	// A session that is open is late when its renewals are: those that wait here are not open yet.
+	// Wait before opening the lease, because the leader expects timely renewals from then on.
 	release, err := d.opening.acquire(ctx, openSlotTimeout)
 	if err != nil {
 		return err
@@ -154,7 +151,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	defer d.dismiss(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// What is said of the node is compared with, and the full set comes from, a copy at or after the revision of the lease's record.
+	// The fence requires that the full sync comes from a view that includes the opened lease.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -193,7 +190,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if err := d.sendServices(stream, s, services, true); err != nil {
 		return err
 	}
-	// What is old by now is in no assignment of this session, so the agent starts nothing of it any more.
+	// Bindings that are already old cannot appear in this session's assignments, so the agent will not start them again.
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -208,7 +205,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	}
 	release()
 	received := make(chan error, 1)
-	go func() { received <- d.receive(stream, s) }() // ends with the stream, which ends with this handler
+	go func() { received <- d.receive(stream, s) }() // exits when this handler returns
 	err = d.sendLoop(stream, s, services, received)
 	log.Info("session ended", "err", err)
 	return err
@@ -253,10 +250,10 @@ func (d *Dispatch) receiveHello(stream agentv1.AgentService_ConnectServer) (*age
 	}
 }
 
-// maxLocalPods bounds what a node holds.
+// maxLocalPods limits the number of local pods that an agent may report.
 const maxLocalPods = 5000
 
-// receiveLocalPods waits for what the node holds.
+// receiveLocalPods reads the agent's list of local pods, which confirms bindings after a restore.
 func (d *Dispatch) receiveLocalPods(stream agentv1.AgentService_ConnectServer, s *session) error {
 	late := time.AfterFunc(localPodsTimeout, func() { s.cancel(errLocalPods) })
 	defer late.Stop()
@@ -302,7 +299,7 @@ func (d *Dispatch) dismiss(s *session) {
 	d.requests.drop(s)
 }
 
-// remote returns the address of the other end of a call's connection.
+// remote returns the peer address of a gRPC call.
 func remote(ctx context.Context) string {
 	if p, ok := peer.FromContext(ctx); ok {
 		return p.Addr.String()
@@ -310,7 +307,7 @@ func remote(ctx context.Context) string {
 	return ""
 }
 
-// storeNodeInfo stores what the agent says of its node, if that has changed.
+// storeNodeInfo writes the node info that an agent reports, if it has changed.
 func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.NodeFacts) error {
 	facts, err := wire.NodeInfoFromProto(pb)
 	if err != nil {
@@ -323,14 +320,14 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 	}
 	for {
 		if rec.Revision != 0 && wire.Equal(rec.Value, facts) {
-			return nil // most that come back say the same
+			return nil // the usual case for a reconnecting agent
 		}
 		txn := store.Txn{
 			If:   []store.Cond{{Key: key, Revision: rec.Revision}},
 			Then: []store.Write{{Key: key, Value: facts}},
 		}
 		if rec.Revision == 0 {
-			// A node comes into being with its first word; what was said of it before stays.
+			// Create the Node object on the first connection, unless it already exists.
 			object := store.Key{Family: store.Nodes, Name: node}
 			if _, err := d.deps.Store.Get(ctx, object); errors.Is(err, store.ErrNotFound) {
 				meta := spec.Meta{Name: node, UID: fleet.NewUID(), CreateTime: time.Now(), Generation: 1}
@@ -344,12 +341,12 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 			return err
 		}
 		if rec, err = d.deps.Store.Get(ctx, key); err != nil && !errors.Is(err, store.ErrNotFound) {
-			return fmt.Errorf("read facts of node %s: %w", node, err)
+			return fmt.Errorf("read info of node %s: %w", node, err)
 		}
 	}
 }
 
-// sendLoop is the only sender of the stream after the first set.
+// sendLoop sends all messages after the full sync. No other goroutine may send on the stream.
 func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *session, services *endpoints.Watch, received <-chan error) error {
 	for {
 		var err error
@@ -382,7 +379,7 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 	}
 }
 
-// sendAssignments sends what has changed since the last time, or everything.
+// sendAssignments sends the changes to the node's pods, or all its pods in a full sync.
 func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
@@ -391,7 +388,7 @@ func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s 
 		}
 	}
 	pods := d.assigned(s, v)
-	// What a pod is made of is there before the pod.
+	// ConfigMaps and Secrets must arrive before the pods that use them.
 	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
 		return err
 	}
@@ -416,7 +413,7 @@ func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s 
 		}
 		s.sent[p.UID] = is
 		a := assignment(p, is.handle)
-		// The report of a start may have been lost with a data directory, or be newer than a restored snapshot.
+		// The pod may have started without a stored report, if a data directory was lost or the store was restored from a snapshot.
 		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
 		if d.deps.Restarts != nil {
 			_, a.Guarded = d.deps.Restarts.Permit(v, p)
@@ -459,7 +456,7 @@ func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s 
 	return nil
 }
 
-// chunkLen is how many assignments, from the first on, go into one message: one at least.
+// chunkLen returns how many leading assignments fit in one message. The first one always fits.
 func chunkLen(set []*agentv1.Assignment) int {
 	size := 0
 	for i, a := range set {
@@ -483,7 +480,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	switch now := p.Current(); {
 	case now != nil:
 		a.Finished = now.Status.Phase.Final()
-	case p.Reported != nil: // of an earlier binding: its counts go on
+	case p.Reported != nil: // carry over the restart counts from an earlier binding
 		a.Restarts = map[string]int32{}
 		for _, list := range [][]spec.ContainerStatus{p.Reported.Status.InitContainers, p.Reported.Status.Containers} {
 			for i := range list {
@@ -494,7 +491,7 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 	return a
 }
 
-// receive takes in what the agent says until the stream ends.
+// receive handles the agent's messages until the stream ends.
 func (d *Dispatch) receive(stream agentv1.AgentService_ConnectServer, s *session) error {
 	for {
 		m, err := stream.Recv()
@@ -525,7 +522,7 @@ func (d *Dispatch) receive(stream agentv1.AgentService_ConnectServer, s *session
 	}
 }
 
-// handleResults folds in a batch. Handles that are no longer agreed are of pods that are gone: their results are dropped.
+// handleResults records a batch of probe results. It drops results with unknown handles, which belong to removed pods.
 func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 	batch, err := wire.ResultsFromProto(pb)
 	if err != nil {
@@ -562,7 +559,7 @@ func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 			return status.Errorf(codes.InvalidArgument, "events: %v", err)
 		}
 		event.Source, event.Node = "agent", s.node
-		// A node speaks of the pods it holds, and of itself.
+		// A node may report events only about itself and about its own pods.
 		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !d.isBoundTo(s.node, event.Involved) {
 			continue
 		}
@@ -577,7 +574,7 @@ func (d *Dispatch) isBoundTo(node string, ref spec.ObjectRef) bool {
 	return ref.Kind == "Pod" && ok && b.Node == node
 }
 
-// Renew implements AgentService. Its handler touches the node's slot only: it waits for nothing else.
+// Renew implements AgentService. Renewals have a separate stream and need no store access, so other traffic cannot delay them.
 func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
@@ -611,8 +608,8 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	}
 }
 
-// skewed tells whether two versions "MAJOR.MINOR.…" are more than one minor version apart. A version that is not of
-// this form, such as that of a build from a work tree, goes with every other.
+// skewed reports whether two versions are more than one minor version apart. A version that does not start with MAJOR.MINOR, such
+// as a development build, is compatible with all others.
 func skewed(a, b string) bool {
 	var aMajor, aMinor, bMajor, bMinor int
 	if _, err := fmt.Sscanf(a, "%d.%d", &aMajor, &aMinor); err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// sendStandbyImages sends the images that the node should pull ahead, if they have changed. Of the pods' Secrets it sends only the registry
-// credentials in their pull secrets.
+// sendStandbyImages sends the images that the node should pull ahead, if they have changed. It includes only the registry
+// credentials from the pull secrets, and no other Secret data.
 func (d *Dispatch) sendStandbyImages(stream agentv1.AgentService_ConnectServer, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil

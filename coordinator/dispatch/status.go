@@ -21,20 +21,21 @@ import (
 
 const maxStatuses = 500
 
-// pendingStatus is one status on its way into the store.
+// pendingStatus is a pod status that is waiting to be written.
 type pendingStatus struct {
 	name   spec.ObjectName
 	report *spec.ReportedStatus
 	from   *session
 }
 
-// notYours tells whether it is of no binding that its node has: of an earlier one, or of another node's. The view may be behind a newer one.
+// notYours reports whether the status belongs to an outdated binding or to another node. It returns false if the view is too old
+// to decide.
 func (p *pendingStatus) notYours(v *store.View) bool {
 	binding, epoch, ok := store.Get[*spec.Binding](v, store.BindingKey(p.name))
 	return v.Revision() >= p.report.Epoch && (!ok || epoch != p.report.Epoch || binding.UID != p.report.UID || binding.Node != p.from.node)
 }
 
-// statusQueue holds at most one status a pod: the latest wins. Pods bound it: what no pod has is answered at once.
+// statusQueue is a FIFO queue that keeps only the latest status of each pod, so the number of pods limits its size.
 type statusQueue struct {
 	mu    sync.Mutex
 	byPod map[spec.ObjectName]pendingStatus
@@ -46,10 +47,10 @@ func newStatusQueue() *statusQueue {
 	return &statusQueue{byPod: map[spec.ObjectName]pendingStatus{}, ready: make(chan struct{}, 1)}
 }
 
-// put queues what was just said.
+// put queues a newly received status.
 func (q *statusQueue) put(p pendingStatus) { q.add(p, true) }
 
-// putBack queues what was taken and could not be written, unless something newer was said meanwhile.
+// putBack requeues a status that could not be written, unless a newer one has arrived.
 func (q *statusQueue) putBack(p pendingStatus) { q.add(p, false) }
 
 func (q *statusQueue) add(p pendingStatus, newer bool) {
@@ -60,7 +61,7 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// Stopped is final, and spoken for by the session that spoke last: nothing is written for one that is over.
+	// A Stopped status is final and is never replaced. It is attributed to the latest session, because writes for closed sessions fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -88,12 +89,11 @@ func (q *statusQueue) take(n int) []pendingStatus {
 	return batch
 }
 
-// statusWriters is how many queues of statuses are written beside each other: while the store applies a round of one, the next of
-// another is made ready. More than that bring nothing more, and what else is written waits behind all their rounds.
+// statusWriters is the number of concurrent status writers. One prepares a batch while the store applies the other's batch. More
+// writers add no throughput and delay other writes.
 const statusWriters = 2
 
-// statusQueues are the statuses on their way into the store. All of a pod go through one queue, so that they are written one
-// after the other.
+// statusQueues shards statuses by pod, so that the statuses of one pod are written in order.
 type statusQueues struct {
 	seed   maphash.Seed
 	queues [statusWriters]*statusQueue
@@ -111,8 +111,8 @@ func (s *statusQueues) of(pod spec.ObjectName) *statusQueue {
 	return s.queues[maphash.Comparable(s.seed, pod)%statusWriters]
 }
 
-// handleStatuses queues what is of bindings of the node, and answers "not yours" to the rest: in the queue it would take the place of what
-// the pod's node says.
+// handleStatuses queues the statuses of the node's current bindings. It rejects all others immediately with NotYours, because
+// they could displace a valid status in the queue.
 func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error {
 	if n := len(batch.GetStatuses()); n > maxStatuses {
 		return status.Errorf(codes.InvalidArgument, "statuses: %d, at most %d", n, maxStatuses)
@@ -136,7 +136,7 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 		d.statuses.of(name).put(p)
 	}
 	s.ack(ack)
-	if batch.GetComplete() { // what the agent has not named does not run there
+	if batch.GetComplete() { // old bindings that the agent has not reported are not running
 		if err := d.deleteOldBindings(s.ctx, slices.Collect(maps.Values(s.old))); err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func (s *session) ack(a *agentv1.StatusAck) {
 	}
 }
 
-// writeStatuses writes what is queued in q, up to MaxOps pods at a time.
+// writeStatuses writes the statuses from q in batches of up to store.MaxOps, until ctx is canceled.
 func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) error {
 	for {
 		select {
@@ -171,14 +171,13 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) error {
 	}
 }
 
-// sameStatus tells whether two statuses would be kept as the same bytes. Mostly they are equal field by field, as when agents come back and say
-// it all again, which costs less to see.
+// sameStatus reports whether two statuses have the same encoding. It tries the cheaper comparisons first, because reconnecting
+// agents resend all their statuses unchanged.
 func sameStatus(a, b *spec.ReportedStatus) bool {
 	return !obviouslyDiffer(a, b) && (reflect.DeepEqual(a, b) || wire.Equal(a, b))
 }
 
-// obviouslyDiffer tells at a glance that statuses are not the same: comparing them whole costs much more. Those that it does not tell apart
-// may be.
+// obviouslyDiffer compares the fields that change most often. A false result is not conclusive.
 func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 	return a.Epoch != b.Epoch || a.Stopped != b.Stopped || a.Status.Phase != b.Status.Phase ||
 		!slices.EqualFunc(a.Status.Conditions, b.Status.Conditions, func(x, y spec.Condition) bool {
@@ -186,9 +185,8 @@ func obviouslyDiffer(a, b *spec.ReportedStatus) bool {
 		})
 }
 
-// writeBatch writes each status under the conditions that the binding is still of its epoch and the lease still that of
-// its session. It reports whether the round is over: an unknown outcome is written again, which changes nothing if it
-// had been.
+// writeBatch writes and acknowledges statuses. Each write is conditional on the binding's epoch and on the session's lease. It
+// returns false if the batch must be retried, which is safe because the writes are idempotent.
 func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	v := d.deps.Cache.View()
 	acks := map[*session]*agentv1.StatusAck{}
@@ -210,7 +208,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	}
 	var txns []store.Txn
 	var writes []pendingStatus
-	var leases []int64 // the revisions that the writes are conditioned on
+	var leases []int64 // the lease revision in each write's condition
 	for _, p := range batch {
 		if p.notYours(v) {
 			answer(p, false)
@@ -218,17 +216,17 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		if old, _, ok := store.Get[*spec.ReportedStatus](v, store.StatusKey(p.name)); ok {
 			sameBinding := old.UID == p.report.UID && old.Epoch == p.report.Epoch
-			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() { // by an agent that has lost what it knew
+			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() { // keep a final phase even if the agent lost its state
 				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}
 			if sameStatus(old, p.report) || sameBinding && old.Stopped {
-				answer(p, true) // a steady fleet writes nothing, and Stopped is final
+				answer(p, true) // nothing has changed, or Stopped is already stored
 				continue
 			}
 		}
 		lease, ok := d.deps.Leases.Revision(p.from.node, p.from.number)
 		if !ok {
-			p.from.cancel(errLease) // its session is over: the next one says it again
+			p.from.cancel(errLease) // the agent resends the status in its next session
 			continue
 		}
 		txns = append(txns, store.Txn{
@@ -247,7 +245,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			if len(batch) > 1 {
 				return d.writeBatch(ctx, batch[:len(batch)/2]) && d.writeBatch(ctx, batch[len(batch)/2:])
 			}
-			// It will be said again, and refused again: nothing of it can be stored.
+			// This status is too large for the store, so a retry cannot succeed.
 			d.deps.Log.Error("status dropped", "pod", batch[0].name.String(), "node", batch[0].from.node, "err", err)
 			return true
 		}
@@ -269,9 +267,9 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					d.statuses.of(p.name).putBack(p) // a hold was written or taken back meanwhile
+					d.statuses.of(p.name).putBack(p) // a shutdown extension began or ended during the write
 				} else {
-					p.from.cancel(errLease) // its session is over: the next one says it again
+					p.from.cancel(errLease) // the agent resends the status in its next session
 				}
 				continue
 			}

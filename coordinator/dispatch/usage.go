@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// handleUsage keeps what a node uses. Containers whose handles are no longer agreed are of pods that are gone.
+// handleUsage records a usage report. It drops containers with unknown handles, which belong to removed pods.
 func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {
@@ -31,7 +31,7 @@ func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	s.mu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.sessions[s.node] == s { // else it is over, and what it said is forgotten
+	if d.sessions[s.node] == s { // ignore reports from closed sessions
 		d.deps.Usage.Put(s.node, r)
 	}
 	return nil

@@ -1,25 +1,24 @@
-// Package disruption says how disruption budgets stand and whether a pod may be evicted under them. It is pure. That two
-// evictions which were decided on the same counts are not both carried out is for the writer to hold: each rewrites the
-// state of every budget that it counted on.
+// Package disruption computes the status of PodDisruptionBudgets and decides whether they allow an eviction. It does no I/O. The
+// caller must serialize concurrent evictions, by rewriting the state record of each affected budget in the eviction's
+// transaction.
 package disruption
 
 import "github.com/musterhq/muster/internal/spec"
 
-// Pod is a pod as budgets see it.
+// Pod contains the state of a pod that matters to budgets.
 type Pod struct {
 	*spec.Pod
 	Phase spec.Phase
-	// Ready is whether it is shown ready.
 	Ready bool
-	// Leaving is whether it is on its way off its node: being deleted, or asked to stop.
+	// Leaving is true if the pod is being deleted or has a stop request.
 	Leaving bool
-	// Replicas is how many pods its workload is to have; meaningless for a bare pod.
+	// Replicas is the desired size of the pod's Deployment. It is ignored for bare pods.
 	Replicas int32
 }
 
 func (p *Pod) healthy() bool { return p.Ready && !p.Leaving && !p.Phase.Final() }
 
-// Count says how a budget stands among the pods of its namespace.
+// Count computes the status of a budget from the pods in its namespace.
 func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStatus {
 	var st spec.PodDisruptionBudgetStatus
 	existing, workloads := int32(0), map[string]bool{}
@@ -54,11 +53,11 @@ func Count(b *spec.PodDisruptionBudget, pods []Pod) spec.PodDisruptionBudgetStat
 	return st
 }
 
-// Exempt tells whether no budget has a say about a pod: it has not run yet, runs no more, or is leaving already.
+// Exempt reports whether a pod may be evicted regardless of budgets, because it is pending, finished or already leaving.
 func Exempt(p *Pod) bool { return p.Leaving || p.Phase == spec.PhasePending || p.Phase.Final() }
 
-// Allows tells whether a budget that stands so allows the eviction of a pod that it selects. A pod that is not ready may go
-// while enough others are healthy, for that takes nothing away.
+// Allows reports whether a budget with status st allows the eviction of a pod that it selects. An unready pod may be evicted if
+// enough other pods are healthy, or if the policy is AlwaysAllow.
 func Allows(b *spec.PodDisruptionBudget, st spec.PodDisruptionBudgetStatus, p *Pod) bool {
 	switch {
 	case Exempt(p):

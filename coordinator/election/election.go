@@ -1,6 +1,6 @@
-// Package election lets one coordinator at a time lead: whoever has written the leader's key, under a store lease that
-// it keeps alive. What a leader writes is conditioned on that key, so a deposed one's late write fails; nothing about
-// nodes is ever concluded from it.
+// Package election elects one coordinator as the leader. The leader owns a key in the store, attached to an etcd lease that it
+// keeps alive. All its writes are conditional on that key, so late writes of a deposed leader fail. This lease is unrelated to
+// node leases.
 package election
 
 import (
@@ -16,45 +16,44 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// ErrNotLeader means that this coordinator does not lead.
+// ErrNotLeader means that this coordinator is not the leader.
 var ErrNotLeader = errors.New("not the leader")
 
-// Key is the leader's record.
+// Key is the key that the leader owns.
 var Key = store.Key{Family: store.Leader, Name: "leader"}
 
-// retryDelay is the pause after the store has failed.
+// retryDelay is the pause after a store error.
 const retryDelay = 200 * time.Millisecond
 
-// Config is who stands for election.
+// Config configures an Elector.
 type Config struct {
-	// Owner is this run of the coordinator.
+	// Owner identifies this run of the coordinator.
 	Owner string
-	// TTL is how long a leader that is gone still counts; default 5 s, and 2 s where it is shorter.
+	// TTL is how long the key outlives a crashed leader. The default is 5 s and the minimum is 2 s.
 	TTL time.Duration
-	// Exclusive means that no other coordinator can be on this store: a leader's key that is found is of an earlier
-	// run, and is taken over at once.
+	// Exclusive means that no other coordinator can be active on the store, so an existing key is stale and is taken over immediately.
 	Exclusive bool
 }
 
-// Term is one leadership.
+// Term is one period of leadership.
 type Term struct {
-	// Owner is this run of the coordinator.
+	// Owner identifies the run of the coordinator that leads.
 	Owner string
-	// Revision is that of the leader's key.
+	// Revision is the revision at which the leader wrote its key.
 	Revision int64
 }
 
-// Cond is what every write of this term is conditioned on.
+// Cond returns the condition that every write of this term must include.
 func (t Term) Cond() store.Cond { return store.Cond{Key: Key, Revision: t.Revision} }
 
-// Elector stands for election again and again.
+// Elector campaigns for leadership, and campaigns again after each term.
 type Elector struct {
 	cfg   Config
 	store store.Store
 	log   *slog.Logger
 }
 
-// New builds an elector.
+// New returns an Elector. Call Run to campaign.
 func New(cfg Config, s store.Store, log *slog.Logger) *Elector {
 	if cfg.TTL == 0 {
 		cfg.TTL = 5 * time.Second
@@ -63,8 +62,8 @@ func New(cfg Config, s store.Store, log *slog.Logger) *Elector {
 	return &Elector{cfg: cfg, store: s, log: log}
 }
 
-// Run calls lead each time this coordinator is elected, with a context that ends with the leadership, until ctx ends or
-// lead fails while it leads. A lead that returns nil has resigned, and stands again. Run resigns before it returns.
+// Run calls lead for each term, with a context that is canceled when the leadership is lost. If lead returns nil, Run resigns and
+// campaigns again. Run resigns and returns when ctx is canceled, lead fails or the store is closed.
 func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term) error) error {
 	failing := false
 	for {
@@ -83,7 +82,7 @@ func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term
 		case errors.Is(err, ErrNotLeader):
 			e.log.Warn("leadership lost", "err", err)
 		case elected && err != nil:
-			return err // leading itself has failed
+			return err // lead failed
 		case err != nil && !failing:
 			failing = true
 			e.log.Warn("campaign failed", "err", err)
@@ -104,7 +103,7 @@ func pause(ctx context.Context) bool {
 	}
 }
 
-// campaign waits until the leader's key is this coordinator's.
+// campaign blocks until this coordinator owns the leader key.
 func (e *Elector) campaign(ctx context.Context) (Term, store.LeaseID, error) {
 	id, err := e.store.Grant(ctx, e.cfg.TTL)
 	if err != nil {
@@ -127,7 +126,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		}
 		free := store.Cond{Key: Key}
 		if i := slices.IndexFunc(recs, func(r store.Record) bool { return r.Key == Key }); i >= 0 {
-			// A key of our own is of an earlier term, or of a write that went unanswered: it is written anew, under this lease.
+			// A key with this run's ID is left from an earlier term or an unconfirmed write. Rewrite it under the new lease.
 			if !e.cfg.Exclusive && recs[i].Value.(*spec.Leadership).Owner != e.cfg.Owner {
 				if err := e.awaitVacancy(ctx, revision, id); err != nil {
 					return Term{}, err
@@ -150,7 +149,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 	}
 }
 
-// awaitVacancy blocks until the leader's key may have gone, keeping our own lease alive meanwhile.
+// awaitVacancy blocks until the leader key may have changed. It keeps the candidate's lease alive while it waits.
 func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseID) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -171,7 +170,7 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 				if !pause(ctx) {
 					return ctx.Err()
 				}
-				return nil // it may have gone meanwhile
+				return nil // the watch may have missed a change
 			}
 			for _, c := range changes.Changes {
 				if c.Key == Key {
@@ -182,14 +181,14 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 	}
 }
 
-// keepAlive asks once, and does not wait for an answer that would come too late.
+// keepAlive renews the lease once, and gives up when the next renewal is due.
 func (e *Elector) keepAlive(ctx context.Context, id store.LeaseID) error {
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.TTL/3)
 	defer cancel()
 	return e.store.KeepAlive(ctx, id)
 }
 
-// runTerm runs lead while the key is ours.
+// runTerm calls lead and cancels its context when the leadership is lost.
 func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead func(context.Context, Term) error) error {
 	defer e.revoke(id)
 	ctx, depose := context.WithCancelCause(ctx)
@@ -205,7 +204,7 @@ func (e *Elector) runTerm(ctx context.Context, t Term, id store.LeaseID, lead fu
 	return err
 }
 
-// renewLease keeps the lease alive until ctx ends. It returns why this coordinator leads no more.
+// renewLease keeps the lease alive. It returns nil when ctx is canceled, or the reason why the leadership was lost.
 func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	alive := time.NewTicker(e.cfg.TTL / 3)
 	defer alive.Stop()
@@ -231,7 +230,7 @@ func (e *Elector) renewLease(ctx context.Context, id store.LeaseID) error {
 	}
 }
 
-// watch follows the leader's key until ctx ends. It returns why this coordinator leads no more.
+// watch watches the leader key. It returns nil when ctx is canceled, or the reason why the leadership was lost.
 func (e *Elector) watch(ctx context.Context, t Term) error {
 	for after := t.Revision; ; {
 		w := e.store.Watch(ctx, after)
@@ -255,7 +254,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		}
 		recs, revision, err := e.store.List(ctx, store.Leader)
 		if err != nil {
-			continue // the watch says the same again
+			continue // the next watch fails with ErrCompacted again, which retries the list
 		}
 		if !slices.ContainsFunc(recs, func(r store.Record) bool { return r.Key == Key && r.Revision == t.Revision }) {
 			return fmt.Errorf("the leader's key changed by revision %d: %w", revision, ErrNotLeader)
@@ -264,11 +263,11 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 	}
 }
 
-// revoke gives the key back, so that the next leader need not wait. It is given a moment of its own.
+// revoke deletes the key, so that the next leader need not wait for the TTL. It has its own timeout because it also runs during shutdown.
 func (e *Elector) revoke(id store.LeaseID) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	if err := e.store.Revoke(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) && !errors.Is(err, store.ErrClosed) {
-		e.log.Warn("lease of the leadership not revoked", "err", err)
+		e.log.Warn("cannot revoke the leadership lease", "err", err)
 	}
 }

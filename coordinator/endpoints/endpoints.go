@@ -1,8 +1,8 @@
-// Package endpoints works out which pods are behind each Service: those that its selector chooses, that have an address and
-// have not finished. Nothing of it is stored: it follows from Services, pods, what agents say of them and what is believed of
-// their nodes, and the Table keeps it up to date from the changes of these. So a pod is in no Service any more as soon as its
-// unreadiness, its deletion or the verdict on its node is known here, without a write in between. A Service without a selector
-// has the Endpoints that a user stored.
+// Package endpoints computes the endpoints of each Service: the unfinished pods that match its selector and have an IP address. A
+// Service without a selector uses the Endpoints object that a user has stored.
+//
+// Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts, so a pod stops
+// receiving traffic without an extra write when it becomes unready, is deleted or loses its node.
 package endpoints
 
 import (
@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// member is a pod that Services may choose.
+// member is a pod that Services may select.
 type member struct {
 	labels   map[string]string
 	spec     *spec.PodSpec
@@ -40,40 +40,40 @@ type backend struct {
 // label is a label in a namespace.
 type label struct{ namespace, key, value string }
 
-// entry is one Service with the pods behind it.
+// entry is one Service with its endpoints.
 type entry struct {
-	service *spec.Service      // nil if only written exists
-	manual  *spec.Endpoints    // nil if no user wrote any, or if the Service selects pods
+	service *spec.Service      // nil if only an Endpoints object exists
+	manual  *spec.Endpoints    // written by a user; nil if the Service has a selector
 	route   *spec.ServiceRoute // cached for all sessions; nil after a change
 	indexed label              // its key in Table.selecting
 	members map[string]backend // by the pod's name
-	changed int64              // the newest revision that any of it follows from
+	changed int64              // latest revision of any input
 }
 
-// Table knows the endpoints of all Services. Its methods may be called from any goroutine.
+// Table contains the endpoints of all Services. It is safe for concurrent use.
 type Table struct {
 	cache *store.Cache
-	// filled is closed once everything has been looked at.
+	// filled is closed once the first view has been processed.
 	filled chan struct{}
 
 	mu       sync.Mutex
 	services map[string]map[string]*entry // by namespace and name
-	// pods are those of namespaces that have Services.
+	// pods is keyed by namespace and name. It covers only namespaces that have Services.
 	pods   map[string]map[string]*member
 	byNode map[string]map[spec.ObjectName]bool
-	// labelled has the pods by each of their labels, selecting the Services by one label of their selector.
+	// labelled indexes pods by each of their labels. selecting indexes Services by one label of their selector.
 	labelled  map[label]map[string]*member
 	selecting map[label]map[string]*entry
 	revision  int64
 	watches   map[*Watch]bool
 }
 
-// New builds a table that is empty before Run.
+// New returns an empty table, which Run fills.
 func New(cache *store.Cache) *Table {
 	return &Table{cache: cache, filled: make(chan struct{}), watches: map[*Watch]bool{}}
 }
 
-// buffer is how many batches of changes the table may be behind before it looks at everything anew.
+// buffer is the number of change batches that may queue up before the table is rebuilt from a full view.
 const buffer = 4096
 
 // Run keeps the table up to date until ctx ends.
@@ -89,7 +89,7 @@ func (t *Table) Run(ctx context.Context) error {
 	return nil
 }
 
-// fill looks at everything, and tells the watches of all that was or is there.
+// fill rebuilds the table from v, and notifies the watches of all previous and current Services.
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,7 +121,7 @@ func (t *Table) namesLocked() map[spec.ObjectName]bool {
 	return names
 }
 
-// Wait returns once the table knows everything; it fails only when ctx ends. Before, it would seem that there are no Services.
+// Wait blocks until the table is filled. Before that, it appears to have no Services. Wait fails only if ctx is canceled.
 func (t *Table) Wait(ctx context.Context) error {
 	select {
 	case <-t.filled:
@@ -155,7 +155,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.notifyLocked(dirty)
 }
 
-// lookup is a pod as Services may choose it; nil for one that has no address, or has finished.
+// lookup returns the member for a bound pod, or nil. Its endpoint is empty if the pod has no IP address or has finished.
 func lookup(v *store.View, name spec.ObjectName) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
@@ -178,7 +178,7 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
-// syncPodLocked takes in what has become of a pod.
+// syncPodLocked updates a pod from v and adds the affected Services to dirty.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
@@ -201,7 +201,7 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spe
 	}
 }
 
-// candidatesLocked returns the Services that may select one of the pods, which may be nil.
+// candidatesLocked returns the Services that might select any of the pods. Nil pods are ignored.
 func (t *Table) candidatesLocked(namespace string, pods ...*member) map[string]*entry {
 	found := map[string]*entry{}
 	for _, m := range pods {
@@ -233,7 +233,7 @@ func put[A, B comparable, V any](m map[A]map[B]V, a A, b B, v V) {
 	m[a][b] = v
 }
 
-// updatePod updates one pod of a Service, and tells whether that changed its endpoints.
+// updatePod adds, updates or removes one pod, and reports whether the Service's endpoints changed.
 func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
@@ -250,7 +250,7 @@ func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	return true
 }
 
-// syncServicesLocked takes in what has become of Services, and the pods of namespaces that had none.
+// syncServicesLocked updates Services from v. It also loads the pods of each namespace that gets its first Service.
 func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName], dirty map[spec.ObjectName]bool) {
 	first := map[string]bool{}
 	for name := range names {
@@ -269,7 +269,7 @@ func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName
 	}
 }
 
-// syncServiceLocked takes in what has become of a Service.
+// syncServiceLocked rebuilds or removes the entry of one Service.
 func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	s, revision, _ := store.Get[*spec.Service](v, store.Key{Family: store.Services, Namespace: name.Namespace, Name: name.Name})
 	manual, changed, _ := store.Get[*spec.Endpoints](v, store.Key{Family: store.Endpoints, Namespace: name.Namespace, Name: name.Name})
@@ -304,7 +304,7 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 }
 
-// endpoint is a pod as it is behind a Service; false where it is not.
+// endpoint returns the pod's endpoint in a Service, or false if the pod has no address or is not selected.
 func endpoint(s *spec.Service, m *member) (backend, bool) {
 	if m == nil || m.endpoint.IP == "" || !(spec.Selector{Labels: s.Spec.Selector}).Matches(m.labels) {
 		return backend{}, false
@@ -320,7 +320,7 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 	return e, true
 }
 
-// endpoints returns the entry's Endpoints, sorted by address. A Service that selects no pods has none until a user writes them.
+// endpoints returns the entry as an Endpoints object. A Service without a selector has none until a user creates it.
 func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	switch {
 	case e.manual != nil:
@@ -338,7 +338,7 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 	return out, true
 }
 
-// Route returns what nodes need to know of a Service, or nil if it does not exist. The result is shared and must not be modified.
+// Route returns the routing information for a Service, or nil if it does not exist. The result is shared and must not be modified.
 func (t *Table) Route(name spec.ObjectName) *spec.ServiceRoute {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -393,7 +393,8 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	return false
 }
 
-// targetPort returns the number of a target port. The first endpoint resolves a named one; without endpoints it is the Service's port.
+// targetPort returns the number of a target port. A named port is resolved by the first endpoint that has it, and otherwise
+// defaults to the Service's port.
 func targetPort(p *spec.ServicePort, endpoints []spec.Endpoint) int32 {
 	for i := range endpoints {
 		if port, ok := endpoints[i].TargetPort(spec.RoutePort{Name: p.Name, Protocol: p.Protocol}); ok {
@@ -414,7 +415,7 @@ func (t *Table) Get(name spec.ObjectName) (spec.Endpoints, bool) {
 	return e.endpoints()
 }
 
-// List returns the endpoints of all Services that match, by namespace and name, and the revision that they are of.
+// List returns the matching Endpoints, sorted by namespace and name, and the table's revision.
 func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revision int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -428,14 +429,14 @@ func (t *Table) List(match func(*spec.Meta) bool) (all []spec.Endpoints, revisio
 	return all, t.revision
 }
 
-// Watch hears of Services whose endpoints may have changed.
+// Watch collects the names of Services whose endpoints may have changed.
 type Watch struct {
 	t     *Table
 	c     chan struct{}
 	dirty map[spec.ObjectName]bool // guarded by t.mu
 }
 
-// Watch begins a watch, to which everything that is there counts as changed. It has to be closed.
+// Watch starts a watch, in which all existing Services initially count as changed. The caller must close it.
 func (t *Table) Watch() *Watch {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -451,11 +452,10 @@ func (w *Watch) Close() {
 	delete(w.t.watches, w)
 }
 
-// C is signalled when there is something to take.
+// C returns a channel that is notified when Take has new results.
 func (w *Watch) C() <-chan struct{} { return w.c }
 
-// Take returns the names of the Services whose endpoints may have changed since the last time, in order, and the revision that
-// the table is at.
+// Take returns the sorted names of the Services that may have changed since the last call, and the table's revision.
 func (w *Watch) Take() ([]spec.ObjectName, int64) {
 	w.t.mu.Lock()
 	dirty, revision := w.dirty, w.t.revision

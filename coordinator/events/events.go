@@ -1,5 +1,5 @@
-// Package events writes Event objects into the store, each for an hour: what agents say and what the coordinator does.
-// Folding is internal/event's, and happens where an event is made.
+// Package events writes the events of agents and of the coordinator to the store, in batches and with an expiry. Repeated events
+// are aggregated earlier, by internal/event.
 package events
 
 import (
@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// Retention is how long an event is kept after it was last written, at least; up to twice as long.
+	// Retention is the minimum time that an event is kept after its last write. The maximum is twice as long.
 	Retention = time.Hour
-	// queueSize is how many events may wait for the store. What comes on top is dropped: the oldest tell the cause.
+	// queueSize limits the events waiting to be written. On overflow new events are dropped, because the oldest usually show the cause.
 	queueSize = 4096
 )
 
@@ -29,7 +29,7 @@ type Writer struct {
 	granted time.Time
 }
 
-// New returns a writer; nothing is written before Run.
+// New returns a Writer. It only queues events until Run is called.
 func New(s store.Store, log *slog.Logger) *Writer {
 	return &Writer{store: s, log: log, in: make(chan spec.Event, queueSize)}
 }
@@ -49,7 +49,7 @@ func (w *Writer) Write(events ...spec.Event) (dropped int) {
 	return dropped
 }
 
-// Run writes what is queued until ctx ends.
+// Run writes queued events until ctx is canceled.
 func (w *Writer) Run(ctx context.Context) error {
 	for {
 		batch := make(map[store.Key]spec.Event, store.MaxOps)
@@ -78,8 +78,7 @@ func key(e *spec.Event) store.Key {
 	return store.Key{Family: store.Events, Namespace: e.Namespace, Name: e.Name}
 }
 
-// put writes the batch under a store lease that is renewed by making a new one every hour, so that a key lives for one
-// to two hours and the store is not asked to keep anything alive.
+// put attaches the batch to an etcd lease with a TTL of 2 × Retention. It creates a new lease every Retention, so no lease needs renewal.
 func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error {
 	for attempt := 0; ; attempt++ {
 		if w.lease == 0 || time.Since(w.granted) > Retention {
@@ -95,7 +94,7 @@ func (w *Writer) put(ctx context.Context, batch map[store.Key]spec.Event) error 
 		}
 		_, err := w.store.Commit(ctx, t)
 		if errors.Is(err, store.ErrNotFound) && attempt == 0 {
-			w.lease = 0 // it has expired while nothing was written
+			w.lease = 0 // the lease has expired, so retry with a new one
 			continue
 		}
 		return err

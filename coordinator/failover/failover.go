@@ -1,22 +1,24 @@
-// Package failover decides whether a node is lost, and whether its pods may leave it. It is pure: signs and the time go
-// in, verdicts, questions to ask and permissions come out; what it remembers is in a Tracker that its caller keeps.
+// Package failover decides when a node is lost and when its pods may move. It does no I/O: the leader calls Tracker.Decide with
+// the time and the Signals of each node, and carries out the returned Plan.
 //
-//	            in time                     agent grace over
-//	┌────────── Ready ◀───────────┐        ┌───────────────┐
-//	│ late, or    ▲               │        │               ▼
-//	│ session     │ heard again   │   AgentDown ────▶    Lost
-//	▼ down        │               │        ▲               ▲
-//	Unreachable ──┴───────────────┘        │               │
-//	│ the guard names a supervisor, the agent is dead or stopped
-//	└──────────────────────────────────────┘               │
-//	└── refused twice, silent to all who were asked, nothing left, or not heard for longer than its lease ─┘
+// Each node has one of four verdicts (verdict.go). A node returns to Ready from any of them as soon as its renewals are on time.
 //
-// The loss of its own network looks to a coordinator like the loss of all nodes. While it hears fewer than half of the other machines it is
-// isolated: a node is then Lost only if its own machine or other machines say so. When the first node is heard again, the rules for a
-// leader that has just begun apply: nodes have time to come back, and silence from before proves nothing.
+//	Ready ──session closed, or renewals late──▶ Unreachable ──agent is down, pods still run──▶ AgentDown
+//	                                                 │                                             │
+//	                     nothing of muster is left,  │                                             │ agent grace
+//	                     witnesses confirm silence,  ▼                                             │ expired
+//	                     or the lease has expired   Lost ◀─────────────────────────────────────────┘
 //
-// A verdict is about speed and may be wrong. Nothing here is what a single-instance pod's safety rests on: that is
-// internal/fence.
+// The leader checks an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
+// also asks other nodes, the witnesses, to try the same (signals.go).
+//
+// To a coordinator, a fault in its own network looks like the loss of many nodes. A circuit breaker therefore freezes failover
+// after an unconfirmed mass loss, and while the coordinator reaches fewer than half of the other machines (freeze.go). After such
+// an outage and after a leader change, agents get extra time to reconnect (reconnect.go). move.go records how long each phase of
+// a failover took.
+//
+// Verdicts are tuned for speed and may be wrong. They never affect safety: internal/fence guarantees that a fenced pod does not
+// run twice.
 package failover
 
 import (
@@ -29,200 +31,201 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The times of the rules.
+// Timeouts and limits of the failover rules. See docs/failover.md.
 const (
-	// MaxRenewalAge is how old a renewal may be.
+	// MaxRenewalAge is the time without a lease renewal after which a node is Unreachable. Agents renew at least once per second.
 	MaxRenewalAge = 1600 * time.Millisecond
-	// NotReadyAfter is how long a node is unreachable before its pods show it.
+	// NotReadyAfter is how long a node must be Unreachable before its pods are shown as not ready.
 	NotReadyAfter = 3 * time.Second
-	// MaxLoopLag is how late the loop of this coordinator may be before it doubts itself.
+	// MaxLoopLag is the delay of the leader loop above which the delay is no longer counted against the nodes.
 	MaxLoopLag = 250 * time.Millisecond
-	// CheckInterval is how often a node that is in doubt is tested.
+	// CheckInterval is how often the leader checks a node that is not Ready.
 	CheckInterval = 500 * time.Millisecond
-	// reconnectWait is how long a coordinator that has just begun to lead gives the agents to come back, while their guards
-	// say that they run: they retry within 5 s. A large fleet takes longer: each that comes gives the others as long again, up to
-	// maxReconnectWait, and as all shake hands at once the first comes the later, the more there are: reconnectWaitPerNode for each that is away.
+	// A new leader waits reconnectWait for agents to reconnect, unless their guards report a problem. Agents retry within 5 s.
+	// Handshakes compete for CPU time, so each disconnected node adds reconnectWaitPerNode. Every reconnect restarts the wait, up
+	// to maxReconnectWait in total.
 	reconnectWait, reconnectWaitPerNode, maxReconnectWait = 5 * time.Second, 5 * time.Millisecond, 2 * time.Minute
-	// maxGrace bounds what patience there is with those who are heard late meanwhile.
+	// maxGrace limits how late renewals may be while nodes reconnect after a leader change.
 	maxGrace = 10 * time.Second
-	// maxWitnesses bounds how many members are asked to confirm a loss at a time. AnswerTTL is for how long one that hears nothing need
-	// not be asked again; what was said half as long again ago counts no more.
+	// maxWitnesses limits how many members are asked at a time to confirm a loss. While failover is frozen, a witness that could
+	// not reach the node is not asked again for AnswerTTL. Every answer expires after 1.5 × AnswerTTL.
 	maxWitnesses = 15
 	AnswerTTL    = 10 * time.Second
-	// breakerWindow is what the brake counts over.
+	// breakerWindow is the period over which the circuit breaker counts lost nodes.
 	breakerWindow = time.Minute
-	// A node lost flapCount times within flapWindow is the last choice for new pods for minFlapPenalty, doubling to maxFlapPenalty.
+	// A node that is lost flapCount times within flapWindow becomes the last choice for placement. The penalty lasts
+	// minFlapPenalty, and doubles with each further loss up to maxFlapPenalty.
 	flapCount      = 3
 	flapWindow     = 10 * time.Minute
 	minFlapPenalty = 2 * time.Minute
 	maxFlapPenalty = 30 * time.Minute
 )
 
-// GuardResult is what came of asking a node's guard.
+// GuardResult is the result of contacting a node's guard process.
 type GuardResult uint8
 
-// The answers of a guard.
+// The results of contacting a guard. The order matters to answered.
 const (
-	// GuardUnknown means that it was not asked yet.
+	// GuardUnknown means that the guard has not been contacted yet.
 	GuardUnknown GuardResult = iota
-	// GuardSilent means that nothing came in time, or nothing of sense.
+	// GuardSilent means that no valid response arrived in time.
 	GuardSilent
-	// GuardRefused means that the machine's kernel refused twice: nothing of muster is left there.
+	// GuardRefused means that the connection was refused twice. The machine is up, but muster no longer runs on it.
 	GuardRefused
-	// GuardAgentRuns means that the agent's process runs.
+	// GuardAgentRuns means that the agent process is running.
 	GuardAgentRuns
-	// GuardAgentDown means that the agent is dead or stopped and at least one supervisor lives.
+	// GuardAgentDown means that the agent is dead or stopped, but at least one pod supervisor is running.
 	GuardAgentDown
-	// GuardNothingLeft means that the agent is dead and no supervisor lives.
+	// GuardNothingLeft means that neither the agent nor any pod supervisor is running.
 	GuardNothingLeft
 )
 
-// answered tells whether the machine itself has spoken.
+// answered reports whether the guard sent a valid response.
 func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 
-// Witness is what another member says of a node that it was asked about.
+// Witness is the report of another gossip member that tried to reach a node on the leader's behalf.
 type Witness struct {
 	Member, Domain string
-	// Guard is what it heard of the guard; AgentAnswered whether one of its pings was answered.
+	// Guard is the member's result for the node's guard. AgentAnswered is true if the node's agent answered a gossip ping.
 	Guard         GuardResult
 	AgentAnswered bool
-	// At is when it said so.
+	// At is when the report arrived.
 	At time.Duration
 }
 
-// Reusable tells whether the witness need not be asked again yet: it hears nothing, and has just said so.
+// Reusable reports whether the witness confirmed the node's silence so recently that it need not be asked again.
 func (w *Witness) Reusable(now time.Duration) bool { return w.Silent() && now-w.At < AnswerTTL }
 
-// Expired tells whether the witness has not been asked for long: others have their say.
+// Expired reports whether the report is too old to count.
 func (w *Witness) Expired(now time.Duration) bool { return now-w.At >= AnswerTTL*3/2 }
 
-// Silent reports whether the witness has heard nothing at all.
+// Silent reports whether the witness reached neither the agent nor the guard.
 func (w *Witness) Silent() bool { return !w.AgentAnswered && !w.Guard.answered() }
 
-// Signals are what is known of one node now.
+// Signals is everything that the leader currently knows about the health of one node.
 type Signals struct {
 	Node, Domain string
-	// Local is whether the node is on this coordinator's own machine. A network fault can't explain its silence.
+	// Local is true if the node runs on the coordinator's machine, so a network fault cannot explain its silence.
 	Local bool
-	// Connected is whether its session is open. Heard is when the last sign of life came; zero when none did in this run.
+	// Connected is true while the node has a session. LastSeen is the time of its last renewal, or zero if there was none in this run.
 	Connected bool
 	LastSeen  time.Duration
-	// RestartGrace is how long the agent has still announced to be away.
+	// RestartGrace is the rest of the downtime that the agent announced before a planned restart.
 	RestartGrace time.Duration
-	// Member is the gossip's word: alive, dead, left; empty when it knows nothing.
+	// Member is the node's gossip state: "alive", "dead", "left", or empty if unknown.
 	Member string
-	// Guard is what our own test has brought; GuardUnknown before the first one since the node was last Ready.
+	// Guard is the result of the leader's own check. It is reset to GuardUnknown when the node is Ready.
 	Guard GuardResult
-	// Witnesses are the answers since the node was last Ready, the newest of each member.
+	// Witnesses contains the latest report of each member since the node was last Ready.
 	Witnesses []Witness
-	// Responded is how many members have answered of those who were asked; -1 while not all have had their time. Who does not
-	// answer says nothing.
+	// Responded is the number of witnesses that responded in the last completed check, or -1 if no check has completed.
 	Responded int
-	// HasPods is whether any pod is bound to it that has not finished. It may be left out of a node that is OnTime.
+	// HasPods is true if an unfinished pod is bound to the node. The caller may leave it unset if the node is OnTime.
 	HasPods bool
-	// LeaseExpired is whether its lease is over by itself: its last acknowledgement, T and M have passed.
+	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool
-	// Stored is the verdict that is stored, StoredCause why it is so, StoredNotReady whether the node's pods are shown as not ready, and StoredFrozen
-	// whether failover was frozen for its loss.
+	// The Stored fields mirror the node's status in the store. They show whether a write is needed, and let a new leader continue
+	// from the state of the previous one.
 	Stored                       spec.Verdict
 	StoredCause                  string
 	StoredNotReady, StoredFrozen bool
 }
 
-// OnTime tells whether the node is Ready whatever else is known of it.
+// OnTime reports whether the node is connected and has renewed its lease recently. Such a node is always Ready.
 func (s *Signals) OnTime(now time.Duration) bool {
 	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= MaxRenewalAge
 }
 
-// Input is one look at the fleet.
+// Input is the state of the fleet at one moment. Points in time are readings of a monotonic clock.
 type Input struct {
 	Now time.Duration
-	// Wall is the time to show.
+	// Wall is the wall-clock time at Now. It is used only for display.
 	Wall time.Time
-	// LoopLag is how late this look comes.
+	// LoopLag is how much later than planned the leader loop runs this pass.
 	LoopLag time.Duration
-	// AgentGrace is how long pods of a node whose agent is down may stay, LeaseTTL how long a lease lasts.
+	// AgentGrace is how long pods stay on a node whose agent is down. LeaseTTL is the duration of node leases.
 	AgentGrace, LeaseTTL time.Duration
 	Nodes                []Signals
-	// FreePods is how many more pods the Ready nodes could take.
+	// FreePods is the number of additional pods that the Ready nodes can run.
 	FreePods int
 
-	// connected is how many of Nodes have a session.
+	// connected counts the nodes that have a session. observeFleet sets this field and the following ones.
 	connected int
-	// machines counts the nodes on other machines, without those lost earlier. heard counts those of them that are in time, or whose machine
-	// explains why they are not.
+	// machines counts the nodes on other machines, except those lost long ago. reachable counts those among them that are on
+	// time, or whose machine responded that the agent is not running.
 	machines, reachable int
-	// isolatedAt is the Tracker's.
-	isolatedAt time.Duration
-	// lastReconnect is when a node was heard for the first time under this leader last, zero for never.
+	// isolatedAt and lastReconnect are copied from the Tracker.
+	isolatedAt    time.Duration
 	lastReconnect time.Duration
 }
 
-// Plan is what follows.
+// Plan lists the actions that the leader should take. All maps are keyed by node name.
 type Plan struct {
-	// Status has what to store of each node of which it is something else.
+	// Status contains the node statuses to write.
 	Status map[string]spec.NodeStatus
-	// Check has the nodes to test, with how many witnesses to ask.
+	// Check contains the nodes to check, with the number of witnesses to ask.
 	Check map[string]int
-	// Evacuate has the nodes that pods may leave, with the cause.
+	// Evacuate contains the nodes whose pods may move, with the cause. Fenced pods must also wait for the fence.
 	Evacuate map[string]string
-	// Flapping has the nodes that are the last choice for new pods for a while.
+	// Flapping contains the nodes that were lost repeatedly and are now the last choice for placement.
 	Flapping map[string]bool
-	// Frozen says why nothing may leave; empty when the brake is off.
+	// Frozen explains why the circuit breaker has frozen failover. It is empty if failover is not frozen.
 	Frozen string
-	// Reconnected is whether an isolated coordinator hears a node again.
+	// Reconnected is true if the coordinator was isolated and has just reached a node again.
 	Reconnected bool
-	// MovesPerSecond bounds the moves a second after a mass loss; 0 means no bound.
+	// MovesPerSecond limits the rate of moves after a mass loss. Zero means no limit.
 	MovesPerSecond int
-	// Recheck is when to look again at the latest.
+	// Recheck is the latest time at which to call Decide again.
 	Recheck time.Duration
 }
 
-// Tracker remembers what Decide has to know from one look to the next. The zero Tracker has seen nothing.
+// Tracker keeps the state between calls of Decide during one leadership term. The zero value is ready to use. It is not safe for
+// concurrent use.
 type Tracker struct {
 	nodes   map[string]*node
 	started bool
-	// isolatedAt is when this coordinator last was isolated, or began. Silence from before proves nothing.
+	// isolatedAt is when the coordinator was last isolated, or when it became leader. A node's silence before then proves nothing.
 	isolatedAt time.Duration
 	isolated   bool
-	// lastReconnect is when a node was heard for the first time last.
+	// lastReconnect is when an awaited node most recently reconnected.
 	lastReconnect time.Duration
 	frozen        string
-	// frozenFor are the nodes whose loss froze failover, out of the number that was Ready.
+	// frozenFor contains the nodes whose loss froze failover. readyAtFreeze is the number of Ready nodes before that loss.
 	frozenFor     map[string]bool
 	readyAtFreeze int
-	resumedUntil  time.Duration // the brake stays off until then, and what was lost by then does not count after it
+	resumedUntil  time.Duration // the circuit breaker is off until then, and ignores losses from before
 }
 
 type node struct {
 	verdict spec.Verdict
 	since   time.Duration
-	// wall is since, as shown.
+	// wall is the wall-clock time at which the verdict last changed.
 	wall     time.Time
-	lastSeen time.Duration // with what self-doubt has added
+	lastSeen time.Duration // moved forward by the leader's own lag
 	cause    string
 	notReady bool
 	member   string
-	// inherited is set while the verdict is that of the leader before: nothing leaves for that.
+	// inherited is true while the verdict is carried over from the previous leader or from before an outage. It never moves pods.
 	inherited bool
-	// graceExpired is set on a node that is lost because its agent was down for too long.
+	// graceExpired is true if the node is Lost because its agent was down for longer than the agent grace.
 	graceExpired bool
-	// lastSeenRunning is when others last found its agent running though it was not heard here.
+	// lastSeenRunning is when a check last found the agent running although its renewals were missing.
 	lastSeenRunning time.Duration
-	waitStart       time.Duration // when this tracker began to wait for it
-	// reconnected is whether it was heard since.
+	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
+	// reconnected is true if the node has renewed its lease since waitStart.
 	reconnected bool
-	// unreachableSince is when it stopped being Ready.
+	// unreachableSince is when the node stopped being Ready.
 	unreachableSince time.Duration
-	losses           []time.Duration // times of losses with pods, within flapWindow
-	counted          bool            // this absence is in lost
+	losses           []time.Duration // when the node was lost while it had pods, within flapWindow
+	counted          bool            // the current outage is already in losses
 	flapUntil        time.Duration
 	flapPenalty      time.Duration
-	lastReady        time.Duration // when it was Ready last; negative for never
-	confirmed        bool          // its loss was confirmed, and nobody has heard it since
+	lastReady        time.Duration // negative if the node was never Ready
+	confirmed        bool          // the loss was confirmed, and no witness has reached the node since
 }
 
-// Timing is when a node that is not Ready was last heard, first suspected and judged, for the record of its failovers.
+// Timing returns when a node was last seen, when it stopped being Ready, and when it got its current verdict. ok is false if the
+// node is Ready or unknown.
 func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration, ok bool) {
 	n := t.nodes[name]
 	if n == nil || n.verdict == spec.VerdictReady {
@@ -231,8 +234,8 @@ func (t *Tracker) Timing(name string) (lastSeen, suspected, judged time.Duration
 	return n.lastSeen, n.unreachableSince, n.since, true
 }
 
-// Resume lets a frozen failover go on: the brake stays off for a minute, and what is lost now does not count later. False
-// when it is not frozen.
+// Resume unfreezes failover at a user's request and turns the circuit breaker off for breakerWindow. Nodes that are lost by then
+// cannot trip it again. Resume reports whether failover was frozen.
 func (t *Tracker) Resume(now time.Duration) bool {
 	if t.frozen == "" {
 		return false
@@ -241,7 +244,7 @@ func (t *Tracker) Resume(now time.Duration) bool {
 	return true
 }
 
-// Decide looks at the fleet.
+// Decide updates the verdict of each node, applies the circuit breaker and returns the resulting plan.
 func (t *Tracker) Decide(in Input) Plan {
 	p := Plan{
 		Status: map[string]spec.NodeStatus{}, Check: map[string]int{}, Evacuate: map[string]string{}, Flapping: map[string]bool{},
@@ -258,7 +261,7 @@ func (t *Tracker) Decide(in Input) Plan {
 		verdict, cause := n.judge(s, &in)
 		changed := n.setVerdict(verdict, cause, s, &in)
 		n.notReady = n.notReadyNow(in.Now)
-		// A write before may not have come to be.
+		// Also compare with the stored status, because an earlier write may have failed.
 		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || causeNeedsWrite(verdict, s.StoredCause, cause) {
 			p.Status[s.Node] = n.status()
 		}
@@ -276,7 +279,7 @@ func (t *Tracker) Decide(in Input) Plan {
 			p.Recheck = min(p.Recheck, n.flapUntil)
 		}
 	}
-	if len(t.nodes) > len(in.Nodes) { // all that are looked at are in it
+	if len(t.nodes) > len(in.Nodes) { // some nodes were deleted
 		present := map[string]bool{}
 		for i := range in.Nodes {
 			present[in.Nodes[i].Node] = true
@@ -296,7 +299,8 @@ func (t *Tracker) Decide(in Input) Plan {
 	return p
 }
 
-// observeFleet takes the signs in and finds out whether this coordinator is isolated. It reports whether an isolated one hears a node again.
+// observeFleet records the signals of all nodes and determines whether the coordinator is isolated, which means that it reaches
+// fewer than half of the other machines. It reports whether an isolated coordinator has reached a node again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated, quiet := t.isolated, in.Now-t.lastReconnect >= reconnectWait
 	for i := range in.Nodes {
@@ -317,7 +321,7 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		}
 	}
 	t.isolated = in.Now >= t.resumedUntil && 2*in.reachable < in.machines
-	if t.isolated || in.LoopLag > MaxRenewalAge { // one that was suspended heard nobody either
+	if t.isolated || in.LoopLag > MaxRenewalAge { // a suspended coordinator could not receive renewals either
 		t.isolatedAt = in.Now
 	}
 	if reconnected && quiet {
@@ -332,12 +336,12 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	return reconnected
 }
 
-// countsAsRecent reports whether the brake counts the node if it is lost: the loss is recent, or failover is frozen for it.
+// countsAsRecent reports whether the circuit breaker counts the loss of a node: the loss is recent, or failover is frozen because of it.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
 	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
 }
 
-// awaitReconnect gives a node the time to come back that it has after a coordinator's start. Until then it is Ready if it was before.
+// awaitReconnect gives a node the same time to reconnect as after a leader change. An Unreachable node counts as Ready until then.
 func (n *node) awaitReconnect(in *Input) {
 	n.waitStart, n.lastSeen, n.reconnected, n.inherited = in.Now, in.Now, false, true
 	if n.verdict == spec.VerdictUnreachable {
@@ -345,17 +349,17 @@ func (n *node) awaitReconnect(in *Input) {
 	}
 }
 
-// observeNode folds the signs in and doubts this coordinator first: nobody is late because we slept.
+// observeNode records the signals of one node. If the leader loop was delayed, that time does not count against the node.
 func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	n := t.nodes[s.Node]
 	if n == nil {
-		// Nobody is late because we have just begun to look.
+		// A new leader starts from the stored verdict, and counts the node's silence from now.
 		n = &node{
 			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall, unreachableSince: in.Now, lastReady: -1,
 			waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
-			n.lastReady = in.Now // as the leader before said, or so lately that it had not decided, or when it froze failover
+			n.lastReady = in.Now // it was Ready recently, so the circuit breaker must count it
 		}
 		if s.StoredFrozen {
 			if t.frozenFor == nil {
@@ -376,8 +380,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	return n
 }
 
-// reconnectGrace is how much later than else a renewal may be, and a guard's answer be missing, while others come back: we are busy with them,
-// and may not have heard what was said in time. There is none with a node that is dead to the gossip.
+// reconnectGrace returns how much later than usual a renewal may be while other nodes reconnect. The coordinator is busy then,
+// and may be slow to read renewals and guard responses. A node that gossip reports as dead gets no grace.
 func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	grace := min(maxGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
 	if s.Member == "dead" || !n.othersReconnecting(in, grace) {
@@ -386,48 +390,50 @@ func (n *node) reconnectGrace(s *Signals, in *Input) time.Duration {
 	return grace
 }
 
-// othersReconnecting tells whether a new leader still sees nodes come back: the last one came, or it began, no longer ago than pause.
+// othersReconnecting reports whether the fleet is still reconnecting: the wait began, or a node reconnected, less than pause ago.
 func (n *node) othersReconnecting(in *Input, pause time.Duration) bool {
 	return in.Now-n.waitStart < maxReconnectWait && in.Now-max(n.waitStart, in.lastReconnect) < pause
 }
 
-// judge applies the table of verdicts.
+// judge returns the node's verdict and its cause. It handles nodes that are on time or still expected to reconnect, and leaves
+// the others to judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	ago := in.Now - n.lastSeen
 	awaited := n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
 	grace := n.reconnectGrace(s, in)
-	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // as far as its guard says
+	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
 	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
 	switch {
 	case s.Connected && ago <= MaxRenewalAge+grace:
 		n.inherited = false
 		if s.Member == "dead" {
-			return spec.VerdictReady, "the gossip calls it dead: is UDP blocked?"
+			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
 		}
 		return spec.VerdictReady, ""
 	case n.inherited && n.verdict == spec.VerdictReady && expected:
-		return spec.VerdictReady, n.cause // as it was
+		return spec.VerdictReady, n.cause // the node still has time to reconnect
 	case n.inherited && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
-		return n.verdict, n.cause // nobody has been asked yet
+		return n.verdict, n.cause // keep the inherited verdict until the first check
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
 	n.inherited = n.inherited && !known
 	n.graceExpired = verdict == spec.VerdictAgentDown && in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
 	if n.graceExpired {
-		return spec.VerdictLost, cause + " for longer than its grace"
+		return spec.VerdictLost, cause + " for longer than the agent grace"
 	}
 	return verdict, cause
 }
 
 const causeLate = "renewals late"
 
-// Silent reports whether a node became unreachable without closing its session, as a machine does that loses power or its network.
-// An agent that restarts closes its session.
+// Silent reports whether a node became unreachable without closing its session, which suggests a power or network failure. A
+// restarting agent closes its session.
 func Silent(s *spec.NodeStatus) bool {
 	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
 }
 
-// judgeAbsent applies it to a node that is not heard. known is false for a verdict that stands for want of news.
+// judgeAbsent returns the verdict for a node whose renewals are missing, based on its guard, its witnesses and its lease. known
+// is false if there is no new information and the previous verdict is kept.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	why := "session down"
 	if s.Connected {
@@ -438,9 +444,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		w := &s.Witnesses[i]
 		switch {
 		case w.Guard == GuardAgentDown:
-			return spec.VerdictAgentDown, why + ", the guard says that the agent is down", true
+			return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
 		case w.Guard == GuardNothingLeft:
-			return spec.VerdictLost, why + ", the guard says that nothing is left", true
+			return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
 		case w.Silent():
 			silent++
 			domains[w.Domain] = true
@@ -449,34 +455,35 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	switch {
 	case s.Guard == GuardAgentDown:
-		return spec.VerdictAgentDown, why + ", the guard says that the agent is down", true
+		return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
 	case s.Guard == GuardNothingLeft:
-		return spec.VerdictLost, why + ", the guard says that nothing is left", true
+		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
 	case s.Guard == GuardRefused:
-		return spec.VerdictLost, why + ", its machine answers but nothing of muster does", true
+		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
 	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
-		return spec.VerdictLost, fmt.Sprintf("%s, silent to us and to %d witnesses", why, silent), true
+		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or to %d witnesses", why, silent), true
 	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
-		return spec.VerdictLost, why + ", not heard for longer than its lease", true
+		return spec.VerdictLost, why + ", its lease has expired", true
 	case cutOff:
 		n.lastSeenRunning = in.Now
 		return spec.VerdictUnreachable, why + ", cut off from us", true
 	}
-	switch { // no news is no reason to think better of it
+	switch { // without new information, a verdict never improves
 	case n.graceExpired:
-		return spec.VerdictAgentDown, why + ", the guard said that the agent is down", true
+		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
 	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
 		return n.verdict, n.cause, false
 	}
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite tells whether a cause that is stored is to be replaced though the verdict stands: most changes of it are not worth a write.
+// causeNeedsWrite reports whether a changed cause must be stored although the verdict is unchanged. Most such changes are not
+// worth a write. The exceptions are the warning on a Ready node, and whether the node is alive but cut off from the coordinator.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
 	return v == spec.VerdictReady && stored != now || strings.Contains(stored, "cut off") != strings.Contains(now, "cut off")
 }
 
-// setVerdict takes a verdict and reports whether it has changed.
+// setVerdict records a verdict, updates the flapping penalty and reports whether the verdict changed.
 func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
 	if v == spec.VerdictReady {
 		n.lastReady = in.Now
@@ -521,7 +528,7 @@ func (n *node) status() spec.NodeStatus {
 	return spec.NodeStatus{Verdict: n.verdict, Since: n.wall, Cause: n.cause, PodsNotReady: n.notReady, Member: n.member}
 }
 
-// evacuationCause says why pods may leave the node, empty when they may not.
+// evacuationCause returns why pods may move off the node, or "" if they must stay.
 func (n *node) evacuationCause(s *Signals, in *Input) string {
 	switch {
 	case !s.HasPods || n.inherited || n.verdict != spec.VerdictLost:
@@ -532,12 +539,20 @@ func (n *node) evacuationCause(s *Signals, in *Input) string {
 	return string(spec.VerdictLost)
 }
 
-// applyBreaker guards against our own error, not against large outages. Once it holds it does so until enough of the nodes
-// answer, until the loss is confirmed, or until somebody resumes: not until the window has passed, nor with the leader.
+// applyBreaker is the circuit breaker: it either freezes failover, or copies the lost nodes to p.Evacuate. It protects against
+// faults on the coordinator's side. A real outage of many nodes still fails over, at a limited rate.
+//
+// A mass loss is the loss of more than two nodes, and of more than a third of the Ready nodes, within breakerWindow. Failover freezes:
+//
+//   - after a mass loss that leaves fewer than half of the nodes Ready,
+//   - after a mass loss that witnesses have not confirmed, and
+//   - while the coordinator is isolated and pods are on nodes that it cannot reach.
+//
+// Failover stays frozen until enough nodes return, the loss is confirmed, or a user resumes it. Neither time nor a leader change ends it.
 func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 	ready, up := 0, 0
-	recent := map[string]bool{}      // also those without pods, which may have moved already
-	hasPods, waiting := false, false // whether pods are on lost nodes, and on those that an isolated coordinator can't judge
+	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
+	hasPods, waiting := false, false // whether there are pods on lost nodes, and on unreachable nodes
 	for i := range in.Nodes {
 		s := &in.Nodes[i]
 		n := t.nodes[s.Node]
@@ -565,7 +580,7 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 			switch s := &in.Nodes[i]; {
 			case !recent[s.Node]:
 			case t.confirmed(s, in):
-				p.Check[s.Node] = min(p.Check[s.Node], 1) // the others need the answers
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // keep witnesses free for the unconfirmed losses
 			default:
 				confirmed = false
 				p.Check[s.Node] = max(p.Check[s.Node], min(up, maxWitnesses))
@@ -576,11 +591,11 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 	switch {
 	case in.Now < t.resumedUntil:
 	case massLoss && 2*up < ready:
-		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: the fault may be ours", len(recent), ready, up)
+		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed", len(recent), ready, up)
 	case massLoss && !confirmed:
 		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), ready)
 	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
-		t.frozen = fmt.Sprintf("this coordinator hears %d of %d other machines: the fault may be ours", in.reachable, in.machines)
+		t.frozen = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
 	}
 	if t.frozen != "" {
 		t.frozenFor, t.readyAtFreeze = recent, ready
@@ -589,21 +604,23 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 		return
 	}
 	t.frozenFor = nil
-	if massLoss || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also when it was frozen for long, or was another leader's
+	if massLoss || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also limit the rate if the loss is older than breakerWindow
 		p.MovesPerSecond = max(1, in.FreePods/5)
 	}
 	p.Evacuate = lost
 }
 
-// confirmed tells whether a loss is corroborated, or was before and nobody has heard the node since: each time a few others are asked.
+// confirmed reports whether a loss is corroborated now, or was earlier and no witness has reached the node since. The result is
+// remembered because the set of witnesses changes over time.
 func (t *Tracker) confirmed(s *Signals, in *Input) bool {
 	n, now := t.nodes[s.Node], t.corroborated(s, in)
 	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
 	return n.confirmed || now
 }
 
-// corroborated tells whether at least half of the live members of other domains (of all, where there is one domain), or of as
-// many as are asked and have answered, confirm that a node is silent, or whether its own machine has said so.
+// corroborated reports whether the node's own machine or a quorum of witnesses confirms its loss. The quorum is half of the Ready
+// nodes in other zones, or half of all Ready nodes if there is no other zone. In a large fleet, it is half of maxWitnesses or
+// half of the reports received, whichever is more.
 func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
@@ -611,7 +628,7 @@ func (t *Tracker) corroborated(s *Signals, in *Input) bool {
 	others, all := 0, 0
 	for i := range in.Nodes {
 		o := &in.Nodes[i]
-		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local { // it uses the same network as we
+		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local { // local nodes share the coordinator's network faults
 			continue
 		}
 		all++

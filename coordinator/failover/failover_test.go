@@ -572,7 +572,7 @@ func TestTheBrake(t *testing.T) {
 			}
 			p, why := f.pass(5*sec), fmt.Sprintf("%d of %d nodes lost", c.lost, c.nodes)
 			if c.lost == c.nodes {
-				why = fmt.Sprintf("hears 0 of %d other machines", c.nodes)
+				why = fmt.Sprintf("reaches 0 of %d other machines", c.nodes)
 			}
 			if (p.Frozen != "") != c.frozen {
 				t.Fatalf("frozen %q", p.Frozen)

@@ -278,15 +278,15 @@ func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
 		leave int
 		why   string // it is frozen
 	}{
-		{name: "two machines, the other one is silent", nodes: 2, local: 1, signs: away(silent, "n2"), why: "hears 0 of 1 other machines"},
+		{name: "two machines, the other one is silent", nodes: 2, local: 1, signs: away(silent, "n2"), why: "reaches 0 of 1 other machines"},
 		{name: "two machines, the other one has power and no muster", nodes: 2, local: 1, signs: away(refused, "n2"), leave: 1},
 		{name: "two machines, nothing is left on the other one", nodes: 2, local: 1, signs: away(empty, "n2"), leave: 1},
-		{name: "four machines, the others are silent", nodes: 4, local: 1, signs: away(silent, "n2", "n3", "n4"), why: "hears 0 of 3 other machines"},
-		{name: "four machines, and one other answers", nodes: 4, local: 1, signs: away(silent, "n3", "n4"), why: "hears 1 of 3 other machines"},
+		{name: "four machines, the others are silent", nodes: 4, local: 1, signs: away(silent, "n2", "n3", "n4"), why: "reaches 0 of 3 other machines"},
+		{name: "four machines, and one other answers", nodes: 4, local: 1, signs: away(silent, "n3", "n4"), why: "reaches 1 of 3 other machines"},
 		{name: "four machines, and the one that answers confirms it", nodes: 4, local: 1, signs: away(confirmed, "n3", "n4"), leave: 2},
 		{name: "three machines, the third confirms it", nodes: 3, local: 1, signs: away(confirmed, "n2"), leave: 1},
-		{name: "no agent beside the coordinator", nodes: 3, signs: away(silent, "n1", "n2", "n3"), why: "hears 0 of 3 other machines"},
-		{name: "agents run, and their sessions do not get through", nodes: 2, signs: away(unheard, "n1", "n2"), why: "hears 0 of 2 other machines"},
+		{name: "no agent beside the coordinator", nodes: 3, signs: away(silent, "n1", "n2", "n3"), why: "reaches 0 of 3 other machines"},
+		{name: "agents run, and their sessions do not get through", nodes: 2, signs: away(unheard, "n1", "n2"), why: "reaches 0 of 2 other machines"},
 		{name: "all on one machine", nodes: 3, local: 3, signs: away(silent, "n2", "n3"), leave: 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {

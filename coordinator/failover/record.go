@@ -6,7 +6,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Move is one pod's way from one node to another, with the moments at which its phases ended; zero while one has not.
+// Move tracks the move of one pod to another node.
 type Move struct {
 	ID       string
 	Cause    string
@@ -15,15 +15,15 @@ type Move struct {
 	UID      string
 	From, To string
 	Epoch    int64
-	// Wall is the time to show: when the node was last heard.
+	// Wall is the wall-clock time at which the old node was last seen.
 	Wall time.Time
-	// LastSeen is when the node was last heard, Suspected when it stopped being Ready, Judged when its pods could leave as
-	// far as the verdict goes, Free when the old instance was certainly dead, Bound when the new binding was written,
-	// Delivered when the new node's agent was sent it, Running when its containers ran, Ready when it was ready.
+	// These are the boundaries of the phases on the leader's clock, or zero if not reached yet. In order: the old node was last
+	// seen, stopped being Ready, and was declared lost. The old instance was certainly dead. The new binding was written, and was
+	// sent to the agent. The containers were running, and the pod was ready.
 	LastSeen, Suspected, Judged, Fenced, Bound, Delivered, Running, Ready time.Duration
 }
 
-// Record is what is stored of a move.
+// Record returns the move in its stored form. A phase with an unknown start or end has the duration -1.
 func (m *Move) Record() *spec.Failover {
 	phase := func(from, to time.Duration) time.Duration {
 		if to == 0 || from == 0 {
@@ -41,17 +41,17 @@ func (m *Move) Record() *spec.Failover {
 	}
 }
 
-// Span is a phase of a move in time.
+// Span is one phase of a move, with wall-clock times for tracing.
 type Span struct {
 	// Phase is detect, confirm, fence, place, deliver, start or ready.
 	Phase      string
 	Start, End time.Time
-	// Reached is false of the phase that was under way when the move was given up.
+	// Reached is false for the phase in which the move was abandoned.
 	Reached bool
 }
 
-// Spans are the phases as they were, in their order, without those of which an end is not known. now, and wall beside it,
-// is when the move ended: one that did not get ready was given up then, in the phase that followed the last moment known.
+// Spans returns the phases in order, omitting those with unknown boundaries. now and wall are the end of the move on the leader's
+// clock and on the wall clock. If the pod never became ready, the last span ends at that time.
 func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	at := func(moment time.Duration) time.Time { return wall.Add(moment - now) }
 	moments := [...]time.Duration{m.LastSeen, m.Suspected, m.Judged, m.Fenced, m.Bound, m.Delivered, m.Running, m.Ready}
@@ -75,8 +75,7 @@ func (m *Move) Spans(now time.Duration, wall time.Time) []Span {
 	return spans
 }
 
-// Observe takes what is seen of the moved pod under its new epoch, and reports whether a phase has ended. A pod that is
-// seen ready was running before that.
+// Observe updates the move from the pod's reported status and reports whether a phase has ended. It ignores statuses of other bindings.
 func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
 	if reported == nil || reported.Epoch != m.Epoch || reported.UID != m.UID {
 		return false

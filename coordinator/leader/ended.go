@@ -8,13 +8,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The reasons for which a holder is asked to stop a pod.
+// The reasons in a stop request.
 const (
 	stopDelete = "delete"
 	stopMove   = "move"
 	stopTaint  = "taint"
 	stopDrain  = "drain"
-	// stopStuck is for pods that can't start where they are bound.
+	// stopStuck is for pods that cannot start on their node.
 	stopStuck = "cannot-start"
 )
 
@@ -24,8 +24,8 @@ const (
 	neverAgain     = "; with restartPolicy Never the pod does not run again"
 )
 
-// cleanupTxn returns what to write for a pod whose binding is over, or whose deletion can be finished: nil when there is
-// nothing. A binding ends only by its holder's Stopped; a lost node's is replaced by a move instead.
+// cleanupTxn returns the transaction that completes a pod's deletion or releases its stopped binding, or nil if there is nothing
+// to do. Only the agent's Stopped report ends a binding here. For bindings on lost nodes, see mayLeave.
 func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
@@ -45,7 +45,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 			t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})
 		}
 		return t
-	case p.Binding != nil && p.Stopped() && finished(p): // it finished before it was stopped, and would run anew elsewhere
+	case p.Binding != nil && p.Stopped() && finished(p): // keep the binding of a finished pod, or it would run again elsewhere
 		if p.Stop == nil {
 			return nil
 		}
@@ -53,7 +53,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 	case p.Stopped() && p.RunsOnce() && p.Started(): // agents of older versions don't report Failed
 		return new(failTxn(p, "Evicted", "The pod had to leave its node"))
 	case p.Binding != nil && p.Stopped():
-		// What was seen stays: restart counts go on where the pod runs next.
+		// Keep the status, so that restart counts continue on the next node.
 		return &store.Txn{
 			If: []store.Cond{
 				{Key: store.BindingKey(name), Revision: p.Epoch},
@@ -65,7 +65,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 	return nil
 }
 
-// stopTxn asks the holder of a pod's binding to end it.
+// stopTxn returns a transaction that asks the pod's agent to stop it.
 func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	name := p.Key()
 	return store.Txn{
@@ -74,8 +74,8 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// failTxn marks a pod as Failed in its holder's place. Its processes must have ended. The binding stays, as for every finished pod, and
-// Stopped keeps it out of the node's assignments.
+// failTxn returns a transaction that marks a pod as Failed on behalf of its agent. The pod's processes must have exited. The
+// binding stays, as for every finished pod, and Stopped keeps it out of the node's assignments.
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
@@ -86,12 +86,12 @@ func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	}
 }
 
-// keepOldBinding keeps the record of a binding that ends though its processes may still run.
+// keepOldBinding returns a write that records the pod's current binding as an old binding, because its processes may still be running.
 func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }
 
-// removeTxn takes a pod away with its binding, whatever its holder does.
+// removeTxn returns a transaction that deletes all records of a pod without waiting for its agent.
 func removeTxn(p *fleet.Pod) store.Txn {
 	name := p.Key()
 	return store.Txn{

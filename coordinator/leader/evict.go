@@ -9,11 +9,11 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// ErrNowhere means that a bare pod fits on no other node, and so stays where it is.
+// ErrNowhere means that a bare pod was not evicted because it fits on no other node.
 var ErrNowhere = errors.New("fits on no other node")
 
-// Evict asks the holder of a bare pod to stop it, so that it is bound anew elsewhere, in one transaction with what guard has.
-// Whoever calls has seen to it that the pod may go and where it fits.
+// Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in with become part of
+// the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
 func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, with store.Txn) error {
 	txn := stopTxn(p, stopDrain)
 	txn.If, txn.Then = append(txn.If, with.If...), append(txn.Then, with.Then...)

@@ -1,7 +1,12 @@
-// Package leader is the loop that runs while this coordinator leads: it looks at one view of the store and at the signs
-// of the nodes, asks the pure parts what follows, and writes that, each write on the condition that this coordinator
-// still leads and that what was decided on is still so. failover says whether a pod may leave its node, the fence when
-// that is safe, placement where it goes, workload what should exist.
+// Package leader runs the control loop of the leading coordinator. Each pass reads one view of the store and the health signals
+// of the nodes, gets decisions from pure packages, and writes the results. Package failover decides whether pods may leave a
+// node, internal/fence when that is safe, placement where pods go, and workload which pods a Deployment needs.
+//
+// Every write is conditional on the leadership and on the records that the decision used. A conflict is harmless, because the
+// competing write triggers another pass.
+//
+// term.go contains the loop and the steps of a pass. nodes.go checks nodes and seals their leases, pods.go decides which pods
+// need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests.
 package leader
 
 import (
@@ -27,95 +32,94 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The errors of what people ask of the leader.
+// Errors returned by Move.
 var (
-	// ErrRisk means that what was asked for may lead to a second instance, and that nobody has accepted that.
+	// ErrRisk means that the request could start a second instance of the pod, and the user has not accepted that risk.
 	ErrRisk = errors.New("its node is lost and the old instance may still run")
-	// ErrNotBound means that a pod that is bound nowhere can't be moved.
-	ErrNotBound = errors.New("is bound to no node")
-	// ErrRunsOnce means that a move would only end the pod.
+	// ErrNotBound means that the pod cannot move because it has no node.
+	ErrNotBound = errors.New("is not bound to a node")
+	// ErrRunsOnce means that a move would stop the pod without starting it again.
 	ErrRunsOnce = errors.New("has started and has restartPolicy Never, so it can't run on another node: delete it to stop it")
-	// ErrFinished means that nothing of a pod runs any more: moving it would run it anew.
+	// ErrFinished means that the pod has completed, so a move would run it a second time.
 	ErrFinished = errors.New("has finished: there is nothing to move")
 )
 
 const (
-	// minPause is the least time between two passes that nobody waits for: changes come in bursts. Any pause is as long as the pass before
-	// it was, so that a burst leaves half a processor to others.
+	// minPause is the minimum delay between a store change and the next pass, which batches bursts of changes. The pause is also
+	// at least as long as the previous pass, so the loop uses at most half of a CPU.
 	minPause = 20 * time.Millisecond
-	// resyncInterval is how often everything is looked at, though nothing has changed.
+	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
-	// maxConcurrentWrites bounds the transactions of the leader that are under way.
+	// maxConcurrentWrites limits the leader's transactions in flight.
 	maxConcurrentWrites = 64
-	// checksPerSecond bounds how many nodes are tested in a second, checkBurst how many of them at a moment: one that has just
-	// begun to lead has all of its fleet to ask about, while all of it comes back.
+	// checksPerSecond and checkBurst limit the rate of node checks. A new leader must check the whole fleet while the fleet reconnects.
 	checksPerSecond, checkBurst = 1000, 500
-	// avoidFor is how long a pod that was moved by hand keeps off the node it left.
+	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
-	// maxFailoverRecords bounds the records of failovers.
+	// maxFailoverRecords is the number of failover records kept in the store.
 	maxFailoverRecords = 1000
 )
 
-// Leases is what the leader needs of coordinator/lease.
+// Leases reports the lease activity of nodes. *lease.Leases implements it.
 type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// GuardChecker asks a node's guard whether machine and agent live; it is given 400 ms.
+// GuardChecker asks the guard at address whether the node's agent and pods are running. The guard has 400 ms to respond.
 type GuardChecker func(ctx context.Context, address string) failover.GuardResult
 
-// WitnessChecker asks live members, of other failure domains first, what they hear of a node, and reports each answer to heard as it comes.
-// It returns how many have answered. A member on this machine is asked only about nodes on this machine: it uses the same network.
+// WitnessChecker asks live gossip members whether they can reach a node, preferring members in other zones. It passes each report
+// to the callback as it arrives, and returns the number of members that responded.
 type WitnessChecker func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
 
-// WitnessRequest is what members are asked.
+// WitnessRequest describes one check of a node through witnesses.
 type WitnessRequest struct {
 	Node *fleet.Node
-	// Max are asked, and others in another Turn: some may never answer.
+	// Max is the number of witnesses to ask. Each Round selects different witnesses, because some may never respond.
 	Max, Round int
-	// Answered have answered already, and count as if they did now.
+	// Answered contains the members whose last report is still valid. They count as responding, and are not asked again.
 	Answered map[string]bool
 }
 
-// Events takes the coordinator's events; internal/event's Recorder does.
+// Events records events. *event.Recorder implements it.
 type Events interface {
 	Record(ref spec.ObjectRef, kind, reason, message string)
 }
 
-// Config is what the leader goes by.
+// Config configures a Leader.
 type Config struct {
-	// AgentGrace is how long pods of a node whose agent is down may stay, LeaseTTL how long a lease lasts.
+	// AgentGrace is how long pods stay on a node whose agent is down. LeaseTTL is the duration of node leases.
 	AgentGrace, LeaseTTL time.Duration
-	// PodCIDR is what the networks of nodes are cut from; see coordinator/podnet.
+	// PodCIDR is the pool from which nodes get their pod CIDRs. See package podnet.
 	PodCIDR netip.Prefix
-	// Now reads a clock that only goes forward; it is the leases' clock.
+	// Now reads a monotonic clock. It must be the clock that Leases uses.
 	Now func() time.Duration
 }
 
-// Deps are the parts that the leader works with.
+// Deps contains the dependencies of a Leader.
 type Deps struct {
 	Store store.Store
 	Cache *store.Cache
-	// Fleet is for questions between the passes.
+	// Fleet serves requests from outside the loop. The loop has a separate index.
 	Fleet        *fleet.SharedIndex
 	Leases       Leases
 	CheckGuard   GuardChecker
 	AskWitnesses WitnessChecker
-	// Members returns the gossip's word on each member.
+	// Members returns the gossip state of each member by name.
 	Members func() map[string]string
-	// Rejoin has the gossip look for its members again, after an outage of this machine's network.
+	// Rejoin makes the gossip contact its members again after an outage of the coordinator's network.
 	Rejoin func()
 	// IsLocal reports whether HOST:PORT is on this machine.
 	IsLocal func(address string) bool
 	Events  Events
 	// Wakeup lets other components trigger a pass. It may be nil.
 	Wakeup Wakeup
-	// RestartsDeferred says why restarts of a Deployment are held, by its uid, empty when they are not; or that this is not known yet. It
-	// may be nil.
+	// RestartsDeferred returns why the liveness restarts of the Deployment with this UID are deferred, or "" if they are not.
+	// known is false until the agents have reported. The function may be nil.
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
-	// Restored may be nil: then no store comes from a snapshot.
+	// Restored delays fenced pods after a restore from a snapshot. It may be nil.
 	Restored *restored.Window
 	Suffix   func() string
 	Log      *slog.Logger
@@ -123,32 +127,32 @@ type Deps struct {
 	Traces   Traces
 }
 
-// Metrics is told of every failover whose phases are known.
+// Metrics records the phase durations of each completed failover.
 type Metrics interface {
 	Failover(f *spec.Failover)
 }
 
-// Traces is told of every move that has ended, at now by the leader's clock: outcome is Ready, or why it was given up.
+// Traces records each move when it ends. now is on the leader's clock, and outcome is one of the Outcome constants.
 type Traces interface {
 	Moved(m *failover.Move, now time.Duration, outcome string)
 }
 
-// The ways in which a move ends.
+// The outcomes of a move.
 const (
 	OutcomeReady = "ready"
-	// OutcomeSuperseded is that of a pod that was bound anew, or deleted, before it was ready.
+	// OutcomeSuperseded means that the pod was moved again or deleted before it became ready.
 	OutcomeSuperseded = "superseded"
-	// OutcomeLeadershipLost is that of a move that the leader did not see the end of: it leads no more.
+	// OutcomeLeadershipLost means that the term ended before the pod became ready.
 	OutcomeLeadershipLost = "unled"
 )
 
-// Leader leads, term after term. Its methods may be called from any goroutine, also while it does not lead.
+// Leader runs the control loop and outlives individual terms. Its methods are safe for concurrent use, also between terms.
 type Leader struct {
 	cfg    Config
 	deps   Deps
 	wake   Wakeup
 	dryRun dryRunner
-	// lastWrite is the newest revision of what this leader has written.
+	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
 
 	mu           sync.Mutex
@@ -156,8 +160,8 @@ type Leader struct {
 	leading      bool
 	tracker      *failover.Tracker
 	frozen       string
-	delivered    map[int64]time.Duration // by epoch
-	riskAccepted map[int64]bool          // epochs whose second instance somebody has accepted
+	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
+	riskAccepted map[int64]bool          // epochs for which a user has accepted a second instance
 	avoid        map[spec.ObjectName]avoided
 	checks       map[string]*nodeCheck
 	standby      map[string][]spec.StandbyImage // by node
@@ -168,7 +172,7 @@ type avoided struct {
 	until time.Duration
 }
 
-// New builds a leader that does not lead yet.
+// New returns a Leader. Pass its Run method to an elector.
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
@@ -191,14 +195,14 @@ func (w Wakeup) Notify() {
 	}
 }
 
-// Frozen says why failover is frozen; empty when it is not.
+// Frozen returns why failover is frozen, or "" if it is not.
 func (l *Leader) Frozen() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.frozen
 }
 
-// Resume lets a frozen failover go on; false when it was not frozen.
+// Resume unfreezes failover and reports whether it was frozen.
 func (l *Leader) Resume() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -210,7 +214,7 @@ func (l *Leader) Resume() bool {
 	return true
 }
 
-// Delivered says that an agent was sent a binding for the first time.
+// Delivered records when a binding was sent to its agent, which ends the deliver phase of a move.
 func (l *Leader) Delivered(_ string, epoch int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -219,7 +223,7 @@ func (l *Leader) Delivered(_ string, epoch int64) {
 	}
 }
 
-// leadershipCond returns the condition of this term's writes.
+// leadershipCond returns the condition that every write of the current term includes.
 func (l *Leader) leadershipCond() (store.Cond, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -229,7 +233,7 @@ func (l *Leader) leadershipCond() (store.Cond, error) {
 	return l.term.Cond(), nil
 }
 
-// commit writes t while this term lasts.
+// commit writes t on the condition that this coordinator is still the leader.
 func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
 	cond, err := l.leadershipCond()
 	if err != nil {
@@ -242,13 +246,12 @@ func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
 	return rev, err
 }
 
-// writeResult is what a write has come to.
 type writeResult struct {
 	revision int64
 	err      error
 }
 
-// commitAll writes transactions that do not depend on each other, many at a time: the store syncs them to disk together.
+// commitAll writes independent transactions concurrently, so that the store can sync them to disk together. Results are in input order.
 func (t *termState) commitAll(txns []store.Txn) []writeResult {
 	all := make([]writeResult, len(txns))
 	var g errgroup.Group
@@ -259,12 +262,12 @@ func (t *termState) commitAll(txns []store.Txn) []writeResult {
 			return nil
 		})
 	}
-	_ = g.Wait() // each has its own error
+	_ = g.Wait() // the errors are in the results
 	return all
 }
 
-// Move moves a pod to another node, after its holder has stopped it. A pod whose node is lost moves by itself as soon as that is safe. If
-// that takes a person's word (see fleet.Pod.Stays and fleet.Index.Waits), acceptRisk gives it.
+// Move asks the agent to stop a pod, which is then bound to another node. A pod on a lost node normally moves automatically. If
+// it cannot move safely (see fleet.Pod.StayReason and fleet.Index.WaitReason), Move returns ErrRisk unless acceptRisk is set.
 func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
 	v := l.deps.Cache.View()
 	p, ok := fleet.LookupPod(v, name)
@@ -290,7 +293,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	if n.Verdict() == spec.VerdictLost {
 		stays := p.StayReason() != ""
 		if !stays && l.waitReason(p.Pod) == "" {
-			return nil // it moves by itself as soon as that is safe
+			return nil // failover moves the pod as soon as that is safe
 		}
 		if !acceptRisk {
 			return fmt.Errorf("pod %s: %w", name, ErrRisk)
@@ -316,7 +319,7 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 	return err
 }
 
-// waitReason says why a pod waits for the end of an earlier instance; empty if it does not.
+// waitReason returns why a fenced pod must wait for an earlier instance to stop, or "" if it need not wait.
 func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	if p.FailoverClass() != spec.Fenced {
 		return ""
@@ -325,27 +328,27 @@ func (l *Leader) waitReason(p *spec.Pod) (why string) {
 	return why
 }
 
-// dropOldBindings forgets earlier instances of a pod, because a person has accepted that they may still run.
+// dropOldBindings deletes old bindings of a pod, after a user has accepted that their processes may still be running.
 func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
 	var gone []store.Write
 	l.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, o := range which(f) {
-			l.deps.Log.Warn("earlier instance given up: a second copy may run", "pod", name.String(), "node", o.Node, "epoch", o.Epoch)
+			l.deps.Log.Warn("no longer waiting for an earlier instance: a second copy may run", "pod", name.String(), "node", o.Node, "epoch", o.Epoch)
 			gone = append(gone, store.Write{Key: o.Key})
 		}
 	})
 	for part := range slices.Chunk(gone, store.MaxOps) {
 		if _, err := l.commit(ctx, store.Txn{Then: part}); err != nil {
-			return fmt.Errorf("give up earlier instances of pod %s: %w", name, err)
+			return fmt.Errorf("delete the old bindings of pod %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// Forget frees the name of a deleted pod though its processes may still run on a lost node. If the node is not lost, its holder ends the
-// pod.
+// Forget frees the name of a deleted pod although its processes may still be running on a lost node. If the node is not lost,
+// Forget does nothing and the agent stops the pod as usual.
 func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
-	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have taken the pod away already
+	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have removed the pod already
 		return err
 	}
 	v := l.deps.Cache.View()
@@ -353,7 +356,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 		if n, _ := fleet.LookupNode(v, p.Node()); n.Verdict() != spec.VerdictLost {
 			return nil
 		}
-		l.deps.Log.Warn("pod given up without its fence: a second copy may run", "pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
+		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run", "pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
 		rev, err := l.commit(ctx, removeTxn(&p))
 		if err != nil {
 			return fmt.Errorf("forget pod %s: %w", name, err)
@@ -365,7 +368,7 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 	return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.OldBindings[name] })
 }
 
-// Run leads until ctx, which ends with the term.
+// Run runs the control loop for one term. The elector cancels ctx when the term ends.
 func (l *Leader) Run(ctx context.Context, term election.Term) error {
 	l.mu.Lock()
 	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
@@ -404,7 +407,7 @@ func (l *Leader) Run(ctx context.Context, term election.Term) error {
 		case <-wait.C:
 		case <-changed:
 			due = l.cfg.Now() + pause
-		case <-l.wake: // somebody waits, or a guard has answered: at once, if that was a short pass
+		case <-l.wake: // a user request or a check result: skip minPause, but still use at most half of a CPU
 			due, notified = max(l.cfg.Now(), now+2*took), true
 		}
 		wait.Stop()

@@ -10,16 +10,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// cidrAllocation is what a node has been given in this term. It is the node's from the first attempt to write it, for an attempt
-// whose outcome is unknown may yet be written, and the view may be behind.
+// cidrAllocation is a pod CIDR allocated in this term. It is reserved from the first write attempt, because a write with an
+// unknown outcome may still be applied, and the view may lag behind.
 type cidrAllocation struct {
 	cidr netip.Prefix
-	// revision is that of the record; 0 while it is not certain to be stored.
+	// revision is the revision of the stored record, or 0 until the write is confirmed.
 	revision int64
 }
 
-// allocatePodCIDRs gives every node of the flat network its part, once for as long as the node is known. The view and what this
-// term gave are all there is: the term began with a view of everything before it, and earlier terms can write no more.
+// allocatePodCIDRs gives a pod CIDR to each node of the pod network that lacks one. The view and t.podCIDRs together cover all
+// allocations: the view includes all writes of earlier terms, and those terms can no longer write.
 func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	lacks := func(n *fleet.Node) bool { return n.InNetwork() && n.Network == nil }
 	if len(t.podCIDRs) == 0 && t.cidrShortage == "" && !slices.ContainsFunc(nodes, lacks) {
@@ -30,8 +30,7 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 		known[n.Name] = n
 	}
 	for name, g := range t.podCIDRs {
-		// What a node that is gone was given can't be written any more, for its facts are not the same; and what was
-		// written and is not there has gone with its node, which is another one now.
+		// Release the reservation if the node was deleted, which makes a pending write fail, or if the view has caught up with the write.
 		if known[name] == nil || known[name].Network != nil || g.revision != 0 && g.revision <= v.Revision() {
 			delete(t.podCIDRs, name)
 		}
@@ -64,7 +63,7 @@ func (t *termState) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// writePodCIDR writes what a node gets, if it is still the node that was decided on and has nothing.
+// writePodCIDR stores an allocation, on the condition that the node info is unchanged and the node has no pod CIDR yet.
 func (t *termState) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 	key := store.Key{Family: store.NodeNetworks, Name: n.Name}
 	revision, err := t.commit(t.ctx, store.Txn{
@@ -75,5 +74,5 @@ func (t *termState) writePodCIDR(n *fleet.Node, cidr netip.Prefix) {
 		return
 	}
 	t.podCIDRs[n.Name] = cidrAllocation{cidr: cidr, revision: revision}
-	t.deps.Log.Info("pod network given", "node", n.Name, "pod_cidr", cidr.String())
+	t.deps.Log.Info("pod CIDR allocated", "node", n.Name, "pod_cidr", cidr.String())
 }

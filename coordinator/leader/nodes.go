@@ -18,35 +18,34 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// labelZone is the failure domain of a node.
+// labelZone is the node label that names its failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// termState is one term's memory. It belongs to the loop.
+// termState is the state of one leadership term. Only the leader loop uses it.
 type termState struct {
 	*Leader
 	ctx          context.Context
 	sealers      map[string]*fence.Sealer
-	moves        map[int64]*failover.Move // by the new epoch
+	moves        map[int64]*failover.Move // moves in progress, by the new epoch
 	leaving      map[spec.ObjectName]*failover.Move
-	recentMoves  []time.Duration // when pods were moved in the last second
+	recentMoves  []time.Duration // times of the rate-limited moves in the last second
 	checking     checkGroup
 	plan         failover.Plan
-	signals      []failover.Signals        // the last look's, for their room
-	podCIDRs     map[string]cidrAllocation // what nodes were given in this term, by name
-	cidrShortage string                    // what was said of those that get none
-	nextCheck    int                       // which node the next look tests first
+	signals      []failover.Signals        // buffer that each pass reuses
+	podCIDRs     map[string]cidrAllocation // allocations not yet in the view, by node
+	cidrShortage string                    // the last logged message about exhausted pod CIDRs
+	nextCheck    int                       // index of the node that the next pass checks first
 	index        fleet.Index
 	nodeCache    nodeCache
-	// reconciled is the view that all was done for at last, nil where something is still to be done for it; due is when time alone
-	// asks for more.
+	// reconciled is the last view that was fully processed, or nil if work remains. due is when a timeout requires the next reconcile.
 	reconciled  *store.View
 	due         time.Duration
-	deployments map[string]deploymentMemo // by the Deployment's uid
-	// restoring is set while leases of before a restore may live: only fast pods are bound and moved.
+	deployments map[string]deploymentMemo // by Deployment UID
+	// restoring is true while leases from before a restore may still be valid. Only pods of class fast are bound or moved then.
 	restoring bool
-	// failed is whether a write of this pass has not come to be.
+	// failed is true if a write of the current pass has failed.
 	failed bool
-	// taintedSince is since when pods, by their epochs, are seen beside a NoExecute taint that they tolerate for a while at most.
+	// taintedSince records, by epoch, when a pod was first seen on a node with a NoExecute taint that will evict it.
 	taintedSince map[int64]time.Duration
 }
 
@@ -57,30 +56,29 @@ func (l *Leader) newTerm(ctx context.Context) *termState {
 	}
 }
 
-// checkGroup are the tests of nodes that are under way in a term.
+// checkGroup tracks the running node checks of a term and limits their rate.
 type checkGroup struct {
 	sync.WaitGroup
 	rate *rate.Limiter
 }
 
-// nodeCheck is what was asked about a node since it was last Ready. Under Leader.mu.
+// nodeCheck collects the check results for a node since it was last Ready. Leader.mu guards it.
 type nodeCheck struct {
 	running   bool
 	last      time.Duration
 	guard     failover.GuardResult
 	witnesses map[string]failover.Witness
-	// responded is as in failover.Signs.
+	// responded is described at failover.Signals.Responded.
 	responded int
 }
 
 func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatus, Name: node} }
 
-// pass looks once and does what follows: always for the nodes' signs, and for the rest when anything is another than the last
-// time, or somebody has poked. woke is when the loop began this pass, late how much later than planned that was. It returns when to
-// look again at the latest.
+// pass runs one iteration of the loop and returns the deadline for the next. It always updates the verdicts, but reconciles only
+// if something has changed or is due. woke is when the loop woke up, and lag is how much later than planned that was.
 func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Waits count from when this view is seen, so the clock is read after it. What passed since the loop woke is lateness.
+	// Read the clock after the view, because the fence counts its wait from the moment at which a seal is seen.
 	now := t.cfg.Now()
 	lag += now - woke
 	t.index.Update(v)
@@ -100,7 +98,7 @@ func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	if idle && !notified && v == t.reconciled && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
-	// What was decided last may not be seen yet: pods made anew would be too many, and places taken not be known.
+	// Wait until the view includes the leader's own writes. Otherwise it would create pods twice and overcommit nodes.
 	if v.Revision() < t.lastWrite.Load() {
 		t.reconciled = nil
 		return now + minPause
@@ -113,7 +111,7 @@ func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
 	return min(t.plan.Recheck, t.due)
 }
 
-// reconcile does what follows from a view and the plan.
+// reconcile carries out the failover plan, and brings pods and Deployments toward their desired state.
 func (t *termState) reconcile(now time.Duration, v *store.View) {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	t.writeVerdicts(v, nodes)
@@ -137,15 +135,15 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 func (t *termState) frozenChanged() {
 	ref := spec.ObjectRef{Kind: "Node", Name: "cluster"}
 	if t.plan.Frozen == "" {
-		t.deps.Log.Info("failover goes on")
-		t.deps.Events.Record(ref, spec.EventNormal, "FailoverResumed", "Failover goes on")
+		t.deps.Log.Info("failover resumed")
+		t.deps.Events.Record(ref, spec.EventNormal, "FailoverResumed", "Failover resumed")
 		return
 	}
 	t.deps.Log.Error("failover is frozen", "reason", t.plan.Frozen)
 	t.deps.Events.Record(ref, spec.EventWarning, "FailoverFrozen", "Failover is frozen: "+t.plan.Frozen)
 }
 
-// collectSignals gathers the signs.
+// collectSignals builds the input for package failover. It also passes each node's stored lease to the node's sealer.
 func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signals[:0]}
@@ -160,9 +158,9 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
 		}
 		if activity.Seen {
-			s.LastSeen = t.cfg.Now() - activity.Ago // Ago counts back from when Sign was asked, which is later than now
+			s.LastSeen = t.cfg.Now() - activity.Ago // Ago is relative to the call of Activity, which is later than now
 		}
-		if !s.OnTime(now) { // looking at the pods of all nodes takes longer than all the rest
+		if !s.OnTime(now) { // skip healthy nodes: scanning all their pods would dominate the pass
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 		}
 		s.LeaseExpired = activity.Expired
@@ -197,13 +195,13 @@ func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	return in
 }
 
-// finished tells whether a pod has finished where it is bound: no process of it is left, and none will be.
+// finished reports whether a pod has succeeded or failed under its current binding, so none of its processes will run again.
 func finished(p *fleet.Pod) bool {
 	h := p.Current()
 	return h != nil && h.Status.Phase.Final()
 }
 
-// writeVerdicts stores what has changed, one write a node.
+// writeVerdicts stores the changed node statuses, and records an event for each changed verdict.
 func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	var changed []*fleet.Node
 	var txns []store.Txn
@@ -235,20 +233,20 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// writeFailed logs what a write came to: a lost race is no error, for the write that won wakes the loop.
+// writeFailed reports whether err is non-nil, and if so marks the pass for a retry. Conflicts are expected and are not logged.
 func (t *termState) writeFailed(err error, what string) bool {
 	if err == nil {
 		return false
 	}
 	t.failed = true
 	if !errors.Is(err, store.ErrConflict) && t.ctx.Err() == nil {
-		t.deps.Log.Warn("not written", "what", what, "err", err)
+		t.deps.Log.Warn("store write failed", "what", what, "err", err)
 	}
 	return true
 }
 
-// checkNodes tests the nodes that are in doubt, and forgets what was asked about the others. While there are more than may be
-// tested, each look goes on where the one before has left off, and the next is as soon as more may be.
+// checkNodes starts the checks in the plan and discards the results for all other nodes. If it hits the rate limit, the next pass
+// follows soon and continues with the remaining nodes.
 func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	first := t.nextCheck
 	for i := range nodes {
@@ -271,8 +269,8 @@ func (t *termState) checkNodes(now time.Duration, nodes []*fleet.Node) {
 	}
 }
 
-// startCheck asks a node's guard and its witnesses, unless that is under way or was done just now, or too many others were
-// asked about. It tells whether it does.
+// startCheck contacts a node's guard and its witnesses in the background. It returns false instead if a check is running, the
+// last check is too recent, or the rate limit is reached.
 func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) bool {
 	t.mu.Lock()
 	check := t.checks[n.Name]
@@ -288,7 +286,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	node := *n
 	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}}
 	frozen := t.plan.Frozen != ""
-	if frozen { // many are asked about many: first who has not said yet
+	if frozen { // many nodes need many witnesses now, so skip the witnesses with a valid report
 		q.Round = int(now / failover.AnswerTTL)
 		for member, w := range check.witnesses {
 			q.Answered[member] = w.Reusable(now)
@@ -317,7 +315,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 			t.mu.Lock()
 			check.responded = asked
 			if asked >= witnesses && !frozen {
-				// All chosen witnesses have answered. Earlier ones are not asked again, so their signs of life would only delay the verdict.
+				// All chosen witnesses have responded. Drop older reports that the node is alive, which would only delay the verdict.
 				maps.DeleteFunc(check.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
 			}
 			t.mu.Unlock()
@@ -331,7 +329,7 @@ func (t *termState) startCheck(now time.Duration, n *fleet.Node, witnesses int) 
 	return true
 }
 
-// sealLeases asks for the end of the leases whose nodes fenced pods may leave, as far as the verdict goes.
+// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when the next fence wait ends.
 func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string

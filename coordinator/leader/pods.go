@@ -17,7 +17,7 @@ func podRef(p *spec.Pod) spec.ObjectRef {
 	return spec.ObjectRef{Kind: "Pod", Namespace: p.Namespace, Name: p.Name, UID: p.UID}
 }
 
-// candidate is a pod that needs a place, with what belongs to the transaction of its new binding.
+// candidate is a pod that needs a node. The field with contains extra conditions and writes for the transaction that binds it.
 type candidate struct {
 	pod   *fleet.Pod
 	with  store.Txn
@@ -25,7 +25,7 @@ type candidate struct {
 	from  string
 }
 
-// reconcilePods ends what is over, and binds what needs a place.
+// reconcilePods completes deletions, releases stopped bindings and binds the pods that need a node. It returns when to run again.
 func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	var candidates []candidate
 	var over []*fleet.Pod
@@ -40,7 +40,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 		}
 		with, ok := t.mayLeave(now, p)
 		switch {
-		case p.Deleting() && finished(p) && onLostNode(v, p): // nobody is there to say Stopped, and nothing to wait for
+		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
 			over, ends = append(over, p), append(ends, removeTxn(p))
 		case !ok:
 		case p.Deleting():
@@ -68,7 +68,7 @@ func (t *termState) reconcilePods(now time.Duration, v *store.View) time.Duratio
 	return t.bind(now, v, candidates)
 }
 
-// failLost marks a pod on a lost node as Failed, under the conditions in with.
+// failLost marks a pod on a lost node as Failed. The transaction includes the conditions returned by mayLeave.
 func (t *termState) failLost(p *fleet.Pod, with store.Txn) {
 	cause := "Node " + p.Node() + " was lost"
 	if _, err := t.commit(t.ctx, mergeTxns(failTxn(p, reasonNodeLost, cause), with)); t.writeFailed(err, "fail pod "+p.Key().String()) {
@@ -80,18 +80,23 @@ func (t *termState) failLost(p *fleet.Pod, with store.Txn) {
 	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, reasonNodeLost, cause+neverAgain)
 }
 
-// onLostNode tells whether a pod is bound to a node that is lost.
+// onLostNode reports whether a pod is bound to a lost node.
 func onLostNode(v *store.View, p *fleet.Pod) bool {
 	n, _ := fleet.LookupNode(v, p.Node())
 	return n.Verdict() == spec.VerdictLost
 }
 
-// mergeTxns is one transaction of two.
+// mergeTxns returns a transaction with the conditions and writes of both a and b.
 func mergeTxns(a, b store.Txn) store.Txn {
 	return store.Txn{If: append(a.If, b.If...), Then: append(a.Then, b.Then...)}
 }
 
-// mayLeave reports whether a pod may be bound, or be forgotten, now. with belongs to the transaction that does so.
+// mayLeave reports whether the leader may bind or remove a pod now without a Stopped report. The caller must merge the returned
+// transaction into its write. A bound pod may leave only a lost node, depending on its failover class:
+//
+//   - A fenced pod waits until the sealed lease has expired. The write fails if the node has reopened the lease since.
+//   - A fast pod leaves immediately. Its old binding stays on record, because its processes may still be running.
+//   - A pod with a StayReason waits until a user accepts the risk.
 func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, ok bool) {
 	if p.Binding == nil {
 		return with, true
@@ -120,7 +125,7 @@ func (t *termState) mayLeave(now time.Duration, p *fleet.Pod) (with store.Txn, o
 	return with, false
 }
 
-// beginVoluntaryMove notes that a pod which was asked to leave has ended, and so needs another place.
+// beginVoluntaryMove starts the move record for a pod that has stopped on request and now needs another node.
 func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
 		return
@@ -130,8 +135,8 @@ func (t *termState) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
 	}
 }
 
-// bind places the candidates and writes their bindings. After a mass loss it keeps the pace, those first whose owner has
-// no ready pod left.
+// bind chooses nodes for the candidates and writes their bindings. After a mass loss it limits the rate of moves. It returns when
+// to run again.
 func (t *termState) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
 	recheck := now + resyncInterval
 	if len(candidates) == 0 {
@@ -157,7 +162,7 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 		request = append(request, p)
 	}
 	t.mu.Unlock()
-	// What a pod held where it comes from is nothing that it, or another, has to keep away from or be near to.
+	// Leave the candidates out of their old nodes, so that they do not affect affinity or topology spread there.
 	nodes := t.nodeCache.nodes(&t.index, names)
 	for i := range nodes {
 		n := &nodes[i]
@@ -200,18 +205,18 @@ func (t *termState) bind(now time.Duration, v *store.View, candidates []candidat
 	return recheck
 }
 
-// choice is a candidate with its place; move is nil for one that comes from nowhere.
+// choice is a candidate with its chosen node. move is nil for a pod's first binding.
 type choice struct {
 	candidate
 	to string
-	// infoRevision is the revision of what the agent there says of its node, instance the agent's.
+	// infoRevision is the revision of the chosen node's info. instance identifies the data directory of its agent.
 	infoRevision int64
 	instance     string
 	move         *failover.Move
 }
 
-// txn writes one binding: the pod, its old binding and the facts of its node must be as they were seen, and the lease that was
-// waited for. A node that has been deleted has no facts.
+// txn returns the transaction that writes the new binding. It requires that the pod, its old binding and the new node's info are
+// unchanged, so it fails if that node was deleted. For a fenced pod, c.with adds the condition on the sealed lease.
 func (c *choice) txn() store.Txn {
 	p, name := c.pod, c.pod.Key()
 	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
@@ -231,7 +236,7 @@ func (c *choice) txn() store.Txn {
 	}, c.with)
 }
 
-// finishBind takes in what the write of a choice has come to, and returns the move that has begun with it, nil for none.
+// finishBind handles the result of writing a binding. It returns the move that has started, if any.
 func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move {
 	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
 	if t.writeFailed(err, "bind pod "+name.String()) {
@@ -254,9 +259,9 @@ func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move 
 	return move
 }
 
-// newMove is the record of a pod that leaves a node, nil for one that comes from nowhere.
+// newMove returns the move record for a candidate, or nil for a pod's first binding.
 func (t *termState) newMove(now time.Duration, c candidate, to string) *failover.Move {
-	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // else of a pod that had the name before
+	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
 		m.ID, m.To = moveID(c.pod, m.From), to
 		return m
 	}
@@ -274,14 +279,14 @@ func (t *termState) newMove(now time.Duration, c candidate, to string) *failover
 		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
-		m.Fenced = m.Judged // nothing was waited for
+		m.Fenced = m.Judged // fast pods have no fence phase
 	}
 	return m
 }
 
 func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p.Name, from, p.Epoch) }
 
-// trackMoves follows the moves that are under way.
+// trackMoves updates the moves in progress from pod statuses, and reports finished moves to metrics and traces.
 func (t *termState) trackMoves(now time.Duration) {
 	var changed []*failover.Move
 	for epoch, m := range t.moves {
@@ -315,7 +320,7 @@ func (t *termState) trackMoves(now time.Duration) {
 	t.writeMoves(changed)
 }
 
-// writeMoves writes the records of moves, and takes the oldest away where there are too many.
+// writeMoves stores the failover records of moves, and deletes the oldest records beyond maxFailoverRecords.
 func (t *termState) writeMoves(moves []*failover.Move) {
 	if len(moves) == 0 {
 		return
@@ -344,7 +349,8 @@ func (t *termState) writeMoves(moves []*failover.Move) {
 	}
 }
 
-// pace returns how many may move now, and puts those first whose owner has no ready pod.
+// pace returns how many pods the rate limit allows to move now. It also sorts the candidates: bare pods and pods of Deployments
+// without a ready pod come first.
 func (t *termState) pace(now time.Duration, v *store.View, candidates []candidate) int {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {

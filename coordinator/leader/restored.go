@@ -7,22 +7,22 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// afterRestore gives new epochs to the bindings that no agent holds: fast pods' at once, the others' when all that the lost coordinator
-// acknowledged is over. It returns when to look again, and whether the rest of the pass has to wait until then.
+// afterRestore gives new epochs to the restored bindings that no agent has confirmed (see restored.Window.Rewrites), and ends the
+// restore window when its time is over. It returns when to run again, and whether to skip the rest of this pass.
 func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
 	txns := t.deps.Restored.Rewrites(v, pods)
 	for _, w := range t.commitAll(txns) {
 		if t.writeFailed(w.err, "write a binding again after a restore") {
-			return now, true // the next pass sees what has become of it
+			return now, true // retry in the next pass
 		}
 	}
 	if len(txns) > 0 {
-		return now, true // ended once the view has them
+		return now, true // continue when the view includes these writes
 	}
 	if left > 0 {
 		if txn, ok := t.deps.Restored.MarkReplaced(v, pods); ok {
 			_, err := t.commit(t.ctx, txn)
-			t.writeFailed(err, "end what runs besides the restored pods")
+			t.writeFailed(err, "allow agents to stop pods that are not in the snapshot")
 		}
 		return now + min(left, resyncInterval), false
 	}

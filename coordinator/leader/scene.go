@@ -10,15 +10,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// nodeCache is the fleet as placement sees it, kept from one look to the next: only nodes of which something has changed are
-// described anew. The zero value has described none.
+// nodeCache keeps the scheduler's view of each node between passes. Only changed nodes are rebuilt. The zero value is ready to use.
 type nodeCache struct {
 	index  *fleet.Index
 	byName map[string]placement.Node
 }
 
-// nodes are those of a sight that pods may be placed on, without what the pods hold that leave where they are. They are the
-// caller's, but for what they refer to, which nobody changes.
+// nodes returns the nodes for placement, ignoring the pods in leave. The caller may modify the elements, but not the slices and
+// maps that they refer to.
 func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placement.Node {
 	if s.index != index {
 		s.index, s.byName = index, map[string]placement.Node{}
@@ -30,7 +29,7 @@ func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placeme
 				delete(index.DirtyNodes, n.Name)
 			}
 		}
-		maps.DeleteFunc(s.byName, func(name string, _ placement.Node) bool { return index.DirtyNodes[name] }) // there no more
+		maps.DeleteFunc(s.byName, func(name string, _ placement.Node) bool { return index.DirtyNodes[name] }) // deleted nodes
 		clear(index.DirtyNodes)
 	}
 	leaving := map[string]map[spec.ObjectName]bool{}
@@ -58,7 +57,7 @@ func (s *nodeCache) nodes(index *fleet.Index, leave []spec.ObjectName) []placeme
 	return out
 }
 
-// placementNode is one node with what the pods on it hold.
+// placementNode converts a node and its pods for package placement.
 func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	node := placement.Node{
 		Name: n.Name, Labels: n.Meta().Labels, Ready: n.Verdict() == spec.VerdictReady, CannotStart: n.Info.CannotStart,
@@ -73,7 +72,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 	return node
 }
 
-// boundPods is what pods hold, but those that are not to count.
+// boundPods converts the pods that occupy a node. It skips finished pods and the given exceptions.
 func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []placement.Bound) {
 	for _, p := range pods {
 		if h := p.Current(); (h == nil || !h.Status.Phase.Final()) && !without[p.Key()] {
@@ -83,7 +82,7 @@ func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []pla
 	return bound
 }
 
-// missingFeatures is what pods may need and do not get on a node.
+// missingFeatures returns the features that pods may need but the node does not provide.
 func missingFeatures(f *spec.NodeInfo) (lacks placement.Need) {
 	for need, has := range map[placement.Need]bool{
 		placement.Images: f.Images == spec.ImagesRun || f.Images == spec.ImagesIgnore, placement.RunImages: f.Images == spec.ImagesRun,
@@ -97,27 +96,27 @@ func missingFeatures(f *spec.NodeInfo) (lacks placement.Need) {
 	return lacks
 }
 
-// dryRunner answers where pods would go, whether this coordinator leads or not. Its methods may be called from any goroutine.
+// dryRunner predicts placements without writing anything. It is safe for concurrent use and does not need leadership.
 type dryRunner struct {
 	fleet     *fleet.SharedIndex
 	now       func() time.Duration
-	nodeCache nodeCache // under fleet's lock
+	nodeCache nodeCache // guarded by the lock of fleet
 
 	mu          sync.Mutex
 	feasibility *placement.Feasibility
 	until       time.Duration
 }
 
-// feasibilityTTLFactor is how much longer than it took to make a survey is used: making them takes a tenth of the time at most.
+// feasibilityTTLFactor is the lifetime of a cached Feasibility, as a multiple of its build time. Rebuilding uses at most 10% of a CPU.
 const feasibilityTTLFactor = 10
 
-// nodes is the fleet as it is now, without what these pods hold.
+// nodes returns the current nodes for placement, ignoring the pods in leave.
 func (o *dryRunner) nodes(leave ...spec.ObjectName) (nodes []placement.Node) {
 	o.fleet.Read(func(f *fleet.Index) { nodes = o.nodeCache.nodes(f, leave) })
 	return nodes
 }
 
-// fits tells whether a pod surely fitted somewhere a moment ago.
+// fits reports whether the pod fit on some node in a recent snapshot of the fleet. A false result is not conclusive.
 func (o *dryRunner) fits(p *placement.Pod) bool {
 	o.mu.Lock()
 	if now := o.now(); o.feasibility == nil || now >= o.until {
@@ -130,7 +129,7 @@ func (o *dryRunner) fits(p *placement.Pod) bool {
 	return feasibility.Fits(p)
 }
 
-// Explain says why a pod can't be bound now; empty when it can.
+// Explain returns why a pod cannot be bound now, or "" if it can.
 func (l *Leader) Explain(p *spec.Pod) string {
 	if why := l.waitReason(p); why != "" {
 		return why
@@ -143,18 +142,18 @@ func (l *Leader) Explain(p *spec.Pod) string {
 	return why
 }
 
-// ExplainNodes says of each node why a pod does not fit it now.
+// ExplainNodes returns, for each node, why the pod does not fit on it.
 func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return placement.Explain(l.dryRun.nodes(p.Key()), placement.PodOf(p))
 }
 
-// DryRun says to which node a pod would go now, or why to none. Nothing is kept for it there.
+// DryRun returns the node that a pod would be bound to now, or why there is none. It reserves nothing.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 	d := placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{placement.PodOf(p)})[0]
 	return d.Node, d.Why
 }
 
-// ExplainMove says why a pod fits on no node but the one it is on; empty when it does.
+// ExplainMove returns why a pod fits on no node other than its current one, or "" if it does fit elsewhere.
 func (l *Leader) ExplainMove(p *fleet.Pod) string {
 	request := placement.PodOf(p.Pod)
 	request.ExcludeNode = p.Node()

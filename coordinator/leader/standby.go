@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The pause after choosing standby nodes is at least standbyPause, and standbyPauseFactor times as long as the choice took. So a large
-// fleet that changes all the time costs at most 5 % of a core.
+// After choosing standby nodes, the leader pauses for standbyPauseFactor times the time spent, and at least for standbyPause.
+// This limits the work to 5% of a CPU, even in a large fleet that changes constantly.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20
@@ -26,8 +26,8 @@ func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
 	return l.standby[node]
 }
 
-// runStandby keeps StandbyImages up to date until ctx ends. It runs outside the leader's loop, which it would delay. Nothing is stored:
-// the next leader prefers the nodes that have the images.
+// runStandby keeps StandbyImages up to date until ctx is canceled. It has its own goroutine, so that it cannot delay the leader
+// loop. The choice is not stored, because the next leader prefers the nodes that already have the images.
 func (l *Leader) runStandby(ctx context.Context) {
 	var chosen map[groupKey]string
 	for seen := (&store.View{}); ctx.Err() == nil; {

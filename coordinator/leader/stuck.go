@@ -8,13 +8,13 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// evictStuck stops pods that wait for disk space on their node, so that they are placed elsewhere.
+// evictStuck stops pods that cannot start because their node is out of disk space, so that they are placed elsewhere.
 func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var stuck []*fleet.Pod
 	var reasons []string
 	var txns []store.Txn
 	for _, n := range nodes {
-		// The pods of a lost node move by themselves.
+		// Failover handles the pods of lost nodes.
 		if n.Info == nil || n.Info.CannotStart == "" && len(n.Info.NoSpaceFor) == 0 || n.Verdict() == spec.VerdictLost {
 			continue
 		}
@@ -34,7 +34,7 @@ func (t *termState) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.
 	}
 }
 
-// stuckReason returns what keeps a pod from starting on a node, as a predicate of that node; empty if the pod should stay.
+// stuckReason returns why a pod cannot start on its node, as a phrase that follows the node's name. It returns "" if the pod should stay.
 func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	h := p.Current()
 	switch {
@@ -53,5 +53,5 @@ func stuckReason(node *spec.NodeInfo, p *fleet.Pod) string {
 	return ""
 }
 
-// neverStarted reports whether the holder of a pod says that no container of it has started under the present binding.
+// neverStarted reports whether the agent has reported that no container has started under the pod's current binding.
 func neverStarted(p *fleet.Pod) bool { return p.Current() != nil && !finished(p) && !p.Started() }

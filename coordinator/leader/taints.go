@@ -9,17 +9,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// maxToleration bounds how long a taint is tolerated for a while: a duration holds no more seconds than that safely.
+// maxToleration caps tolerationSeconds, so that the conversion to a time.Duration cannot overflow.
 const maxToleration = 100 * 365 * 24 * time.Hour
 
-// evictTainted asks the holders of pods that do not tolerate a NoExecute taint of their node, or no longer, to stop them: they are
-// then placed anew, elsewhere. It says when the next one's time is over. Time counts from when this term saw the pod
-// beside the taint.
+// evictTainted stops pods that do not, or no longer, tolerate a NoExecute taint of their node. They are then placed elsewhere.
+// tolerationSeconds counts from when this term first saw the pod on the tainted node. The result is when the next toleration
+// expires.
 func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	taintedSince := map[int64]time.Duration{}
 	for _, n := range nodes {
-		// The pods of a lost node move by themselves, as soon as that is safe.
+		// Failover handles the pods of lost nodes.
 		if n.User == nil || n.Verdict() == spec.VerdictLost || !slices.ContainsFunc(n.User.Taints, noExecute) {
 			continue
 		}
@@ -44,8 +44,8 @@ func (t *termState) evictTainted(now time.Duration, nodes []*fleet.Node, perNode
 	return recheck
 }
 
-// stopForTaint asks the holder of a pod to stop it, because of a taint of its node. One that tolerates it for a while could be
-// placed there again, and is kept off for some time.
+// stopForTaint asks the agent to stop a pod because of a taint. Set keepOff if the pod tolerates the taint temporarily, because
+// placement could otherwise choose the same node again.
 func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Taint, keepOff bool) {
 	name, node := p.Key(), p.Node()
 	if _, err := t.commit(t.ctx, stopTxn(p, stopTaint)); t.writeFailed(err, "stop pod "+name.String()+" for a taint of its node") {
@@ -62,8 +62,8 @@ func (t *termState) stopForTaint(now time.Duration, p *fleet.Pod, taint spec.Tai
 
 func noExecute(t spec.Taint) bool { return t.Effect == spec.NoExecute }
 
-// tolerance says for how long the NoExecute taints of a node are tolerated, and which one for that long. As in Kubernetes
-// the first toleration that is one for a taint counts, and of several taints the one whose time is over first.
+// tolerance returns the NoExecute taint that is tolerated for the shortest time, and that time. As in Kubernetes, the first
+// matching toleration applies to each taint.
 func tolerance(tolerations []spec.Toleration, taints []spec.Taint) (taint spec.Taint, left time.Duration, forever bool) {
 	left, forever = maxToleration, true
 	for _, has := range taints {

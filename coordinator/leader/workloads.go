@@ -12,26 +12,25 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deploymentMemo is what was last decided about a Deployment: nothing follows anew while it is seen as it was, none of its pods is touched,
-// and the time has not come.
+// deploymentMemo lets the leader skip a Deployment until its inputs change, one of its pods changes, or the time due is reached.
 type deploymentMemo struct {
 	seen deploymentInputs
 	due  time.Duration
 }
 
-// deploymentInputs is what, beside its pods, is seen of a Deployment: the revisions of its records, and whether restarts are held.
+// deploymentInputs contains the inputs of a Deployment's last decision, apart from its pods: store revisions and restart limiter state.
 type deploymentInputs struct {
 	deployment, status, history int64
 	deferred                    string
 	deferredKnown               bool
 }
 
-// reconcileDeployments makes and deletes the pods of Deployments, and says when to look again at the latest.
+// reconcileDeployments creates and deletes the pods of all Deployments. It returns when to run again.
 func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	wall := time.Now()
 	history := map[string][]*spec.DeploymentRevision{}
-	revisions := map[string]int64{} // added up: any change makes the sum higher, but that one goes
+	revisions := map[string]int64{} // sum per Deployment, which changes whenever its history does
 	for rec := range v.All(store.DeployRevisions) {
 		r := rec.Value.(*spec.DeploymentRevision)
 		history[r.Deployment] = append(history[r.Deployment], r)
@@ -59,7 +58,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 		failed := t.failed
 		t.failed = false
 		due := t.reconcileDeployment(now, v, rec, &d, st, stRevision, in)
-		if t.failed { // it is looked at again
+		if t.failed { // retry in the next pass
 			delete(t.deployments, d.UID)
 		} else {
 			t.deployments[d.UID] = deploymentMemo{seen, due}
@@ -68,7 +67,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 		t.failed = t.failed || failed
 		recheck = min(recheck, due)
 	}
-	// What is left of Deployments that are gone.
+	// Remove the history of deleted Deployments.
 	for rec := range v.All(store.DeployRevisions) {
 		if !known[rec.Value.(*spec.DeploymentRevision).Deployment] {
 			_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{{Key: rec.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: rec.Key}}})
@@ -80,8 +79,8 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 	return recheck
 }
 
-// reconcileDeployment does what follows for one Deployment, whose record is rec and whose stored status st, nil for none. It says when to look
-// again at the latest.
+// reconcileDeployment writes the decision of package workload for one Deployment, and returns when to run again. rec is the
+// Deployment's record, and st is its stored status or nil.
 func (t *termState) reconcileDeployment(
 	now time.Duration, v *store.View, rec *store.Record, d *spec.Deployment, st *spec.DeploymentStatus, stRevision int64, in workload.Input,
 ) time.Duration {
@@ -97,7 +96,7 @@ func (t *termState) reconcileDeployment(
 	}
 	out := workload.Decide(in)
 	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLostNode(v, p) }) {
-		out = workload.Decision{Status: out.Status} // pods that look unready may run well
+		out = workload.Decision{Status: out.Status} // only update the status: unreported pods may be healthy
 	}
 	due := now + resyncInterval
 	if !out.Recheck.IsZero() {
@@ -112,7 +111,7 @@ func (t *termState) reconcileDeployment(
 		return due
 	}
 	if !t.writeHistory(v, d, unchanged, out) {
-		return due // what follows from a revision that was not written would be lost with it
+		return due // do not create pods for a revision that is not stored
 	}
 	var txns []store.Txn
 	for _, p := range out.Create {
@@ -143,12 +142,12 @@ func (t *termState) reconcileDeployment(
 	return due
 }
 
-// revisionKey names the record of a template that a Deployment has or had.
+// revisionKey returns the key of the Deployment's revision with the given template hash.
 func revisionKey(d *spec.Deployment, hash string) store.Key {
 	return store.Key{Family: store.DeployRevisions, Namespace: d.Namespace, Name: d.Name + "@" + hash}
 }
 
-// writeHistory writes what changes in the history of a Deployment; false when its newest revision was not written.
+// writeHistory adds and prunes the revisions of a Deployment. It returns false if the new revision could not be written.
 func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []store.Cond, out workload.Decision) bool {
 	if rec := out.Record; rec != nil {
 		key := revisionKey(d, rec.Hash)
@@ -171,7 +170,7 @@ func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []
 	return true
 }
 
-// sameStatus compares statuses by what they say: times change only with it.
+// sameStatus reports whether two statuses are equal, ignoring the transition times of conditions.
 func sameStatus(a, b *spec.DeploymentStatus) bool {
 	if a.ObservedGeneration != b.ObservedGeneration || a.Replicas != b.Replicas || a.UpdatedReplicas != b.UpdatedReplicas ||
 		a.Ready != b.Ready || a.Available != b.Available || a.Revision != b.Revision || !a.ProgressTime.Equal(b.ProgressTime) {

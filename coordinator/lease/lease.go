@@ -1,6 +1,8 @@
-// Package lease owns the leases of the nodes whose sessions this coordinator holds: it opens them, acknowledges
-// renewals, answers a leader that seals one, and leaves a hold behind on an orderly stop. The rules are
-// internal/fence's; this package gives them the clock, the store and the critical section of each node.
+// Package lease is the coordinator's side of node leases. A node may run fenced pods only while its lease is valid. The package
+// opens a lease for each session and acknowledges renewals in memory. When the leader seals a lease, it stops acknowledging and
+// stores how long the leader must wait before moving the pods. Before a graceful shutdown, it extends all leases (shutdown.go).
+//
+// The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
 package lease
 
 import (
@@ -19,80 +21,81 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The reasons for which a session is refused or ended.
+// Errors that reject or end a session.
 var (
 	ErrNodeNameTaken = fence.ErrNameTaken
 	ErrSessionStale  = fence.ErrStale
 	ErrQuarantined   = fence.ErrQuarantined
 	ErrSealed        = fence.ErrNotOpen
-	// ErrMultipleCoordinators means that a lease was written by one of several coordinators, which count how certain they are.
+	// ErrMultipleCoordinators means that the lease was written by a version that supports several active coordinators.
 	ErrMultipleCoordinators = errors.New("lease of a cluster with several coordinators: not built yet")
 )
 
-// Config is this run of the coordinator.
+// Config configures Leases.
 type Config struct {
-	// Grantor is this run's id, never the coordinator's name.
+	// Grantor identifies this run of the coordinator. It must change with every restart.
 	Grantor string
-	// TTL is T; 3 s to 10 min.
+	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
-	// Now reads a clock that only goes forward; the readings are this run's.
+	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain tells whether nobody else can have taken this run's place; nil: always. It is asked in each node's critical section.
+	// Certain reports whether this is certainly the only active coordinator. Nil means that it always is. The function must not
+	// block, because Renew calls it under a node's lock.
 	Certain func() bool
 }
 
-// ErrUncertain means that another coordinator may have taken this one's place.
-var ErrUncertain = errors.New("another coordinator may have taken this one's place")
+// ErrUncertain means that Config.Certain returned false.
+var ErrUncertain = errors.New("another coordinator may have taken over")
 
-// Hello is what an agent says of itself.
+// Hello identifies the agent and the session that request a lease.
 type Hello struct {
 	Node string
 	fence.Hello
 }
 
-// Opened is what a session has been given.
+// Opened describes a newly opened lease.
 type Opened struct {
-	// Revision is that of the lease's record: assignments come from a view at it or later.
+	// Revision is the revision of the lease record. The session's assignments must come from a view at this revision or later.
 	Revision int64
-	// TTL is how long an acknowledgement lasts at most, RenewEvery how often to renew.
+	// TTL is the longest time for which an acknowledgement is valid. RenewEvery is the agent's renewal interval.
 	TTL, RenewEvery time.Duration
 }
 
-// Ack is the answer to a renewal.
+// Ack acknowledges a renewal.
 type Ack struct{ TTL time.Duration }
 
-// Activity is when a node was last heard, for the leader.
+// Activity summarizes a node's session and renewals for the leader.
 type Activity struct {
-	// Ago is how long ago the last sign of life came in this run; Heard is false when none did.
+	// Ago is the time since the node last opened or renewed its lease. Seen is false if it has done neither in this run.
 	Ago  time.Duration
 	Seen bool
-	// Connected is whether a session is open.
+	// Connected is true while a session is open.
 	Connected bool
-	// Expired is whether its lease is over by itself: the last acknowledgement of this run, or of an earlier one, has run
-	// out by every clock.
+	// Expired is true if every acknowledgement, including those of earlier runs, has expired even with the worst clock drift.
 	Expired bool
-	// RestartGrace is how long the agent has still announced to be away; 0 when it has not, or the time is over.
+	// RestartGrace is the rest of the downtime that the agent announced before a planned restart, or 0.
 	RestartGrace time.Duration
 }
 
-// slot is one node. Its mutex is the critical section of the protocol: nothing in it waits.
+// slot is the lease state of one node. Its mutex orders renewals and seals, so that no renewal is acknowledged after a seal.
+// Never block while holding it.
 type slot struct {
 	mu              sync.Mutex
 	grantor         *fence.Grantor
-	session         int64 // the session that is up; 0 for none
+	session         int64 // number of the open session, or 0
 	lastSeen        time.Duration
 	seen            bool
 	restartDeadline time.Duration
-	lower           *pendingWrite // waits to be written
+	lower           *pendingWrite // queued for lowerAll
 }
 
-// pendingWrite is a record that takes a hold back, in place of the one at revision.
+// pendingWrite restores the normal TTL after a shutdown extension. It replaces the record at revision.
 type pendingWrite struct {
 	rec      fence.Record
 	revision int64
 }
 
-// Leases holds every node's slot.
+// Leases manages the leases of all nodes. It is safe for concurrent use.
 type Leases struct {
 	cfg   Config
 	store store.Store
@@ -103,10 +106,10 @@ type Leases struct {
 
 	mu        sync.Mutex
 	slots     map[string]*slot
-	extending bool // Hold has begun: what opens now is held, too
+	extending bool // shutdown has begun, so newly opened leases are extended too
 }
 
-// New begins a run: nothing has been acknowledged by it. The cache must have been filled.
+// New returns the Leases for a new run of the coordinator. The cache must be ready.
 func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, error) {
 	if err := fence.CheckTTL(cfg.TTL); err != nil {
 		return nil, err
@@ -121,7 +124,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 
 func key(node string) store.Key { return store.Key{Family: store.NodeLeases, Name: node} }
 
-// Record is a stored lease as the fence sees it; nil is the lease of a node that never had one.
+// Record converts a stored lease for package fence. It returns the zero Record for nil.
 func Record(l *spec.NodeLease) fence.Record {
 	if l == nil {
 		return fence.Record{}
@@ -133,8 +136,7 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec is a record as it is stored. With one embedded member a coordinator is always certain of being the owner, so the
-// certainty counts nothing.
+// Spec converts a fence record to its stored form. Certainty stays zero, because only one coordinator is active at a time.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -143,7 +145,7 @@ func Spec(r fence.Record) *spec.NodeLease {
 	}
 }
 
-// slot returns a node's slot as this run found it.
+// slot returns the slot of a node. On first use, it creates the slot from the cached lease.
 func (l *Leases) slot(node string) *slot {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -156,7 +158,7 @@ func (l *Leases) slot(node string) *slot {
 	return s
 }
 
-// reload brings the slot up to what is stored.
+// reload updates the slot from the store, bypassing the cache.
 func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	rec, err := l.store.Get(ctx, key(node))
 	if errors.Is(err, store.ErrNotFound) {
@@ -178,7 +180,7 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	return nil
 }
 
-// Open opens a session's lease, or says why not. Hello counts as a renewal received.
+// Open stores an open lease for a new session, or returns why the session is rejected. The Hello counts as a renewal.
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
@@ -210,7 +212,7 @@ func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	}
 }
 
-// markOpen notes that a session is open, unless a newer record has been seen.
+// markOpen records that a session is open. It returns ErrSealed if a newer lease record has already been observed.
 func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.Duration, rec fence.Record, revision int64) error {
 	s.mu.Lock()
 	if !s.grantor.Opened(received, rec, revision) {
@@ -228,7 +230,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	return nil
 }
 
-// write stores a lease that is still at revision. An unknown outcome is read again: it was written if it says so.
+// write stores rec if the lease is still at revision. If the outcome is unknown, it reads the lease back to check for success.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
 	rev, err := l.store.Commit(ctx, store.Txn{
 		If:   []store.Cond{{Key: key(node), Revision: revision}},
@@ -244,7 +246,8 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal, or says why the session is over. It touches the node's slot only and never waits.
+// Renew acknowledges a renewal, or returns why the session must end. It does no I/O. synced is true once the agent has all its
+// assignments, and maxRemaining is the longest time that any of its fenced pods may still run.
 func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -257,7 +260,7 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	if err != nil {
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, err)
 	}
-	// Without the full set a renewal is no sign of life: the agent can do nothing yet.
+	// An agent without its assignments cannot run pods, so its renewals do not make the node Ready.
 	if synced {
 		s.lastSeen, s.seen = now, true
 	}
@@ -269,8 +272,8 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	return Ack{TTL: ttl}, nil
 }
 
-// Revision is that of a session's lease record now, false when the session is over. A hold, and its end, change it:
-// what is to hold only while the session does is conditioned on this one.
+// Revision returns the current revision of a session's lease record, or false if the session is over. Writes on behalf of a
+// session are conditional on it. The revision also changes when a shutdown extension begins or ends.
 func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -285,7 +288,7 @@ func (l *Leases) signal() {
 	}
 }
 
-// Closed says that a session's streams are gone. Its lease lives on until it is over.
+// Closed records that a session has disconnected. Its lease stays valid until it expires.
 func (l *Leases) Closed(node string, session int64) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -295,7 +298,7 @@ func (l *Leases) Closed(node string, session int64) {
 	}
 }
 
-// Bye says that an agent stops on purpose and means to be back within restart.
+// Bye records that an agent is shutting down and expects to be back within restart.
 func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -305,7 +308,7 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	}
 }
 
-// Activity is what is known of a node's life.
+// Activity returns the current activity of a node.
 func (l *Leases) Activity(node string) Activity {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -318,7 +321,8 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// Run follows the stored leases until ctx ends: it answers seals and lowers a hold that is over.
+// Run watches the stored leases until ctx is canceled. It completes the seals that the leader requests, and restores the normal
+// TTL after a shutdown extension.
 func (l *Leases) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v, sub := l.cache.Subscribe(4096)
@@ -356,8 +360,8 @@ func (l *Leases) follow(ctx context.Context, sub *store.Subscription) {
 	_ = g.Wait() // Run subscribes again
 }
 
-// observe takes a stored lease, and answers it when it asks for an end. This run answers for earlier ones on its data
-// directory as well.
+// observe processes a stored lease. If the leader has requested a seal, observe stops acknowledging renewals and writes the
+// remaining time, retrying on errors. It also completes seals for earlier runs of this coordinator.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)
@@ -379,9 +383,9 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Quarantined)
 			return
 		case errors.Is(err, store.ErrConflict):
-			return // a newer record comes through the watch
+			return // the watch will deliver the newer record
 		}
-		l.log.Warn("lease not sealed yet", "node", node, "err", err)
+		l.log.Warn("cannot seal lease, retrying", "node", node, "err", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
@@ -409,7 +413,7 @@ func (l *Leases) lowerAll(ctx context.Context) {
 		}
 		rev, err := l.write(ctx, node, low.rec, low.revision)
 		if err != nil {
-			return // the next renewal asks for it again
+			return // the next renewal queues the write again
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -417,9 +421,11 @@ func (l *Leases) lowerAll(ctx context.Context) {
 	})
 }
 
-// ExtendForShutdown leaves a long T behind before an orderly stop, and waits until every node that is up has been acknowledged with
-// it, or ctx ends. It returns how many nodes have it. Renewals must go on until then. A node whose session ends before it was
-// acknowledged keeps its former T: its agent may be stopping, too, and nobody has to wait for what it never had.
+// ExtendForShutdown raises the TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
+// restart. It waits until each node has received the new TTL or ctx is canceled, and returns how many have. The caller must keep
+// serving renewals until then.
+//
+// A node that disconnects before it receives the extension keeps its old TTL, so that its failover is not delayed needlessly.
 func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	l.mu.Lock()
 	l.extending = true
@@ -438,7 +444,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 			return nil
 		})
 	})
-	_ = g.Wait() // its functions return no error
+	_ = g.Wait() // the goroutines never fail
 	n := 0
 	for {
 		for node, s := range waiting {
@@ -461,7 +467,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	}
 }
 
-// extendOne writes the hold of one node, and reports whether its next renewal is acknowledged with it. A node without a session gets none.
+// extendOne stores the shutdown extension for a connected node, and reports whether it succeeded.
 func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {
 		s.mu.Lock()
@@ -480,17 +486,17 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {
-			err = l.reload(ctx, node, s) // it was sealed, opened anew, or lowered
+			err = l.reload(ctx, node, s) // the lease was sealed, reopened or lowered concurrently
 		}
 		if err != nil {
-			l.log.Warn("hold not written", "node", node, "err", err)
+			l.log.Warn("cannot extend lease for shutdown", "node", node, "err", err)
 			return false
 		}
 	}
 }
 
-// checkExtension reports whether a node's hold has been acknowledged, and whether its session is over. A hold that was not acknowledged by then
-// is taken back.
+// checkExtension reports whether a renewal was acknowledged with the extended TTL, and whether the session is closed. If the
+// session closed first, it reverts the extension.
 func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
 	s.mu.Lock()
 	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
@@ -503,7 +509,7 @@ func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acke
 	s.mu.Unlock()
 	if revert {
 		if _, err := l.write(ctx, node, rec, revision); err != nil && !errors.Is(err, store.ErrConflict) {
-			l.log.Warn("hold not taken back", "node", node, "err", err)
+			l.log.Warn("cannot revert the shutdown extension of a lease", "node", node, "err", err)
 		}
 	}
 	return acked, closed

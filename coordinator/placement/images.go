@@ -8,11 +8,11 @@ import (
 )
 
 const (
-	// pullPenalty is the price of a pull, in pods: a node without a pod's images ranks as if it had this many more such pods. So new
-	// pods prefer the nodes with their images, until those are that far ahead of the others.
+	// pullPenalty is the cost of an image pull, in pods. A node without a pod's images ranks as if it already ran this many more
+	// such pods.
 	pullPenalty = 3
-	// maxPreranked is the largest number of nodes with a pod's images that a search ranks at its start. If there are more, the search soon
-	// meets one in the index.
+	// If at most maxPreranked nodes store a pod's images, a search ranks all of them up front. If more do, the search soon finds
+	// one anyway.
 	maxPreranked = 256
 )
 
@@ -31,7 +31,7 @@ func (p *Pod) setImages(s *spec.PodSpec) {
 	p.Images = slices.Compact(p.Images)
 }
 
-// noSpaceFor returns an image of the pod that did not fit on the node's disk; empty if there is none.
+// noSpaceFor returns an image of the pod that recently did not fit on the node's disk, or "" if there is none.
 func (n *node) noSpaceFor(p *Pod) string {
 	for _, image := range n.NoSpaceFor {
 		if slices.Contains(p.Images, image) {
@@ -41,9 +41,9 @@ func (n *node) noSpaceFor(p *Pod) string {
 	return ""
 }
 
-// imageIndex finds the nodes that store the images of the pods to place. Nodes are given by their index.
+// imageIndex maps the images of the pods being placed to the nodes that store them.
 type imageIndex struct {
-	// nodes has the sorted holders of each image. It also caches those of several images, under their names joined by spaces.
+	// nodes contains the sorted node indexes for each image. It also caches intersections, keyed by the image names joined with spaces.
 	nodes map[string][]int32
 	// lowOnSpace marks the nodes where a pull recently failed on a full disk.
 	lowOnSpace []bool
@@ -73,7 +73,7 @@ func newImageIndex(nodes []*node, pods []Pod) imageIndex {
 	return x
 }
 
-// holders returns the nodes that store all of one or more images, sorted. The caller must not change the result.
+// holders returns the sorted indexes of the nodes that store all of the images. The caller must not modify the result.
 func (x *imageIndex) holders(images []string) []int32 {
 	key := strings.Join(images, " ")
 	all, cached := x.nodes[key]
@@ -92,12 +92,12 @@ func contains(sorted []int32, node int32) bool {
 	return found
 }
 
-// imagePenalty worsens the rank of nodes that lack an image of a pod. Its methods wanted and standing keep the order of those nodes.
+// imagePenalty worsens the rank of nodes that lack one of a pod's images. It preserves the relative order of those nodes.
 type imagePenalty struct {
 	holders           []int32
 	lowOnSpace        []bool
 	neverPull, moving bool
-	// load is that of pullPenalty pods.
+	// load is the load that pullPenalty pods would add.
 	load int64
 }
 
@@ -132,8 +132,8 @@ func (f *scheduler) preferImages(s *search, p *Pod) {
 	}
 }
 
-// nextUnvisited returns the best rank that a node in s.start can have. Where preferImages has ranked the holders, only nodes with the
-// penalty remain. This keeps a search for a rare image from visiting the whole fleet.
+// nextUnvisited returns the best rank that an unvisited node can have. If preferImages has already ranked the nodes with the
+// images, all remaining nodes have the penalty. This keeps a search for a rare image from visiting the whole fleet.
 func (s *search) nextUnvisited() (rank, bool) {
 	for ; len(s.unvisited) > 0; s.unvisited = s.unvisited[1:] {
 		r := s.unvisited[0]

@@ -8,29 +8,28 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// none is the number of no owner.
+// none is the index for no owner, no domain or no node.
 const none = -1
 
-// rank is how good a place a node is; the least is the best: what is wanted of it first, then how it stands, then the first
-// by name. Without wishes about pods near it only rises while pods are placed.
+// rank orders the nodes for a pod: by score, then by usage, then by name. Lower is better. Without inter-pod preferences, the
+// rank of a node can only get worse as more pods are placed.
 type rank struct {
 	score
 	usage
 	index int32
 }
 
-// score is, of a rank, what is preferred: nobody's last choice, then what the user prefers: no taints, the labels of nodes
-// and the pods near, an even spread. Images come first if they can't be pulled, and last for a pod that moves.
+// score measures how well a node matches a pod's preferences. Lower is better, and compare defines the priority of the fields.
 type score struct {
-	unusable   bool // an image is missing that must not be pulled
-	pulls      bool // a pod that moves would wait for a pull
+	unusable   bool // the node lacks an image, and the pull policy is Never
+	pulls      bool // a moving pod would have to wait for an image pull
 	lastChoice bool
-	softTaints int32 // taints that are not tolerated but in need
-	weight     int64 // weights of what is preferred, negative
-	skew       int64 // like pods in the same domains
+	softTaints int32 // number of untolerated PreferNoSchedule taints
+	weight     int64 // negated sum of the matching preferred affinity weights
+	skew       int64 // matching pods in the node's domains, for ScheduleAnyway constraints
 }
 
-// usage is, of a rank, how a node stands: the fewest pods of the same owner, then the least loaded, then the fewest pods.
+// usage orders nodes with equal scores: fewest pods of the same owner first, then lowest load, then fewest pods.
 type usage struct {
 	load        int64
 	owned, pods int32
@@ -40,7 +39,7 @@ func (f *scheduler) rank(s *search, n *node) rank {
 	return rank{score: s.nodeScore(n.index, n.lastChoice), usage: s.usageOf(n), index: n.index}
 }
 
-// nodeScore is what is wanted of a node whatever pods are near.
+// nodeScore returns the score of a node without inter-pod preferences.
 func (s *search) nodeScore(node int32, last bool) score {
 	w := score{lastChoice: last}
 	if s.preferences != nil {
@@ -54,7 +53,7 @@ func (s *search) nodeScore(node int32, last bool) score {
 	return w
 }
 
-// usageOf is a node's standing for the pods of this search.
+// usageOf returns the usage of a node for the pods of this search, including the image penalty.
 func (s *search) usageOf(n *node) usage {
 	if s.images.missingOn(n.index) {
 		return s.images.adjustUsage(n.usageFor(s.owner))
@@ -116,44 +115,45 @@ func (a *usage) compare(b *usage) int {
 	return cmp.Compare(a.pods, b.pods)
 }
 
-// scheduler is the nodes while pods are placed.
+// scheduler is the state of one round of placement.
 type scheduler struct {
 	nodes    []*node
-	owners   map[string]int32 // numbers of the owners of the pods to place
+	owners   map[string]int32 // index of each owner of the pods to place, by UID
 	shapes   map[string]*search
-	rankings map[string]*ranking // by what pods prefer of nodes
+	rankings map[string]*ranking // keyed by tolerations and preferred node affinity
 	placed   int
-	log      []int32 // the nodes that were given pods, one after the other
-	all      *order  // of all nodes, for nobody's pods; nil before the first scan
+	log      []int32 // the chosen node of each placed pod, in order
+	all      *order  // all nodes by usage, ignoring owners; nil before the first scan
 	writer   keyWriter
 	images   imageIndex
-	// anySoftTaint is whether any node has a PreferNoSchedule taint, lasts whether any is a last choice.
+	// anySoftTaint is true if any node has a PreferNoSchedule taint. anyLastChoice is true if any node is a last choice.
 	anySoftTaint, anyLastChoice bool
 	interPodState
 }
 
-// ranking has the ranks, for nobody's pods, of the nodes that took pods at all when at pods had been placed, best first.
-// Searches that begin share it.
+// ranking is a snapshot of the schedulable nodes, best first and ignoring owners. New searches share it as their starting point.
+// The field at is the number of pods that had been placed at the time of the snapshot.
 type ranking struct {
 	ranks []rank
 	at    int
-	// preferences are the nodes' by index; nil where nothing is preferred.
+	// preferences is indexed by node. It is nil if no preferences apply.
 	preferences     []preference
 	toleratesCordon bool
 }
 
-// rankingTTL is how many pods are placed before the next search begins with ranks of its own time.
+// rankingTTL is the number of placed pods after which a new search rebuilds the shared ranking.
 const rankingTTL = 64
 
-// search is where the search for pods of one shape stands. A rank that was noted is never better than now: so what
-// is the best of the notes, and has its rank still, is the best of all; and what did not fit never will.
+// search is a lazily updated priority queue of nodes, shared by all pods of one shape (see keyWriter.shape). Placing pods only
+// makes ranks worse. So if the best queued rank is still current, that node is the best of all. A node that did not fit is never
+// tried again.
 type search struct {
 	owner        int32
 	preferences  []preference
-	unvisited    []rank            // what has not been looked at
-	visited      []rank            // a heap of what has been, and fits as far as is known
-	explanations map[string]string // why the shape fitted nowhere, by Pod.Not
-	explainedAt  int               // when as many pods had been placed
+	unvisited    []rank            // the rest of the shared ranking
+	visited      []rank            // min-heap of the re-ranked nodes that may still fit
+	explanations map[string]string // why these pods fit nowhere, by Pod.ExcludeNode
+	explainedAt  int               // value of scheduler.placed for which explanations is valid
 	images       *imagePenalty     // nil for pods without images
 	interPodRules
 	scanState
@@ -193,7 +193,7 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 	return f
 }
 
-// owner is the number of an owner of pods to place; none for the others, whom nobody asks for.
+// owner returns the index of an owner, or none if no pod of this round has that owner.
 func (f *scheduler) owner(uid string) int32 {
 	if uid == "" {
 		return none
@@ -204,7 +204,7 @@ func (f *scheduler) owner(uid string) int32 {
 	return none
 }
 
-// rankingFor returns the ranks that a search for pods like p begins with.
+// rankingFor returns the shared ranking from which a search for pods like p starts.
 func (f *scheduler) rankingFor(p *Pod) *ranking {
 	f.writer.preferences(p)
 	st := f.rankings[string(f.writer.b)]
@@ -224,7 +224,7 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 	return st
 }
 
-// refresh notes how the nodes stand now.
+// refresh rebuilds a ranking from the current state of the nodes.
 func (f *scheduler) refresh(st *ranking) {
 	st.ranks, st.at = make([]rank, 0, len(f.nodes)), f.placed
 	unowned := &search{owner: none, preferences: st.preferences}
@@ -236,7 +236,7 @@ func (f *scheduler) refresh(st *ranking) {
 	slices.SortFunc(st.ranks, func(a, b rank) int { return compare(&a, &b) })
 }
 
-// search returns the search for pods like p.
+// search returns the search for pods with the same shape as p, and creates it on first use.
 func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
@@ -252,8 +252,8 @@ func (f *scheduler) search(p *Pod) *search {
 	return s
 }
 
-// filter says why a pod does not fit a node. Unless the search is a scan, what has been refused for anything but excluded is
-// refused for good.
+// filter returns why a pod does not fit on a node, or fits. Unless the search scans, every reason except excluded stays true for
+// the rest of the round.
 func (f *scheduler) filter(s *search, p *Pod, n *node) reason {
 	if why := n.filterStatic(p); why != fits {
 		return why
@@ -286,9 +286,9 @@ func (f *scheduler) place(p *Pod) Result {
 	return Result{Pod: p.Name, Node: n.Name}
 }
 
-// findInIndex finds the best node in the index.
+// findInIndex returns the best node from the search's priority queue, or none.
 func (f *scheduler) findInIndex(s *search, p *Pod) int {
-	var left []rank // what this pod must not go to, and others may
+	var left []rank // excluded for this pod only, so they return to the queue
 	best := none
 	for best == none {
 		r, ok := s.pop()
@@ -314,7 +314,7 @@ func (f *scheduler) findInIndex(s *search, p *Pod) int {
 	return best
 }
 
-// explain explains that a pod fits nowhere. Pods of one shape are told the same until another one has been placed.
+// explain summarizes why a pod fits on no node. The text is cached per shape until another pod is placed.
 func (f *scheduler) explain(s *search, p *Pod) string {
 	if s.explainedAt != f.placed {
 		s.explanations, s.explainedAt = map[string]string{}, f.placed
@@ -331,7 +331,7 @@ func (f *scheduler) explain(s *search, p *Pod) string {
 	return why
 }
 
-// pop takes the least rank that is known.
+// pop removes and returns the best queued rank.
 func (s *search) pop() (rank, bool) {
 	if first, ok := s.nextUnvisited(); ok && (len(s.visited) == 0 || compare(&first, &s.visited[0]) < 0) {
 		s.unvisited = s.unvisited[1:]
@@ -359,7 +359,7 @@ func (s *search) pop() (rank, bool) {
 	}
 }
 
-// push notes a rank.
+// push adds a rank to the heap. container/heap would allocate for each element.
 func (s *search) push(r rank) {
 	s.visited = append(s.visited, r)
 	for i := len(s.visited) - 1; i > 0; {

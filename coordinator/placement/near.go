@@ -6,25 +6,25 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// This file has the rules about the pods that are near: affinity, anti-affinity and topology spread. They count pods by
-// domain: nodes with the same value of a label. A count is made when the first pod asks for it, and kept from then on.
+// This file implements the inter-pod rules: pod affinity, pod anti-affinity and topology spread. They count pods per domain,
+// which is a set of nodes with the same value of a label. Counters are created on first use and then updated incrementally.
 
-// topology is how a label parts the nodes into domains.
+// topology divides the nodes into domains by the value of one label.
 type topology struct {
-	// domains are the nodes' by index, none where a node has not got the label; size is how many there are.
+	// domains maps each node index to its domain, or to none if the node lacks the label. size is the number of domains.
 	domains []int32
 	size    int
-	// incomplete is whether some node has not got it.
+	// incomplete is true if some node lacks the label.
 	incomplete bool
 }
 
-// counter counts, by domain, the pods that something means.
+// counter counts the matching pods in each domain.
 type counter struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// eligible are the nodes that count, by index; nil for all.
+	// eligible marks, by node index, the nodes whose pods count. Nil means all nodes.
 	eligible []bool
-	// skipTerminating leaves out pods that are being deleted.
+	// skipTerminating excludes pods that are being deleted.
 	skipTerminating bool
 	pods            []int32
 	total           int
@@ -39,18 +39,18 @@ func (c *counter) add(node int32) {
 	c.total++
 }
 
-// term is a term of affinity or anti-affinity that pods carry, whoever carries it.
+// term aggregates one affinity or anti-affinity term over all placed pods that have it. It affects the new pods that it matches.
 type term struct {
 	matches  func(namespace string, labels map[string]string) bool
 	topology *topology
-	// forbidden counts, by domain, the pods that require not to be near those that the term means; nil where none ever did.
+	// forbidden counts, per domain, the pods that have the term as required anti-affinity. It is nil if there are none.
 	forbidden []int32
-	// weights adds, by domain, the weights of the pods that prefer to be near those, negative for those that prefer not to;
-	// nil where none ever did.
+	// weights sums, per domain, the weights of the pods that have the term as a preference. Anti-affinity weights are negative.
+	// It is nil if there are no such pods.
 	weights []int64
 }
 
-// contribution is what one pod adds to a term.
+// contribution is the amount that one placed pod adds to a term.
 type contribution struct {
 	term     *term
 	required bool
@@ -68,7 +68,7 @@ func (c *contribution) add(node int32) {
 	}
 }
 
-// podSet are the pods of a namespace that have the same labels and their place: counters look at them once.
+// podSet groups the placed pods with the same namespace and labels, so that a selector is evaluated once for all of them.
 type podSet struct {
 	namespace string
 	labels    map[string]string
@@ -80,63 +80,63 @@ type podInfo struct {
 	terminating bool
 }
 
-// interPodState is what the fleet knows of the pods near.
+// interPodState is the scheduler's state for the inter-pod rules.
 type interPodState struct {
-	// interPod is whether anybody asks for the pods near at all.
+	// interPod is true if any pod has inter-pod rules. Otherwise the remaining fields are unused.
 	interPod      bool
 	topologies    map[string]*topology
 	terms         map[string]*term
-	termList      []*term // the terms, as they came
+	termList      []*term // in order of creation
 	contributions map[string][]contribution
 	counters      []*counter
 	podSets       map[string]*podSet
 }
 
-// interPodRules is what a search knows of the pods near.
+// interPodRules contains the inter-pod rules that apply to the pods of one search.
 type interPodRules struct {
-	// antiAffinity counts the pods that these pods must not be near; avoided are the terms of others that mean these pods.
+	// antiAffinity has one counter per required anti-affinity term. matchingTerms are the terms of placed pods that match these pods.
 	antiAffinity  []*counter
 	matchingTerms []*term
-	// affinity counts the pods that these pods must be near, one for each term; first is whether they mean themselves, and so may be the first.
+	// affinity has one counter per required affinity term. matchesSelf is true if these pods match all of those terms themselves.
 	affinity    []*counter
 	matchesSelf bool
-	// hard are the constraints that refuse, soft those that only prefer.
+	// hard and soft are the topology spread constraints with DoNotSchedule and ScheduleAnyway.
 	hard          []*spread
 	soft          []*spread
 	preferred     []preferredTerm
-	weightedTerms []*term // of avoided, those with a pull
-	// contributions is what each of these pods adds to terms; counted are the counters that mean them.
+	weightedTerms []*term // the matchingTerms that have weights
+	// contributions and counted are the terms and the counters to update when one of these pods is placed.
 	contributions []contribution
 	counted       []*counter
 	podSet        *podSet
-	// terms and counters are how many of the fleet's have been noticed.
+	// terms and counters record how many of the scheduler's terms and counters syncInterPodRules has processed.
 	terms, counters int
 }
 
-// preferredTerm is a preference to be near the pods that are counted, or not to be.
+// preferredTerm is a preferred affinity term. Its weight is negative for anti-affinity.
 type preferredTerm struct {
 	counter *counter
 	weight  int64
 }
 
-// spread is one constraint of topology spread.
+// spread is the state of one topology spread constraint.
 type spread struct {
 	*counter
 	maxSkew int32
-	// domains tells which have a node that counts; size is how many.
+	// domains marks the domains that have an eligible node, and size counts them.
 	domains    []bool
 	size       int32
-	minPods    int32 // what the emptiest domain has, as of the last look
-	minDomains int32 // minDomains
-	self       int32 // 1 where the pods themselves are counted
+	minPods    int32 // pods in the emptiest domain, set by updateSpreadMinima
+	minDomains int32
+	self       int32 // 1 if the pod matches the constraint's selector, else 0
 }
 
-// hasInterPodTerms tells whether an affinity is about pods.
+// hasInterPodTerms reports whether a contains pod affinity or pod anti-affinity.
 func hasInterPodTerms(a *spec.Affinity) bool {
 	return a != nil && len(a.Pod.Required)+len(a.Pod.Preferred)+len(a.PodAnti.Required)+len(a.PodAnti.Preferred) > 0
 }
 
-// indexBoundPods takes in what the pods that have their place want of others.
+// indexBoundPods records the labels and affinity terms of the pods that are already bound.
 func (f *scheduler) indexBoundPods() {
 	f.topologies, f.terms, f.contributions = map[string]*topology{}, map[string]*term{}, map[string][]contribution{}
 	f.podSets = map[string]*podSet{}
@@ -192,7 +192,7 @@ func (f *scheduler) topology(label string) *topology {
 	return t
 }
 
-// contributionsOf is what a pod of the namespace adds to terms.
+// contributionsOf returns the contributions of a pod with the given namespace and affinity. Results are cached.
 func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contribution {
 	if !hasInterPodTerms(a) {
 		return nil
@@ -218,7 +218,7 @@ func (f *scheduler) contributionsOf(namespace string, a *spec.Affinity) []contri
 	return out
 }
 
-// contributionOf is one term that a pod carries: required anti-affinity where the weight is 0.
+// contributionOf returns the contribution for one term. A weight of 0 means required anti-affinity.
 func (f *scheduler) contributionOf(namespace string, t *spec.PodTerm, weight int64) contribution {
 	f.writer.b = f.writer.b[:0]
 	f.writer.text(namespace)
@@ -245,7 +245,7 @@ func matcher(ownNamespace string, t *spec.PodTerm) func(string, map[string]strin
 	}
 }
 
-// count begins to count.
+// count initializes c from the pods placed so far and registers it for updates.
 func (f *scheduler) count(c *counter) *counter {
 	c.pods = make([]int32, c.topology.size)
 	for _, podSet := range f.podSets {
@@ -262,7 +262,7 @@ func (f *scheduler) count(c *counter) *counter {
 	return c
 }
 
-// initInterPodRules gives a new search for pods like p what it has to know of the pods near.
+// initInterPodRules creates the counters for a new search for pods like p.
 func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	if !f.interPod {
 		return
@@ -282,7 +282,7 @@ func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 		for i := range a.Pod.Preferred {
 			s.preferred = append(s.preferred, preferredTerm{counted(&a.Pod.Preferred[i].Term), int64(a.Pod.Preferred[i].Weight)})
 		}
-		// As in Kubernetes a pod counts for affinity if all of the terms mean it.
+		// As in Kubernetes, a pod satisfies required affinity only if it matches all terms.
 		matches := func(namespace string, labels map[string]string) bool {
 			return !slices.ContainsFunc(a.Pod.Required, func(t spec.PodTerm) bool { return !t.Matches(ownNamespace, namespace, labels) })
 		}
@@ -300,7 +300,7 @@ func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 	}
 }
 
-// spread begins to count for a constraint of p.
+// spread creates the state for one topology spread constraint of p.
 func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 	ownNamespace, chosen := p.Name.Namespace, spec.Selector{}
 	if c.Selector != nil {
@@ -323,7 +323,7 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 		out.self = 1
 	}
 	out.domains = make([]bool, count.topology.size)
-	var labels []*topology // as in Kubernetes a node must be in a domain of each constraint of this kind
+	var labels []*topology // as in Kubernetes, a node needs the topology keys of all constraints of this kind
 	for i := range p.Spread {
 		if k := &p.Spread[i]; k.WhenUnsatisfiable == c.WhenUnsatisfiable {
 			labels = append(labels, f.topology(k.TopologyKey))
@@ -343,8 +343,8 @@ func (f *scheduler) spread(p *Pod, c *spec.SpreadConstraint) *spread {
 	return out
 }
 
-// eligibleForSpread tells whether a node counts for a constraint of p. One that is not Ready counts for nothing, so that a lost domain
-// does not hold up those that come off it.
+// eligibleForSpread reports whether a node counts for a topology spread constraint of p. Only Ready nodes count. Otherwise a lost
+// zone would stay the emptiest domain and block the failover of its own pods.
 func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if !n.Ready {
 		return false
@@ -355,7 +355,7 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	return c.NodeTaintsPolicy != spec.PolicyHonor || n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
 }
 
-// syncInterPodRules takes in the terms and counters that have come since the search looked last.
+// syncInterPodRules matches p against the terms and counters that were created since the search was last used.
 func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	for ; s.terms < len(f.termList); s.terms++ {
 		if t := f.termList[s.terms]; t.matches(p.Name.Namespace, p.Labels) {
@@ -375,7 +375,7 @@ func (f *scheduler) syncInterPodRules(s *search, p *Pod) {
 	}
 }
 
-// countPlaced counts a pod that has been given its place.
+// countPlaced adds a newly placed pod to the inter-pod state.
 func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	if !f.interPod {
 		return
@@ -389,7 +389,7 @@ func (f *scheduler) countPlaced(s *search, p *Pod, n *node) {
 	}
 }
 
-// filterInterPod says why these pods do not fit a node, by the pods near it; the spreads must have been looked at.
+// filterInterPod returns the inter-pod rule that rejects a node, or fits. Call updateSpreadMinima first.
 func (s *interPodRules) filterInterPod(node int32) reason {
 	for _, c := range s.antiAffinity {
 		if d := c.topology.domains[node]; d != none && c.pods[d] > 0 {
@@ -416,8 +416,8 @@ func (s *interPodRules) filterInterPod(node int32) reason {
 	return fits
 }
 
-// satisfiesAffinity tells whether the pods that these pods must be near are near a node; the first of a group that means itself may go
-// anywhere.
+// satisfiesAffinity reports whether a node satisfies the required pod affinity. As in Kubernetes, a pod that matches its own
+// terms may go to any domain if no matching pod exists yet.
 func (s *interPodRules) satisfiesAffinity(node int32) bool {
 	some, all := false, true
 	for _, c := range s.affinity {
@@ -431,7 +431,7 @@ func (s *interPodRules) satisfiesAffinity(node int32) bool {
 	return all || !some && s.matchesSelf
 }
 
-// updateSpreadMinima notes what the emptiest domain of each hard constraint has now.
+// updateSpreadMinima recomputes the pod count of the emptiest domain for each hard constraint.
 func (s *interPodRules) updateSpreadMinima() {
 	for _, c := range s.hard {
 		c.minPods = -1

@@ -166,7 +166,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 		},
 		"where others want to be apart from it": {
 			nodes: []Node{in("1", "a", app("db", wants(apartFrom(nearTo(zone, "web")))))},
-			why:   "0/1 nodes fit: 1 near pods whose anti-affinity means it",
+			why:   "0/1 nodes fit: 1 near pods whose anti-affinity matches it",
 		},
 		"near the pods of its affinity": {
 			nodes: []Node{in("1", "a"), in("2", "b", app("db"))}, pod: func(p *Pod) { p.Affinity = together(nearTo(zone, "db")) }, node: "b",

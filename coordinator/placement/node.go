@@ -8,24 +8,24 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// node is a Node with what is left of it. What it has only grows while pods are placed. What a scan reads comes first, so
-// that it is close together in memory.
+// node is a Node with its remaining capacity, which only shrinks during a round. The fields that a scan reads come first, for
+// cache locality.
 type node struct {
 	load       int64
 	free       spec.ResourceList
 	pods       int32
-	index      int32 // by name
-	maxPods    int32 // MaxPods
-	lastChoice bool  // LastChoice
+	index      int32 // position in the list of nodes sorted by name
+	maxPods    int32
+	lastChoice bool
 	owned      []owned
 	ports      map[spec.HostPort]bool
 	Node
 }
 
-// owned is how many pods of an owner, by its number, are on a node.
+// owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod counts a pod in. Owner is the number of its owner, or none.
+// addPod reserves resources and host ports for a pod. owner is the index of the pod's owner, or none.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
@@ -57,17 +57,17 @@ func (n *node) podsOf(owner int32) int32 {
 	return 0
 }
 
-// usesAnyPort tells whether a pod here has one of the ports.
+// usesAnyPort reports whether any of the host ports is taken on the node.
 func (n *node) usesAnyPort(ports []spec.HostPort) bool {
 	return slices.ContainsFunc(ports, func(p spec.HostPort) bool { return n.ports[p] })
 }
 
-// updateLoad notes the load.
+// updateLoad recomputes load from the requested resources.
 func (n *node) updateLoad() {
 	n.load = n.share(n.Allocatable.MilliCPU-n.free.MilliCPU, n.Allocatable.MemoryBytes-n.free.MemoryBytes)
 }
 
-// share returns the larger of two requests as a share of the node, in thousandths.
+// share returns the fraction of the node's CPU or memory that a request takes, whichever is larger, in thousandths.
 func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	of := func(part, all int64) int64 {
 		if all <= 0 {
@@ -78,7 +78,7 @@ func (n *node) share(milliCPU, memoryBytes int64) int64 {
 	return max(of(milliCPU, n.Allocatable.MilliCPU), of(memoryBytes, n.Allocatable.MemoryBytes))
 }
 
-// filterStatic says why a pod does not fit, of what does not change while pods are placed.
+// filterStatic applies the filters that do not depend on other pods. It returns the first reason for rejection, or fits.
 func (n *node) filterStatic(p *Pod) reason {
 	switch {
 	case !n.Ready:
@@ -107,8 +107,8 @@ func (n *node) filterStatic(p *Pod) reason {
 	return fits
 }
 
-// filterResources says why a pod does not fit, of what pods take from each other. A pod that asks for nothing of a resource fits
-// where it is overcommitted.
+// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. A pod that does not request a resource also fits
+// if that resource is overcommitted.
 func (n *node) filterResources(p *Pod) reason {
 	switch {
 	case p.ExcludeNode != "" && p.ExcludeNode == n.Name:
@@ -134,12 +134,12 @@ func selected(labels, selector map[string]string) bool {
 	return true
 }
 
-// accepts tells whether the pod's required node affinity matches the node.
+// accepts reports whether the node matches the pod's required node affinity.
 func (p *Pod) accepts(n *node) bool {
 	return p.Affinity == nil || p.Affinity.Node.Required == nil || p.Affinity.Node.Required.Matches(n.Name, n.Labels)
 }
 
-// forbidsHostPath tells whether pods may not mount a path of the node, as far as names go: the node itself follows links.
+// forbidsHostPath reports whether a path is outside the node's allowed directories. It compares names only. The agent checks symlinks.
 func (n *node) forbidsHostPath(mounted string) bool {
 	return !slices.ContainsFunc(n.HostPaths, func(dir string) bool {
 		return mounted == dir || dir == "/" || strings.HasPrefix(mounted, dir+"/")
@@ -155,7 +155,7 @@ func tolerates(all []spec.Toleration, taint *spec.Taint) bool {
 	return false
 }
 
-// untolerated is the first taint that keeps the pod off, nil for none.
+// untolerated returns the first NoSchedule or NoExecute taint that the pod does not tolerate, or nil.
 func (n *node) untolerated(p *Pod) *spec.Taint {
 	for i := range n.Taints {
 		if t := &n.Taints[i]; t.Effect != spec.PreferNoSchedule && !tolerates(p.Tolerations, t) {
@@ -165,11 +165,11 @@ func (n *node) untolerated(p *Pod) *spec.Taint {
 	return nil
 }
 
-// preference is how much of what is preferred about a node is so, whatever pods are near.
+// preference is the part of a score that depends only on the node's taints and labels.
 type preference struct {
-	// softTaints are its PreferNoSchedule taints that the pod does not tolerate.
+	// softTaints counts the PreferNoSchedule taints that the pod does not tolerate.
 	softTaints int32
-	// weight has the weights of the preferred node affinity that matches.
+	// weight sums the matching terms of the preferred node affinity.
 	weight int32
 }
 

@@ -1,10 +1,10 @@
-// Package placement says where a pod fits, and why not elsewhere. It is pure: nodes and pods in, bindings and
-// explanations out, the same ones for the same input, in whatever order the nodes came. Whether a pod may move is failover's
-// question, and writing the binding the leader's work.
+// Package placement is muster's scheduler. It chooses a node for each pod, or explains why no node fits. It does no I/O, and its
+// results are deterministic and independent of the order of the nodes. Package leader writes the resulting bindings.
 //
-// Rules that only get stricter while pods are placed (resources, taints, anti-affinity) are looked up in an index of the
-// nodes, best first; see index.go. Rules that also ease (affinity to pods, topology spread) and wishes that change are
-// looked at on every node; see near.go. images.go and standby.go keep pulls out of a failover.
+// Nodes are filtered (node.go, interpod.go) and then ranked (rank.go). Most rules only get stricter as more pods are placed, so
+// similar pods share a priority queue of nodes (scheduler.go). Pod affinity and topology spread can also make a node better, so
+// pods that use them scan the nodes instead (scan.go). images.go and standby.go avoid image pulls during a failover, and
+// reason.go has the explanations.
 package placement
 
 import (
@@ -13,73 +13,71 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Need is a set of what only some nodes give.
+// Need is a set of features that only some nodes provide.
 type Need uint8
 
-// What only some nodes give.
+// The node features that a pod may need.
 const (
-	// Images: the node runs images, or ignores them.
+	// Images means that the node accepts containers with an image, which it either runs or ignores.
 	Images Need = 1 << iota
-	// Mounts: the kernel gives containers mount namespaces.
+	// Mounts means that containers get mount namespaces.
 	Mounts
-	// Root: the agent is root, and so keeps pods apart by namespaces of their own.
+	// Root means that the agent runs as root and can fully isolate pods.
 	Root
-	// Privilege: pods may have what spec.PodSpec.Privilege names.
+	// Privilege means that the node allows the settings that spec.PodSpec.Privilege reports.
 	Privilege
-	// ImageRoot: containers with an image may be root. The node runs images, or gives Privilege.
+	// ImageRoot means that containers with an image may run as root. It follows from either RunImages or Privilege.
 	ImageRoot
-	// RunImages: the node runs images. A container without a command needs that.
+	// RunImages means that the node runs images, which a container without a command needs.
 	RunImages
 )
 
-// Node is a node as placement sees it.
+// Node describes a node to the scheduler.
 type Node struct {
 	Name   string
 	Labels map[string]string
-	// Ready is the verdict; Cordoned the user's word, which counts as the taint spec.TaintUnschedulable.
+	// Ready is true if the node's verdict is Ready. Cordoned has the same effect as the taint spec.TaintUnschedulable.
 	Ready, Cordoned bool
-	// CannotStart says why no pod can start there; empty when pods can.
+	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint
-	// LastChoice is a node that takes pods only when no other fits: one that was lost too often of late, or was kept out.
+	// LastChoice marks a flapping or recently quarantined node. It gets a pod only if no other node fits.
 	LastChoice bool
-	// Lacks is what pods may need and do not get here.
+	// Lacks is the set of features that the node does not provide.
 	Lacks Need
-	// NoImages is the reason why it can't run images; empty if it can, or if a setting turns them off.
+	// NoImages explains why the node is unable to run images. It is empty if images work or are disabled by a flag.
 	NoImages string
-	// Images are stored there. NoSpaceFor are those that recently did not fit on its disk.
+	// Images lists the node's stored images. NoSpaceFor lists the images that recently did not fit on its disk.
 	Images     []spec.NodeImage
 	NoSpaceFor []string
-	// AnyHostPath is a node on which pods may mount any path of it; else those at and below HostPaths.
+	// AnyHostPath allows all hostPath volumes. Otherwise pods may mount only paths at or below HostPaths.
 	AnyHostPath bool
 	HostPaths   []string
-	// LacksNetwork is a node of the flat network that has not been given its part of it.
+	// LacksNetwork is true if the node uses the pod network but has no pod CIDR yet.
 	LacksNetwork bool
-	// SharesNetwork is a node whose pods have no network of their own, so that no port of it can be made to lead to theirs.
+	// SharesNetwork is true if pods use the node's network namespace, so host ports cannot be forwarded to them.
 	SharesNetwork bool
 	Allocatable   spec.ResourceList
-	// MaxPods bounds the pods of the node.
-	MaxPods int
-	// Bound is what is bound here already.
+	MaxPods       int
+	// Bound lists the pods that are already on the node.
 	Bound []Bound
 }
 
-// Bound is a pod that has its place.
+// Bound describes a pod that already has a node.
 type Bound struct {
 	Requests spec.ResourceList
-	// Owner is the uid of its workload, empty for a bare pod.
-	Owner string
-	// HostPorts are the node's ports that it holds.
+	// Owner is the UID of the pod's Deployment, or empty for a bare pod.
+	Owner     string
 	HostPorts []spec.HostPort
 	Namespace string
 	Labels    map[string]string
-	// Affinity is what it wants of the pods near it; nil for nothing.
+	// Affinity may be nil. Its inter-pod terms also affect where new pods go.
 	Affinity *spec.Affinity
-	// Terminating is a pod that is being deleted: it is not counted where pods are spread.
+	// Terminating is true if the pod is being deleted. Topology spread ignores such pods.
 	Terminating bool
 }
 
-// Pod is a pod that needs a place.
+// Pod describes a pod that needs a node.
 type Pod struct {
 	Name     spec.ObjectName
 	Labels   map[string]string
@@ -87,28 +85,26 @@ type Pod struct {
 	Owner    string
 	Selector map[string]string
 	Needs    Need
-	// Privilege is the path of the first thing that it needs Privilege or ImageRoot for.
+	// Privilege is the path of the first manifest field that needs Privilege or ImageRoot. It appears in explanations.
 	Privilege string
-	// HostPaths are the paths of the node that it mounts.
-	HostPaths []string
-	// HostNetwork is whether it has the node's network.
+	// HostPaths lists the paths of the pod's hostPath volumes.
+	HostPaths   []string
 	HostNetwork bool
-	// HostPorts are the node's ports that it holds.
-	HostPorts []spec.HostPort
-	// Affinity is where it wants to be; nil for anywhere.
+	HostPorts   []spec.HostPort
+	// Affinity is nil if the pod has no affinity rules.
 	Affinity    *spec.Affinity
 	Tolerations []spec.Toleration
 	Spread      []spec.SpreadConstraint
-	// Images are the full references of its images, sorted. NeverPull is set if one of them has the pull policy Never.
+	// Images contains the sorted, normalized image references. NeverPull is true if any container has the pull policy Never.
 	Images    []string
 	NeverPull bool
 	// Moving is set for a pod that ran on another node, so a pull would prolong its downtime.
 	Moving bool
-	// ExcludeNode is a node that it must not go to; empty for none.
+	// ExcludeNode optionally names a node that the pod must not go to, usually the one that it is leaving.
 	ExcludeNode string
 }
 
-// PodOf is what placement needs to know of a pod. It shares what it has with p.
+// PodOf converts a pod that needs a node. The result shares maps and slices with p.
 func PodOf(p *spec.Pod) Pod {
 	s := &p.Spec
 	out := Pod{
@@ -133,7 +129,7 @@ func PodOf(p *spec.Pod) Pod {
 	return out
 }
 
-// BoundOf is what placement needs to know of a pod that has its place. It shares what it has with p.
+// BoundOf converts a pod that already has a node. The result shares maps and slices with p.
 func BoundOf(p *spec.Pod) Bound {
 	b := Bound{
 		Requests: p.Spec.Requests(), HostPorts: p.Spec.HostPorts(), Namespace: p.Namespace, Labels: p.Labels, Affinity: affinityOf(&p.Spec),
@@ -153,15 +149,14 @@ func affinityOf(s *spec.PodSpec) *spec.Affinity {
 	return a
 }
 
-// Result is where a pod goes: Node is empty when it fits nowhere, and Why then says why.
+// Result is the node chosen for a pod. If no node fits, Node is empty and Why has the explanation.
 type Result struct {
 	Pod  spec.ObjectName
 	Node string
 	Why  string
 }
 
-// Place gives each pod its place, one after the other in the order given, each counted against what the next ones find.
-// Names of nodes must differ.
+// Place chooses a node for each pod in the given order, taking the earlier choices into account. Node names must be unique.
 func Place(nodes []Node, pods []Pod) []Result {
 	r := NewRound(nodes, pods)
 	results := make([]Result, 0, len(pods))
@@ -171,19 +166,19 @@ func Place(nodes []Node, pods []Pod) []Result {
 	return results
 }
 
-// Round is Place for a caller who decides from pod to pod whether it is to have a place yet.
+// Round places pods one at a time, so that the caller can skip some of them.
 type Round struct{ scheduler *scheduler }
 
-// NewRound begins to place some of pods. Names of nodes must differ.
+// NewRound prepares to place any of pods on nodes. Node names must be unique.
 func NewRound(nodes []Node, pods []Pod) *Round { return &Round{newScheduler(nodes, pods)} }
 
-// Place gives one of the round's pods its place, which the next ones find taken.
+// Place chooses a node for p and reserves its resources for the rest of the round. p must be one of the pods passed to NewRound.
 func (r *Round) Place(p *Pod) Result { return r.scheduler.place(p) }
 
-// Refusal is why a pod does not fit a node; Why is empty where it fits.
+// Refusal explains why a pod does not fit on a node. Why is empty if the pod fits.
 type Refusal struct{ Node, Why string }
 
-// Explain says of each node, by name, why a pod does not fit it now.
+// Explain returns a Refusal for each node, sorted by node name.
 func Explain(nodes []Node, pod Pod) []Refusal {
 	f := newScheduler(nodes, []Pod{pod})
 	s := f.search(&pod)

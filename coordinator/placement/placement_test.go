@@ -89,7 +89,7 @@ func TestAPodGoesWhereItFitsBestOrIsToldWhyNowhere(t *testing.T) {
 		},
 		"a path of the node beside what may be mounted": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })}, pod: func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
-			why: "0/1 nodes fit: 1 without --host-path-allow for what is mounted",
+			why: "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
 		},
 		"any path of the node": {
 			nodes: []Node{ready("a"), with(ready("b"), func(n *Node) { n.AnyHostPath = true }), with(ready("c"), func(n *Node) { n.HostPaths = []string{"/"} })},

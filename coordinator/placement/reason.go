@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// reason is why a pod does not fit a node.
+// reason identifies the filter that rejects a node.
 type reason int
 
-// The reasons, in the order in which they are looked at: what lasts before what may pass.
+// The reasons, in the order in which the filters run. Lasting reasons come before temporary ones.
 const (
 	fits reason = iota
 	notReady
@@ -44,18 +44,18 @@ const (
 var texts = [reasons]string{
 	notReady: "not ready", cordoned: "cordoned", excluded: "left by this pod", noNetwork: "without a pod CIDR yet", noImages: "runs no images (--images=refuse)",
 	noMounts: "without mount namespaces", notRoot: "whose agent is not root", noPrivilege: "without --allow-privileged-pods",
-	noHostPath: "without --host-path-allow for what is mounted", noHostPorts: "without a pod network, so without host ports",
+	noHostPath: "without --host-path-allow for the mounted path", noHostPorts: "without a pod network, so without host ports",
 	portTaken: "host port taken", notSelected: "without the labels of nodeSelector", notMatched: "not matched by node affinity",
 	full: "full of pods", noCPU: "insufficient cpu", noMemory: "insufficient memory",
-	antiAffinityConflict: "near pods of its anti-affinity", existingAntiAffinity: "near pods whose anti-affinity means it", affinityUnmet: "not near pods of its affinity",
+	antiAffinityConflict: "near pods of its anti-affinity", existingAntiAffinity: "near pods whose anti-affinity matches it", affinityUnmet: "not near pods of its affinity",
 	noCommand: "ignores images (--images=ignore) and a container has no command",
 	noDomain:  "without the labels of topologySpreadConstraints", skewed: "beyond maxSkew of topologySpreadConstraints",
 }
 
-// missing are the reasons for a need that a node lacks, in the order of the needs.
+// missing maps each bit of Need to the reason for rejecting a node without that feature.
 var missing = [...]reason{noImages, noMounts, notRoot, noPrivilege, noPrivilege, noCommand}
 
-// maxTaint bounds the text of a taint in an explanation, in bytes; maxParts how many reasons are told.
+// An explanation shows at most maxTaint bytes of a taint, and at most maxParts reasons.
 const (
 	maxTaint = 80
 	maxParts = 6
@@ -66,7 +66,7 @@ func (r reason) nodeSpecific() bool {
 	return r == tainted || r == cannotStart || r == noImages || r == noImageSpace
 }
 
-// text is the reason in a few words, with what it is about. n is needed for reasons that are nodeSpecific.
+// text describes the reason in a few words. n may be nil unless the reason is nodeSpecific.
 func (r reason) text(n *node, p *Pod) string {
 	if r == noPrivilege {
 		return texts[r] + " for " + p.Privilege
@@ -90,10 +90,10 @@ func (r reason) text(n *node, p *Pod) string {
 	return "untolerated taint {" + taint + "}"
 }
 
-// tally counts nodes by why they do not take a pod.
+// tally counts rejected nodes by reason.
 type tally struct {
 	counts [reasons]int
-	// byText counts those whose text depends on the node.
+	// byText counts the reasons whose text depends on the node.
 	byText map[reasonText]int
 }
 
@@ -113,7 +113,7 @@ func (t *tally) add(r reason, n *node, p *Pod) {
 	t.byText[reasonText{r, r.text(n, p)}]++
 }
 
-// explain tells what keeps most nodes out first, and at most maxParts of it.
+// explain formats the tally, with the most frequent reasons first.
 func (t *tally) explain(nodes int, p *Pod) string {
 	if nodes == 0 {
 		return "0/0 nodes fit: there are no nodes"

@@ -5,21 +5,21 @@ import (
 	"slices"
 )
 
-// This file looks at every node, for pods whose rules or wishes may ease while others are placed.
+// This file finds the best node by a linear scan. A scan is needed if placing one pod can make a node better for the next.
 
-// scanState is what a search keeps from one scan to the next.
+// scanState is the state that a search keeps between scans.
 type scanState struct {
-	// order has the nodes that are not barred; nil before the first scan.
+	// order contains the nodes that pass filterStatic. It is nil before the first scan.
 	*order
-	// bestNodeScore is the most that may be wanted of one of them, whatever pods are near.
+	// bestNodeScore is the best nodeScore among those nodes.
 	bestNodeScore score
 }
 
-// order is nodes as they stand, the best first.
+// order is a list of nodes sorted by usage, best first.
 type order struct {
 	usageOf func(*node) usage
 	nodes   []int32
-	// usages are the nodes', by index, as the order has them; logged is how much of the fleet's log is in it.
+	// usages contains the sort key of each node, by node index. logged counts the entries of scheduler.log that have been applied.
 	usages []usage
 	logged int
 }
@@ -28,15 +28,15 @@ func (o *order) compare(a, b int32) int {
 	return cmp.Or(o.usages[a].compare(&o.usages[b]), cmp.Compare(a, b))
 }
 
-// update brings the order up to date.
+// update repositions the nodes that have received pods since the last call.
 func (o *order) update(f *scheduler) {
 	for ; o.logged < len(f.log); o.logged++ {
 		i := f.log[o.logged]
 		from, found := slices.BinarySearchFunc(o.nodes, i, o.compare)
 		if !found {
-			continue // it is barred
+			continue // filterStatic rejected the node
 		}
-		// How it stands only rises, so it comes further behind.
+		// Usage only grows, so the node can only move toward the end.
 		o.usages[i] = o.usageOf(f.nodes[i])
 		behind, _ := slices.BinarySearchFunc(o.nodes[from+1:], i, o.compare)
 		copy(o.nodes[from:], o.nodes[from+1:from+1+behind])
@@ -44,13 +44,13 @@ func (o *order) update(f *scheduler) {
 	}
 }
 
-// scans tells whether the search has to look at every node.
+// scans reports whether the search has rules that require a scan.
 func (s *search) scans() bool {
 	return len(s.affinity)+len(s.hard)+len(s.soft)+len(s.preferred)+len(s.weightedTerms) > 0
 }
 
-// scan finds the best node by looking at each, in the order in which they stand: so one that is wanted no more than the
-// best so far can be passed over, and once one is wanted as much as any can be, the rest is not looked at.
+// scan returns the best node, or none. It visits nodes in order of usage, so a later node wins only with a strictly better score.
+// It stops early if a node reaches scoreBound.
 func (f *scheduler) scan(s *search, p *Pod) int {
 	f.updateOrder(s, p)
 	s.updateSpreadMinima()
@@ -67,7 +67,7 @@ func (f *scheduler) scan(s *search, p *Pod) int {
 	return best
 }
 
-// updateOrder brings the search's order up to date.
+// updateOrder creates or updates the node order of a search.
 func (f *scheduler) updateOrder(s *search, p *Pod) {
 	if s.order != nil {
 		s.update(f)
@@ -81,7 +81,7 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}
 	f.all.update(f)
-	// The order for nobody's pods is that for the owner's, but for the nodes that have some: they come behind.
+	// Start from the shared order, and move the nodes that already run pods of this owner to the end.
 	o := &order{usageOf: s.usageOf, nodes: make([]int32, 0, len(f.nodes)), usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 	var behind []int32
 	for _, i := range f.all.nodes {
@@ -107,10 +107,10 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 	s.order = o
 }
 
-// noDomainSkew is the skew of a node that is in no domain: more than any has.
+// noDomainSkew is the skew of a node without the topology label. It exceeds every real skew.
 const noDomainSkew = 1 << 40
 
-// scoreBound is what no node can be wanted more than: the best domain of each wish, whether or not they have a node in common.
+// scoreBound returns a score that no node can beat. It assumes the best domain for each preference, even if no node is in all of them.
 func (s *search) scoreBound() score {
 	w := s.bestNodeScore
 	for i := range s.preferred {
@@ -140,7 +140,7 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight is the most of what domains give and of the 0 that nodes outside get.
+// maxWeight returns the highest weight that any node gets, given the best weight of any domain. Nodes without the label get 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)
@@ -148,7 +148,7 @@ func (t *topology) maxWeight(best int64) int64 {
 	return best
 }
 
-// fullScore is what is wanted of a node with the pods near it.
+// fullScore returns the score of a node including inter-pod preferences.
 func (s *search) fullScore(node int32, last bool) score {
 	w := s.nodeScore(node, last)
 	for i := range s.preferred {

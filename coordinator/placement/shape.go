@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// keyWriter writes values so that equal ones, and no others, have equal bytes.
+// keyWriter builds map keys. Two values have the same encoding only if they are equal.
 type keyWriter struct {
 	b    []byte
 	keys []string
@@ -89,7 +89,7 @@ func (w *keyWriter) podAffinity(a *spec.PodAffinity) {
 	}
 }
 
-// interPodTerms writes what is wanted of the pods near.
+// interPodTerms writes pod affinity and pod anti-affinity.
 func (w *keyWriter) interPodTerms(a *spec.Affinity) {
 	w.podAffinity(&a.Pod)
 	w.podAffinity(&a.PodAnti)
@@ -137,7 +137,7 @@ func (w *keyWriter) affinity(a *spec.Affinity) {
 func (w *keyWriter) tolerations(all []spec.Toleration) {
 	w.num(int64(len(all)))
 	for i := range all {
-		t := &all[i] // Seconds do not count: whoever tolerates for a while may go there
+		t := &all[i] // tolerationSeconds affects eviction, but not placement
 		w.text(t.Key)
 		w.text(string(t.Operator))
 		w.text(t.Value)
@@ -160,8 +160,8 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 	}
 }
 
-// shape writes what makes pods alike to placement: all that the pod's place depends on but Name and Not, which are of one
-// pod; its namespace and labels only where somebody asks for them.
+// shape writes every field that affects a pod's placement, except ExcludeNode. Pods with the same shape share a search. The
+// namespace and labels are included only if inter-pod rules are in use.
 func (w *keyWriter) shape(p *Pod, interPod bool) {
 	w.b = w.b[:0]
 	w.text(p.Owner)
@@ -189,7 +189,7 @@ func (w *keyWriter) shape(p *Pod, interPod bool) {
 	}
 }
 
-// preferences writes what the pod's preference of nodes depends on.
+// preferences writes the fields that determine which ranking a pod can use.
 func (w *keyWriter) preferences(p *Pod) {
 	w.b = w.b[:0]
 	if len(p.Tolerations) == 0 && (p.Affinity == nil || len(p.Affinity.Node.Preferred) == 0) {

@@ -9,19 +9,19 @@ import (
 
 // Group is a set of running pods with the same images and placement rules, such as the replicas of one template.
 type Group struct {
-	// Pod is one of them. It has at least one image.
+	// Pod represents the group. It must have at least one image.
 	Pod Pod
-	// Nodes are the nodes that they run on.
+	// Nodes lists the nodes that run pods of the group.
 	Nodes []string
-	// Standby is the previous result for this group; empty for none.
+	// Standby is the previous result for this group, if any.
 	Standby string
 }
 
-// Standbys chooses for each group a node that pulls its images ahead of a failover; "" if there is none. The node runs images, fits the
-// pod, and has no pod of the group, so a move to it keeps the replicas spread. Rules about other pods are not applied, since they depend
-// on which node is lost. A node gets at most spec.MaxStandbyImages different images.
+// Standbys returns, for each group, a node that should pull the group's images ahead of a failover, or "" if there is none. The
+// node must run images, fit the pod, and have no pod of the group. Inter-pod rules are ignored, because they depend on which node
+// is lost. Each node gets at most spec.MaxStandbyImages images.
 //
-// Among the nodes that the pod prefers most, those with the images come first. The previous standby wins a tie.
+// Among equally preferred nodes, those that already have the images come first, and the previous standby wins a tie.
 func Standbys(nodes []Node, groups []Group) []string {
 	pods := make([]Pod, len(groups))
 	for i := range groups {
@@ -85,8 +85,8 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields the holders and then all nodes, each led by the previous standby. It continues at a hash of the images, so that
-// groups with the same images share a pull, and the others are spread over the fleet.
+// candidates yields first the nodes that have the images, and then all nodes. In both lists the previous standby comes first. The
+// rest starts at a hash of the images, so groups with the same images share a node and other groups are spread over the fleet.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

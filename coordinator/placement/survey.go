@@ -2,14 +2,13 @@ package placement
 
 import "slices"
 
-// Feasibility is how a fleet stood at one moment, for asking again and again whether a pod would fit. Its method may be called from any
-// goroutine.
+// Feasibility is a snapshot of the nodes for quick, repeated checks of whether a pod fits. It is safe for concurrent use.
 type Feasibility struct{ scheduler *scheduler }
 
-// NewFeasibility looks at nodes, which must not change any more.
+// NewFeasibility returns a snapshot of nodes. The caller must not modify them afterwards.
 func NewFeasibility(nodes []Node) *Feasibility { return &Feasibility{newScheduler(nodes, nil)} }
 
-// Fits tells whether a pod surely fits a node. It may be false though the pod does, where that depends on pods near it: Place knows.
+// Fits reports whether the pod certainly fits on some node. It returns false if inter-pod rules are involved. Use Place in that case.
 func (s *Feasibility) Fits(p *Pod) bool {
 	if s.scheduler.interPod || len(p.Spread) > 0 || hasInterPodTerms(p.Affinity) {
 		return false

@@ -1,6 +1,5 @@
-// Package podnet says which network each node's pods have: a /24 of the cluster's pool, as long as the node is known, and
-// never one that overlaps another's. It is pure: who has what in, who gets what out, the same for the same input. Writing
-// it down is the leader's work, and setting it up the agents'.
+// Package podnet allocates pod CIDRs. Each node gets a /24 from the cluster's pool and keeps it until the node is deleted. The
+// package is deterministic and does no I/O: the leader stores the allocations, and the agents configure the network.
 package podnet
 
 import (
@@ -10,21 +9,21 @@ import (
 )
 
 const (
-	// Bits is the length of the prefix that a node gets.
+	// Bits is the prefix length of a node's pod CIDR.
 	Bits = 24
-	// Default is the pool where nobody says otherwise: room for 256 nodes.
+	// Default is the default pool, which is enough for 256 nodes.
 	Default = "10.77.0.0/16"
-	// minBits bounds the pool: 65,536 nodes.
+	// minBits limits the pool to 65,536 nodes.
 	minBits = 8
 )
 
-// reserved is what no pool may overlap.
+// reserved lists the special-purpose ranges that a pool must not overlap.
 var reserved = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("169.254.0.0/16"),
 	netip.MustParsePrefix("224.0.0.0/3"),
 }
 
-// Check says what is wrong with a pool.
+// Check validates a pool.
 func Check(pool netip.Prefix) error {
 	switch {
 	case !pool.IsValid() || !pool.Addr().Is4():
@@ -32,39 +31,39 @@ func Check(pool netip.Prefix) error {
 	case pool.Bits() < minBits || pool.Bits() > Bits:
 		return fmt.Errorf("pod cidr %s: must be a /%d to /%d, of which each node gets a /%d", pool, minBits, Bits, Bits)
 	case pool != pool.Masked():
-		return fmt.Errorf("pod cidr %s: has bits behind its prefix: %s is meant?", pool, pool.Masked())
+		return fmt.Errorf("pod cidr %s: has host bits set: did you mean %s?", pool, pool.Masked())
 	}
 	for _, r := range reserved {
 		if r.Overlaps(pool) {
-			return fmt.Errorf("pod cidr %s: overlaps %s, which pods can't have addresses of", pool, r)
+			return fmt.Errorf("pod cidr %s: overlaps %s, which is reserved", pool, r)
 		}
 	}
 	return nil
 }
 
-// Node is a node that is known.
+// Node describes a node to Decide.
 type Node struct {
 	Name string
-	// Address is the node's own; no network with such an address is given. It may be the zero Addr.
+	// Address is the node's IP address, if known. A CIDR that contains it is never allocated.
 	Address netip.Addr
-	// CIDR is what it has been given, in this pool or another; not valid: nothing.
+	// CIDR is the node's current pod CIDR, if any. It may come from an earlier pool.
 	CIDR netip.Prefix
-	// NeedsCIDR is whether it needs one.
+	// NeedsCIDR is true if the node is part of the pod network.
 	NeedsCIDR bool
 }
 
-// Allocation is what a node gets.
+// Allocation is a new pod CIDR for a node.
 type Allocation struct {
 	Node string
 	CIDR netip.Prefix
 }
 
-// Decide gives each node that wants a network and has none the lowest that is free, in the order of their names. refused
-// says, for people, what those get that are not in given; it is empty when none is.
+// Decide allocates the lowest free CIDRs to the nodes that need one, in name order. If the pool runs out, shortage is a message
+// for the user.
 func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage string) {
 	var wanting []string
-	var large []netip.Prefix         // larger than what is given now
-	taken := map[netip.Prefix]bool{} // the rest, as what it is in
+	var large []netip.Prefix         // used ranges larger than a /24
+	taken := map[netip.Prefix]bool{} // each /24 that contains a used range or address
 	take := func(p netip.Prefix) {
 		if p.Bits() < Bits {
 			large = append(large, p)
@@ -97,12 +96,13 @@ func Decide(pool netip.Prefix, nodes []Node) (allocated []Allocation, shortage s
 		if n := len(wanting) - 1; n > 0 {
 			who += fmt.Sprintf(" and %d more", n)
 		}
-		shortage = fmt.Sprintf("no pod CIDR is free for %s: every /%d of %s is taken; delete nodes that are gone for good, or give the coordinator a larger --pod-cidr (nodes keep what they have)", who, Bits, pool)
+		shortage = fmt.Sprintf("no pod CIDR is free for %s: every /%d of %s is taken; "+
+			"delete unused nodes, or give the coordinator a larger --pod-cidr (nodes keep their CIDRs)", who, Bits, pool)
 	}
 	return allocated, shortage
 }
 
-// next is the /24 behind another; no pool reaches to the end of all addresses.
+// next returns the /24 after p. It cannot overflow, because the highest addresses are reserved.
 func next(p netip.Prefix) netip.Prefix {
 	b := p.Addr().As4()
 	for i := 2; i >= 0; i-- {

@@ -6,19 +6,18 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// idleSlack is how much longer than it ought to be a pause is before a probe counts as one that rests: results come once a
-// second, and a busy agent's later.
+// idleSlack is the extra time without results before a probe counts as idle. Agents send results once per second, or later under load.
 const idleSlack = 5 * time.Second
 
-// Cost is what a probe takes, on average over the attempts that are kept.
+// Cost is the average resource use of a probe over its recent attempts.
 type Cost struct {
-	// AttemptsPerMinute is how often it is asked, 0 while it rests; negative when that is not known.
+	// AttemptsPerMinute is 0 while the probe is idle, and negative if unknown.
 	AttemptsPerMinute float64
-	// CPU is the processor time of an attempt, over those of which it was measured; negative when it was of none.
+	// CPU is the mean CPU time of the measured attempts. It is negative if no attempt was measured.
 	CPU time.Duration
 }
 
-// PerMinute is the processor time a minute; negative when it is not known.
+// PerMinute returns the CPU time per minute, or a negative value if it is unknown.
 func (c Cost) PerMinute() time.Duration {
 	if c.AttemptsPerMinute < 0 || c.CPU < 0 {
 		return -1
@@ -26,7 +25,7 @@ func (c Cost) PerMinute() time.Duration {
 	return time.Duration(c.AttemptsPerMinute * float64(c.CPU))
 }
 
-// Cost is what a probe takes now; nothing is known of one that is not here.
+// Cost returns the current cost of a probe. Both fields are negative if the probe is unknown or has no attempts.
 func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	recent := t.Recent(id)
 	t.mu.Lock()
@@ -38,8 +37,8 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 	return costOf(recent, e.period, now.Sub(t.created)-e.received)
 }
 
-// costOf is the cost of a probe by its last attempts, oldest first, of which the newest came quiet ago. A probe rests when
-// none has come for longer than two of its periods, or of its longest attempts.
+// costOf computes a cost from attempts, oldest first. quiet is the time since the last one arrived. A probe is idle if quiet
+// exceeds twice its period, or twice its longest attempt if that is more, plus idleSlack.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
 	measured, total := 0, time.Duration(0)

@@ -1,6 +1,6 @@
-// Package probes keeps what this coordinator believes of every probe: the verdict, how long the run is, and the last
-// few attempts. Agents say it (coordinator/dispatch folds it in), the API reads it. Nothing of it is stored: an agent
-// says all of it again in each session, so a coordinator that was away knows it within a round trip.
+// Package probes keeps the verdict and the recent attempts of every probe in the cluster. Package dispatch writes the agents'
+// results to a Table, and the API lists and watches it. The table is only in memory, because agents resend their probe states in
+// each session.
 package probes
 
 import (
@@ -16,30 +16,30 @@ import (
 )
 
 const (
-	// RingSize is how many attempts of a probe are kept.
+	// RingSize is the number of attempts kept per probe.
 	RingSize = 8
-	// minGarbage are as many pods that are gone as are never worth putting the others in order for.
+	// minGarbage is the number of removed pods below which compacting the sorted list is not worthwhile.
 	minGarbage = 1000
 )
 
-// Key names one probe of the pods of the cluster.
+// Key identifies a probe under one binding of its pod.
 type Key struct {
 	spec.ProbeID
-	// Epoch is that of the binding, so that a node that has lost the pod can no longer speak of it.
+	// Epoch is the binding's epoch. It keeps a pod's previous node from updating the probe.
 	Epoch int64
 }
 
-// Row is one probe with the node that speaks of it.
+// Row is the state of one probe, with the node that runs it.
 type Row struct {
 	spec.ProbeState
 	Node  string
 	Epoch int64
 }
 
-// Filter says which rows somebody wants. An empty name stands for all.
+// Filter selects rows. Empty fields match everything.
 type Filter struct {
 	Namespace, Pod, Node string
-	// Match decides about the rows that are left; nil takes all. It is called while the table is locked: it must not wait, nor call it.
+	// Match is an optional extra condition. It runs under the table's lock, so it must not block or call the table.
 	Match func(*Row) bool
 }
 
@@ -54,15 +54,15 @@ func (f *Filter) matches(e *entry) bool {
 	return f.Match(&r)
 }
 
-// ChangeType is what has become of a row, for somebody who wants some rows.
+// ChangeType describes how a row changed, relative to a subscription's filter.
 type ChangeType uint8
 
 const (
-	// Added is a row that is wanted and was not, or was not there.
+	// Added means that the row is new or has started to match.
 	Added ChangeType = iota
-	// Modified is one that was wanted already.
+	// Modified means that the row changed and still matches.
 	Modified
-	// Deleted is one that is gone, or wanted no more.
+	// Deleted means that the row was removed or no longer matches.
 	Deleted
 )
 
@@ -72,30 +72,30 @@ type Change struct {
 	Row  Row
 }
 
-// pod is what the probes of one pod have in common: there are hundreds of thousands of them.
+// pod contains the data that all probes of a pod share, which saves memory in large clusters.
 type pod struct {
 	uid   string
 	name  spec.ObjectName
 	node  string
 	epoch int64
-	// gone is whether the table has it no more.
+	// gone is true once the pod was removed from the table.
 	gone bool
-	// probes are in order, as many as at first, and stay where they are: handles refer to them.
+	// probes is sorted by container and kind. It is never reallocated, because handles point into it.
 	probes []entry
 }
 
-// entry is one probe: what its row says besides its pod, and its last attempts. What each result touches comes first, and needs no look
-// at the pod: among hundreds of thousands, fetching it from memory is most of what a result costs.
+// entry is the state of one probe. The fields that every result touches come first and do not require loading the pod. With
+// hundreds of thousands of probes, cache misses are the main cost of a result.
 type entry struct {
-	// epoch is the pod's; noEpoch once it is gone.
+	// epoch is a copy of the pod's epoch, or noEpoch after the pod was removed.
 	epoch int64
-	// received is when the newest attempt came, since the table was made; n is how many have.
+	// received is when the latest attempt arrived, relative to Table.created. n counts all attempts.
 	received time.Duration
 	n        int
 	run      int32
 	kind     spec.ProbeKind
 	verdict  spec.Result
-	// texts are what attempts of the ring came with besides; nil for nothing, as attempts have texts only when a verdict changes.
+	// texts contains the strings of the attempts in ring. It is allocated lazily, because only a change of verdict carries strings.
 	texts              *[RingSize]text
 	ring               [RingSize]sample
 	pod                *pod
@@ -105,14 +105,14 @@ type entry struct {
 	errored            string
 }
 
-// noEpoch is that of no handle.
+// noEpoch matches no handle.
 const noEpoch = -1
 
 func (e *entry) id() spec.ProbeID {
 	return spec.ProbeID{PodUID: e.pod.uid, Container: e.container, Kind: e.kind}
 }
 
-// row is the probe without its last attempt.
+// row returns the probe's state without its last attempt.
 func (e *entry) row() Row {
 	return Row{
 		ProbeState: spec.ProbeState{
@@ -122,7 +122,7 @@ func (e *entry) row() Row {
 	}
 }
 
-// sample is an attempt without its texts. Times are in µs; those that may be unknown are one more, and 0 when they are.
+// sample is a compact attempt without strings. Durations are in µs. cpu and lag are stored plus one, so that 0 can mean unknown.
 type sample struct {
 	start              int64 // ns since 1970
 	duration, cpu, lag uint32
@@ -147,7 +147,7 @@ func orNone(us uint32) time.Duration {
 	return time.Duration(us-1) * time.Microsecond
 }
 
-// put keeps an attempt as the i-th since the first.
+// put stores attempt number i in the ring.
 func (e *entry) put(i int, a *spec.Attempt) {
 	i %= RingSize
 	e.ring[i] = sample{
@@ -162,7 +162,7 @@ func (e *entry) put(i int, a *spec.Attempt) {
 	}
 }
 
-// at is the i-th attempt since the first, one of the last.
+// at returns attempt number i, which must still be in the ring.
 func (e *entry) at(i int) spec.Attempt {
 	i %= RingSize
 	s := &e.ring[i]
@@ -176,7 +176,7 @@ func (e *entry) at(i int) spec.Attempt {
 	return a
 }
 
-// newest is the newest sample; nil before the first.
+// newest returns the latest sample, or nil if there is none.
 func (e *entry) newest() *sample {
 	if e.n == 0 {
 		return nil
@@ -184,7 +184,7 @@ func (e *entry) newest() *sample {
 	return &e.ring[(e.n-1)%RingSize]
 }
 
-// rowWithLast is the row with its last attempt.
+// rowWithLast returns the probe's state including its last attempt.
 func (e *entry) rowWithLast() Row {
 	r := e.row()
 	if e.n > 0 {
@@ -194,13 +194,13 @@ func (e *entry) rowWithLast() Row {
 	return r
 }
 
-// Handle stands for one probe under one epoch, for whoever speaks of it again and again. The zero Handle stands for none.
+// Handle refers directly to one probe under one epoch, which avoids a lookup for each result. The zero Handle refers to nothing.
 type Handle struct {
 	e     *entry
 	epoch int64
 }
 
-// live is the entry, nil when the handle's epoch is over.
+// live returns the entry, or nil if the handle is outdated.
 func (h Handle) live() *entry {
 	if h.e == nil || h.e.epoch != h.epoch {
 		return nil
@@ -208,19 +208,19 @@ func (h Handle) live() *entry {
 	return h.e
 }
 
-// Table is the belief about all probes. All methods may be called from any goroutine and never block on a reader.
+// Table contains the state of all probes. It is safe for concurrent use, and slow subscribers never block it.
 type Table struct {
 	created time.Time
 
 	mu   sync.Mutex
 	pods map[string]*pod // by uid
 	subs map[*Subscription]struct{}
-	// order has the pods in order, but for fresh, those that came since; left is how many of both are gone.
+	// order contains the sorted pods, and unsorted those added since the last sort. garbage counts the removed pods in both lists.
 	order, unsorted []*pod
 	garbage         int
-	// verdicts counts the probes by what is believed of them.
+	// verdicts counts the probes by verdict.
 	verdicts [3]int
-	// taken is how many attempts were folded in.
+	// taken counts the attempts recorded by Observe.
 	taken int64
 }
 
@@ -229,7 +229,7 @@ func New() *Table {
 	return &Table{created: time.Now(), pods: map[string]*pod{}, subs: map[*Subscription]struct{}{}}
 }
 
-// find is a probe; nil when there is none.
+// find returns the entry of a probe, or nil.
 func (t *Table) find(id spec.ProbeID) *entry {
 	if p := t.pods[id.PodUID]; p != nil {
 		for i := range p.probes {
@@ -241,9 +241,8 @@ func (t *Table) find(id spec.ProbeID) *entry {
 	return nil
 }
 
-// Declare says which probes a pod has on a node, bound there under epoch. What is believed of them stays while it is said again
-// under the same epoch; otherwise all begin anew, and those that are no longer named are forgotten. What is said of an earlier epoch
-// comes too late. It puts probes in order.
+// Declare sets the probes of a pod that is bound to node at epoch. Repeating a declaration keeps the probes' state, and any
+// change resets it. Declarations for an older epoch are ignored. Declare sorts probes in place.
 func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int64, probes []spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -281,7 +280,7 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 	}
 }
 
-// has tells whether these are the pod's probes.
+// has reports whether the pod has exactly these probes.
 func (p *pod) has(probes []spec.ProbeState) bool {
 	if len(p.probes) != len(probes) {
 		return false
@@ -295,7 +294,7 @@ func (p *pod) has(probes []spec.ProbeState) bool {
 	return true
 }
 
-// forget takes a pod's probes away; nil for none.
+// forget removes a pod and its probes. p may be nil.
 func (t *Table) forget(p *pod) {
 	if p == nil {
 		return
@@ -313,7 +312,7 @@ func (t *Table) forget(p *pod) {
 	}
 }
 
-// Forget drops a pod's probes unless they are spoken of under a later epoch.
+// Forget removes a pod's probes, unless they were declared for a later epoch.
 func (t *Table) Forget(uid string, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -322,7 +321,7 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep forgets all pods, by uid, that do not stay, but those of later epochs.
+// Keep removes each pod for which stays returns false, unless it was declared for a later epoch.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -333,15 +332,15 @@ func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	}
 }
 
-// Handle is that of a probe that was declared under k.Epoch; what is said by the handle of any other is dropped.
+// Handle returns the handle of a probe. Updates through it are ignored unless the probe is declared for k.Epoch.
 func (t *Table) Handle(k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return Handle{t.find(k.ProbeID), k.Epoch}
 }
 
-// Observe folds attempts in, each probe's in order. It changes no verdict: those come with Believe. What it is given may be used
-// again for the next attempt.
+// Observe records attempts, which must be in order for each probe. It does not change verdicts. It copies each attempt, so the
+// iterator may reuse the value.
 func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -353,7 +352,7 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 		}
 		last := e.newest()
 		if last != nil && a.Output == "" && last.start == a.Start.UnixNano() {
-			continue // the same attempt came with a change of verdict, and with its output
+			continue // SetVerdict has already stored this attempt, including its output
 		}
 		if a.Result != spec.ResultUnknown {
 			if last != nil && last.result == uint8(a.Result) {
@@ -369,7 +368,7 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	}
 }
 
-// SetVerdict sets what is believed of a probe, as its agent says.
+// SetVerdict records the probe state that an agent reports, and notifies subscribers if it has changed.
 func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -394,31 +393,31 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	}
 }
 
-// Taken returns how many attempts Observe has folded in since the table was made.
+// Taken returns the total number of attempts that Observe has recorded.
 func (t *Table) Taken() int64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.taken
 }
 
-// Count returns how many probes there are of which that is believed.
+// Count returns the number of probes with the verdict r.
 func (t *Table) Count(r spec.Result) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.verdicts[r]
 }
 
-// List returns the rows that match, by namespace, pod, container and kind; pods of one name by uid.
+// List returns the matching rows, sorted by namespace, pod name, pod UID, container and kind.
 func (t *Table) List(f Filter) []Row { return t.Page(f, nil, -1) }
 
-// Page returns the first rows that match after those that come no later than after says, nil: from the first on; n at most, negative:
-// all.
+// Page returns up to n matching rows in the order of List, or all if n is negative. noLater reports whether a row belongs to an
+// earlier page. It is nil for the first page.
 func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	pods := t.orderLocked()
 	if noLater != nil {
-		// The pod whose first row is the last that comes no later may have others that come after.
+		// The previous page may have ended in the middle of a pod, so start one pod earlier.
 		first := sort.Search(len(pods), func(i int) bool {
 			row := pods[i].probes[0].row()
 			return !noLater(&row)
@@ -440,7 +439,7 @@ func (t *Table) Page(f Filter, noLater func(*Row) bool, n int) []Row {
 	return rows
 }
 
-// orderLocked has all pods in order.
+// orderLocked returns all pods in sorted order, after merging in new pods and dropping removed ones.
 func (t *Table) orderLocked() []*pod {
 	if len(t.unsorted)+t.garbage == 0 {
 		return t.order
@@ -493,20 +492,20 @@ func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	return out
 }
 
-// Subscription tells one watcher what has changed, until it is closed. One that is behind is told of each row once, as it is
-// then: what it may be behind is bounded by the rows, and none is cut.
+// Subscription delivers changed rows to one watcher. Repeated changes of a row are merged, so the backlog is limited by the
+// number of rows and a slow watcher is never dropped.
 type Subscription struct {
 	t      *Table
 	c      chan struct{}
 	filter Filter
-	// delivered has the rows that the watcher has; changed those it may have to be told of, in order that of their first change.
+	// delivered contains the rows that the watcher knows. changed contains the rows with pending changes, and order is their queue.
 	delivered, changed map[*entry]bool
 	order              []*entry
-	// initial is how many of order were there when it began, idle how many of it need not be told of any more.
+	// initial counts the queued rows that belong to the initial list. skipped counts the queued rows that no longer need delivery.
 	initial, skipped int
 }
 
-// Subscribe begins a subscription, to which all that match count as changed, in order.
+// Subscribe starts a subscription, which first delivers all matching rows in sorted order. The caller must close it.
 func (t *Table) Subscribe(f Filter) *Subscription {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -522,10 +521,10 @@ func (t *Table) Subscribe(f Filter) *Subscription {
 	return s
 }
 
-// C is signalled when there is something to take.
+// C returns a channel that is notified when Take has new changes.
 func (s *Subscription) C() <-chan struct{} { return s.c }
 
-// Take returns at most n changes, none when there are no more.
+// Take returns up to n pending changes without blocking.
 func (s *Subscription) Take(n int) (changes []Change) {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
@@ -552,7 +551,7 @@ func (s *Subscription) Take(n int) (changes []Change) {
 	return changes
 }
 
-// Synced tells whether all that was there when the subscription began has been taken.
+// Synced reports whether Take has returned the whole initial list.
 func (s *Subscription) Synced() bool {
 	s.t.mu.Lock()
 	defer s.t.mu.Unlock()
@@ -566,7 +565,7 @@ func (s *Subscription) Close() {
 	delete(s.t.subs, s)
 }
 
-// drop leaves out a row that the watcher will never have: one that reads nothing is not to hold on to all that came and went.
+// drop unqueues a row that was removed before its first delivery, so that a stalled watcher does not accumulate removed rows.
 func (s *Subscription) drop(e *entry) {
 	if !s.changed[e] {
 		return
@@ -587,7 +586,7 @@ func (s *Subscription) drop(e *entry) {
 	s.order, s.skipped = kept, 0
 }
 
-// notify notes for the watchers who may want it that a row has changed, or is gone.
+// notify queues a changed or removed row for the subscriptions that it affects.
 func (t *Table) notify(e *entry) {
 	for s := range t.subs {
 		if e.pod.gone && !s.delivered[e] {
@@ -608,8 +607,8 @@ func (t *Table) notify(e *entry) {
 	}
 }
 
-// Declared returns the probes that a pod's spec declares, with what its last status says of them, which may be nil: a container that is
-// ready has met its readiness probe, and one that has started the others. How they stand is known again when its agent speaks.
+// Declared returns the initial states of a pod's probes, which apply until its agent reports. Verdicts are inferred from the last
+// status, which may be nil: a ready container has passed all its probes, and a started container all except readiness.
 func Declared(p *spec.Pod, reported *spec.ReportedStatus, now time.Time) []spec.ProbeState {
 	all := p.Spec.AllContainers()
 	out := make([]spec.ProbeState, 0, len(all)*len(spec.ProbeKinds))

@@ -1,27 +1,21 @@
-// Package restartguard decides, for one owner, which of its pods may be restarted by their liveness without asking, and
-// when restarts are held because too many fail at once. It is pure: the owner's pods, what agents say of them and the time
-// come in, allowances and a decision go out. coordinator/restarts feeds it and carries the allowances to the agents;
-// agent/pod holds a restart that is not allowed.
+// Package restartlimit limits how many pods of one Deployment are restarted because of liveness failures. If most pods fail
+// together, the cause is usually a shared dependency, and restarts would make the outage worse. The package does no I/O. Package
+// restarts connects it to the store and the agents, and agent/pod enforces the result.
 //
-// The owner has N pods, of which most = N*share/100, rounded down, may be restarted within a window. A pod is
+// Of N pods, at most Max = N × share / 100 (rounded down) may be restarted within one window. The Limiter hands out that many
+// permits in advance, so a normal restart needs no round trip. A pod is:
 //
-//   - allowed, when its agent was told so: liveness restarts it at once, as often as it has to;
-//   - held, when it is not allowed and its liveness fails: it runs on, is probed, and waits;
-//   - failing, when it is held, or liveness has restarted it and either the window is not over or its liveness has not
-//     succeeded since;
-//   - counted, when it may be restarted by what any agent believes, or failing because it was restarted, or not heard of
-//     yet since this coordinator's start.
+//   - allowed, if it has a permit. Its agent restarts it immediately, as often as needed.
+//   - deferred, if its liveness probe fails and it has no permit. It keeps running and is still probed.
+//   - failing, if it is deferred, was restarted within the window, or has not passed liveness since its restart.
+//   - counted against Max, if its agent may still have a permit, it is failing after a restart, or its agent has not reported yet.
 //
-// While no more than most pods fail, the allowance is spread ahead of need, and moved to a pod that asks by being held: it
-// is given only as far as no more than most pods are counted, and taken back only when the agent has said that it knows.
+// While at most Max pods are failing, permits move from healthy pods to deferred ones. A permit is reused only after its agent
+// has confirmed the revocation.
 //
-//	           more than most fail                    held ones wait
-//	allowing ───────────────────────▶ holding ───────────────────────┐
-//	   ▲                              │     ▲ one is live, or a window has passed: the next
-//	   │ none is held,                │     └───────── releasing one ◀─┘
-//	   │ no more than most fail       │       for a window no more than most fail, or somebody resumed, or after release-after
-//	   └──────────────────────────────┘
+// If more than Max pods are failing, the Limiter revokes all permits. It starts to release deferred pods when at most Max have
+// been failing for a whole window, when a user resumes restarts, or after ReleaseAfter. It releases one pod at a time, and waits
+// until that pod is live or a window has passed. Limiting ends when no pod is deferred and at most Max are failing.
 //
-// So within any window no more than most pods are restarted, however messages are late and sessions break, but for those
-// that were let go by a person, or after release-after, one at a time.
+// The limit holds even if messages are late or sessions break. Only a user's resume and ReleaseAfter can exceed it.
 package restartguard

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// revokeTimeout is how long an agent may take to give an allowance back before another is asked for one too.
+// revokeTimeout is how long an agent may take to confirm a revocation before the permit of another pod is revoked as well.
 const revokeTimeout = time.Second
 
 // Key names one binding of a pod.
@@ -17,47 +17,46 @@ type Key struct {
 	Epoch int64
 }
 
-// Pod is one pod of the owner that is bound and wanted.
+// Pod is a bound, active pod of the Deployment.
 type Pod struct {
 	Key
 	Node string
-	// Fresh means that it was bound since this coordinator's start: nobody else can have allowed it anything.
+	// Fresh is true if the pod was bound after this coordinator started, so it cannot have a permit from an earlier one.
 	Fresh bool
 }
 
-// Decision is how the owner stands.
+// Decision summarizes the state of a Limiter.
 type Decision struct {
-	// Limiting: more than Most of Pods have failed, and that is not over.
+	// Limiting is true while restarts are deferred because more than Max pods have failed.
 	Limiting bool
-	// Since is when the holding began.
+	// Since is when limiting began.
 	Since time.Duration
-	// Pods, Most, Failing and Held are numbers of pods.
+	// Pods, Max, Failing and Deferred are the pod counts described in the package comment.
 	Pods, Max, Failing, Deferred int
-	// Unknown is how many pods no agent has spoken of since this coordinator's start, in the time that is given to them.
+	// Unknown counts the pods whose agents have not reported yet. It drops to 0 after ReleaseAfter.
 	Unknown int
-	// Recheck is when time alone may change the decision; 0 when it does not.
+	// Recheck is when to call Decide again even without new input, or 0 if that is not needed.
 	Recheck time.Duration
 }
 
-// pod is what is known of one binding.
+// pod is the limiter's state for one binding.
 type pod struct {
 	Pod
 	known bool
-	// allowed is what its agent is told; version rises with each change; maybe: its agent may believe that it is allowed.
+	// allowed is the current permit, and version increases whenever it changes. maybeAllowed stays true until the agent confirms
+	// a revocation.
 	allowed, maybeAllowed bool
 	version               uint64
-	// revokedAt is when the allowance was last taken back.
-	revokedAt     time.Duration
-	deferred      bool
-	deferredSince time.Duration
-	// restarted is set once liveness has restarted it, and at is when last.
+	revokedAt             time.Duration
+	deferred              bool
+	deferredSince         time.Duration
+	// restarted is true once the pod was restarted after a liveness failure. restartedAt is the time of the latest restart.
 	restarted   bool
 	restartedAt time.Duration
 	live        bool
 }
 
-// Limiter is the restart guard of one owner. It is not safe for concurrent use. Times are durations on one clock that only
-// goes forward.
+// Limiter limits the restarts of one Deployment. It is not safe for concurrent use. All times are readings of one monotonic clock.
 type Limiter struct {
 	settings spec.RestartLimit
 	replicas int
@@ -68,21 +67,20 @@ type Limiter struct {
 	limiting bool
 	since    time.Duration
 	resumed  bool
-	// calm is since when no more than most fail; calming tells whether that is so.
+	// belowLimit is true while at most Max pods are failing.
 	belowLimit      bool
 	belowLimitSince time.Duration
-	// release is the one that is being let go, since releasedAt.
+	// release is the pod whose deferred restart is currently being released, or nil.
 	release    *Key
 	releasedAt time.Duration
 }
 
-// New returns the guard of an owner of which nothing is known yet. version is to be higher than any that another
-// coordinator has given before.
+// New returns a Limiter without pods. version must be higher than all permit versions issued by earlier limiters.
 func New(now time.Duration, version uint64) *Limiter {
 	return &Limiter{start: now, version: version, pods: map[Key]*pod{}}
 }
 
-// Set says what the owner wants and which pods it has. Pods that are not named are forgotten.
+// Set updates the settings and the desired replica count, and replaces the set of pods.
 func (g *Limiter) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
 	g.settings, g.replicas = settings, replicas
 	present := make(map[Key]bool, len(pods))
@@ -99,7 +97,7 @@ func (g *Limiter) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
 	}
 }
 
-// Observe takes what an agent says of a pod. Words of pods that the owner has not are dropped, and stale ones do no harm.
+// Observe records an agent's report about a pod. Reports about unknown pods are ignored, and stale reports are harmless.
 func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	p := g.pods[Key{w.UID, w.Epoch}]
 	if p == nil {
@@ -107,7 +105,7 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 	switch {
 	case w.Allowed:
-		p.maybeAllowed = true // also by the word of an earlier coordinator
+		p.maybeAllowed = true // the permit may come from an earlier coordinator
 	case w.Version == p.version && !p.allowed:
 		p.maybeAllowed = false
 	}
@@ -116,7 +114,7 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 		p.deferredSince = now
 	}
 	p.deferred = w.Deferred
-	if w.Restarted { // a restart is never taken back
+	if w.Restarted { // a stale report must not erase a known restart
 		p.live = w.Live
 		if at := now - max(0, w.Ago); !p.restarted || at > p.restartedAt {
 			p.restarted, p.restartedAt = true, at
@@ -124,7 +122,7 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 }
 
-// Resume lets held restarts go on one at a time, whatever fails. False when none are held.
+// Resume releases the deferred restarts one at a time, however many pods are failing. It returns false if the Limiter is not limiting.
 func (g *Limiter) Resume() bool {
 	if !g.limiting {
 		return false
@@ -133,7 +131,7 @@ func (g *Limiter) Resume() bool {
 	return true
 }
 
-// Permit is what the agent of a pod is to be told.
+// Permit returns the permit to send to the pod's agent.
 func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	s := spec.RestartPermit{UID: k.UID, Epoch: k.Epoch, Limiting: g.limiting, ReleaseAfter: g.settings.ReleaseAfter}
 	if p := g.pods[k]; p != nil {
@@ -142,13 +140,12 @@ func (g *Limiter) Permit(k Key) spec.RestartPermit {
 	return s
 }
 
-// size is how many pods the owner counts as having: those that are there, but no fewer than a guard needs and no more
-// than are wanted.
+// size returns the pod count that the limit is based on: the actual count, raised to settings.Min and capped at the desired replicas.
 func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
 
-// restarting tells whether a restart of the pod still counts.
+// restarting reports whether the pod's last restart still counts against the limit.
 func (g *Limiter) restarting(now time.Duration, p *pod) bool {
 	return p.restarted && (!p.live || now < p.restartedAt+g.settings.Window)
 }
@@ -163,7 +160,6 @@ func (g *Limiter) unknown(now time.Duration, p *pod) bool {
 	return !p.known && now < g.start+g.settings.ReleaseAfter
 }
 
-// count counts pods.
 func (g *Limiter) count(which func(*pod) bool) (n int) {
 	for _, p := range g.pods {
 		if which(p) {
@@ -173,7 +169,7 @@ func (g *Limiter) count(which func(*pod) bool) (n int) {
 	return n
 }
 
-// ordered returns the pods that are chosen, in an order.
+// ordered returns the matching pods, sorted by order and then by key.
 func (g *Limiter) ordered(which func(*pod) bool, order func(a, b *pod) int) (out []*pod) {
 	for _, p := range g.pods {
 		if which(p) {
@@ -199,12 +195,11 @@ func (g *Limiter) set(now time.Duration, p *pod, allowed bool) {
 	}
 }
 
-func byName(*pod, *pod) int { return 0 } // which is what ordered does at last
+func byName(*pod, *pod) int { return 0 } // ordered breaks ties by key
 
 func longestDeferred(a, b *pod) int { return cmp.Compare(a.deferredSince, b.deferredSince) }
 
-// Decide changes the allowances as far as that is due, and says how the owner stands. Deciding again at the same time
-// changes nothing.
+// Decide grants and revokes permits, and returns the resulting state. Calling it again with the same time changes nothing.
 func (g *Limiter) Decide(now time.Duration) Decision {
 	d := Decision{Pods: g.size(), Recheck: 0}
 	d.Max = d.Pods * g.settings.Share / 100
@@ -240,7 +235,7 @@ func (d *Decision) recheck(now, at time.Duration) {
 	}
 }
 
-// limit takes every allowance back but that of the pod which is let go, and lets the next one go when it is time.
+// limit revokes all permits except that of the pod being released, and releases the next deferred pod when it is due.
 func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.release != nil && g.releaseDone(now, d) {
 		g.release = nil
@@ -251,7 +246,7 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	overdue := g.since + g.settings.ReleaseAfter
 	forced := g.resumed || now >= overdue
 	d.recheck(now, overdue)
-	// What has made them fail may just be over: those that recover by themselves need no restart.
+	// Wait for one more window after failures drop below the limit, because the remaining pods may recover without a restart.
 	if below := d.Failing <= d.Max; below != g.belowLimit {
 		g.belowLimit, g.belowLimitSince = below, now
 	}
@@ -267,15 +262,15 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	}
 	next := waiting[0]
 	if !forced && g.count(func(p *pod) bool { return p != next && g.counted(now, p) }) >= d.Max {
-		return // an allowance is on its way back
+		return // wait until a revocation is confirmed
 	}
 	g.set(now, next, true)
 	g.release, g.releasedAt = &next.Key, now
 	d.recheck(now, now+g.settings.Window)
 }
 
-// releaseDone tells whether the pod that was let go is over it: it has gone, has recovered by itself, has been restarted and
-// is live, or has had a window's time. Its allowance is for one restart.
+// releaseDone reports whether the next pod may be released: the current one was removed, has recovered, or has had a whole
+// window. It also revokes the pod's permit after one restart.
 func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	p := g.pods[*g.release]
 	if p == nil || now >= g.releasedAt+g.settings.Window {
@@ -289,10 +284,11 @@ func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 	return p.live
 }
 
-// allow gives allowances: to pods that ask by being held, then ahead of need. What it gives it has.
+// allow grants permits within the limit, first to deferred pods and then in advance, spread over the nodes. If deferred pods need
+// more permits, it revokes unused ones.
 func (g *Limiter) allow(now time.Duration, d *Decision) {
 	counted := g.count(func(p *pod) bool { return g.counted(now, p) })
-	if counted <= d.Max { // what an earlier coordinator has given stays
+	if counted <= d.Max { // adopt the permits granted by an earlier coordinator
 		for _, p := range g.ordered(func(p *pod) bool { return p.maybeAllowed && p.version == 0 }, byName) {
 			g.set(now, p, true)
 		}
@@ -302,7 +298,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 		switch {
 		case g.counted(now, p) && counted <= d.Max:
 			g.set(now, p, true)
-		case g.counted(now, p): // so are too many others
+		case g.counted(now, p): // the pod is already counted, but the limit is exceeded
 		case counted < d.Max:
 			counted++
 			g.set(now, p, true)
@@ -335,7 +331,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 	}
 	if wanting == 0 && counted < d.Max {
 		free := g.ordered(func(p *pod) bool { return !g.counted(now, p) }, byName)
-		turn := make(map[*pod]int, len(free)) // how many of its node are allowed before it
+		turn := make(map[*pod]int, len(free)) // number of permits on the same node that come before this pod's
 		for _, p := range free {
 			turn[p] = onNode[p.Node]
 			onNode[p.Node]++
@@ -346,7 +342,7 @@ func (g *Limiter) allow(now time.Duration, d *Decision) {
 			counted++
 		}
 	}
-	// A pod that was restarted and is counted for it may be restarted again.
+	// A recently restarted pod already counts against the limit, so its permit costs nothing.
 	if wanting == 0 && counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return g.restarting(now, p) }, byName) {
 			g.set(now, p, true)

@@ -1,7 +1,8 @@
-// Package restarts keeps the restart guards of all Deployments that have one: it feeds coordinator/restartguard with their
-// pods and with what agents say, has coordinator/dispatch tell the agents, and tells people. Nothing of it is stored: agents
-// say in each session which restarts they were allowed and have made, so a coordinator that was away knows it again from
-// them, and gives nothing out that it does not know to be free.
+// Package restarts runs the restart limiters of all Deployments. A limiter defers liveness restarts if too many pods fail
+// together. The rule itself is in package restartlimit. This package feeds it with pods and agent reports, provides the resulting
+// permits to package dispatch, and records events.
+//
+// All state is in memory. Agents repeat their permits and restarts in each session, so a restarted coordinator rebuilds it from them.
 package restarts
 
 import (
@@ -26,26 +27,26 @@ const (
 )
 
 const (
-	// buffer is how many batches of changes the table may be behind before it looks at everything anew.
+	// buffer is the number of change batches that may queue up before the table is rebuilt from a full view.
 	buffer = 4096
-	// minPause is the least time between two decisions: changes come in bursts, and a decision looks at all pods of its owner.
+	// minPause is the minimum time between decisions. It batches changes, because each decision visits all pods of a Deployment.
 	minPause = 20 * time.Millisecond
 )
 
-// Events takes the coordinator's events; internal/event's Recorder does.
+// Events records events. *event.Recorder implements it.
 type Events interface {
 	Record(ref spec.ObjectRef, kind, reason, message string)
 }
 
-// Config is what a table works with. None of the functions may block or call the table back.
+// Config configures a Table. The callbacks must not block or call the table.
 type Config struct {
 	Cache  *store.Cache
 	Events Events
-	// Wake is told of nodes whose agents have something new to be told.
+	// Wake is called with the nodes whose permits have changed.
 	Wake func(nodes []string)
-	// Changed is told when Why has come to say something else of any Deployment. It may be nil.
+	// Changed is called when the result of DeferralReason changes for any Deployment. It may be nil.
 	Changed func()
-	// Now reads a clock that only goes forward.
+	// Now reads a monotonic clock.
 	Now func() time.Duration
 	Log *slog.Logger
 }
@@ -55,18 +56,18 @@ type owner struct {
 	uid  string
 	name spec.ObjectName
 	pods map[spec.ObjectName]restartguard.Pod
-	// stale: its pods, or what is wanted of it, have changed since the last decision.
+	// stale is true if the Deployment or its pods have changed since the last decision.
 	stale bool
-	// limiter is nil while it is off, and before the first decision; off is whether one has said so.
+	// limiter is nil before the first decision and while limiting is disabled. off is true only in the second case.
 	limiter  *restartguard.Limiter
 	off      bool
 	settings spec.RestartLimit
 	last     restartguard.Decision
-	// permits is what each binding's agent is to be told, as of the last decision.
+	// permits contains the permit of each binding as of the last decision.
 	permits map[restartguard.Key]spec.RestartPermit
 }
 
-// Table has the restart guards of all Deployments. Its methods may be called from any goroutine.
+// Table contains the restart limiters of all Deployments. It is safe for concurrent use.
 type Table struct {
 	cfg  Config
 	wake chan struct{}
@@ -75,15 +76,15 @@ type Table struct {
 	owners map[string]*owner // by the Deployment's uid
 	byPod  map[spec.ObjectName]string
 	byUID  map[string]spec.ObjectName
-	// dirty are the owners to decide about.
+	// dirty contains the owners that need a new decision.
 	dirty map[string]bool
-	// startRevision is the revision of the first view: bindings after it are known to be new.
+	// startRevision is the revision of the first view. Later bindings cannot have a permit from an earlier coordinator.
 	startRevision int64
-	// decided: every Deployment that there was at the start has been decided about.
+	// decided is true once all Deployments of the first view have been processed.
 	decided bool
 }
 
-// New builds a table that is empty before Run.
+// New returns an empty table, which Run fills.
 func New(cfg Config) *Table {
 	return &Table{
 		cfg: cfg, wake: make(chan struct{}, 1), owners: map[string]*owner{}, byPod: map[spec.ObjectName]string{}, byUID: map[string]spec.ObjectName{},
@@ -91,7 +92,7 @@ func New(cfg Config) *Table {
 	}
 }
 
-// Run keeps the guards up to date until ctx ends.
+// Run keeps the limiters up to date until ctx is canceled.
 func (t *Table) Run(ctx context.Context) error {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -128,7 +129,7 @@ func (t *Table) poke() {
 	}
 }
 
-// follow takes in what changes in the store.
+// follow applies store changes to the table.
 func (t *Table) follow(ctx context.Context) {
 	for ctx.Err() == nil {
 		view, sub := t.cfg.Cache.Subscribe(buffer)
@@ -185,7 +186,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	}
 }
 
-// syncPodLocked takes in what has become of a pod.
+// syncPodLocked adds, updates or removes a pod according to v.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	p, ok := fleet.LookupPod(v, name)
 	ok = ok && p.Owner != nil && p.Owner.Kind == "Deployment" && p.Binding != nil && !p.Deleting() && !p.Stopped()
@@ -213,12 +214,12 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	if o.pods[name] == is {
 		return
 	}
-	delete(t.byUID, o.pods[name].UID) // another pod may have had the name
+	delete(t.byUID, o.pods[name].UID) // the name may have belonged to another pod
 	o.pods[name], t.byPod[name], t.byUID[p.UID] = is, o.uid, name
 	t.staleLocked(o.uid)
 }
 
-// deployment is an owner as it is wanted, nil when it is not.
+// deployment returns the Deployment with the given name and UID, or nil.
 func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deployment {
 	d, _, ok := store.Get[*spec.Deployment](v, store.Key{Family: store.Deployments, Namespace: name.Namespace, Name: name.Name})
 	if !ok || d.UID != uid {
@@ -227,7 +228,7 @@ func deployment(v *store.View, name spec.ObjectName, uid string) *spec.Deploymen
 	return d
 }
 
-// decideLocked decides about owners.
+// decideLocked runs the limiters of the given owners and calls the callbacks for any changes.
 func (t *Table) decideLocked(v *store.View, owners []string) {
 	now := t.cfg.Now()
 	nodes, changed := map[string]bool{}, false
@@ -246,7 +247,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		was := o.last.Limiting
 		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
-			if !o.off { // what was held is let go
+			if !o.off { // wake the nodes, so that deferred restarts proceed
 				for _, p := range o.pods {
 					nodes[p.Node] = true
 				}
@@ -255,7 +256,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		} else {
 			o.off = false
 			if o.limiter == nil {
-				// Versions are higher than those of an earlier guard, which has changed its mind less often than once a nanosecond.
+				// Starting at the current time in nanoseconds makes permit versions higher than those of any earlier limiter.
 				o.limiter = restartguard.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
@@ -280,7 +281,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 	}
 }
 
-// updatePermitsLocked notes the nodes whose agents have to be told something new.
+// updatePermitsLocked recomputes the owner's permits, and adds each node with a changed permit to nodes.
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 	permits := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
@@ -295,24 +296,23 @@ func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
 func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 	ref := spec.ObjectRef{Kind: "Deployment", Namespace: o.name.Namespace, Name: o.name.Name, UID: o.uid}
 	if !o.last.Limiting {
-		t.cfg.Log.Info("restarts of a deployment are no longer held", "deployment", o.name.String())
+		t.cfg.Log.Info("restarts of a deployment are no longer deferred", "deployment", o.name.String())
 		if d != nil {
 			t.cfg.Events.Record(ref, spec.EventNormal, ReasonReleased, "Liveness may restart pods again")
 		}
 		return
 	}
-	t.cfg.Log.Warn("restarts of a deployment are held: too many of its pods fail liveness at once", "deployment", o.name.String(),
+	t.cfg.Log.Warn("restarts of a deployment are deferred: too many of its pods are failing liveness", "deployment", o.name.String(),
 		"failing", o.last.Failing, "pods", o.last.Pods, "held", o.last.Deferred)
-	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred, deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" lets them go on one at a time", o.name.Name))
+	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred, deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" restarts them one at a time", o.name.Name))
 }
 
-// deferralMessage says why restarts are held, in the same words for as long as they are.
+// deferralMessage explains why restarts are deferred. It contains no changing counts, so it does not cause status updates.
 func deferralMessage(g *spec.RestartLimit) string {
-	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are held for at most %v", g.Share, g.Window, g.ReleaseAfter)
+	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are deferred for at most %v", g.Share, g.Window, g.ReleaseAfter)
 }
 
-// pass decides about the owners that are dirty, and those whose time has come. It says whether there were any, and how long the
-// next one has.
+// pass runs the limiters that are dirty or due. It returns whether there were any, and the time until the next one is due.
 func (t *Table) pass() (decided bool, wait time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -339,12 +339,12 @@ func (t *Table) pass() (decided bool, wait time.Duration) {
 	return decided, wait
 }
 
-// Observe takes in what a node's agent says. Words of pods that the node does not hold are dropped.
+// Observe records the restart reports of a node's agent. It drops reports about pods on other nodes.
 func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := t.cfg.Cache.View()
-	// An agent may speak of what this table has not looked at yet: its pods and their guards must be there to hear it.
+	// The table may lag behind the agent's assignments. Catch up first, so that no report is lost.
 	unseen := func(w spec.RestartReport) bool { _, ok := t.byUID[w.UID]; return !ok }
 	if t.startRevision == 0 || slices.ContainsFunc(reports, unseen) {
 		t.fillLocked(v)
@@ -367,8 +367,8 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 	t.poke()
 }
 
-// Permit is how the guard stands for a pod's binding; false where there is none. It goes by the view, so that a pod which
-// this table has not heard of yet is guarded from the start.
+// Permit returns the restart permit for a pod's binding, or false if no limiter applies. It reads the settings from v, so the
+// limit also covers pods that the table has not seen yet.
 func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if p.Owner == nil || p.Owner.Kind != "Deployment" {
 		return spec.RestartPermit{}, false
@@ -390,8 +390,8 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// DeferralReason says why restarts of a Deployment are held, empty when they are not; known is false while that has to be heard from
-// agents, after this coordinator's start.
+// DeferralReason returns why the restarts of a Deployment are deferred, or "" if they are not. After a coordinator restart, known
+// is false until the agents have reported.
 func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -411,7 +411,7 @@ func (t *Table) deferralReasonLocked(uid string) (why string, known bool) {
 	return "", o.last.Unknown == 0
 }
 
-// Resume lets the held restarts of a Deployment go on one at a time; false when none are held.
+// Resume releases the deferred restarts of a Deployment one at a time. It returns false if no restarts are deferred.
 func (t *Table) Resume(uid string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -419,13 +419,13 @@ func (t *Table) Resume(uid string) bool {
 	if o == nil || o.limiter == nil || !o.limiter.Resume() {
 		return false
 	}
-	t.cfg.Log.Info("somebody lets held restarts go on", "deployment", o.name.String())
+	t.cfg.Log.Info("deferred restarts resumed by a user", "deployment", o.name.String())
 	t.dirty[uid] = true
 	t.poke()
 	return true
 }
 
-// Deferred counts the Deployments whose restarts are held, and the pods that wait.
+// Deferred counts the Deployments and the pods that have deferred restarts.
 func (t *Table) Deferred() (deployments, pods int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

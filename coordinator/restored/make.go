@@ -22,34 +22,34 @@ import (
 )
 
 const (
-	// minRevisionBump is how far revisions rise at a restore at least, and revisionBumpPerSecond how much more for each second since the snapshot: more
-	// than any store can have written meanwhile.
+	// A restore raises the revision by minRevisionBump, plus revisionBumpPerSecond for each second since the snapshot. No store
+	// can have written more than that.
 	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
 )
 
-// baseRevision is the revision at which a store begins that is restored now: above all that the lost one can have reached.
+// baseRevision returns the first revision of a restored store. It is higher than any revision that the lost store can have reached.
 func baseRevision(revision int64, taken, now time.Time) int64 {
 	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
 }
 
-// The errors of making a directory.
+// Errors returned by Make.
 var (
 	ErrNotEmpty = errors.New("is not empty: choose a new directory")
-	// ErrSecretsKey means that the snapshot has Secrets, and that there is no key that opens them.
-	ErrSecretsKey = errors.New("the snapshot has Secrets, and their key is not in it")
+	// ErrSecretsKey means that the snapshot contains Secrets and no matching key was provided.
+	ErrSecretsKey = errors.New("the snapshot contains Secrets, but not their encryption key")
 )
 
-// Options say how a directory is made.
+// Options configures Make.
 type Options struct {
-	// SecretsKey is the file with the key of Secrets; empty: none.
+	// SecretsKey is the optional path of the encryption key for Secrets.
 	SecretsKey string
-	// WithoutSecrets lets Secrets stay that cannot be read.
+	// WithoutSecrets allows the restore to proceed although Secrets cannot be decrypted.
 	WithoutSecrets bool
 	Now            time.Time
 	Log            *slog.Logger
 }
 
-// Make makes a coordinator's data directory of a snapshot. dir must be new, or empty. It appears when it is whole.
+// Make creates a coordinator's data directory from a snapshot file. dir must be empty or not exist. It appears atomically.
 func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *State, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -62,7 +62,7 @@ func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, 
 	case len(entries) > 0:
 		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty)
 	}
-	longest := fence.ShutdownTTL // it may have been stopped in order after the snapshot
+	longest := fence.ShutdownTTL // a graceful shutdown after the snapshot may have extended the leases
 	sum, err := snapshot.Read(file, func(r snapshot.Record) error {
 		if r.Family() == string(store.NodeLeases) {
 			l, err := leaseOf(&r)
@@ -80,17 +80,17 @@ func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, 
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err
 	}
-	tmp, err := os.MkdirTemp(filepath.Dir(dir), "."+filepath.Base(dir)+".restoring-") // 0700
+	tmp, err := os.MkdirTemp(filepath.Dir(dir), "."+filepath.Base(dir)+".restoring-") // created with mode 0700
 	if err != nil {
 		return nil, nil, err
 	}
-	defer os.RemoveAll(tmp) // gone by then if all went well
+	defer os.RemoveAll(tmp) // no effect after a successful rename
 	if err := build(ctx, file, tmp, state, o); err != nil {
 		return nil, nil, err
 	}
-	err = os.Rename(tmp, dir) // over an empty directory, too
+	err = os.Rename(tmp, dir)
 	if errors.Is(err, os.ErrExist) {
-		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty) // since just now
+		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty) // another process created it concurrently
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
@@ -121,13 +121,13 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 			return err
 		}
 	}
-	// Without a file there is a new key from now on.
+	// LoadSecretKey generates a new key if none was provided.
 	key, err := trust.LoadSecretKey(dir)
 	if err != nil && o.SecretsKey == "" {
 		return err
 	}
 	if err != nil {
-		return fmt.Errorf("--secrets-key %s is no key of Secrets: want 64 hex digits", o.SecretsKey)
+		return fmt.Errorf("--secrets-key %s is not a valid key: want 64 hex digits", o.SecretsKey)
 	}
 	codec.Secrets = key
 	value, err := encode(*state)
@@ -163,36 +163,36 @@ func writeSynced(path string, data []byte) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-// minFreeBytes is what has to be free at least: a segment of the store's log, and some data.
+// minFreeBytes is the disk space that etcd needs for one WAL segment and some data.
 const minFreeBytes = 80 << 20
 
-// restoreRecord makes of a record what it is after a restore; false leaves it out. Each is held to be one that this muster can read.
+// restoreRecord checks that a record can be decoded, adjusts it for the restored store, and reports whether to keep it.
 func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep bool, err error) {
 	family := store.Family(r.Family())
 	value, err := codec.Decode(string(family), r.Value)
 	switch {
 	case err == nil:
 	case family == store.ConfigMaps, family == store.Secrets:
-		return true, nil // the coordinator names it at its start, and goes on without its data
+		return true, nil // the coordinator logs the object at start-up and runs without its data
 	case family != store.Events:
 		return false, fmt.Errorf("record %s of the snapshot is %w: %w", r.Key, store.ErrDamaged, err)
 	}
 	switch family {
 	case store.Events, store.Leader:
-		return false, nil // they are kept by leases of the store, of which there is none any more
+		return false, nil // these records depend on etcd leases, which are not restored
 	case store.Config:
-		// Who served, and what an earlier restore left.
+		// Drop the claim of the old coordinator and the state of any earlier restore.
 		return r.Key != Key.String() && !strings.HasPrefix(r.Key, "config/serving"), nil
 	case store.Secrets:
 		if s := value.(*spec.Secret); s.Unreadable != "" && !o.WithoutSecrets {
-			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or --without-secrets to go on and apply them anew (%s: %s)", ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
+			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and apply the Secrets again (%s: %s)", ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
 		}
 	case store.PodStatuses:
 		if r.Value, err = codec.Encode(markUnreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
 			return false, err
 		}
 	case store.NodeLeases:
-		// Whatever became of it since, acknowledgements of the longest T may be under way.
+		// The lease may have been reopened after the snapshot, so assume that it is open with the longest TTL.
 		l := *value.(*spec.NodeLease)
 		l.State, l.TTL, l.Remaining, l.Quarantined = spec.LeaseOpen, state.Longest, 0, false
 		if r.Value, err = codec.Encode(&l); err != nil {

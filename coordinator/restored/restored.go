@@ -1,12 +1,11 @@
-// Package restored makes a coordinator's data directory of a snapshot, and holds the coordinator that starts on it to what keeps
-// fenced pods single.
+// Package restored restores a coordinator from a snapshot without ever running a fenced pod twice. Make creates the data
+// directory, and Window restricts the coordinator that starts on it.
 //
-// What happened between the snapshot and the restore is not known: pods may have moved, ended, and been made anew under the same
-// names. So bindings come back with the epochs that they had, and count for nothing at first. An agent that joins says what it still
-// holds. A binding that its own node still holds at that very epoch goes on, and its containers run on: had the pod been bound again
-// since, that epoch would have ended before. All others are written again, which gives them new epochs, above all that were ever given
-// out: those of fast pods once their node has joined, the rest when every acknowledgement of the lost coordinator is over.
-// docs/decisions/0029 has the reasoning.
+// After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
+// unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
+// binding is confirmed and the containers keep running. All other bindings are rewritten with new, higher epochs. For fast pods
+// this happens when their node connects. Other pods wait until every lease granted by the lost coordinator has expired. See
+// docs/decisions/0029.
 package restored
 
 import (
@@ -23,21 +22,21 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// Key is the record that says of a store that it comes from a snapshot. It stays.
+// Key is the key of the State record. It exists only in restored stores and is never deleted.
 var Key = store.Key{Family: store.Config, Name: "restored"}
 
-// State is the record.
+// State describes the last restore. It is stored as JSON.
 type State struct {
-	// Generation is the cluster's from then on: the revision at which the restored store begins, so that each restore has another.
+	// Generation is the cluster's generation after the restore. It equals the first revision of the restored store.
 	Generation int64 `json:"generation"`
-	// Snapshot is the revision that the snapshot was of, and Time when it was taken.
+	// Snapshot and Time are the revision and the time at which the snapshot was taken.
 	Snapshot int64     `json:"snapshot"`
 	Time     time.Time `json:"time"`
-	// Longest is the longest T that the lost coordinator may have acknowledged with.
+	// Longest is the longest lease TTL that the lost coordinator may have granted.
 	Longest time.Duration `json:"longest_ns"`
-	// Pending is set until the bindings that no agent spoke for have been written anew.
+	// Pending is true until all unconfirmed bindings have been rewritten.
 	Pending bool `json:"pending"`
-	// Replaced is set once all fast pods are ready: what agents run besides them may stop.
+	// Replaced is true once all fast pods are ready. Agents may then stop the pods that are not assigned to them.
 	Replaced bool `json:"replaced,omitempty"`
 }
 
@@ -46,7 +45,7 @@ func encode(s State) (*spec.Blob, error) {
 	return &spec.Blob{Data: text}, err
 }
 
-// Load reads the record; ok is false in a store that does not come from a snapshot.
+// Load reads the State. ok is false if the store was never restored.
 func Load(v *store.View) (s State, revision int64, ok bool, err error) {
 	b, revision, ok := store.Get[*spec.Blob](v, Key)
 	if !ok {
@@ -58,7 +57,7 @@ func Load(v *store.View) (s State, revision int64, ok bool, err error) {
 	return s, revision, true, nil
 }
 
-// Generation is the cluster's: 1 in a store that does not come from a snapshot.
+// Generation returns the cluster's generation, which is 1 if the store was never restored.
 func Generation(v *store.View) (int64, error) {
 	s, _, ok, err := Load(v)
 	if err != nil || !ok {
@@ -72,27 +71,27 @@ type binding struct {
 	epoch int64
 }
 
-// Window is the time after a restored coordinator's start in which fenced pods run only where agents hold them already. Its methods may
-// be called from any goroutine.
+// Window is the period after a restore during which fenced pods may keep running but must not start elsewhere. It is safe for
+// concurrent use.
 type Window struct {
 	now   func() time.Duration
 	until time.Duration
-	// over is set once a view has said so: it is asked for each pod.
+	// over caches that the window has ended, which avoids decoding the State for every pod.
 	over atomic.Bool
 
 	mu sync.Mutex
-	// confirmed are the bindings that their own nodes hold; passed the pods of which somebody holds a later epoch; heard the nodes that
-	// have spoken.
+	// confirmed contains the bindings that their nodes still have. superseded contains the UIDs of pods that some node has at a
+	// later epoch. reported contains the nodes that have listed their local pods.
 	confirmed  map[binding]bool
 	superseded map[string]bool
 	reported   map[string]bool
-	// names are those of the pods of seen, and of earlier ones, by their uids.
+	// names maps pod UIDs to names, for all views up to seen.
 	names map[string]spec.ObjectName
 	seen  *store.View
 }
 
-// New begins the window of this run, on a view of its store: nothing has been acknowledged by it. now reads a clock that only
-// goes forward. In a store that does not come from a snapshot, or whose window is over, it holds nothing back.
+// New starts the window. Call it before acknowledging any lease renewal. now reads a monotonic clock. If the store was never
+// restored or an earlier run has completed the window, the Window restricts nothing.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, error) {
 	s, _, _, err := Load(v)
 	if err != nil {
@@ -104,7 +103,7 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, e
 	}, nil
 }
 
-// Pending tells whether, in a view, there are still bindings that count for nothing, and how long they wait at least.
+// Pending reports whether the window is still open in v, and returns its minimum remaining time.
 func (w *Window) Pending(v *store.View) (left time.Duration, pending bool) {
 	if _, pending = w.pending(v); !pending {
 		return 0, false
@@ -123,7 +122,7 @@ func (w *Window) pending(v *store.View) (State, bool) {
 	return s, ok && err == nil && s.Pending
 }
 
-// ReportLocalPods takes in what the agent of a node holds, said in a session with this run.
+// ReportLocalPods records the pods that a node's agent has, and confirms the matching bindings.
 func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -142,8 +141,7 @@ func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod
 		switch {
 		case !ok || p.UID != h.UID || p.Binding == nil:
 		case h.Epoch > p.Epoch:
-			// It moved after the snapshot. What is fenced is not held at the older epoch anywhere; of others the older one goes on
-			// until it can be written anew, since its epoch is not the newest.
+			// The pod moved after the snapshot. Its binding needs a new epoch, even if the old node also still runs it.
 			w.superseded[h.UID] = true
 		case h.Epoch == p.Epoch && p.Node() == node && (h.Live || h.Final):
 			w.confirmed[binding{h.UID, h.Epoch}] = true
@@ -151,7 +149,7 @@ func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod
 	}
 }
 
-// MayAssign reports whether a pod's binding may be sent to its node, by a view: its node holds it, or it was written after the restore.
+// MayAssign reports whether a binding may be sent to its node. During the window, it must be confirmed or newer than the restore.
 func (w *Window) MayAssign(v *store.View, p *fleet.Pod) bool {
 	if s, pending := w.pending(v); !pending || p.Epoch > s.Generation {
 		return true
@@ -161,14 +159,15 @@ func (w *Window) MayAssign(v *store.View, p *fleet.Pod) bool {
 	return w.confirmed[binding{p.UID, p.Epoch}]
 }
 
-// SpareOthers reports whether agents are to keep what they run besides their assignments, unless it is fenced: the pods that take its
-// place are not ready yet.
+// SpareOthers reports whether agents should keep unassigned pods running because their replacements are not ready yet. This never
+// applies to fenced pods.
 func (w *Window) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
 }
 
-// MarkReplaced returns what ends SpareOthers; false while a fast pod is not ready yet.
+// MarkReplaced returns the transaction that ends SpareOthers. It returns false if a fast pod is not ready, or if there is nothing
+// to write.
 func (w *Window) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool) {
 	s, revision, _, err := Load(v)
 	if err != nil || s.Replaced {
@@ -185,10 +184,10 @@ func (w *Window) MarkReplaced(v *store.View, pods []*fleet.Pod) (store.Txn, bool
 	return txn, err == nil
 }
 
-// notReported is the reason for which a pod is not ready whose node has not reported it since the restore.
+// notReported is the reason in the Ready condition of a pod that has not been reported since the restore.
 const notReported = "NotReportedSinceRestore"
 
-// Unreported reports whether nothing was said of a bound pod since the restore.
+// Unreported reports whether a bound pod still has the status from the snapshot.
 func Unreported(p *fleet.Pod) bool {
 	h := p.Current()
 	if h == nil {
@@ -198,7 +197,7 @@ func Unreported(p *fleet.Pod) bool {
 	return c != nil && c.Reason == notReported
 }
 
-// markUnreported returns a pod's status as it counts until its node reports it again.
+// markUnreported returns a copy of a status that is not ready. Stopped and finished pods keep their status.
 func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
 	if h.Stopped || h.Status.Phase.Final() {
 		return h
@@ -219,9 +218,9 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	return &next
 }
 
-// Rewrites are the bindings to write again, each on the condition that it is still as in the view: those that their nodes do not hold, and
-// those of which another node holds a later epoch. Only fast pods get theirs before the window's time is over, once their nodes have joined:
-// two instances may run for a moment. What had finished stays where it is, unless its node has joined and knows nothing of it.
+// Rewrites returns the transactions that give new epochs to unconfirmed and superseded bindings. Before the window's time is
+// over, it includes only fast pods whose nodes have reported, because those may briefly run twice. A finished pod is included
+// only if its node has reported without it.
 func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	over := w.now() >= w.until
 	s, _, _, err := Load(v)
@@ -232,7 +231,7 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	defer w.mu.Unlock()
 	var txns []store.Txn
 	for _, p := range pods {
-		// One from after the restore has been written anew already.
+		// Skip bindings that are newer than the restore, or that are confirmed and not superseded.
 		if p.Binding == nil || p.Epoch > s.Generation || w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID] {
 			continue
 		}
@@ -253,7 +252,7 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	return txns
 }
 
-// End is what ends the window in the store once all rewrites are written.
+// End returns the transaction that closes the window. Commit it after all Rewrites.
 func (w *Window) End(v *store.View) (store.Txn, error) {
 	s, revision, _, err := Load(v)
 	if err != nil {

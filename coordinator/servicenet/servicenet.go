@@ -78,7 +78,7 @@ type Allocator struct {
 
 	mu   sync.Mutex
 	view *store.View
-	// owners has one element for each use by a Service of view, and one for each reservation.
+	// owners lists the Services that use each claim, once for each stored use and once for each reservation.
 	owners map[claim][]spec.ObjectName
 }
 
@@ -88,8 +88,8 @@ func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
 	return &Allocator{cidr: cidr, cache: cache, view: &store.View{}, owners: map[claim][]spec.ObjectName{}}
 }
 
-// Reserve fills in the cluster IP and node ports that the valid Service s lacks, and reserves all its values. It returns a finding if
-// a value is unavailable. Call release once, when the cache has s or the write has certainly failed.
+// Reserve fills in the missing cluster IP and node ports of the valid Service s, and reserves all its values. It returns a field
+// error if a value is unavailable. Call release once, when the cache contains s or the write has certainly failed.
 func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.FieldError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,15 +1,15 @@
-// Package serving lets one coordinator at a time serve on a store that others can reach, too. Until several of them can share a
-// fleet, the waits after a start rely on it: only the coordinator that serves acknowledges anything.
+// Package serving ensures that only one coordinator at a time is active on an external etcd. The fence depends on this, because
+// it assumes that no other coordinator acknowledges lease renewals. Wait acquires a Claim, and Claim.Run keeps it valid.
 //
-// A record names the run that serves, and stays when that run dies. A second key, under a lease of the store, exists while the run
-// lives. Both are written in one transaction, so they share its revision. Two facts keep two runs apart:
+// A claim consists of two keys that are written in one transaction. The first names the active run and is permanent. The second
+// is attached to an etcd lease and disappears when the run dies. Two rules keep runs from overlapping:
 //
-//   - A run serves for at most proofTTL after it sent a request that proves its claim: a transaction that changes nothing, and
+//   - A run is active for at most proofTTL after it sent its last successful proof. A proof is a transaction that changes nothing and
 //     succeeds only while both keys have the claim's revision.
-//   - Another run serves only TTL after the same kind of transaction has proved that the second key is gone.
+//   - Another run takes over only TTL after a similar transaction has proved that the second key is gone.
 //
-// Only a transaction is a proof, since a majority of the store's members has to agree. A lease renewal is none: an etcd member that
-// has lost its leadership may answer it from memory. In some versions of etcd that is also true of a linearizable read.
+// A proof must be a transaction, because that needs a quorum. A deposed etcd leader may still answer lease renewals from memory,
+// and in some etcd versions also linearizable reads.
 package serving
 
 import (
@@ -28,54 +28,55 @@ import (
 )
 
 const (
-	// TTL is the life of the lease, and how long the next run waits after the key under it has gone.
+	// TTL is the duration of the etcd lease. The next run waits for another TTL after the lease has expired.
 	TTL = 15 * time.Second
-	// proofTTL is how long a run serves after it asked for a proof. It is shorter than TTL because clocks run at different rates.
+	// proofTTL is how long a proof is valid from the time it was sent. It is shorter than TTL to allow for clock drift.
 	proofTTL = 12 * time.Second
-	// interval is the time between two proofs, and between two tries of a run that waits.
+	// interval is the time between proofs, and between attempts to acquire the claim.
 	interval = 2 * time.Second
 )
 
-// ErrLost means that this run must not serve any more.
-var ErrLost = errors.New("this coordinator serves no more")
+// ErrLost means that the claim is no longer valid and the coordinator must stop serving.
+var ErrLost = errors.New("this coordinator is no longer the active one")
 
 var (
 	recordKey = store.Key{Family: store.Config, Name: "serving"}
 	aliveKey  = store.Key{Family: store.Config, Name: "serving-alive"}
-	// absentKey never exists. Deleting it changes nothing, and makes a transaction one that a majority has to accept.
+	// absentKey never exists. Deleting it changes nothing, but forces a transaction to reach a quorum.
 	absentKey = store.Key{Family: store.Config, Name: "serving-none"}
 )
 
-// record is who serves, or did last.
+// record describes the current or last active run. It is stored as JSON.
 type record struct {
-	// Owner is the run, Home its data directory, where it is: one of the same directory has ended, its lock says so.
+	// Owner identifies the run and Home its data directory. A run with the same Home may take over immediately, because the
+	// directory lock proves that the earlier run has exited.
 	Owner, Home string
-	// Name is for people.
+	// Name is the coordinator's name, for logs.
 	Name string
-	// Released is set by an orderly end.
+	// Released is set by a graceful shutdown.
 	Released bool
 }
 
-// Config is who wants to serve.
+// Config identifies the coordinator that wants to become active.
 type Config struct {
-	// Owner is this run's id, Home that of its data directory, which a copy must not share, Name for people.
+	// Owner identifies this run. Home identifies its data directory, and must differ for a copy of the directory. Name is for logs.
 	Owner, Home, Name string
-	// Now reads a clock that goes on while the machine is suspended.
+	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
 }
 
-// Claim is the right to serve.
+// Claim is the exclusive right to be the active coordinator.
 type Claim struct {
 	cfg   Config
 	store store.Store
 	lease store.LeaseID
-	// revision is that of both keys.
+	// revision is the revision at which both keys were written.
 	revision int64
-	// until is when the last proof ends, on cfg.Now.
+	// until is when the last proof expires, on the clock cfg.Now.
 	until atomic.Int64
 }
 
-// Wait returns once no other run serves, however long that takes. It fails when ctx ends, or the store is closed or damaged.
+// Wait blocks until it has acquired the claim. It fails only if ctx is canceled or the store is closed or damaged.
 func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Claim, error) {
 	w := candidate{cfg: cfg, store: s}
 	logged, failing := "", false
@@ -91,7 +92,7 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 			log.Warn("the store does not answer: waiting for it", "err", err)
 		case err == nil && other.Owner != logged:
 			logged, failing = other.Owner, false
-			log.Warn("another coordinator serves on this store: waiting for it to end", "name", other.Name, "run", other.Owner)
+			log.Warn("another coordinator serves on this store: waiting for it to stop", "name", other.Name, "run", other.Owner)
 		}
 		select {
 		case <-ctx.Done():
@@ -101,16 +102,16 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 	}
 }
 
-// candidate is a run that wants to serve.
+// candidate is a run that is waiting for the claim.
 type candidate struct {
 	cfg   Config
 	store store.Store
-	// ended is the revision of a claim that is proved to have ended, free when its run has certainly stopped, on cfg.Now.
+	// ended is the revision of a claim that is proved to have expired. freeAt is when its run has certainly stopped serving.
 	ended  int64
 	freeAt time.Duration
 }
 
-// pause is the time until the next try.
+// pause returns the time until the next attempt.
 func (w *candidate) pause() time.Duration {
 	if left := w.freeAt - w.cfg.Now(); left > 0 {
 		return min(left, interval)
@@ -118,7 +119,7 @@ func (w *candidate) pause() time.Duration {
 	return interval
 }
 
-// try claims the right to serve. It returns nil and the other run's record while that may serve.
+// try makes one attempt to acquire the claim. If another run may still be active, it returns nil and that run's record.
 func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 	was, revision, err := read(ctx, w.store)
 	if err != nil {
@@ -160,14 +161,14 @@ func (w *candidate) try(ctx context.Context) (*Claim, record, error) {
 		},
 	})
 	if err != nil {
-		_ = w.store.Revoke(context.WithoutCancel(ctx), id) // else it ends by itself
+		_ = w.store.Revoke(context.WithoutCancel(ctx), id) // if this fails, the lease expires
 		return nil, was, ignoreConflict(err)
 	}
 	c.until.Store(int64(sent + proofTTL))
 	return c, was, nil
 }
 
-// ignoreConflict returns nil where another run was faster: the next try reads what it wrote.
+// ignoreConflict drops ErrConflict, which means that another run was faster. The next attempt reads that run's record.
 func ignoreConflict(err error) error {
 	if errors.Is(err, store.ErrConflict) {
 		return nil
@@ -202,19 +203,18 @@ func read(ctx context.Context, s store.Store) (was record, revision int64, err e
 	return was, r.Revision, nil
 }
 
-// left is how long the last proof still lasts.
+// left returns how much longer the last proof is valid.
 func (c *Claim) left() time.Duration { return time.Duration(c.until.Load()) - c.cfg.Now() }
 
-// Valid reports whether no other run can serve now. It may be called from any goroutine and never blocks.
+// Valid reports whether this run is certainly the only active one. It is safe for concurrent use and never blocks.
 func (c *Claim) Valid() bool { return c.left() > 0 }
 
-// Revision is that of the claim: a reader that has seen it has seen all writes of earlier runs.
+// Revision returns the revision of the claim. A view at this revision includes all writes of earlier runs.
 func (c *Claim) Revision() int64 { return c.revision }
 
-// Run keeps the claim until ctx ends. It returns ErrLost as soon as the last proof ends, or when the store says that the claim has
-// ended.
+// Run renews the claim until ctx is canceled. It returns ErrLost if the last proof expires or the store rejects a proof.
 func (c *Claim) Run(ctx context.Context) error {
-	failure := errors.New("no proof in time") // a suspended machine has tried nothing
+	failure := errors.New("no proof in time") // reported if there was no attempt, for example after a suspend
 	pause := interval
 	for {
 		select {
@@ -229,7 +229,7 @@ func (c *Claim) Run(ctx context.Context) error {
 		err := c.renew(ctx, sent)
 		if errors.Is(err, store.ErrConflict) {
 			c.until.Store(0)
-			return fmt.Errorf("%w: its claim has expired, or another one has taken its place", ErrLost)
+			return fmt.Errorf("%w: its claim has expired, or another coordinator has taken over", ErrLost)
 		}
 		if err != nil {
 			failure = err
@@ -238,13 +238,13 @@ func (c *Claim) Run(ctx context.Context) error {
 	}
 }
 
-// renew renews the lease and asks for a proof, both at once: an etcd member that hangs may get one of the two requests.
+// renew sends the lease renewal and the proof concurrently, so that one request stuck on a hanging etcd member cannot delay the other.
 func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, min(interval, c.left()))
 	defer cancel()
 	var renewing sync.WaitGroup
 	defer renewing.Wait()
-	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // without the lease the next proof fails
+	renewing.Go(func() { _ = c.store.KeepAlive(ctx, c.lease) }) // if the lease expires, the next proof fails
 	err := prove(ctx, c.store, c.revision, c.revision)
 	if err == nil {
 		c.until.Store(int64(sent + proofTTL))
@@ -252,8 +252,7 @@ func (c *Claim) renew(ctx context.Context, sent time.Duration) error {
 	return err
 }
 
-// Store returns the store for all that this run writes: no write is accepted after another run has claimed the right to serve, also
-// not one that was sent before and arrives late.
+// Store returns a store that makes every write conditional on the claim. After a takeover, even writes already in flight fail.
 func (c *Claim) Store() store.Store { return claimedStore{c.store, c} }
 
 type claimedStore struct {
@@ -287,7 +286,7 @@ func (c *Claim) condition(t store.Txn) store.Txn {
 	return t
 }
 
-// Release lets the next run serve at once. It is for an orderly end, when this run acknowledges nothing any more.
+// Release lets the next run take over immediately. Call it only after this run has stopped acknowledging lease renewals.
 func (c *Claim) Release(ctx context.Context) {
 	text, err := json.Marshal(record{Owner: c.cfg.Owner, Home: c.cfg.Home, Name: c.cfg.Name, Released: true})
 	if err != nil {

@@ -1,10 +1,9 @@
-// Package snapshot is the file that holds a copy of a cluster's whole store at one revision: what it looks like, how it is
-// written and checked, and what becomes of it when it is restored. It knows nothing of the store's records but their names; what a
-// restored coordinator owes the agents is coordinator/restored's.
+// Package snapshot reads and writes snapshot files, which contain the whole store at one revision. It treats values as opaque
+// bytes. Package restored creates a data directory from a snapshot.
 //
-// A file is, in this order: 16 bytes "muster snapshot\n"; the format's version, 4 bytes, big endian; frames, compressed by gzip; and
-// the SHA-256 of all that. A frame is its length as a varint and so many bytes: first the header as JSON, then one frame a record by
-// the order of its key, then an empty one, then the footer as JSON.
+// A file consists of the 16 bytes "muster snapshot\n", the format version (4 bytes, big endian), a gzip stream of frames, and the
+// SHA-256 of everything before it. A frame is a varint length followed by that many bytes. The frames are a JSON header, the
+// records in key order, an empty frame and a JSON footer.
 package snapshot
 
 import (
@@ -28,59 +27,59 @@ const Format = 1
 
 const (
 	magic = "muster snapshot\n"
-	// maxFrame bounds a frame: a record has at most 1 MiB.
+	// maxFrame limits the size of a frame. A record's value is at most 1 MiB.
 	maxFrame = 2 << 20
-	// maxKey bounds a key, in bytes.
+	// maxKey limits the length of a key in bytes.
 	maxKey = 4 << 10
-	// preambleSize is what the shortest file has in front of its checksum.
+	// preambleSize is the size of the magic string and the format version.
 	preambleSize = len(magic) + 4
 )
 
-// The errors of a file, wrapped with what was found.
+// Errors returned by Read, wrapped with details.
 var (
-	// ErrNotSnapshot means that the file is something else.
+	// ErrNotSnapshot means that the file has a different format.
 	ErrNotSnapshot = errors.New("not a snapshot of muster")
-	// ErrDamaged means that the file is not what was written: cut short, or changed.
-	ErrDamaged = errors.New("damaged: it was cut short, or changed after it was written")
-	// ErrFormat means that a newer muster has written it.
+	// ErrDamaged means that the file was truncated or modified.
+	ErrDamaged = errors.New("damaged: it was truncated or modified")
+	// ErrFormat means that the file was written by a newer version of muster.
 	ErrFormat = errors.New("written by a newer muster")
 )
 
-// Header says what a snapshot is of.
+// Header describes the origin of a snapshot.
 type Header struct {
-	// Muster is the version that wrote it, Cluster the cluster's id.
+	// Muster is the version that wrote the snapshot. Cluster is the cluster ID.
 	Muster  string `json:"muster"`
 	Cluster string `json:"cluster"`
-	// Generation is the cluster's: 1, and higher after each restore.
+	// Generation is the cluster's generation. It starts at 1 and increases with each restore.
 	Generation int64 `json:"generation"`
-	// Revision is the store's: everything in the file is as it was then.
+	// Revision is the store revision at which all records were read.
 	Revision int64 `json:"revision"`
-	// Time is when it was taken, by the coordinator's clock.
+	// Time is when the snapshot was taken, by the coordinator's clock.
 	Time time.Time `json:"time"`
-	// LeaseTTL is the coordinator's T.
+	// LeaseTTL is the coordinator's --lease-ttl.
 	LeaseTTL time.Duration `json:"lease_ttl_ns"`
 }
 
-// Record is one key of the store as it is there: values are encoded, and Secrets encrypted.
+// Record is one raw record of the store. Its value is still encoded, and Secrets are still encrypted.
 type Record struct {
-	// Key is below the store's root: "pods/default/web".
+	// Key is relative to the store's root, such as "pods/default/web".
 	Key   string
 	Value []byte
-	// Revision and Created are the revisions of the last write and of the first, Version counts the writes between.
+	// Revision and Created are the revisions of the last and the first write. Version counts the writes.
 	Revision, Created, Version int64
 }
 
-// Family is the first part of the key: "pods".
+// Family returns the first element of the key, such as "pods".
 func (r *Record) Family() string {
 	family, _, _ := strings.Cut(r.Key, "/")
 	return family
 }
 
-// Summary is what is in a file.
+// Summary describes the contents of a snapshot file.
 type Summary struct {
 	Format int
 	Header
-	// Records and Bytes count all records, and what their values have together; Families the records of each.
+	// Records is the number of records, and Bytes the total size of their values. Families counts the records per family.
 	Records, Bytes int64
 	Families       map[string]int64
 	// SHA256 is the file's checksum.
@@ -92,7 +91,7 @@ type footer struct {
 	Bytes   int64 `json:"bytes"`
 }
 
-// Writer writes a file. What it has written is worth nothing before Close.
+// Writer writes a snapshot. The output is valid only after Close.
 type Writer struct {
 	out   io.Writer
 	sum   hash.Hash
@@ -103,7 +102,7 @@ type Writer struct {
 	last  string
 }
 
-// NewWriter begins a file.
+// NewWriter writes the preamble and the header to out.
 func NewWriter(out io.Writer, h Header) (*Writer, error) {
 	w := &Writer{out: out, sum: sha256.New(), head: h}
 	both := io.MultiWriter(out, w.sum)
@@ -133,7 +132,7 @@ func (w *Writer) frame(data []byte) error {
 	return err
 }
 
-// Add writes a record; they come by the order of their keys.
+// Add writes a record. Records must be added in key order.
 func (w *Writer) Add(r Record) error {
 	if err := check(&r, w.last, w.head.Revision); err != nil {
 		return err
@@ -145,13 +144,13 @@ func (w *Writer) Add(r Record) error {
 	return w.frame(w.buf)
 }
 
-// check holds a record to what every one is.
+// check validates a record's key, its order after the key last, and its revisions.
 func check(r *Record, last string, revision int64) error {
 	switch {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:
 		return fmt.Errorf("record %.80q is out of order", r.Key)
 	case r.Created < 1 || r.Revision < r.Created || r.Revision > revision || r.Version < 1:
-		return fmt.Errorf("record %s has revisions that cannot be: %d, made at %d, of %d", r.Key, r.Revision, r.Created, revision)
+		return fmt.Errorf("record %s has invalid revisions: modified at %d, created at %d, snapshot at %d", r.Key, r.Revision, r.Created, revision)
 	}
 	return nil
 }
@@ -166,7 +165,7 @@ func appendRecord(b []byte, r *Record) []byte {
 }
 
 func parseRecord(b []byte) (r Record, err error) {
-	broken := errors.New("a record does not make sense")
+	broken := errors.New("malformed record")
 	n, used := binary.Uvarint(b)
 	if used <= 0 || n > maxKey || n > uint64(len(b)-used) {
 		return r, broken
@@ -183,7 +182,7 @@ func parseRecord(b []byte) (r Record, err error) {
 	return r, nil
 }
 
-// Close ends the file: without it there is no checksum. It does not close what it writes to.
+// Close writes the footer and the checksum. It does not close the underlying writer.
 func (w *Writer) Close() error {
 	if err := w.frame(nil); err != nil {
 		return err
@@ -198,8 +197,8 @@ func (w *Writer) Close() error {
 	return err
 }
 
-// Read checks a whole file, then hands out its records, each valid during the call only; nil only counts them. It holds no
-// more than one of them. ErrNotSnapshot, ErrDamaged, ErrFormat, or those of each and of reading.
+// Read verifies the checksum of a file and then streams its records to each, which may be nil. A record is valid only during the
+// call. For an invalid file, Read returns ErrNotSnapshot, ErrDamaged or ErrFormat.
 func Read(path string, each func(Record) error) (*Summary, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -211,7 +210,7 @@ func Read(path string, each func(Record) error) (*Summary, error) {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("%s: %w: it is no file", path, ErrNotSnapshot)
+		return nil, fmt.Errorf("%s: %w: not a regular file", path, ErrNotSnapshot)
 	}
 	s, err := read(f, info.Size(), each)
 	if err != nil {
@@ -230,7 +229,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, fmt.Errorf("%w: it is empty", ErrNotSnapshot)
 	}
 	if text := head[:min(n, len(magic))]; !bytes.HasPrefix([]byte(magic), text) {
-		// One bit that was flipped here is told from another kind of file by the checksum, which is right for neither.
+		// A corrupt magic string cannot be distinguished from a different file format.
 		return nil, fmt.Errorf("%w, or %w", ErrNotSnapshot, ErrDamaged)
 	}
 	body := size - sha256.Size
@@ -246,10 +245,10 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, err
 	}
 	if !bytes.Equal(sum.Sum(nil), s.SHA256[:]) {
-		return nil, fmt.Errorf("%w: its checksum is another", ErrDamaged)
+		return nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
 	if format := binary.BigEndian.Uint32(head[len(magic):]); format != Format {
-		return nil, fmt.Errorf("%w: format %d, this one knows %d", ErrFormat, format, Format)
+		return nil, fmt.Errorf("%w: format %d, but this version supports %d", ErrFormat, format, Format)
 	}
 	s.Format = Format
 	if err := s.frames(io.NewSectionReader(f, int64(preambleSize), body-int64(preambleSize)), each); err != nil {
@@ -258,7 +257,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 	return s, nil
 }
 
-// frames reads what is compressed. The checksum was right: what does not make sense was written so.
+// frames decompresses and validates the frames, and adds them to the summary.
 func (s *Summary) frames(section io.Reader, each func(Record) error) error {
 	wrong := func(err error) error { return fmt.Errorf("%w: %w", ErrDamaged, err) }
 	packed := bufio.NewReader(section)
@@ -327,13 +326,13 @@ func (s *Summary) frames(section io.Reader, each func(Record) error) error {
 		return wrong(err)
 	}
 	if end != (footer{s.Records, s.Bytes}) {
-		return wrong(fmt.Errorf("%d records, and it says %d", s.Records, end.Records))
+		return wrong(fmt.Errorf("%d records, but the footer lists %d", s.Records, end.Records))
 	}
 	if _, err := in.ReadByte(); !errors.Is(err, io.EOF) {
-		return wrong(errors.New("more after its end"))
+		return wrong(errors.New("unexpected data after the footer"))
 	}
 	if _, err := packed.ReadByte(); !errors.Is(err, io.EOF) {
-		return wrong(errors.New("more after its end"))
+		return wrong(errors.New("unexpected data after the gzip stream"))
 	}
 	return nil
 }

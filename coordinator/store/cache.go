@@ -17,27 +17,26 @@ import (
 )
 
 const (
-	// A family's records are spread over pages of buckets: a change copies one page and one bucket.
+	// Each family is a copy-on-write hash table with two levels, so a change copies only one page and one bucket.
 	pages, buckets = 256, 64
-	// maxHistory is how many changes the cache remembers for watches that resume.
+	// maxHistory is the number of changes kept for resuming subscriptions.
 	maxHistory = 1 << 15
-	// minBackoff is the pause before a broken watch is begun again; it doubles up to maxBackoff.
+	// The delay before restarting a failed watch doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
-	// progressInterval is how long the view may be behind somebody who waits until the store is asked whether there is anything to come.
+	// progressInterval is how long Wait blocks before it requests a progress notification from the store.
 	progressInterval = 100 * time.Millisecond
 )
 
-// ErrSlow means that a subscriber did not keep up and was cut: resume after Subscription.Revision.
+// ErrSlow means that a subscription was dropped because its buffer was full. Resume it after Subscription.Revision.
 var ErrSlow = errors.New("subscriber too slow")
 
 var hashSeed = maphash.MakeSeed()
 
-// View is the whole store at one revision. It never changes; reading it needs no lock. The next view shares with it what
-// has not changed: one change costs about 6 µs and 4 KiB, among 10,000 records of its family as among 150,000; of a batch, a
-// family is copied (2 KiB) once, a page of it (2 KiB) at most once a change.
+// View is an immutable snapshot of the whole store at one revision. It can be read without locks. Consecutive views share
+// unchanged data, so one change costs about 6 µs and 4 KiB, with 10,000 records as well as with 150,000.
 type View struct {
 	revision int64
-	// generation counts the views: what has the turn of the view that is being made is not shared yet.
+	// generation numbers the views. While a view is built, pages and families of its generation are unshared and may be modified.
 	generation uint64
 	families   map[Family]*family
 }
@@ -53,7 +52,7 @@ type page struct {
 	buckets    [buckets][]slot
 }
 
-// slot has a record with the hash of its name: who looks for one need not look into its neighbours.
+// slot stores a record with its hash, so that a lookup does not have to load the other records in the bucket.
 type slot struct {
 	hash   uint64
 	record *Record
@@ -63,17 +62,17 @@ func (s *slot) is(hash uint64, k *Key) bool { return s.hash == hash && s.record.
 
 var emptyView = &View{families: map[Family]*family{}}
 
-// hash leaves the family out: the records of one pod are at the same place in each, so that who goes through one family and looks others up
-// finds what it needs near what it has just read.
+// hash ignores the family, so the records of one pod have the same position in every family. This improves cache locality for
+// code that iterates over one family and looks up the others.
 func hash(k *Key) uint64 { return maphash.Comparable(hashSeed, [2]string{k.Namespace, k.Name}) }
 
-// locate is in the order of hashes.
+// locate returns the position of a hash. Positions are in hash order, which fill depends on.
 func locate(hash uint64) (page, bucket int) {
-	const each = 1 << 64 / (pages * buckets) // so many hashes share a bucket
+	const each = 1 << 64 / (pages * buckets) // hashes per bucket
 	return int(hash / each / buckets), int(hash / each % buckets)
 }
 
-// newView is the view of what a store has.
+// newView builds a view from a full list of records.
 func newView(recs []Record, revision int64) *View {
 	of := map[Family][]*Record{}
 	for i := range recs {
@@ -91,7 +90,7 @@ func newView(recs []Record, revision int64) *View {
 	return v
 }
 
-// fill puts records into an empty family. Each is kept by itself, so that it goes once it is replaced, beside its neighbours.
+// fill inserts records into an empty family. It allocates each record separately, so that a replaced record can be garbage collected.
 func (f *family) fill(recs []*Record) {
 	slots := make([]slot, len(recs))
 	for i, r := range recs {
@@ -119,10 +118,10 @@ func (f *family) fill(recs []*Record) {
 	}
 }
 
-// Revision is the revision that the view is of.
+// Revision returns the store revision of the view.
 func (v *View) Revision() int64 { return v.revision }
 
-// Lookup returns a record, nil when it is absent.
+// Lookup returns the record with key k, or nil.
 func (v *View) Lookup(k Key) *Record {
 	f := v.families[k.Family]
 	if f == nil {
@@ -142,7 +141,7 @@ func (v *View) Lookup(k Key) *Record {
 	return nil
 }
 
-// Len is the number of records of a family.
+// Len returns the number of records in a family.
 func (v *View) Len(f Family) int {
 	if fam := v.families[f]; fam != nil {
 		return fam.size
@@ -150,7 +149,7 @@ func (v *View) Len(f Family) int {
 	return 0
 }
 
-// All yields the records of a family, in no order.
+// All yields the records of a family in unspecified order.
 func (v *View) All(f Family) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		fam := v.families[f]
@@ -172,13 +171,13 @@ func (v *View) All(f Family) iter.Seq[*Record] {
 	}
 }
 
-// Only returns a view of one family. Keeping it for Since does not keep the other families' records in memory.
+// Only returns a view that contains just one family. Keep it for a later call of Since, so that the other families can be freed.
 func (v *View) Only(f Family) *View {
 	return &View{revision: v.revision, families: map[Family]*family{f: v.families[f]}}
 }
 
-// Since yields the keys of a family whose records are others than in an earlier view, or are there in only one of the two, in
-// no order. It looks at what has changed only: between a view and the next one that takes about a microsecond.
+// Since yields the keys in a family that were added, changed or deleted since an earlier view, in unspecified order. It skips
+// shared pages, so comparing consecutive views takes about a microsecond.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		var none family
@@ -202,7 +201,7 @@ func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
 	}
 }
 
-// diffBuckets yields the keys of the records that are in one of two buckets only; false when no more are wanted.
+// diffBuckets yields the keys that differ between two buckets. It returns false if yield does.
 func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	if len(before) == len(after) && unsafe.SliceData(before) == unsafe.SliceData(after) {
 		return true
@@ -221,7 +220,7 @@ func diffBuckets(before, after []slot, yield func(Key) bool) bool {
 	return true
 }
 
-// ByNamespace yields the records of a family in one namespace, in no order. It looks at the whole family.
+// ByNamespace yields the records of a family in one namespace, in unspecified order. It scans the whole family.
 func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		for r := range v.All(f) {
@@ -232,7 +231,7 @@ func (v *View) ByNamespace(f Family, namespace string) iter.Seq[*Record] {
 	}
 }
 
-// AllOf yields the values of a family whose type is T, in no order.
+// AllOf yields the values of type T in a family, in unspecified order.
 func AllOf[T any](v *View, f Family) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		for r := range v.All(f) {
@@ -253,7 +252,7 @@ func Get[T any](v *View, k Key) (value T, revision int64, ok bool) {
 	return value, r.Revision, ok
 }
 
-// with returns the view after changes; it copies only what they touch.
+// with returns a new view with the changes applied.
 func (v *View) with(c Changes) *View {
 	next := &View{revision: max(v.revision, c.Revision), generation: v.generation + 1, families: maps.Clone(v.families)}
 	for i := range c.Changes {
@@ -262,7 +261,7 @@ func (v *View) with(c Changes) *View {
 	return next
 }
 
-// put replaces a record, or removes it when r is nil, in a view that is being made.
+// put replaces a record, or removes it if r is nil. The view must not be published yet.
 func (v *View) put(k Key, r *Record) {
 	f := v.families[k.Family]
 	if f == nil {
@@ -298,7 +297,7 @@ func (v *View) put(k Key, r *Record) {
 	p.buckets[b] = bucket
 }
 
-// Cache is a copy of everything in a store, fed by one watch, that all readers are served from.
+// Cache is an in-memory copy of the whole store, updated by a single watch. It is safe for concurrent use.
 type Cache struct {
 	store Store
 	log   *slog.Logger
@@ -306,16 +305,16 @@ type Cache struct {
 	ready chan struct{}
 
 	mu         sync.Mutex
-	changed    chan struct{} // closed and replaced when the view has moved
-	reached    int64         // the view has everything up to this revision, though its own may be lower
-	requesting bool          // whether the store is being asked how far it is
+	changed    chan struct{} // closed and replaced with each new view
+	reached    int64         // latest progress notification; the view is complete up to it
+	requesting bool          // a progress request is in flight
 	subs       map[*Subscription]struct{}
 	ring       []Changes // the last batches, oldest first
-	size       int       // how many changes they have
+	size       int       // number of changes in ring
 	from       int64     // the ring has every change after this revision
 }
 
-// NewCache returns an empty cache of s; it fills in Run.
+// NewCache returns an empty cache of s, which Run fills.
 func NewCache(s Store, log *slog.Logger) *Cache {
 	c := &Cache{store: s, log: log, changed: make(chan struct{}), subs: map[*Subscription]struct{}{}, ready: make(chan struct{})}
 	c.view.Store(emptyView)
@@ -325,11 +324,11 @@ func NewCache(s Store, log *slog.Logger) *Cache {
 // Ready is closed once the cache has been filled for the first time.
 func (c *Cache) Ready() <-chan struct{} { return c.ready }
 
-// View is the newest view. It never blocks.
+// View returns the latest view. It never blocks.
 func (c *Cache) View() *View { return c.view.Load() }
 
-// Run keeps the copy until ctx ends. A broken watch is begun again where it broke; a compacted one by a new list. What is
-// read meanwhile is the last view. Run must be called once; it fails when the store is closed or damaged.
+// Run keeps the cache up to date until ctx is canceled. It resumes a failed watch, and lists the store again after a compaction.
+// Readers see the last view during such gaps. Run must be called only once, and fails if the store is closed or damaged.
 func (c *Cache) Run(ctx context.Context) error {
 	list, pause, broken := true, minBackoff, false
 	for {
@@ -341,7 +340,7 @@ func (c *Cache) Run(ctx context.Context) error {
 		}
 		if err == nil {
 			if broken {
-				c.log.Debug("watch of the store begun again", "revision", c.View().Revision())
+				c.log.Debug("store watch restarted", "revision", c.View().Revision())
 			}
 			err = c.follow(ctx)
 		}
@@ -354,11 +353,11 @@ func (c *Cache) Run(ctx context.Context) error {
 			list = true
 		}
 		if c.View().Revision() > before || time.Since(begun) > maxBackoff {
-			pause, broken = minBackoff, false // it had been well again
+			pause, broken = minBackoff, false // the watch had recovered, so this is a new failure
 		}
 		if !broken {
 			broken = true
-			c.log.Warn("watch of the store broken", "revision", c.View().Revision(), "err", err)
+			c.log.Warn("store watch failed", "revision", c.View().Revision(), "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -378,13 +377,13 @@ func (c *Cache) follow(ctx context.Context) error {
 			continue
 		}
 		c.mu.Lock()
-		c.reached = max(c.reached, changes.Revision) // no news, and so no other view
+		c.reached = max(c.reached, changes.Revision) // a progress notification needs no new view
 		c.mu.Unlock()
 	}
 	return w.Err()
 }
 
-// list turns what the store has into the changes that lead to it, so that subscribers need not know of it.
+// list reloads the whole store. Subscribers receive the difference as ordinary changes.
 func (c *Cache) list(ctx context.Context) error {
 	recs, revision, err := c.store.List(ctx)
 	if err != nil {
@@ -407,19 +406,19 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill begins with the view of what was there first. Who subscribed before is cut: there were no changes that lead to it.
+// fill publishes the first view. It drops earlier subscriptions, because the initial records are not delivered as changes.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.publishLocked(v)
-	c.from = v.revision // nobody can have seen anything older
+	c.from = v.revision // the history starts here
 	for s := range c.subs {
 		s.dropLocked()
 	}
 	close(c.ready)
 }
 
-// deletions are the deletes of what an old view has and a list of a revision has not.
+// deletions returns a delete for each record that is in old but not in recs.
 func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	now := make(map[Key]bool, len(recs))
 	for i := range recs {
@@ -435,7 +434,7 @@ func deletions(old *View, recs []Record, revision int64) (gone []Change) {
 	return gone
 }
 
-// publishLocked makes v the view, and tells those who wait for another.
+// publishLocked makes v the current view and wakes all waiters.
 func (c *Cache) publishLocked(v *View) {
 	c.view.Store(v)
 	close(c.changed)
@@ -460,8 +459,8 @@ func (c *Cache) apply(changes Changes) {
 	}
 }
 
-// Wait blocks until the view has everything up to revision. Its own revision stays lower where others have written to the backend
-// since.
+// Wait blocks until the view includes all changes up to revision. The view's own revision may stay lower if other applications
+// write to the same etcd.
 func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	for {
 		c.mu.Lock()
@@ -480,7 +479,7 @@ func (c *Cache) Wait(ctx context.Context, revision int64) error {
 	}
 }
 
-// requestProgress asks the store, once for all who wait; none of them waits for that.
+// requestProgress requests a progress notification in the background, unless a request is already in flight.
 func (c *Cache) requestProgress(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -488,9 +487,9 @@ func (c *Cache) requestProgress(ctx context.Context) {
 		return
 	}
 	c.requesting = true
-	go func() { // ends with ctx, or by the store's own bound
+	go func() { // limited by ctx and by the store's request timeout
 		if err := c.store.Progress(ctx); err != nil && ctx.Err() == nil {
-			c.log.Debug("watch of the store", "err", err)
+			c.log.Debug("watch progress request failed", "err", err)
 		}
 		c.mu.Lock()
 		c.requesting = false
@@ -498,35 +497,33 @@ func (c *Cache) requestProgress(ctx context.Context) {
 	}()
 }
 
-// Changed returns a channel that is closed when the view moves on from what it is now.
+// Changed returns a channel that is closed when the current view is replaced.
 func (c *Cache) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.changed
 }
 
-// Subscription delivers every change after the view that it came with. Its buffer is bounded: one that does not keep up
-// is cut, and can be resumed after Revision for as long as the cache remembers the changes since.
+// Subscription delivers changes in order. It is dropped if its buffer overflows, and can then be resumed with SubscribeAfter.
 type Subscription struct {
 	cache    *Cache
 	c        chan Changes
 	interest Interest
-	// Under cache.mu.
+	// cache.mu guards these fields.
 	seen    int64
 	dropped bool
 }
 
-// Subscribe returns the newest view and a subscription to every change after it. One that is more than buffer batches
-// behind is cut.
+// Subscribe returns the current view and a subscription to all later changes. The subscription buffers up to buffer batches.
 func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 	return c.SubscribeTo(Interest{}, buffer)
 }
 
-// Interest is which changes somebody wants: the zero value, all.
+// Interest selects the changes for a subscription. The zero value selects all.
 type Interest struct {
-	// Families are those of the records; empty: all.
+	// Families selects records by family. Empty means all families.
 	Families []Family
-	// Namespace leaves out the records of other namespaces, but not those that have none; empty: all.
+	// Namespace, if set, excludes the records of other namespaces. Records without a namespace always match.
 	Namespace string
 }
 
@@ -534,8 +531,7 @@ func (i *Interest) matches(k *Key) bool {
 	return (len(i.Families) == 0 || slices.Contains(i.Families, k.Family)) && (i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
 }
 
-// SubscribeTo is Subscribe for someone who wants some changes only: batches without any are not delivered, and do not count
-// against the buffer.
+// SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space.
 func (c *Cache) SubscribeTo(i Interest, buffer int) (*View, *Subscription) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -549,8 +545,8 @@ func (c *Cache) subscribeLocked(i Interest, after int64, buffer int) *Subscripti
 	return s
 }
 
-// SubscribeAfter is SubscribeTo for someone who has seen everything up to a revision. ErrCompacted when the changes since
-// then are no longer remembered: list again.
+// SubscribeAfter is like SubscribeTo, but starts after the given revision. It returns ErrCompacted if the history no longer
+// reaches back that far.
 func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscription, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -566,14 +562,14 @@ func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscri
 	return s, nil
 }
 
-// filter are the changes that the subscriber wants.
+// filter returns the changes that match the subscription's interest.
 func (s *Subscription) filter(all []Change) []Change {
 	unwanted := func(c Change) bool { return !s.interest.matches(&c.Key) }
 	first := slices.IndexFunc(all, unwanted)
 	if first < 0 {
 		return all
 	}
-	var some []Change // others have all of them, too
+	var some []Change // copy, because all subscribers share the input
 	for i := range all {
 		if i < first || s.interest.matches(&all[i].Key) {
 			some = append(some, all[i])
@@ -582,7 +578,7 @@ func (s *Subscription) filter(all []Change) []Change {
 	return some
 }
 
-// deliverLocked runs with cache.mu held.
+// deliverLocked queues the matching, unseen changes. It drops the subscription if the buffer is full.
 func (s *Subscription) deliverLocked(c Changes) {
 	if c.Revision <= s.seen {
 		return
@@ -601,14 +597,13 @@ func (s *Subscription) deliverLocked(c Changes) {
 	}
 }
 
-// dropLocked cuts the subscription, with cache.mu held.
 func (s *Subscription) dropLocked() {
 	s.dropped = true
 	delete(s.cache.subs, s)
 	close(s.c)
 }
 
-// C yields the changes until ctx ends or the subscription is cut; a cut one still yields what it had buffered.
+// C yields changes until ctx is canceled or the subscription is dropped. A dropped subscription first yields its buffered changes.
 func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		for {
@@ -624,14 +619,14 @@ func (s *Subscription) C(ctx context.Context) iter.Seq[Changes] {
 	}
 }
 
-// Revision is that of the newest changes which were buffered for C: once C has ended, those to resume after.
+// Revision returns the latest revision that was queued for the subscriber. Resume a dropped subscription after it.
 func (s *Subscription) Revision() int64 {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()
 	return s.seen
 }
 
-// Err is ErrSlow once the subscription was cut.
+// Err returns ErrSlow if the subscription was dropped.
 func (s *Subscription) Err() error {
 	s.cache.mu.Lock()
 	defer s.cache.mu.Unlock()

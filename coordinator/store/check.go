@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// CheckTxns holds one Commit or CommitEach to its limits and keys to their form, before anything is written. Of records
-// other than blobs only an encoding store knows the size.
+// CheckTxns validates the keys and limits of one Commit or CommitEach. It checks sizes only for blobs, because the size of other
+// values depends on their encoding.
 func CheckTxns(ts []Txn) error {
 	if len(ts) > MaxOps {
 		return fmt.Errorf("%d transactions, at most %d: %w", len(ts), MaxOps, ErrTooLarge)
@@ -45,7 +45,7 @@ func CheckTxns(ts []Txn) error {
 	return nil
 }
 
-// checkKey refuses what could not be told apart from another key once it is a path.
+// checkKey rejects keys whose path would be ambiguous.
 func checkKey(k Key) error {
 	if k.Family == "" || k.Name == "" || strings.Contains(string(k.Family), "/") || strings.Contains(k.Namespace, "/") || strings.Contains(k.Name, "/") {
 		return fmt.Errorf("key %q: family and name are required, and no part may have a slash", k.String())

@@ -1,9 +1,8 @@
-// Package store is where the coordinator keeps its state: the Store interface with its keys, records, conditions and
-// errors, and the Cache, an in-memory copy of everything, fed by a watch, that all readers are served from.
+// Package store defines how the coordinator's state is kept. Store is a transactional key-value interface modeled on etcd. Cache
+// mirrors the whole store in memory and serves reads from immutable Views.
 //
-// Keys are grouped in families with one writer each (docs/architecture.md has the table). Every write is a transaction
-// conditioned on what was read. coordinator/store/etcd keeps records as proto messages in etcd, embedded or your own;
-// coordinator/store/memory is the least implementation; coordinator/store/storetest is the suite that both pass.
+// Keys are grouped into families, each with one value type and a designated writer. Writes are conditional on the revisions that
+// the writer has read. The subpackages etcd and memory implement Store, and storetest is their conformance suite.
 package store
 
 import (
@@ -16,54 +15,53 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The errors of a store, wrapped with the operation and its object.
+// Errors returned by a Store. They may be wrapped.
 var (
 	ErrNotFound = errors.New("not found")
-	// ErrConflict means that a condition did not hold: nothing was written. Read again, then decide again.
+	// ErrConflict means that a condition failed and nothing was written. Read again before retrying.
 	ErrConflict = errors.New("revision changed")
-	// ErrUnknown means that the store did not answer: the write may have happened. Read again.
+	// ErrUnknown means that the store did not respond, so the write may or may not have been applied.
 	ErrUnknown = errors.New("outcome unknown")
-	// ErrCompacted means that a watch asked for changes that are gone: list again.
+	// ErrCompacted means that the requested history is no longer available. List the store again.
 	ErrCompacted = errors.New("revision compacted")
 	// ErrTooLarge means that a record or a transaction is over the limit.
 	ErrTooLarge = errors.New("too large")
-	// ErrFull means that the backend has no room: reads and deletes still work.
+	// ErrFull means that the storage quota is exhausted. Reads and deletes still work.
 	ErrFull = errors.New("store is full")
-	// ErrDamaged means that the store has something on disk that can't be read: trying again does not help.
+	// ErrDamaged means that stored data is corrupt. Retrying does not help.
 	ErrDamaged = errors.New("damaged")
 	// ErrClosed means that the store was closed.
 	ErrClosed = errors.New("store closed")
 )
 
-// Limits of one write.
+// Limits of one round, which is one call of Commit or CommitEach.
 const (
-	// MaxOps bounds the writes of one transaction, and the transactions of one CommitEach.
+	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
 	MaxOps = 120
-	// MaxRoundOps bounds the transactions of one CommitEach plus the writes, or conditions, of any of them: stock etcd
-	// counts so.
+	// MaxRoundOps limits the number of transactions in a round plus the writes or conditions in any one of them. It is etcd's
+	// default for --max-txn-ops.
 	MaxRoundOps = 128
-	// MaxValueBytes bounds one encoded record.
+	// MaxValueBytes limits the size of one encoded record.
 	MaxValueBytes = 1 << 20
-	// MaxRoundBytes bounds the encoded records of one Commit or CommitEach together. Whoever gathers records of any size
-	// into a round gets ErrTooLarge beyond it, and makes smaller rounds.
+	// MaxRoundBytes limits the total size of the records in one round. Callers that batch records must split the batch on ErrTooLarge.
 	MaxRoundBytes = 5 << 18
 )
 
 // Family is a group of keys with one writer and one type of value.
 type Family string
 
-// The families, with the type of their records.
+// The families, each with its value type and its writer.
 const (
-	Pods         Family = "pods"        // *spec.Pod, by the api and the workloads
+	Pods         Family = "pods"        // *spec.Pod, by the user and the leader
 	Bindings     Family = "bindings"    // *spec.Binding, by the leader
 	Stops        Family = "stops"       // *spec.Stop, by the leader
-	PodStatuses  Family = "podstatus"   // *spec.HeldStatus, by the holder
+	PodStatuses  Family = "podstatus"   // *spec.ReportedStatus, by the pod's agent
 	Nodes        Family = "nodes"       // *spec.Node, by the user
-	NodeFacts    Family = "nodefacts"   // *spec.NodeFacts, by the agent
+	NodeFacts    Family = "nodefacts"   // *spec.NodeInfo, by the agent
 	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, by the leader
-	NodeLeases   Family = "nodelease"   // *spec.NodeLease, by its owner; the leader seals
+	NodeLeases   Family = "nodelease"   // *spec.NodeLease, by package lease; the leader seals it
 	NodeNetworks Family = "nodenetwork" // *spec.NodeNetwork, by the leader
-	Deployments  Family = "deployments" // *spec.Deployment; Status is by the leader, in a family of its own
+	Deployments  Family = "deployments" // *spec.Deployment, by the user; the status is in DeployState
 	DeployState  Family = "deploystate" // *spec.DeploymentStatus, by the leader
 	Services     Family = "services"    // *spec.Service, by the user
 	Endpoints    Family = "endpoints"   // *spec.Endpoints, by the user
@@ -79,13 +77,13 @@ const (
 	Config          Family = "config"          // *spec.Blob, by trust and the coordinator: CA, tokens, gossip key, generation
 )
 
-// Key names a record. Namespace is empty for what has none; no part has a slash.
+// Key identifies a record. Namespace is empty for cluster-wide records. No part may contain a slash.
 type Key struct {
 	Family          Family
 	Namespace, Name string
 }
 
-// String is the path of the key below the store's root: "pods/default/web".
+// String returns the key's path relative to the store's root, such as "pods/default/web".
 func (k Key) String() string {
 	if k.Namespace == "" {
 		return string(k.Family) + "/" + k.Name
@@ -93,19 +91,19 @@ func (k Key) String() string {
 	return string(k.Family) + "/" + k.Namespace + "/" + k.Name
 }
 
-// PodKey, BindingKey, StopKey and StatusKey name the records of one pod.
+// PodKey, BindingKey, StopKey and StatusKey return the keys of a pod's records.
 func PodKey(n spec.ObjectName) Key     { return Key{Pods, n.Namespace, n.Name} }
 func BindingKey(n spec.ObjectName) Key { return Key{Bindings, n.Namespace, n.Name} }
 func StopKey(n spec.ObjectName) Key    { return Key{Stops, n.Namespace, n.Name} }
 func StatusKey(n spec.ObjectName) Key  { return Key{PodStatuses, n.Namespace, n.Name} }
 
-// OldBindingKey names a binding of a pod that was replaced, or whose pod was deleted, before its processes had certainly ended. The
-// record stays until they have.
+// OldBindingKey returns the key of an old binding, which was replaced or deleted while its processes may still have been running.
+// The record is kept until they have certainly exited.
 func OldBindingKey(n spec.ObjectName, epoch int64) Key {
 	return Key{Bindings, n.Namespace, n.Name + "@" + strconv.FormatInt(epoch, 10)}
 }
 
-// OldBinding returns what OldBindingKey was called with; ok is false for any other key.
+// OldBinding is the inverse of OldBindingKey. ok is false for all other keys.
 func (k Key) OldBinding() (pod spec.ObjectName, epoch int64, ok bool) {
 	name, number, ok := strings.Cut(k.Name, "@")
 	if !ok || k.Family != Bindings {
@@ -115,18 +113,18 @@ func (k Key) OldBinding() (pod spec.ObjectName, epoch int64, ok bool) {
 	return spec.ObjectName{Namespace: k.Namespace, Name: name}, epoch, err == nil
 }
 
-// Value is one of the record types that the families name. It is immutable once written or read.
+// Value is the content of a record. Its type depends on the family. It must not be modified after it was written or read.
 type Value any
 
 // Record is a value with its key and revisions.
 type Record struct {
 	Key   Key
 	Value Value
-	// Revision is the store revision of the last write, Created that of the first since the key last was absent.
+	// Revision is the store revision of the last write. Created is the revision at which the key was created.
 	Revision, Created int64
 }
 
-// Cond is what must hold for a transaction to be written.
+// Cond is a precondition of a transaction.
 type Cond struct {
 	Key Key
 	// Revision is the revision that the key must have; 0 means that it must be absent.
@@ -136,48 +134,48 @@ type Cond struct {
 // Write is one put or delete.
 type Write struct {
 	Key Key
-	// Value is nil for a delete. Deleting an absent key is no error.
+	// Value is nil for a delete. Deleting an absent key succeeds.
 	Value Value
 	// Lease ties the key to a lease; 0 means none.
 	Lease LeaseID
 }
 
-// Txn is written whole if every condition holds, and not at all otherwise.
+// Txn is an atomic transaction. Its writes are applied only if all conditions are true.
 type Txn struct {
 	If   []Cond
 	Then []Write
 }
 
-// LeaseID names a store lease (not a node's lease): keys tied to it vanish when it expires.
+// LeaseID identifies an etcd lease, which is unrelated to node leases. Keys attached to it are deleted when it expires.
 type LeaseID int64
 
-// Store keeps records. All methods may be called from any goroutine.
+// Store is a transactional key-value store. Implementations are safe for concurrent use.
 type Store interface {
-	// Get reads one record, linearizably; ErrNotFound when it is absent.
+	// Get is a linearizable read of one record. It returns ErrNotFound if the record does not exist.
 	Get(ctx context.Context, k Key) (Record, error)
 	// List reads all records of the families (all families when none is given) at one revision.
 	List(ctx context.Context, families ...Family) (recs []Record, revision int64, err error)
 	// Commit writes t and returns its revision, or ErrConflict. ErrUnknown means that it may have been written.
 	Commit(ctx context.Context, t Txn) (revision int64, err error)
-	// CommitEach writes every transaction whose conditions held before the round, each by itself, in one round; the errors
-	// are nil or ErrConflict, one for each. Two of them must not write one key. err is about the whole round: nothing was
-	// written, or with ErrUnknown perhaps everything.
+	// CommitEach applies independent transactions in one request. All conditions are evaluated before any write, and no key may
+	// be written twice. errs contains nil or ErrConflict for each transaction. If err is set, nothing was written, except
+	// possibly with ErrUnknown.
 	CommitEach(ctx context.Context, ts []Txn) (revision int64, errs []error, err error)
-	// Watch delivers all changes after the revision, in order, whole revisions at a time. The channel is closed when
-	// ctx ends or the watch is broken; err then tells why: ErrCompacted means list again.
+	// Watch delivers all changes after the given revision in order, and never splits a revision. It runs until ctx is canceled or
+	// it fails.
 	Watch(ctx context.Context, after int64) Watch
-	// Progress has the watches say how far they are, with Changes that have none: others may write to a backend as well, and raise
-	// its revision. It does not wait for that, and nothing may come of it.
+	// Progress asks all watches to report the current revision in an empty Changes. This is needed because other applications on
+	// the same etcd also raise the revision. The request is asynchronous and best effort.
 	Progress(ctx context.Context) error
-	// Grant makes a lease that lasts for ttl (rounded up to whole seconds, at least 2 s) unless kept alive.
+	// Grant creates a lease. ttl is rounded up to whole seconds, with a minimum of 2 s.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
-	// KeepAlive renews a lease once; ErrNotFound when it has expired.
+	// KeepAlive renews a lease once. It returns ErrNotFound if the lease has expired.
 	KeepAlive(ctx context.Context, id LeaseID) error
 	// Revoke ends a lease and deletes its keys.
 	Revoke(ctx context.Context, id LeaseID) error
-	// Writable tells why the store takes no writes just now: ErrFull, or nil when it does.
+	// Writable returns nil if the store accepts writes, and otherwise the reason, such as ErrFull.
 	Writable(ctx context.Context) error
-	// Close ends everything; calls in flight fail with ErrClosed.
+	// Close releases the store. Watches and calls in flight fail with ErrClosed.
 	Close() error
 }
 
@@ -185,13 +183,13 @@ type Store interface {
 type Watch interface {
 	// C delivers changes until it is closed.
 	C() <-chan Changes
-	// Err says why C was closed: nil when ctx ended.
+	// Err returns why C was closed, or nil if the context was canceled.
 	Err() error
 }
 
 // Changes are all the changes of one or more whole revisions.
 type Changes struct {
-	// Revision is the newest revision that is contained whole.
+	// Revision is the latest revision in the batch.
 	Revision int64
 	Changes  []Change
 }
@@ -200,7 +198,6 @@ type Changes struct {
 type Change struct {
 	Key Key
 	// Record is nil for a delete.
-	Record *Record
-	// Revision is that of the change.
+	Record   *Record
 	Revision int64
 }

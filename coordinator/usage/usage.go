@@ -1,6 +1,5 @@
-// Package usage keeps what nodes and their containers use, as their agents said last. It holds one report a node, in memory
-// only, which goes with the session that it came in; what is too old counts as unknown. coordinator/dispatch puts
-// reports in, the API reads them.
+// Package usage keeps the latest CPU and memory usage of each node and its containers. Package dispatch adds the agents' reports,
+// and the API reads them. A report is kept only in memory, and is valid until its session closes or it is older than MaxAge.
 package usage
 
 import (
@@ -12,32 +11,32 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// MaxAge is how old a report may be: an agent that lives makes three in that time.
+// MaxAge is the age at which a report expires. A healthy agent sends three reports in that time.
 const MaxAge = 45 * time.Second
 
-// Container is what one container uses.
+// Container is the resource usage of one container.
 type Container struct {
-	// UID is the pod's, Epoch that of its binding.
+	// UID and Epoch identify the pod's binding.
 	UID   string
 	Epoch int64
 	Name  string
 	spec.Usage
 }
 
-// Report is what an agent says. Nobody may change what it holds.
+// Report is one usage report of an agent. It must not be modified after Put.
 type Report struct {
-	// Session is the number of the session that said so.
+	// Session is the number of the session that delivered the report.
 	Session int64
-	// At is when it was measured, by this coordinator's clock, Window what processor time was measured over.
+	// At is the time of the measurement on the coordinator's clock. Window is the period over which CPU usage was averaged.
 	At                          time.Time
 	Window                      time.Duration
 	Machine, Agent, Supervisors spec.Usage
 	Probes                      spec.ProbeLateness
-	// Containers are by UID; Put sorts them.
+	// Containers is sorted by UID in Put.
 	Containers []Container
 }
 
-// Table has the newest report of each node. All methods may be called from any goroutine.
+// Table contains the latest report of each node. It is safe for concurrent use.
 type Table struct {
 	mu    sync.Mutex
 	nodes map[string]*Report
@@ -46,7 +45,7 @@ type Table struct {
 // New returns an empty table.
 func New() *Table { return &Table{nodes: map[string]*Report{}} }
 
-// Put replaces a node's report, unless one of a later session is there.
+// Put replaces a node's report, unless the existing report is from a later session.
 func (t *Table) Put(node string, r *Report) {
 	slices.SortStableFunc(r.Containers, func(a, b Container) int { return cmp.Compare(a.UID, b.UID) })
 	t.mu.Lock()
@@ -56,7 +55,7 @@ func (t *Table) Put(node string, r *Report) {
 	}
 }
 
-// Forget drops what a session that is over has said of its node.
+// Forget removes a node's report if it came from the given session.
 func (t *Table) Forget(node string, session int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -65,7 +64,7 @@ func (t *Table) Forget(node string, session int64) {
 	}
 }
 
-// Node returns a node's report; nil when there is none that is fresh.
+// Node returns a node's report, or nil if it is missing or older than MaxAge.
 func (t *Table) Node(node string, now time.Time) *Report {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -75,7 +74,7 @@ func (t *Table) Node(node string, now time.Time) *Report {
 	return nil
 }
 
-// Container is what a container of a pod uses; unknown when nothing is said of it. It may be called on nil.
+// Container returns the usage of a container. It returns spec.UnknownUsage if r is nil or does not include the container.
 func (r *Report) Container(uid string, epoch int64, name string) spec.Usage {
 	if r == nil {
 		return spec.UnknownUsage

@@ -6,11 +6,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The conditions of a Deployment, and the reasons of Progressing: Kubernetes' words.
+// Condition types and reasons of a Deployment, as in Kubernetes.
 const (
 	available   = "Available"
 	progressing = "Progressing"
-	// restartsHeld is muster's own; see coordinator/restarts.
+	// restartsHeld is specific to muster. It is true while the restart limiter defers restarts.
 	restartsHeld = "RestartsHeld"
 
 	reasonUpdated  = "ReplicaSetUpdated"
@@ -20,7 +20,7 @@ const (
 	reasonResumed  = "DeploymentResumed"
 )
 
-// status says how the Deployment stands with the pods that count.
+// status computes the Deployment's status from its live pods.
 func (r *rollout) status() {
 	live, old := r.live, &r.Deployment.Status
 	st := spec.DeploymentStatus{
@@ -70,8 +70,8 @@ func conditionOf(s *spec.DeploymentStatus, kind string) spec.Condition {
 	return spec.Condition{}
 }
 
-// progress says how the rollout comes on, and notes in st when it last did. As in Kubernetes one that is complete stays so
-// until there is another template, whatever becomes of its pods.
+// progress returns the Progressing condition and updates st.ProgressTime. As in Kubernetes, a complete rollout stays complete
+// until the template changes, even if pods fail later.
 func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 	old := &r.Deployment.Status
 	was := conditionOf(old, progressing)

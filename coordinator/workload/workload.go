@@ -1,6 +1,6 @@
-// Package workload says which pods a Deployment needs: how many to make, which to delete, which templates to remember, and
-// how it stands. It is pure. A Deployment's pods carry the hash of the template they were made from; its strategy says how
-// those of a new template replace them.
+// Package workload is the Deployment controller. Decide returns the pods to create and delete, the revisions to keep, and the new
+// status. It does no I/O, and package leader writes the result. There are no ReplicaSets: each pod has a label with the hash of
+// its template.
 package workload
 
 import (
@@ -13,54 +13,52 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// minLife is how long after its making a pod that has finished is replaced at the earliest.
+// minLife is the minimum age at which a finished pod is replaced.
 const minLife = 10 * time.Second
 
-// Pod is a pod of a Deployment as it stands.
+// Pod is a Deployment's pod with its current state.
 type Pod struct {
 	*spec.Pod
-	// Ready is whether it is shown ready, Bound whether it has a node.
+	// Ready is the pod's Ready condition. Bound is true if the pod has a node.
 	Ready, Bound bool
-	// ReadySince is when it became ready, by the clock of its node.
+	// ReadySince is when the pod became ready, by its node's clock.
 	ReadySince time.Time
-	// Phase is what is shown.
-	Phase spec.Phase
+	Phase      spec.Phase
 }
 
-// Decision is what a Deployment needs next.
+// Decision lists the next changes for a Deployment.
 type Decision struct {
-	// Create has new pods, without uid and creation time.
+	// Create contains the new pods. The caller sets their UID and creation time.
 	Create []*spec.Pod
-	// Delete has the pods to delete.
 	Delete []*spec.Pod
 	// Remove is set when the Deployment is being deleted and its last pod has gone.
 	Remove bool
-	// Record is a revision to write before anything else, nil when all are as they should be. Forget has those that are
-	// over the limit.
+	// Record, if not nil, is a revision that must be written before any other change. Forget lists the revisions beyond the
+	// history limit.
 	Record *spec.DeploymentRevision
 	Forget []*spec.DeploymentRevision
 	Status spec.DeploymentStatus
-	// Recheck is when time alone changes the decision; zero when it does not.
+	// Recheck is when to call Decide again even without new input, or zero if that is not needed.
 	Recheck time.Time
 }
 
-// Input is a Deployment as it stands.
+// Input is the current state of a Deployment.
 type Input struct {
 	*spec.Deployment
-	// Pods are those whose owner it is, also those that are being deleted.
+	// Pods contains all pods of the Deployment, including terminating ones.
 	Pods []Pod
-	// History has its revisions, in any order.
+	// History contains the stored revisions in any order.
 	History []*spec.DeploymentRevision
-	// RestartsDeferred says why restarts of its pods are held; empty when they are not.
+	// RestartsDeferred explains why the restart limiter defers restarts, or is empty.
 	RestartsDeferred string
-	// DeferralUnknown leaves what is said of that as it was.
+	// DeferralUnknown keeps the existing RestartsHeld condition, because the limiter's state is not known yet.
 	DeferralUnknown bool
 	// Suffix returns a new random suffix for each call.
 	Suffix func() string
 	Now    time.Time
 }
 
-// Decide says what a Deployment needs next.
+// Decide returns the next step toward the Deployment's desired state.
 func Decide(in Input) Decision {
 	r := &rollout{Input: in, hash: spec.TemplateHash(&in.Spec.Template), gone: map[*spec.Pod]bool{}}
 	surge, unavailable := in.Spec.Bounds()
@@ -88,25 +86,25 @@ func Decide(in Input) Decision {
 	return r.out
 }
 
-// rollout is one decision in the making.
+// rollout is the working state of one call of Decide.
 type rollout struct {
 	Input
 	hash               string
 	surge, unavailable int
-	// live are the pods that are not being deleted and have not finished. Those that this decision deletes are gone.
+	// live contains the pods that are neither terminating nor finished. gone marks the pods that this decision deletes.
 	live []Pod
 	gone map[*spec.Pod]bool
-	// newest is the revision that pods are made from while paused, nil before there is one.
+	// newest is the latest revision, or nil. A paused Deployment creates pods from it.
 	newest *spec.DeploymentRevision
 	out    Decision
 }
 
 func (r *rollout) want() int { return int(r.Spec.Replicas) }
 
-// isCurrent tells whether a pod is of the present template.
+// isCurrent reports whether a pod was created from the current template.
 func (r *rollout) isCurrent(p Pod) bool { return p.Labels[spec.LabelTemplateHash] == r.hash }
 
-// available tells whether a pod has been ready for long enough, and notes when it will have been.
+// available reports whether a pod has been ready for minReadySeconds. If that time is still running, it schedules a recheck.
 func (r *rollout) available(p Pod) bool {
 	if !p.Ready {
 		return false
@@ -125,8 +123,8 @@ func (r *rollout) recheck(at time.Time) {
 	}
 }
 
-// finished tells whether a pod has ended and is to be replaced. One that was made a moment ago keeps its place for a while, so
-// that pods that can't live are not made by the hundred.
+// finished reports whether a pod has terminated and should be replaced. It waits for minLife, so that pods that fail immediately
+// are not recreated in a tight loop.
 func (r *rollout) finished(p Pod) bool {
 	if !p.Phase.Final() {
 		return false
@@ -138,7 +136,7 @@ func (r *rollout) finished(p Pod) bool {
 	return true
 }
 
-// collectLive sorts out which pods count. Those that have ended count for nothing: they are deleted.
+// collectLive fills r.live and deletes finished pods.
 func (r *rollout) collectLive() {
 	for _, p := range r.Pods {
 		switch {
@@ -158,12 +156,12 @@ func (r *rollout) delete(p Pod) {
 	}
 }
 
-// remaining counts the live pods that are not gone, those of a kind where which is not nil.
+// remaining counts the live pods that this decision keeps. The filter may be nil.
 func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
 
-// partition returns the live pods of the present template and those of others, each with the most expendable first.
+// partition splits the live pods into those of the current template and those of old templates, each in deletion order.
 func (r *rollout) partition() (fresh, stale []Pod) {
 	for _, p := range r.live {
 		if r.isCurrent(p) {
@@ -177,7 +175,7 @@ func (r *rollout) partition() (fresh, stale []Pod) {
 	return fresh, stale
 }
 
-// deleteSurplus deletes the pods of the present template that are more than wanted, and returns the others.
+// deleteSurplus deletes current pods beyond the desired replicas, and returns the rest.
 func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 	surplus := max(0, len(fresh)-r.want())
 	for _, p := range fresh[:surplus] {
@@ -186,12 +184,12 @@ func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
 	return fresh[surplus:]
 }
 
-// rollingUpdate replaces pods of old templates within the strategy's bounds.
+// rollingUpdate replaces the pods of old templates, within maxSurge and maxUnavailable.
 func (r *rollout) rollingUpdate() {
 	fresh, stale := r.partition()
 	fresh = r.deleteSurplus(fresh)
-	// As in Kubernetes old pods go only as far as enough would stay if no new one came to be available: those that are not
-	// available first, for they are missed least, and yet not all of them, for they may come back.
+	// As in Kubernetes, keep enough old pods for the case that no further new pod becomes available. Unavailable old pods are
+	// deleted first, but within the same budget, because they may recover.
 	minAvailable, maxPods := r.want()-r.unavailable, r.want()+r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
@@ -207,14 +205,14 @@ func (r *rollout) rollingUpdate() {
 			r.delete(p)
 		}
 	}
-	// More than most is left only where the number was lowered half way, and then of those that are not available.
+	// There can be more than maxPods only after scaling down during a rollout. The excess pods are then unavailable ones.
 	r.shrink(maxPods, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
 	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
 		r.createPod(r.hash, &r.Spec.Template)
 	}
 }
 
-// shrink deletes pods of a kind, those in front first, until no more than most are left.
+// shrink deletes matching pods in the given order until at most maxPods remain.
 func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
 	over := r.remaining(nil) - maxPods
 	for _, p := range pods {
@@ -225,7 +223,7 @@ func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
 	}
 }
 
-// recreate makes the first new pod when the last old one has gone.
+// recreate deletes all old pods, and creates new ones only after the old ones have terminated.
 func (r *rollout) recreate() {
 	fresh, stale := r.partition()
 	for _, p := range stale {
@@ -240,8 +238,8 @@ func (r *rollout) recreate() {
 	}
 }
 
-// scalePaused keeps the number of pods while paused, whatever template they are of. Missing ones are made from the newest template
-// that had begun to roll.
+// scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It creates missing pods from the
+// newest recorded revision.
 func (r *rollout) scalePaused() {
 	fresh, stale := r.partition()
 	all := slices.Concat(stale, fresh)
@@ -249,7 +247,7 @@ func (r *rollout) scalePaused() {
 		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
 		r.shrink(maxPods, all, func(Pod) bool { return true })
 	}
-	shrink(r.want() + r.surge) // it may have been paused half way
+	shrink(r.want() + r.surge) // a paused rollout may keep its surge
 	hashes := map[string]bool{}
 	for _, p := range r.live {
 		if !r.gone[p.Pod] {
@@ -267,8 +265,8 @@ func (r *rollout) scalePaused() {
 	}
 }
 
-// updateHistory keeps the history: the present template has the highest number, and of those that no pod is of any more the
-// newest few stay. While paused a new template is not known yet.
+// updateHistory gives the current template the highest revision number, and prunes unused revisions beyond the history limit. A
+// paused Deployment records no new revision.
 func (r *rollout) updateHistory() {
 	history := slices.Clone(r.History)
 	slices.SortFunc(history, func(a, b *spec.DeploymentRevision) int {
@@ -279,7 +277,7 @@ func (r *rollout) updateHistory() {
 	}
 	at := slices.IndexFunc(history, func(h *spec.DeploymentRevision) bool { return h.Hash == r.hash })
 	if at < 0 {
-		// Another version of muster may have hashed the same template otherwise: its pods stay.
+		// Another version of muster may have computed a different hash for the same template. Reuse that hash to avoid a rollout.
 		at = slices.IndexFunc(history, func(h *spec.DeploymentRevision) bool { return spec.TemplateHash(&h.Template) == r.hash })
 		if at >= 0 {
 			r.hash = history[at].Hash
@@ -334,8 +332,7 @@ func count(pods []Pod, which func(Pod) bool) int {
 	return n
 }
 
-// deletionOrder orders pods by whom to miss least: those that are not available, then those without a node, those that are not
-// ready, the newest.
+// deletionOrder sorts the least valuable pods first: unavailable, then unbound, then unready, then newest.
 func (r *rollout) deletionOrder(a, b Pod) int {
 	bit := func(v bool) int {
 		if v {
@@ -349,7 +346,7 @@ func (r *rollout) deletionOrder(a, b Pod) int {
 	)
 }
 
-// createPod makes one pod from a template.
+// createPod adds a new pod from a template to the decision.
 func (r *rollout) createPod(hash string, t *spec.PodTemplate) {
 	labels := maps.Clone(t.Labels)
 	if labels == nil {
@@ -367,7 +364,7 @@ func (r *rollout) createPod(hash string, t *spec.PodTemplate) {
 	r.out.Create = append(r.out.Create, p)
 }
 
-// maxPodName keeps a pod's name within what a hostname may have.
+// maxPodName is the length limit of a hostname.
 const maxPodName = 63
 
 func podName(deployment, hash, suffix string) string {

@@ -68,7 +68,7 @@ func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) 
 	db.Stop()
 	c.Eventually(30*time.Second, "the coordinator serves no more", func() bool {
 		b, err := os.ReadFile(first.Log)
-		return err == nil && bytes.Contains(b, []byte("the coordinator stops serving and starts again"))
+		return err == nil && bytes.Contains(b, []byte("coordinator stopped serving and is restarting"))
 	})
 	time.Sleep(2 * time.Second)
 	db.Continue()

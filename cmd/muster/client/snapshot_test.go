@@ -26,7 +26,7 @@ func TestSnapshotErrorsNameTheProblem(t *testing.T) {
 		"snapshot verify " + garbage:                                        {1, "not a snapshot"},
 		"snapshot verify " + cut:                                            {1, "damaged"},
 		"snapshot verify " + full:                                           {1, "empty"},
-		"snapshot verify " + dir:                                            {1, "no file"},
+		"snapshot verify " + dir:                                            {1, "not a regular file"},
 		"snapshot verify":                                                   {2, "arg"},
 		"snapshot verify -o toml " + cut:                                    {2, "toml"},
 		"snapshot restore " + cut:                                           {2, "--data-dir"},

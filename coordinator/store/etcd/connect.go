@@ -22,27 +22,27 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// ClientConfig says where a cluster of one's own is, and as whom to ask it.
+// ClientConfig configures the connection to an external etcd cluster.
 type ClientConfig struct {
-	// Endpoints are URLs, http://HOST:PORT or https://HOST:PORT, all of one kind.
+	// Endpoints lists URLs of the form http://HOST:PORT or https://HOST:PORT. All must use the same scheme.
 	Endpoints []string
-	// CA, Cert and Key are PEM files, for https: who the servers' certificates are signed by (default: whom this machine trusts),
-	// and what to show them.
+	// CA, Cert and Key are paths of PEM files for https. CA verifies the servers and defaults to the system roots. Cert and Key
+	// are the client's credentials.
 	CA, Cert, Key string
-	// User and PasswordFile are for a cluster with authentication; the file has the password, and perhaps a newline.
+	// User and PasswordFile enable etcd authentication. Trailing newlines in the file are ignored.
 	User, PasswordFile string
 	Codec              Codec
 	Log                *slog.Logger
 }
 
 const (
-	// tryTimeout bounds one try to reach the cluster, retryPause is between two.
+	// tryTimeout limits one connection attempt. retryPause is the delay between attempts.
 	tryTimeout, retryPause = 5 * time.Second, time.Second
-	// warnInterval is how often it is said that the cluster does not answer.
+	// warnInterval is how often Connect logs that the cluster is unreachable.
 	warnInterval = 30 * time.Second
 )
 
-// Check finds what is wrong with the configuration; errors name the flags.
+// Check validates the configuration. Its errors name the command-line flags.
 func (c *ClientConfig) Check() error {
 	_, err := c.client()
 	return err
@@ -60,7 +60,7 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 			return out, fmt.Errorf("--etcd-endpoints %s: want https://HOST:PORT or http://HOST:PORT", e)
 		}
 		if scheme != "" && u.Scheme != scheme {
-			return out, fmt.Errorf("--etcd-endpoints %s: all of them with TLS, or none", e)
+			return out, fmt.Errorf("--etcd-endpoints %s: all endpoints must use the same scheme", e)
 		}
 		scheme = u.Scheme
 	}
@@ -68,10 +68,10 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 		return out, errors.New("--etcd-ca, --etcd-cert and --etcd-key are for endpoints with https://")
 	}
 	if (c.Cert == "") != (c.Key == "") {
-		return out, errors.New("--etcd-cert and --etcd-key go together")
+		return out, errors.New("--etcd-cert and --etcd-key must be set together")
 	}
 	if (c.User == "") != (c.PasswordFile == "") {
-		return out, errors.New("--etcd-user and --etcd-password-file go together")
+		return out, errors.New("--etcd-user and --etcd-password-file must be set together")
 	}
 	if c.PasswordFile != "" {
 		text, err := os.ReadFile(c.PasswordFile)
@@ -90,11 +90,11 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 			return out, fmt.Errorf("--etcd-ca: %w", err)
 		}
 		if out.TLS.RootCAs = x509.NewCertPool(); !out.TLS.RootCAs.AppendCertsFromPEM(pem) {
-			return out, fmt.Errorf("--etcd-ca %s: no certificate in PEM in it", c.CA)
+			return out, fmt.Errorf("--etcd-ca %s: no certificate in PEM format found", c.CA)
 		}
 	}
 	if c.Cert != "" {
-		// Read at each handshake: a certificate that is renewed on disk is used without a restart.
+		// Reload the files for each handshake, so that a renewed certificate needs no restart.
 		if _, err := tls.LoadX509KeyPair(c.Cert, c.Key); err != nil {
 			return out, fmt.Errorf("--etcd-cert %s, --etcd-key %s: %w", c.Cert, c.Key, err)
 		}
@@ -106,8 +106,8 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 	return out, nil
 }
 
-// Connect returns a store on a cluster of one's own once that answers, however long it takes: it may start after us. That we may not
-// come in is an error at once.
+// Connect returns a store on an external etcd cluster. It retries until the cluster responds, because etcd may start later than
+// the coordinator. Authentication errors are returned immediately.
 func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 	cc, err := cfg.client()
 	if err != nil {
@@ -139,7 +139,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 	}
 }
 
-// warnOfVersions logs each server that lacks a fix which muster's users need.
+// warnOfVersions logs a warning for each server whose version can return stale reads.
 func (s *Store) warnOfVersions(ctx context.Context) {
 	for _, endpoint := range s.client.Endpoints() {
 		version, err := s.version(ctx, endpoint)
@@ -160,11 +160,12 @@ func (s *Store) version(ctx context.Context, endpoint string) (string, error) {
 	return r.Version, nil
 }
 
-// tryConnect connects and reads something; the error says why not, where the client itself only says that it took too long.
+// tryConnect connects and performs one read. The etcd client reports most failures as timeouts, so tryConnect then dials the
+// endpoints itself to find the cause.
 func tryConnect(ctx context.Context, cc clientv3.Config) (*clientv3.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
-	c, err := clientv3.New(cc) // with a user it asks for a token at once
+	c, err := clientv3.New(cc) // authenticates immediately if a user is set
 	if err == nil {
 		if _, err = c.Get(ctx, root, clientv3.WithCountOnly(), clientv3.WithPrefix()); err == nil {
 			return c, nil
@@ -182,7 +183,7 @@ func tryConnect(ctx context.Context, cc clientv3.Config) (*clientv3.Client, erro
 	return nil, err
 }
 
-// dial tries an endpoint without etcd's client, for the reason why it can not be reached.
+// dial checks that an endpoint accepts a TCP or TLS connection.
 func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	u, err := url.Parse(endpoint)
 	if err != nil {
@@ -206,7 +207,7 @@ func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	return c.Close()
 }
 
-// isAuthError tells of an answer that waiting does not change.
+// isAuthError reports whether err is an authentication or permission error, which a retry cannot fix.
 func isAuthError(err error) bool {
 	if errors.Is(err, rpctypes.ErrAuthFailed) || errors.Is(err, rpctypes.ErrAuthNotEnabled) || errors.Is(err, rpctypes.ErrPermissionDenied) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrGRPCAuthFailed) || errors.Is(err, rpctypes.ErrGRPCUserEmpty) ||

@@ -242,17 +242,17 @@ func TestWrongSettingsAreRefusedByTheirFlags(t *testing.T) {
 	}
 	const ok = "https://10.0.0.1:2379"
 	for want, cfg := range map[string]ClientConfig{
-		"--etcd-endpoints 10.0.0.1:2379: want https":            {Endpoints: []string{"10.0.0.1:2379"}},
-		"--etcd-endpoints https://10.0.0.1: want":               {Endpoints: []string{"https://10.0.0.1"}},
-		"--etcd-endpoints https://10.0.0.1:2379/x: want":        {Endpoints: []string{ok + "/x"}},
-		"all of them with TLS, or none":                         {Endpoints: []string{ok, "http://10.0.0.2:2379"}},
-		"are for endpoints with https":                          {Endpoints: []string{"http://10.0.0.1:2379"}, CA: bad},
-		"--etcd-cert and --etcd-key go together":                {Endpoints: []string{ok}, Cert: bad},
-		"--etcd-user and --etcd-password-file go together":      {Endpoints: []string{ok}, User: "x"},
-		"--etcd-password-file: open":                            {Endpoints: []string{ok}, User: "x", PasswordFile: filepath.Join(dir, "none")},
-		"--etcd-ca: open":                                       {Endpoints: []string{ok}, CA: filepath.Join(dir, "none")},
-		"--etcd-ca " + bad + ": no certificate":                 {Endpoints: []string{ok}, CA: bad},
-		"--etcd-cert " + bad + ", --etcd-key " + bad + ": tls:": {Endpoints: []string{ok}, Cert: bad, Key: bad},
+		"--etcd-endpoints 10.0.0.1:2379: want https":                {Endpoints: []string{"10.0.0.1:2379"}},
+		"--etcd-endpoints https://10.0.0.1: want":                   {Endpoints: []string{"https://10.0.0.1"}},
+		"--etcd-endpoints https://10.0.0.1:2379/x: want":            {Endpoints: []string{ok + "/x"}},
+		"all endpoints must use the same scheme":                    {Endpoints: []string{ok, "http://10.0.0.2:2379"}},
+		"are for endpoints with https":                              {Endpoints: []string{"http://10.0.0.1:2379"}, CA: bad},
+		"--etcd-cert and --etcd-key must be set together":           {Endpoints: []string{ok}, Cert: bad},
+		"--etcd-user and --etcd-password-file must be set together": {Endpoints: []string{ok}, User: "x"},
+		"--etcd-password-file: open":                                {Endpoints: []string{ok}, User: "x", PasswordFile: filepath.Join(dir, "none")},
+		"--etcd-ca: open":                                           {Endpoints: []string{ok}, CA: filepath.Join(dir, "none")},
+		"--etcd-ca " + bad + ": no certificate":                     {Endpoints: []string{ok}, CA: bad},
+		"--etcd-cert " + bad + ", --etcd-key " + bad + ": tls:":     {Endpoints: []string{ok}, Cert: bad, Key: bad},
 	} {
 		if err := cfg.Check(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

@@ -8,20 +8,20 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// copyPage is how many records one request of Copy reads: each has at most 1 MiB.
+// copyPage is the number of records per request in Copy. It is small because each record can be 1 MiB.
 const copyPage = 64
 
-// Raw is a record as it is in etcd.
+// Raw is an encoded record as stored in etcd.
 type Raw struct {
-	// Key is below the root.
+	// Key is relative to the root prefix.
 	Key   string
 	Value []byte
-	// Revision, Created and Version are etcd's.
+	// Revision, Created and Version are etcd's ModRevision, CreateRevision and Version.
 	Revision, Created, Version int64
 }
 
-// Copy reads all records at one revision, by the order of their keys: begin is told the revision first. It may fail with
-// store.ErrCompacted when it takes so long that the store forgets that revision.
+// Copy reads all records at one revision. It calls begin with that revision, and then each for every record in key order. It
+// fails with store.ErrCompacted if the revision is compacted before the copy is complete.
 func (s *Store) Copy(ctx context.Context, begin func(revision int64) error, each func(Raw) error) error {
 	revision := int64(0)
 	for from, end := root, clientv3.GetPrefixRangeEnd(root); ; {

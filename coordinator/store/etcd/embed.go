@@ -25,25 +25,24 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// startTimeout bounds how long the embedded member may take to be ready.
+// startTimeout limits how long the embedded etcd may take to become ready.
 const startTimeout = 60 * time.Second
 
-// A member is ready after 0.1 s, so after fillPause its log may have a gap; fillBatch entries of it are filled at a time.
+// etcd is normally ready after 0.1 s. After fillPause, fillLog checks for a gap in the Raft log and fills fillBatch entries at a time.
 const (
 	fillPause = 500 * time.Millisecond
 	fillBatch = 1000
 )
 
-// Config is what an embedded member is made from.
+// Config configures the embedded etcd.
 type Config struct {
-	// Dir is the member's directory. The caller holds the lock of the data directory that it is in: a second member on
-	// one directory would wait for the first one's file lock without a word.
+	// Dir is etcd's data directory. The caller must ensure exclusive access, because a second etcd would block silently on the file lock.
 	Dir string
-	// QuotaBytes bounds the backend; default 2 GiB, at least 16 MiB.
+	// QuotaBytes limits the size of the database. The default is 2 GiB and the minimum is 16 MiB.
 	QuotaBytes int64
-	// UnsafeNoSync leaves out fsync: for tests only.
+	// UnsafeNoSync disables fsync. Use it only in tests.
 	UnsafeNoSync bool
-	// ListFirst says that a List of everything will come first: it is prepared while the member starts.
+	// ListFirst preloads all records while etcd starts, which speeds up the first full List.
 	ListFirst bool
 	Codec     Codec
 	Log       *slog.Logger
@@ -54,7 +53,7 @@ const minQuota = 16 << 20
 // DefaultQuota is the default of Config.QuotaBytes.
 const DefaultQuota = 2 << 30
 
-// Size is how large a member's file is in its directory, in bytes; 0 for one that is new.
+// Size returns the size in bytes of the database file in an etcd data directory, or 0 if there is none.
 func Size(dir string) int64 {
 	fi, err := os.Stat(databaseFile(dir))
 	if err != nil {
@@ -65,7 +64,7 @@ func Size(dir string) int64 {
 
 func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap", "db") }
 
-// Open starts an embedded member without any listener and returns the store on it. Close ends both.
+// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	if cfg.QuotaBytes == 0 {
 		cfg.QuotaBytes = DefaultQuota
@@ -76,14 +75,14 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	ec := embed.NewConfig()
 	ec.Name, ec.Dir = "member", cfg.Dir
 	ec.ListenPeerUrls, ec.ListenClientUrls = nil, nil
-	// An identity that is never bound: nothing of etcd can be reached from outside.
+	// etcd requires an advertised URL as its identity, but nothing listens on it.
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
 	ec.QuotaBackendBytes = cfg.QuotaBytes
-	ec.MaxWalFiles = 1                 // a lone member has nobody to catch up, and reads them all when it starts
-	ec.TickMs, ec.ElectionMs = 10, 100 // a lone member elects itself: ready in 0.1 s rather than 1 s
+	ec.MaxWalFiles = 1                 // there are no followers to catch up, and etcd reads all WAL files at start-up
+	ec.TickMs, ec.ElectionMs = 10, 100 // a single member then elects itself in 0.1 s instead of 1 s
 	ec.UnsafeNoFsync = cfg.UnsafeNoSync
 	stopping := &atomic.Bool{}
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(zapToSlog{handler: cfg.Log.Handler(), min: zapcore.WarnLevel, stopping: stopping}))
@@ -96,7 +95,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			return nil, err
 		}
 		if err != nil {
-			cfg.Log.Warn("the store's file can't be read ahead", "err", err) // what is wrong with it the member will say
+			cfg.Log.Warn("cannot preload the store's database file", "err", err) // etcd reports any real problem itself
 		}
 	}
 	defer func() {
@@ -137,7 +136,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	s := NewFromClient(v3client.New(e.Server), cfg.Codec, cfg.Log)
 	s.server, s.stopping, s.page, s.preload = e, stopping, embeddedPage, preloaded
-	// Whoever starts a full store again wants to know whether there is room now.
+	// Restarting the coordinator is the way to recover a full store after deleting objects.
 	if errors.Is(s.Writable(ctx), store.ErrFull) {
 		if err := s.Reclaim(ctx); err != nil {
 			cfg.Log.Warn("store is full", "err", err)
@@ -146,9 +145,9 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	return s, nil
 }
 
-// fillLog repairs a log that ends before the last entry that the database has: a disk can lose writes that it confirmed. The member
-// takes new entries up to that one for applied and never answers them, so it would need minutes to be ready. Entries without an effect
-// fill the gap.
+// fillLog repairs a Raft log that ends before the database's applied index, which happens if a disk loses confirmed writes. etcd
+// treats new entries up to that index as already applied and never answers them, so start-up would take minutes. fillLog fills
+// the gap with no-op entries.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
 	for warned := false; ; {
 		select {
@@ -176,20 +175,20 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 	}
 }
 
-// zapToSlog lets etcd's log go where muster's goes.
+// zapToSlog forwards etcd's zap log to slog.
 type zapToSlog struct {
 	handler slog.Handler
 	min     zapcore.Level
 	fields  []zapcore.Field
-	// stopping is when warnings are of what was cut short: nobody can act on them either.
+	// stopping suppresses warnings during shutdown, which are only about canceled requests.
 	stopping *atomic.Bool
 }
 
-// noise are warnings that every start gives and nobody can act on.
+// noise lists the etcd messages that are dropped because they need no action.
 var noise = []string{
 	"simple token", "storage version", "schema version", "Running http and grpc server on single port", "snapshot file", "apply request took too long",
-	"bootstrap failed",               // it is returned, too
-	"failed to publish local member", // tried again without a pause until what the log has is applied: hundreds of lines
+	"bootstrap failed",               // also returned as an error
+	"failed to publish local member", // repeated hundreds of times while the WAL is replayed
 }
 
 func (z zapToSlog) Enabled(l zapcore.Level) bool { return l >= z.min }

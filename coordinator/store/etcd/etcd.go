@@ -1,5 +1,6 @@
-// Package etcd keeps records in etcd: in a member embedded in this process, which nothing outside can reach, or
-// through any client of a cluster of one's own. Keys live under /muster/v1/; values are what the codec makes of them.
+// Package etcd implements store.Store on etcd. Open runs an embedded etcd without network listeners, and Connect uses an external
+// cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
+// snapshots.
 package etcd
 
 import (
@@ -32,14 +33,14 @@ import (
 const (
 	// root is the prefix of every key.
 	root = "/muster/v1/"
-	// requestTimeout bounds one request where the caller's context does not: a store that hangs must not hang us.
+	// requestTimeout limits each request, so that a hanging etcd cannot block the coordinator.
 	requestTimeout = 10 * time.Second
-	// reclaimTimeout bounds Reclaim; the shrinking itself cannot be interrupted.
+	// reclaimTimeout limits Reclaim, except for the defragmentation, which cannot be interrupted.
 	reclaimTimeout = 2 * time.Minute
-	// listPage is how many records one request of a list reads, and embeddedPage how many of a member in this process, which only hands
-	// them on. For each request the store counts all that lie behind it as well: small pages of a large store take long.
+	// listPage and embeddedPage are the page sizes of List for an external and an embedded etcd. They are large because etcd
+	// counts all remaining keys for every page.
 	listPage, embeddedPage = 20_000, 100_000
-	// decodeBatch is how many records one goroutine decodes in a row.
+	// decodeBatch is the number of records that one goroutine decodes.
 	decodeBatch = 1000
 )
 
@@ -54,22 +55,22 @@ type Store struct {
 	client *clientv3.Client
 	codec  Codec
 	log    *slog.Logger
-	page   int // how many records one request of a list reads
+	page   int // page size of List
 
-	server   *embed.Etcd // nil for a cluster of one's own
+	server   *embed.Etcd // nil for an external etcd
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
 	inOrder  atomic.Bool // whether all servers are known to have progressInOrder
 
-	mu      sync.Mutex // orders Close and the beginning of watches
+	mu      sync.Mutex // keeps watches from starting during Close
 	watches sync.WaitGroup
-	preload *preload // for the first list, under mu; nil: none was read
+	preload *preload // consumed by the first full List; guarded by mu
 }
 
 var _ store.Store = (*Store)(nil)
 
-// NewFromClient returns a store on a client, which it owns from now on.
+// NewFromClient returns a store that uses c and closes it in Close.
 func NewFromClient(c *clientv3.Client, codec Codec, log *slog.Logger) *Store {
 	s := &Store{client: c, codec: codec, log: log, page: listPage, stopping: &atomic.Bool{}}
 	s.closed, s.close = context.WithCancel(context.Background())
@@ -94,7 +95,7 @@ func (s *Store) Close() error {
 	s.stopping.Store(true)
 	err := s.client.Close()
 	if errors.Is(err, context.Canceled) {
-		err = nil // what an in-process client says of its own end
+		err = nil // an in-process client returns this after a normal close
 	}
 	if s.server != nil {
 		s.server.Close()
@@ -102,7 +103,7 @@ func (s *Store) Close() error {
 	return err
 }
 
-// requestContext gives one request its time, and ends it when the store is closed.
+// requestContext returns a context that is canceled after requestTimeout or when the store is closed.
 func (s *Store) requestContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	stop := context.AfterFunc(s.closed, cancel)
@@ -111,7 +112,7 @@ func (s *Store) requestContext(ctx context.Context) (context.Context, context.Ca
 
 func path(k store.Key) string { return root + k.String() }
 
-// parse is the inverse of path; false for keys that are not ours to read.
+// parse is the inverse of path. It returns false for keys in any other format.
 func parse(p string) (store.Key, bool) {
 	rest, ok := strings.CutPrefix(p, root)
 	if !ok {
@@ -127,7 +128,7 @@ func parse(p string) (store.Key, bool) {
 	return store.Key{}, false
 }
 
-// mapError turns etcd's errors into the store's. write says that the request may have changed something.
+// mapError converts an etcd error to a store error. Set write if the request may have modified data.
 func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	switch {
 	case s.closed.Err() != nil:
@@ -148,7 +149,7 @@ func (s *Store) mapError(ctx context.Context, err error, write bool) error {
 	return err
 }
 
-// ambiguous tells whether a write that failed so may still have happened, or may yet.
+// ambiguous reports whether a write that failed with err may have been applied, or may still be.
 func ambiguous(err error) bool {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return true
@@ -177,8 +178,8 @@ func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Re
 	return store.Record{Key: k, Value: v, Revision: mod, Created: created}, nil
 }
 
-// placeholder returns what stands for a record that can't be read. It is nil for all families that decide where pods run, or that users
-// can't replace: muster must not go on without one of their records.
+// placeholder returns a replacement for a record that cannot be decoded. It returns nil if the coordinator must not run without
+// the record, because the record affects where pods run or users cannot replace it.
 func placeholder(k store.Key, why string) store.Value {
 	meta := spec.Meta{Namespace: k.Namespace, Name: k.Name}
 	switch k.Family {
@@ -193,13 +194,13 @@ func placeholder(k store.Key, why string) store.Value {
 	return nil
 }
 
-// get makes one request for keys.
+// get sends one range request.
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
 	resp, err := s.client.Get(bctx, key, opts...)
 	if err == nil {
-		err = ctx.Err() // a member in this process may answer all the same
+		err = ctx.Err() // the embedded etcd may respond although ctx is canceled
 	}
 	if err != nil {
 		return nil, s.mapError(ctx, err, false)
@@ -246,7 +247,7 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 	return d.records(), revision, nil
 }
 
-// read hands the pages of all prefixes on, as they are at one revision.
+// read calls page for each page of keys under the prefixes. All pages are from the same revision.
 func (s *Store) read(ctx context.Context, prefixes []string, page func([]*mvccpb.KeyValue)) (revision int64, err error) {
 	for _, prefix := range prefixes {
 		from, end := prefix, clientv3.GetPrefixRangeEnd(prefix)
@@ -272,14 +273,14 @@ func (s *Store) read(ctx context.Context, prefixes []string, page func([]*mvccpb
 	return revision, nil
 }
 
-// decoding is a list being decoded, on all processors, while the next page is read.
+// decoding decodes the pages of a List in parallel while the next page is read.
 type decoding struct {
 	s      *Store
 	g      errgroup.Group
 	chunks [][]store.Record
 }
 
-// begin waits while too much is under way.
+// begin starts to decode a page. It blocks while all workers are busy.
 func (d *decoding) begin(kvs []*mvccpb.KeyValue) {
 	for part := range slices.Chunk(kvs, decodeBatch) {
 		out := make([]store.Record, len(part))
@@ -295,12 +296,12 @@ func (d *decoding) begin(kvs []*mvccpb.KeyValue) {
 	}
 }
 
-// records are those that are ours to read.
+// records returns the decoded records, without the keys that parse rejected.
 func (d *decoding) records() []store.Record {
 	return slices.DeleteFunc(slices.Concat(d.chunks...), func(r store.Record) bool { return r.Revision == 0 })
 }
 
-// compares and ops turn a transaction into etcd's terms; room is what the round may still have in bytes.
+// compares converts conditions to etcd comparisons.
 func compares(conds []store.Cond) []clientv3.Cmp {
 	out := make([]clientv3.Cmp, len(conds))
 	for i, c := range conds {
@@ -357,7 +358,7 @@ func (s *Store) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return resp.Header.Revision, nil
 }
 
-// CommitEach implements store.Store: one transaction of nested ones.
+// CommitEach implements store.Store with nested etcd transactions.
 func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
 	if err := store.CheckTxns(ts); err != nil {
 		return 0, nil, err
@@ -410,7 +411,7 @@ func (s *Store) Watch(ctx context.Context, after int64) store.Watch {
 		w.end(store.ErrClosed)
 		return w
 	}
-	s.watches.Go(func() { w.end(s.follow(ctx, w, after)) }) // ends with ctx or the store
+	s.watches.Go(func() { w.end(s.follow(ctx, w, after)) }) // exits when ctx is canceled or the store is closed
 	return w
 }
 
@@ -469,11 +470,11 @@ func (s *Store) follow(ctx context.Context, w *watch, after int64) error {
 	return errors.New("the watch ended")
 }
 
-// markKey is what is written where a server can not be asked how far a watch is.
+// markKey is the key that Progress writes if etcd's progress notifications are unreliable.
 var markKey = store.Key{Family: store.Config, Name: "watch-mark"}
 
-// Progress implements store.Store. Where a server might say that a watch is further than it is, something is written instead: watches
-// have it after all that was before.
+// Progress implements store.Store. Old etcd versions can send a progress notification ahead of earlier events. With those,
+// Progress writes markKey instead, which reaches the watches in order.
 func (s *Store) Progress(ctx context.Context) error {
 	bctx, cancel := s.requestContext(ctx)
 	defer cancel()
@@ -482,7 +483,7 @@ func (s *Store) Progress(ctx context.Context) error {
 		for _, endpoint := range s.client.Endpoints() {
 			version, err := s.version(bctx, endpoint)
 			switch {
-			case err != nil: // no watch is there either
+			case err != nil: // an unreachable server does not serve watches either
 				all = false
 			case !progressInOrder.in(version):
 				if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: markKey, Value: &spec.Blob{}}}}); err != nil {
@@ -493,13 +494,13 @@ func (s *Store) Progress(ctx context.Context) error {
 		}
 		s.inOrder.Store(all)
 	}
-	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil { // as follow watches
+	if err := s.client.RequestProgress(clientv3.WithRequireLeader(bctx)); err != nil { // the same metadata as in follow selects its stream
 		return fmt.Errorf("ask for the progress of watches: %w", s.mapError(ctx, err, false))
 	}
 	return nil
 }
 
-// fix is where etcd fixed a fault: the first patch version that has the fix, by minor version of etcd 3. Later minor versions have it.
+// fix maps minor versions of etcd 3 to the first patch release with a bug fix. All later minor versions include the fix.
 type fix map[int]int
 
 var (
@@ -561,7 +562,7 @@ func (s *Store) Writable(ctx context.Context) error {
 	}
 	for _, a := range resp.Alarms {
 		if a.Alarm == etcdserverpb.AlarmType_CORRUPT {
-			return errors.New("etcd says that its data is corrupt")
+			return errors.New("etcd reports that its data is corrupt")
 		}
 	}
 	if len(resp.Alarms) > 0 {
@@ -570,29 +571,29 @@ func (s *Store) Writable(ctx context.Context) error {
 	return nil
 }
 
-// Reclaim gives a full embedded store its room back after records have been deleted: it forgets the history, so that
-// watches must list again, shrinks the file, and lets writes in. A store that is as full as before says so at the next
-// write. Nothing else is answered while the file shrinks. A cluster of one's own is its operators' to repair.
+// Reclaim frees space in a full embedded store after records were deleted. It compacts the history, defragments the database and
+// clears the alarm. Requests block during the defragmentation, and watchers must list again. Reclaim fails for an external etcd.
 func (s *Store) Reclaim(ctx context.Context) error {
 	if s.server == nil {
-		return errors.New("reclaim room: the store is a cluster of your own: use etcdctl there")
+		return errors.New("reclaim space: the store is an external etcd: use etcdctl there")
 	}
 	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
 	defer cancel()
 	now, err := s.client.Get(ctx, root, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil {
-		return fmt.Errorf("reclaim room: %w", s.mapError(ctx, err, false))
+		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
 	}
-	// Physical: the room is free when the call returns. In 3.7 Defragment panics through an in-process client.
+	// A physical compaction frees the space before it returns. Defragment through the backend, because etcd 3.7 does not support
+	// that call on an in-process client.
 	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
-		return fmt.Errorf("reclaim room: compact: %w", s.mapError(ctx, err, false))
+		return fmt.Errorf("reclaim space: compact: %w", s.mapError(ctx, err, false))
 	}
 	if err := s.server.Server.Backend().Defrag(); err != nil {
-		return fmt.Errorf("reclaim room: shrink the file: %w", err)
+		return fmt.Errorf("reclaim space: defragment: %w", err)
 	}
 	if _, err := s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
-		return fmt.Errorf("reclaim room: %w", s.mapError(ctx, err, false))
+		return fmt.Errorf("reclaim space: %w", s.mapError(ctx, err, false))
 	}
-	s.log.Info("room of the store reclaimed", "revision", now.Header.Revision, "size_bytes", s.server.Server.Backend().Size())
+	s.log.Info("store space reclaimed", "revision", now.Header.Revision, "size_bytes", s.server.Server.Backend().Size())
 	return nil
 }

@@ -24,24 +24,24 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// preload is what a member's file says, read while the member starts. That reads it as well, on one processor, and a list would then look up
-// each record by itself: a large store is there sooner if its records are decoded meanwhile.
+// preload contains the records read directly from etcd's database file. They are decoded on all CPUs while etcd starts on one.
+// For a large store, this is faster than listing the records through etcd afterwards.
 type preload struct {
 	codec Codec
-	// revision is the revision that it is of, applied the last entry of the member's log that is in it.
+	// revision is the latest revision in the file. applied is the index of the last Raft entry applied to it.
 	revision int64
 	applied  uint64
 	seed     maphash.Seed
-	index    map[uint64]int32 // where a key is in kept, by its hash
+	index    map[uint64]int32 // position in entries, by hash of the key
 	entries  []rawEntry
-	// records are those of kept. One without a revision is none: deleted, or not ours to read.
+	// records contains the decoded entries. Deleted and unrecognized keys have the zero Record.
 	records []store.Record
 
 	reading errgroup.Group
 	cancel  context.CancelFunc
 }
 
-// rawEntry is one revision of a record, as etcd keeps it.
+// rawEntry is one revision of a key in etcd's database.
 type rawEntry struct {
 	key, value        []byte
 	created, revision int64
@@ -49,23 +49,23 @@ type rawEntry struct {
 }
 
 var (
-	errBadEntry        = errors.New("not a record of etcd")
+	errBadEntry        = errors.New("not a valid etcd entry")
 	errNew             = errors.New("the member has never been ready")
-	errPreloadUnusable = errors.New("the file does not lead to what the store has")
+	errPreloadUnusable = errors.New("the preloaded records are missing or out of date")
 )
 
-// blockBytes is how much of a file is copied into one piece of memory.
+// blockBytes is the size of the buffers into which entries are copied.
 const blockBytes = 1 << 20
 
-// revisionBytes is the length of a revision as a key; that of a deletion has one byte more.
+// revisionBytes is the length of an encoded revision. A tombstone has one more byte.
 const revisionBytes = 17
 
-// readFile copies the file at path, which nobody may have open, and goes on to decode it. It reads every page, so it finds a damaged one,
-// which would end the process if the member found it.
+// readFile copies the entries of a database file and starts to decode them in the background. etcd must not have the file open.
+// readFile visits every page, so it reports corruption as ErrDamaged before etcd starts.
 func readFile(path string, codec Codec) (_ *preload, err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page can lead beyond the file
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt page can point outside the mapped file
 	defer func() {
-		if p := recover(); p != nil { // bbolt reports it so
+		if p := recover(); p != nil { // bbolt reports corruption by panicking
 			err = fmt.Errorf("%s is %w: %v", path, store.ErrDamaged, p)
 		}
 	}()
@@ -84,12 +84,12 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
 			return errNew
 		}
-		if keys == nil || meta == nil { // the member would make them, and start without any record
+		if keys == nil || meta == nil { // etcd would recreate the buckets and start empty
 			return fmt.Errorf("%w: it lacks its records", store.ErrDamaged)
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // all that was later may be deleted and forgotten
+				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // compaction may have removed the newest revisions
 			}
 		}
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
@@ -136,13 +136,13 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 	return f, nil
 }
 
-// pageOf is the page of memory that a key of an open file is in.
+// pageOf returns the number of the memory page that contains a key of the mapped file.
 func pageOf(key []byte) uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(key))) / 4096 }
 
-// findable reports whether the pages above a key lead to it.
+// findable reports whether a lookup through the branch pages finds the key.
 func findable(b *bolt.Bucket, key []byte) bool { return key == nil || b.Get(key) != nil }
 
-// entryOf parses one of a member's entries without copying it.
+// entryOf parses a database entry without copying it.
 func entryOf(revision, entry []byte) (rawEntry, error) {
 	if len(revision) != revisionBytes && len(revision) != revisionBytes+1 {
 		return rawEntry{}, errBadEntry
@@ -151,7 +151,7 @@ func entryOf(revision, entry []byte) (rawEntry, error) {
 	return r, r.parse(entry)
 }
 
-// add takes in the next revision of a record, and returns where the record is.
+// add records a newer revision of a key and returns its position in entries.
 func (f *preload) add(r rawEntry) (int32, error) {
 	f.revision = max(f.revision, r.revision)
 	h := maphash.Bytes(f.seed, r.key)
@@ -162,7 +162,7 @@ func (f *preload) add(r rawEntry) (int32, error) {
 		return i, nil
 	}
 	if string(f.entries[i].key) != string(r.key) {
-		return 0, errPreloadUnusable // two keys of one hash
+		return 0, errPreloadUnusable // hash collision
 	}
 	f.entries[i] = r
 	return i, nil
@@ -194,7 +194,7 @@ func (r *rawEntry) parse(b []byte) error {
 	return nil
 }
 
-// decodeAll decodes on all processors.
+// decodeAll decodes all entries in parallel.
 func (f *preload) decodeAll(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
@@ -222,11 +222,11 @@ func (f *preload) decodeOne(i int32) (err error) {
 
 func (f *preload) stop() {
 	f.cancel()
-	_ = f.reading.Wait() // nobody wants what it read
+	_ = f.reading.Wait() // the result is discarded
 }
 
-// listPreloaded is List of everything, from the file that was read when the member started and what was written since. It fails, and says
-// nothing of the store, where somebody writes meanwhile, and where it is not the first.
+// listPreloaded returns all records, by combining the preload with the writes since start-up. It works only once, and fails if
+// there is a concurrent write. The caller then falls back to a normal list.
 func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error) {
 	s.mu.Lock()
 	f := s.preload
@@ -240,18 +240,18 @@ func (s *Store) listPreloaded(ctx context.Context) ([]store.Record, int64, error
 	if err := f.reading.Wait(); err != nil {
 		return nil, 0, err
 	}
-	if _, err := s.get(ctx, root); err != nil { // the answer waits for all that was written before
+	if _, err := s.get(ctx, root); err != nil { // a linearizable read waits for all earlier writes
 		return nil, 0, err
 	}
 	kv := s.server.Server.KV()
-	revision := kv.Rev() // before tx, which then has all up to it
+	revision := kv.Rev() // read first, so that tx includes this revision
 	tx := s.server.Server.Backend().ConcurrentReadTx()
 	tx.RLock()
 	defer tx.RUnlock()
 	begun, _ := mvcc.UnsafeReadScheduledCompact(tx)
 	done, _ := mvcc.UnsafeReadFinishedCompact(tx)
 	if max(begun, done) > f.revision {
-		return nil, 0, errPreloadUnusable // what was deleted since may be forgotten
+		return nil, 0, errPreloadUnusable // compaction may have removed tombstones newer than the preload
 	}
 	revisions, entries := tx.UnsafeRange(schema.Key, revisionKey(f.revision+1), revisionKey(math.MaxInt64), 0)
 	for n := range revisions {

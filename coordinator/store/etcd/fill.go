@@ -14,11 +14,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Fill makes the directory of an embedded member that has these records, with the revisions that they say, and goes on after
-// revision: everything before it is compacted, so that who watches from there has to list again. No record is newer than revision, and
-// at least one is of it. dir must not exist; what is there after an error is worth nothing.
+// Fill creates an etcd data directory that contains the given records with their original revisions. The newest record must have
+// exactly the given revision, and all earlier history is marked as compacted. dir must not exist, and is unusable after an error.
 func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, records func(put func(Raw) error) error) error {
-	// A member that has never had a record is what the records are put into.
+	// Let etcd initialize an empty database, and then write the records directly into the file.
 	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log}) }
 	s, err := open()
 	if err != nil {
@@ -31,7 +30,7 @@ func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, rec
 	if err != nil {
 		return err
 	}
-	// It has to be what a coordinator will find.
+	// Verify that etcd starts and returns all records.
 	if s, err = open(); err != nil {
 		return err
 	}
@@ -50,11 +49,11 @@ func fill(path string, revision int64, records func(put func(Raw) error) error) 
 	tx := b.BatchTx()
 	tx.LockOutsideApply()
 	defer tx.Unlock()
-	subs := map[int64]int64{} // how many records each revision has so far: several can be of one transaction
+	subs := map[int64]int64{} // next sub-revision, for records written in the same transaction
 	newest := int64(0)
 	err = records(func(r Raw) error {
 		if r.Revision > revision {
-			return fmt.Errorf("%s is of revision %d, after %d", r.Key, r.Revision, revision)
+			return fmt.Errorf("%s has revision %d, which is newer than %d", r.Key, r.Revision, revision)
 		}
 		value, err := proto.Marshal(&mvccpb.KeyValue{
 			Key: []byte(root + r.Key), Value: r.Value, CreateRevision: r.Created, ModRevision: r.Revision, Version: r.Version,
@@ -70,7 +69,7 @@ func fill(path string, revision int64, records func(put func(Raw) error) error) 
 		return nil
 	})
 	if err == nil && newest != revision {
-		err = fmt.Errorf("no record is of revision %d", revision)
+		err = fmt.Errorf("no record has revision %d", revision)
 	}
 	mvcc.UnsafeSetScheduledCompact(tx, revision-1)
 	mvcc.UnsafeSetFinishedCompact(tx, revision-1)

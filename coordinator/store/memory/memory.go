@@ -1,5 +1,4 @@
-// Package memory is the least implementation of store.Store: everything in maps, nothing on disk. Tests run on it, in
-// fake time too.
+// Package memory implements store.Store in memory for tests. It does no I/O, so it also works with testing/synctest.
 package memory
 
 import (
@@ -16,7 +15,7 @@ import (
 // history is how many revisions a watch may start in the past; older ones are compacted.
 const history = 10000
 
-// Store keeps records in memory. Make one with New.
+// Store keeps records in memory. Create it with New.
 type Store struct {
 	mu       sync.Mutex
 	closed   bool
@@ -25,7 +24,7 @@ type Store struct {
 	leases   map[store.LeaseID]*lease
 	byLease  map[store.Key]store.LeaseID
 	next     store.LeaseID
-	log      []store.Changes // one a revision
+	log      []store.Changes // one entry per revision
 	oldest   int64           // the log has every change after this revision
 	moved    chan struct{}   // closed and replaced at each revision
 	done     chan struct{}   // closed by Close
@@ -175,7 +174,7 @@ func (s *Store) advance(revision int64, changes []store.Change) {
 	s.moved = make(chan struct{})
 }
 
-// Compact forgets the changes up to a revision, as etcd does by and by.
+// Compact discards the history up to a revision.
 func (s *Store) Compact(revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -220,7 +219,7 @@ func (s *Store) Watch(ctx context.Context, after int64) store.Watch {
 		w.end(store.ErrClosed)
 		return w
 	}
-	s.watches.Go(func() { w.end(s.feed(ctx, w.c, after)) }) // ends with ctx or the store
+	s.watches.Go(func() { w.end(s.feed(ctx, w.c, after)) }) // exits when ctx is canceled or the store is closed
 	return w
 }
 
@@ -260,7 +259,7 @@ func (s *Store) feed(ctx context.Context, c chan<- store.Changes, after int64) e
 // minTTL is the shortest lease.
 const minTTL = 2 * time.Second
 
-// Progress implements store.Store: nobody else writes here.
+// Progress implements store.Store. It does nothing, because watches already receive every revision.
 func (s *Store) Progress(context.Context) error { return nil }
 
 // Grant implements store.Store.

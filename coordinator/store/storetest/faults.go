@@ -9,10 +9,10 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// Op is a call that a fault can be ordered for.
+// Op names a store method into which faults can be injected.
 type Op string
 
-// The calls.
+// The methods that support fault injection.
 const (
 	Get        Op = "get"
 	List       Op = "list"
@@ -24,28 +24,28 @@ const (
 	Writable   Op = "writable"
 )
 
-// Call is a call on its way into the store.
+// Call describes an intercepted call.
 type Call struct {
 	Op Op
-	// Key is what Get reads; Txns what Commit (one) and CommitEach write; Lease what KeepAlive and Revoke are about.
+	// Key is set for Get, Txns for Commit and CommitEach, and Lease for KeepAlive and Revoke.
 	Key   store.Key
 	Txns  []store.Txn
 	Lease store.LeaseID
 }
 
-// Fault is what happens to one call. The zero Fault lets it through.
+// Fault describes how one call misbehaves. The zero Fault has no effect.
 type Fault struct {
-	// Delay holds the call up before it reaches the store; one whose context ends meanwhile does not reach it.
+	// Delay postpones the call. If its context is canceled during the delay, the call never reaches the store.
 	Delay time.Duration
-	// Refuse, if set, is what the call fails with; it does not reach the store.
+	// Refuse, if set, is returned without calling the store.
 	Refuse error
-	// Unanswered lets the call reach the store, but its answer is lost: it fails with ErrUnknown.
+	// Unanswered executes the call but returns ErrUnknown.
 	Unanswered bool
-	// Late, with Unanswered, is how long after the caller was told ErrUnknown the call reaches the store.
+	// Late delays the execution of an Unanswered call until this long after it has returned.
 	Late time.Duration
 }
 
-// Faults is a store that misbehaves on order in front of one that does not. It is made with NewFaults.
+// Faults wraps a store and injects faults into it. Create it with NewFaults.
 type Faults struct {
 	inner   store.Store
 	done    chan struct{} // closed by Close
@@ -54,20 +54,19 @@ type Faults struct {
 	mu      sync.Mutex
 	closed  bool
 	decide  func(Call) Fault
-	held    chan struct{} // open while watches are held
+	held    chan struct{} // non-nil while watches are paused
 	broken  error
 	breaker chan struct{} // closed and replaced when watches break
 }
 
 var _ store.Store = (*Faults)(nil)
 
-// NewFaults returns s without any fault, yet.
+// NewFaults wraps s. No faults are active initially.
 func NewFaults(s store.Store) *Faults {
 	return &Faults{inner: s, done: make(chan struct{}), decide: func(Call) Fault { return Fault{} }, breaker: make(chan struct{})}
 }
 
-// On asks decide about each call from now on; nil ends all faults. It is called from the callers' goroutines, one at a
-// time, and must not call the store.
+// On sets the function that chooses the fault for each call. Nil disables faults. decide runs under a lock and must not call the store.
 func (f *Faults) On(decide func(Call) Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -77,7 +76,7 @@ func (f *Faults) On(decide func(Call) Fault) {
 	f.decide = decide
 }
 
-// HoldWatches makes watches stale: but for a batch that is on its way, they deliver nothing until ReleaseWatches.
+// HoldWatches pauses all watches until ReleaseWatches. A batch that is already being sent may still arrive.
 func (f *Faults) HoldWatches() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,7 +85,7 @@ func (f *Faults) HoldWatches() {
 	}
 }
 
-// ReleaseWatches lets held watches deliver what they have missed.
+// ReleaseWatches resumes the watches, which then deliver the missed changes.
 func (f *Faults) ReleaseWatches() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -96,7 +95,7 @@ func (f *Faults) ReleaseWatches() {
 	}
 }
 
-// BreakWatches ends all watches that run, with err: ErrCompacted for one that must list again.
+// BreakWatches makes all running watches fail with err.
 func (f *Faults) BreakWatches(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,7 +104,7 @@ func (f *Faults) BreakWatches(err error) {
 	f.breaker = make(chan struct{})
 }
 
-// inject takes one call through its fault.
+// inject runs do with the fault chosen for c.
 func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Context) (T, error)) (T, error) {
 	var none T
 	f.mu.Lock()
@@ -121,7 +120,7 @@ func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Conte
 		return do(ctx)
 	}
 	if fault.Late == 0 {
-		_, _ = do(ctx) // its answer is lost
+		_, _ = do(ctx) // simulate a lost response
 	} else {
 		f.later(func() {
 			ctx := context.WithoutCancel(ctx)
@@ -133,13 +132,13 @@ func inject[T any](ctx context.Context, f *Faults, c Call, do func(context.Conte
 	return none, fmt.Errorf("%s: the answer was lost: %w", c.Op, store.ErrUnknown)
 }
 
-// injectErr is through for what has no result but its error.
+// injectErr is inject for calls that return only an error.
 func injectErr(ctx context.Context, f *Faults, c Call, do func(context.Context) error) error {
 	_, err := inject(ctx, f, c, func(ctx context.Context) (struct{}, error) { return struct{}{}, do(ctx) })
 	return err
 }
 
-// later runs do unless the store is closed; Close waits for it.
+// later runs do in a goroutine, unless the store is closed. Close waits for it.
 func (f *Faults) later(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -223,7 +222,7 @@ func (f *Faults) Writable(ctx context.Context) error {
 // Progress implements store.Store.
 func (f *Faults) Progress(ctx context.Context) error { return f.inner.Progress(ctx) }
 
-// Close implements store.Store: it drops what was still to be applied late.
+// Close implements store.Store. It discards Late calls that have not run yet.
 func (f *Faults) Close() error {
 	f.mu.Lock()
 	if !f.closed {
@@ -295,7 +294,7 @@ func (w *faultyWatch) run(ctx context.Context) error {
 	}
 }
 
-// deliver hands changes on once watches are not held; over means that the watch is.
+// deliver sends changes as soon as watches are not paused. over is true if the watch ended first.
 func (w *faultyWatch) deliver(ctx context.Context, changes store.Changes) (err error, over bool) {
 	for {
 		w.faults.mu.Lock()

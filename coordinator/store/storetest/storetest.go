@@ -1,5 +1,4 @@
-// Package storetest is for tests: the conformance suite of store.Store, which whatever keeps the coordinator's records
-// passes, and Faults, a store that misbehaves on order.
+// Package storetest contains the conformance suite for implementations of store.Store, and Faults, a wrapper that injects faults.
 package storetest
 
 import (
@@ -21,7 +20,7 @@ import (
 // Harness is a store under test.
 type Harness struct {
 	Store store.Store
-	// Compact forgets the history up to a revision.
+	// Compact discards the history up to a revision.
 	Compact func(t *testing.T, revision int64)
 }
 
@@ -33,46 +32,46 @@ func on(node string) *spec.Binding { return &spec.Binding{UID: "u", Node: node, 
 
 func put(name, node string) store.Write { return store.Write{Key: key(name), Value: on(node)} }
 
-// tests are the sentences that a store must make true.
+// tests is the conformance suite, by test name.
 var tests = map[string]func(t *testing.T, h Harness){
-	"a record that was put can be read, with its revisions":                   putAndGet,
-	"an absent record is not found":                                           absent,
-	"a condition that does not hold lets nothing be written":                  conditions,
-	"revision 0 in a condition means absent":                                  absentCondition,
-	"of several transactions in a round each stands for itself":               commitEach,
-	"conditions of a round are judged before it":                              judgedBefore,
-	"a round that changes nothing has no revision of its own":                 nothingWritten,
-	"too many operations are refused before anything is written":              tooMany,
-	"a round has room for fewer operations the more transactions it has":      nestedLimit,
-	"a value over the limit is refused before anything is written":            tooLarge,
-	"a round over the limit is refused before anything is written":            roundTooLarge,
-	"a key that is no path of its own is refused":                             badKeys,
-	"a call whose context has ended says so, and never that it conflicts":     ended,
-	"a list is of one revision and of the families asked for":                 list,
-	"a watch delivers every change after its revision, in order":              watch,
-	"a watch delivers revisions whole, to each who watches":                   wholeRevisions,
-	"a watch that nobody reads holds up nobody":                               unread,
-	"a watch of compacted revisions says so":                                  compacted,
-	"a watch of what compaction left goes on":                                 notCompacted,
-	"a lease that is not kept alive takes its keys along":                     leaseExpires,
-	"a lease lasts two seconds at least":                                      leaseLasts,
-	"a revoked lease takes its keys along":                                    leaseRevoked,
-	"a key that was written under another lease goes with that one":           leaseChanged,
-	"a lease that is gone can not be kept alive or written under":             leaseGone,
-	"a lease that is gone matters to transactions only whose conditions hold": leaseGoneConflict,
-	"of many writers with one condition exactly one wins":                     race,
-	"counting under conditions by many loses no count":                        counters,
-	"a closed store says so":                                                  closed,
+	"a record that was put can be read, with its revisions":              putAndGet,
+	"an absent record is not found":                                      absent,
+	"a condition that does not hold lets nothing be written":             conditions,
+	"revision 0 in a condition means absent":                             absentCondition,
+	"transactions in a round succeed or fail independently":              commitEach,
+	"conditions are evaluated before all writes of the round":            judgedBefore,
+	"a round without changes does not raise the revision":                nothingWritten,
+	"too many operations are refused before anything is written":         tooMany,
+	"a round has room for fewer operations the more transactions it has": nestedLimit,
+	"a value over the limit is refused before anything is written":       tooLarge,
+	"a round over the limit is refused before anything is written":       roundTooLarge,
+	"an ambiguous key is rejected":                                       badKeys,
+	"a canceled call returns the context error and no conflict":          ended,
+	"a list returns the requested families at one revision":              list,
+	"a watch delivers every change after its revision, in order":         watch,
+	"a watch never splits a revision":                                    wholeRevisions,
+	"an unread watch does not block writers":                             unread,
+	"a watch from a compacted revision returns ErrCompacted":             compacted,
+	"a watch after the compacted revision works":                         notCompacted,
+	"an expired lease deletes its keys":                                  leaseExpires,
+	"a lease lasts two seconds at least":                                 leaseLasts,
+	"a revoked lease deletes its keys":                                   leaseRevoked,
+	"a rewritten key belongs to its new lease":                           leaseChanged,
+	"a lease that is gone can not be kept alive or written under":        leaseGone,
+	"a missing lease is ignored if the conditions fail":                  leaseGoneConflict,
+	"exactly one of many competing writers wins":                         race,
+	"concurrent conditional increments are not lost":                     counters,
+	"a closed store returns ErrClosed":                                   closed,
 }
 
-// Run holds a store to the contract of store.Store. newStore makes an empty one for each test and closes it after.
+// Run runs the conformance suite. newStore must return an empty store and close it when the test ends.
 func Run(t *testing.T, newStore func(t *testing.T) Harness) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) { test(t, newStore(t)) })
 	}
 }
 
-// RunInBubbles is Run in fake time, for a store without IO.
+// RunInBubbles is like Run, but uses the fake clock of testing/synctest. The store must not do I/O.
 func RunInBubbles(t *testing.T, newStore func(t *testing.T) Harness) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -121,7 +120,7 @@ func putAndGet(t *testing.T, h Harness) {
 		t.Errorf("revision %d after %d", third, second)
 	}
 	if r, _ := h.Store.Get(t.Context(), key("a")); r.Created != r.Revision {
-		t.Errorf("created %d, revision %d of a record made anew; want them equal", r.Created, r.Revision)
+		t.Errorf("created %d, revision %d of a recreated record; want them equal", r.Created, r.Revision)
 	}
 }
 
@@ -320,7 +319,7 @@ func list(t *testing.T, h Harness) {
 	}
 }
 
-// next reads changes until n have come.
+// next reads at least n changes from w.
 func next(t *testing.T, w store.Watch, n int) []store.Change {
 	t.Helper()
 	var got []store.Change
@@ -511,7 +510,7 @@ func leaseRevoked(t *testing.T, h Harness) {
 	a, b := put("a", "n1"), put("b", "n1")
 	a.Lease, b.Lease = id, id
 	commit(t, h.Store, nil, a, b)
-	commit(t, h.Store, nil, put("b", "n2")) // no longer tied to it
+	commit(t, h.Store, nil, put("b", "n2")) // detaches b from the lease
 	if err := h.Store.Revoke(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-// Package etcdtest runs real etcd servers for tests, each a process: the test's own binary, started anew.
+// Package etcdtest runs real etcd servers for tests. Each server is a child process that re-executes the test binary.
 package etcdtest
 
 import (
@@ -26,10 +26,10 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 )
 
-// serverEnv makes a process a server: "DIR LISTEN QUOTA CERT KEY CA", the last three - without TLS.
+// serverEnv makes the test binary run as a server. Its value is "DIR LISTEN QUOTA CERT KEY CA", with "-" for the files if TLS is off.
 const serverEnv = "MUSTER_TEST_ETCD"
 
-// Main is for a test's TestMain: it does not return where the process is to be a server.
+// Main must be called from TestMain. In a server process, it runs etcd and never returns.
 func Main() {
 	line := os.Getenv(serverEnv)
 	if line == "" {
@@ -65,25 +65,25 @@ func serve(args []string) error {
 	}
 	<-e.Server.ReadyNotify()
 	fmt.Println(e.Clients[0].Addr())
-	// It ends with its test.
+	// Exit when the parent process closes stdin.
 	_, _ = bufio.NewReader(os.Stdin).ReadByte()
 	e.Close()
 	return nil
 }
 
-// Config is what a server is started with.
+// Config configures a Server.
 type Config struct {
-	// QuotaBytes bounds its data; 0: etcd's default.
+	// QuotaBytes limits the size of the database. Zero means etcd's default.
 	QuotaBytes int64
-	// TLS has it ask for certificates; see Server.Files.
+	// TLS enables TLS and requires client certificates.
 	TLS bool
 }
 
-// Server is a server of its own.
+// Server is a single-member etcd in a child process.
 type Server struct {
-	// URL is what a client asks.
+	// URL is the client endpoint.
 	URL string
-	// CA, Cert and Key are a client's files, with TLS.
+	// CA, Cert and Key are the paths of the client's PEM files if TLS is enabled.
 	CA, Cert, Key string
 
 	t    *testing.T
@@ -94,7 +94,7 @@ type Server struct {
 	in   *os.File
 }
 
-// Start starts a server, which ends with the test.
+// Start starts a server and kills it when the test ends.
 func Start(t *testing.T, cfg Config) *Server {
 	t.Helper()
 	s := &Server{t: t, cfg: cfg, dir: t.TempDir(), addr: "127.0.0.1:0"}
@@ -139,7 +139,7 @@ func (s *Server) start() {
 	s.URL = scheme + s.addr
 }
 
-// Kill ends it at once.
+// Kill kills the server and waits for it to exit.
 func (s *Server) Kill() {
 	if s.cmd == nil {
 		return
@@ -150,10 +150,10 @@ func (s *Server) Kill() {
 	s.cmd = nil
 }
 
-// Restart starts it again, after Kill, with its data and at its address.
+// Restart starts a killed server again, with the same data and address.
 func (s *Server) Restart() { s.t.Helper(); s.start() }
 
-// Stop has it stand still: when it returns, all its threads do, which may take a busy machine a while.
+// Stop suspends the server with SIGSTOP and waits until all its threads have stopped.
 func (s *Server) Stop() {
 	s.t.Helper()
 	_ = s.cmd.Process.Signal(syscall.SIGSTOP)
@@ -172,10 +172,10 @@ func (s *Server) Stop() {
 	})
 }
 
-// Continue has it go on.
+// Continue resumes a server after Stop.
 func (s *Server) Continue() { _ = s.cmd.Process.Signal(syscall.SIGCONT) }
 
-// certificates makes a CA, and one certificate for both sides.
+// certificates creates one self-signed certificate, which acts as the CA, the server certificate and the client certificate.
 func (s *Server) certificates() {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -206,7 +206,7 @@ func (s *Server) certificates() {
 	s.CA = s.Cert
 }
 
-// Until waits until ok, 20 s at most.
+// Until polls ok until it returns true. It fails the test after 20 s.
 func Until(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(50 * time.Millisecond) {
