@@ -51,9 +51,9 @@ func TestADiskThatFillsUpIsReportedInTime(t *testing.T) {
 	})
 }
 
-func TestACoordinatorWithoutItsNetworkDoesNotTakeTheAddressOfABridge(t *testing.T) {
+func TestBridgeAddressIsNotAdvertisedDuringNetworkOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		runtime.LockOSThread() // for good: the thread ends with its network namespace
+		runtime.LockOSThread() // never unlocked, so the thread exits together with its network namespace
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			t.Skip("no network namespace: ", err)
 		}
@@ -116,7 +116,7 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 		if synctest.Wait(); !h.Get().Leaf.Equal(fresh.Certificate) {
 			t.Error("a fresh certificate was replaced")
 		}
-		// The bubble's clock cannot be set: other certificates stand for what it would make of this one.
+		// The fake clock cannot jump, so simulate a clock change with certificates that have a shifted validity period.
 		for name, distance := range map[string]time.Duration{"forward": -80 * 24 * time.Hour, "back": 24 * time.Hour} {
 			begin := time.Now().Add(distance)
 			h.Set(&tls.Certificate{Leaf: &x509.Certificate{NotBefore: begin, NotAfter: begin.Add(90 * 24 * time.Hour)}})
@@ -128,7 +128,7 @@ func TestACertificateIsReplacedSoonAfterTheClockWasSet(t *testing.T) {
 	})
 }
 
-func TestACopyOfADataDirectoryIsAnother(t *testing.T) {
+func TestCopiedDataDirectoryHasDifferentIdentity(t *testing.T) {
 	dir, elsewhere, boots := t.TempDir(), t.TempDir(), t.TempDir()
 	name := func(dir, boot string) string {
 		t.Helper()
@@ -152,7 +152,7 @@ func TestACopyOfADataDirectoryIsAnother(t *testing.T) {
 	if name(elsewhere, "here") == first {
 		t.Errorf("a copy on this machine is %q, too", first)
 	}
-	if name(dir, "there") == first { // as a disk's image may have it
+	if name(dir, "there") == first { // a cloned disk image has the same location and ID
 		t.Errorf("a copy on another machine is %q, too", first)
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAKeyOfSecretsIsCreatedOnlyWhereNoSecretNeedsAnother(t *testing.T) {
+func TestNewEncryptionKeyIsRefusedIfSecretsExist(t *testing.T) {
 	s := memory.New()
 	defer s.Close()
 	find := func(dir string) *trust.SecretKey {
@@ -43,7 +43,7 @@ func TestAKeyOfSecretsIsCreatedOnlyWhereNoSecretNeedsAnother(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := saveKey(t.Context(), s, late); err == nil {
-		t.Error("a key that was copied meanwhile is ignored")
+		t.Error("a key that was copied during start-up is ignored")
 	}
 	if text, err := os.ReadFile(late.Path()); err != nil || string(text) != "the right one" {
 		t.Errorf("the copied key became %q, %v", text, err)

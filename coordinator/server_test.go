@@ -28,7 +28,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// pods and agents are services that accept what may be called.
+// pods and agents are stub services whose calls always succeed.
 type pods struct {
 	musterv1.UnimplementedPodServiceServer
 }
@@ -89,7 +89,7 @@ func dial(t *testing.T, address string, client *tls.Config) *grpc.ClientConn {
 }
 
 // Not parallel: it measures the memory of this process.
-func TestUnfinishedMessagesOfStrangersTakeLittleMemory(t *testing.T) {
+func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
 	address, authority := serveTest(t)
 	user, err := authority.IssueUser("ada", identity.RoleAdmin)
 	if err != nil {
@@ -147,7 +147,7 @@ func TestUnfinishedMessagesOfStrangersTakeLittleMemory(t *testing.T) {
 	})
 }
 
-func TestConnectionsThatOnlyClaimToBeAgentsDelayNoAgentForLong(t *testing.T) {
+func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 	address, authority := serveTest(t)
 	var hello recorder
 	_ = tls.Client(&hello, identity.AgentTLS(authority.CA(), nil)).HandshakeContext(t.Context())
@@ -161,7 +161,7 @@ func TestConnectionsThatOnlyClaimToBeAgentsDelayNoAgentForLong(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// An agent waits for 2 s at most. Ample time for a busy machine is still less than the lease.
+	// An agent waits at most 2 s. This timeout allows for a busy machine and is still shorter than the lease.
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
 	conn := dial(t, address, identity.AgentTLS(authority.CA(), nil))
@@ -170,7 +170,7 @@ func TestConnectionsThatOnlyClaimToBeAgentsDelayNoAgentForLong(t *testing.T) {
 	}
 }
 
-func TestSilentConnectionsDelayNoStop(t *testing.T) {
+func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
 	var silent []net.Conn
 	defer func() {
 		for _, conn := range silent {
@@ -189,7 +189,7 @@ func TestSilentConnectionsDelayNoStop(t *testing.T) {
 			t.Fatal(err)
 		}
 		silent = append(silent, tcp, secure)
-		// The server accepts connections one after the other: the silent ones come first.
+		// Connections are accepted in order, so after this call the server has also accepted the silent ones.
 		conn := dial(t, address, identity.ClientTLS(authority.CA(), nil))
 		if _, err := agentv1.NewAgentServiceClient(conn).Join(t.Context(), &agentv1.JoinRequest{}); err != nil {
 			t.Fatal(err)
@@ -201,7 +201,7 @@ func TestSilentConnectionsDelayNoStop(t *testing.T) {
 	}
 }
 
-// recorder is a connection that keeps what is sent and ends then.
+// recorder is a connection that records writes and returns EOF on reads.
 type recorder struct {
 	net.Conn
 	sent []byte
@@ -229,7 +229,7 @@ func (zeros) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// until is the end of a message, which comes when the test is over.
+// until is a reader that blocks until its context is canceled.
 type until struct{ ctx context.Context }
 
 func (u until) Read([]byte) (int, error) {

@@ -20,7 +20,7 @@ func traced(m *failover.Move, now time.Duration, outcome string) tracetest.SpanS
 	return memory.GetSpans()
 }
 
-func TestAFailoverIsOneTraceWhosePhasesAreAsItsRecordHasThem(t *testing.T) {
+func TestFailoverTraceMatchesItsRecord(t *testing.T) {
 	const sec = time.Second
 	m := &failover.Move{
 		ID: "web-n1-7", Cause: "Lost", Class: spec.Fast, Pod: spec.ObjectName{Namespace: "shop", Name: "web"}, From: "n1", To: "n2",
@@ -67,9 +67,9 @@ func TestAFailoverIsOneTraceWhosePhasesAreAsItsRecordHasThem(t *testing.T) {
 	}
 }
 
-func TestAFailoverThatWasGivenUpEndsInThePhaseThatItWasIn(t *testing.T) {
+func TestAbandonedFailoverTraceEndsInCurrentPhase(t *testing.T) {
 	const sec = time.Second
-	// One that a person asked for: nothing was detected.
+	// A move requested by a user has no detect phase.
 	m := &failover.Move{ID: "db-n1-9", Cause: "move", Judged: 10 * sec, Fenced: 10 * sec, Bound: 11 * sec, Delivered: 12 * sec}
 	spans := traced(m, 20*sec, leader.OutcomeSuperseded)
 	var names []string

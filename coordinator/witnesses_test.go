@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/membership"
 )
 
-func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
+func TestWitnessesPreferOtherZonesAndAreSpread(t *testing.T) {
 	var members []membership.Member
 	for i := range 300 {
 		members = append(members, membership.Member{
@@ -38,7 +38,7 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 			same++
 		}
 	}
-	if same > 10 { // two turns may begin at one place
+	if same > 10 { // two rounds may start at the same ring position by chance
 		t.Errorf("about %d of 100 the same are asked in the next turn", same)
 	}
 	for name, n := range asked {
@@ -51,7 +51,7 @@ func TestWitnessesAreOfOtherZonesFirstAndNotTheSameForAll(t *testing.T) {
 	}
 }
 
-func TestAMemberBesideTheCoordinatorIsNoWitnessForOtherMachines(t *testing.T) {
+func TestLocalMemberIsNoWitnessForRemoteNodes(t *testing.T) {
 	local := func(address string) bool { return strings.HasPrefix(address, "10.9.0.1:") }
 	for guard, want := range map[string]int{"10.9.0.2:7704": 2, "10.9.0.1:7704": 3} {
 		members := []membership.Member{{Address: "10.9.0.1:7705"}, {Address: "10.9.0.2:7702"}, {Address: "10.9.0.3:7702"}}
@@ -61,7 +61,7 @@ func TestAMemberBesideTheCoordinatorIsNoWitnessForOtherMachines(t *testing.T) {
 	}
 }
 
-func TestOnlyAnAnswerOrARefusalSaysAnythingAboutANode(t *testing.T) {
+func TestOnlyAnAnswerOrARefusalCountsAsGuardResult(t *testing.T) {
 	answer := func(agent fence.AgentState, supervisors int) membership.GuardSign {
 		return membership.GuardSign{State: membership.GuardAnswered, Answer: fence.GuardStatus{Agent: agent, Supervisors: supervisors}}
 	}

@@ -25,7 +25,7 @@ func TestOnlyTheSessionThatWasAskedMayAnswer(t *testing.T) {
 	}
 }
 
-func TestConnectionsToPodsLeaveRoomForOtherQuestions(t *testing.T) {
+func TestPortForwardsDoNotBlockOtherRequests(t *testing.T) {
 	a, s := newRequestTable(), &session{}
 	for range maxForwards {
 		if _, _, err := a.add(s, nil, true); err != nil {

@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// BenchmarkTakeUsage is what a report of a node with 30 containers takes, once it has been received.
+// BenchmarkTakeUsage measures the handling of one usage report with 30 containers.
 func BenchmarkTakeUsage(b *testing.B) {
 	d := New(Config{}, Deps{Usage: usage.New()})
 	s := &session{node: "node-1", number: 1, ctx: context.Background()}
@@ -56,8 +56,8 @@ func podWithProbes(i, j int) *spec.Pod {
 	}
 }
 
-// BenchmarkTakeResults is what a result costs once it has been received, decoding among it, of 450,000 probes on 5,000 nodes that
-// report in random order: as they come at a period of 10 s, nine a second of each node, and in larger batches.
+// BenchmarkTakeResults measures the cost of decoding and recording one result, with 450,000 probes on 5,000 nodes that report in
+// random order. A batch of nine results corresponds to a probe period of 10 s.
 func BenchmarkTakeResults(b *testing.B) {
 	const nodes, pods = 5000, 30
 	d := New(Config{}, Deps{Probes: probes.New()})
@@ -98,7 +98,7 @@ func BenchmarkTakeResults(b *testing.B) {
 	}
 }
 
-// BenchmarkBegin is what sessions need of 150,000 pods on 5,000 nodes, made before a coordinator serves.
+// BenchmarkBegin measures how long it takes to build the indexes at start-up, with 150,000 pods on 5,000 nodes.
 func BenchmarkBegin(b *testing.B) {
 	const nodes, pods = 5000, 30
 	log := slog.New(slog.DiscardHandler)

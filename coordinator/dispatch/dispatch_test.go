@@ -34,7 +34,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// world is the sessions' side on a store in memory, served in this process.
+// world is a Dispatch on an in-memory store, behind an in-process gRPC server.
 type world struct {
 	t         *testing.T
 	store     *memory.Store
@@ -49,7 +49,7 @@ type world struct {
 
 	mu     sync.Mutex
 	events []spec.Event
-	guards guardTable
+	guards fakeLimiter
 
 	authority authority
 }
@@ -61,7 +61,7 @@ func (w *world) Write(e ...spec.Event) int {
 	return 0
 }
 
-// authority takes every caller for node-1, until its certificate is revoked.
+// authority identifies every caller as node-1 until revoked is set.
 type authority struct{ revoked atomic.Bool }
 
 func (*authority) Join(context.Context, string, string, string, []byte) (cert, ca []byte, err error) {
@@ -106,7 +106,7 @@ func serve(t *testing.T) *world {
 	server := grpc.NewServer()
 	agentv1.RegisterAgentServiceServer(server, w.d)
 	wg.Go(func() { _ = server.Serve(l) })
-	// Who waits for a message that does not come fails, and hangs for no longer.
+	// Give each stream a timeout, so that a missing message fails the test instead of hanging it.
 	bounded := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		t.Cleanup(cancel)
@@ -140,7 +140,7 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 	return rev
 }
 
-// bind makes a pod with a liveness probe and binds it to a node; it returns the epoch.
+// bind creates a pod with a liveness probe, binds it to a node and returns the epoch.
 func (w *world) bind(name, node string) int64 {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
@@ -150,7 +150,7 @@ func (w *world) bind(name, node string) int64 {
 	return w.put(store.BindingKey(n), &spec.Binding{UID: "uid-" + name, Node: node, Class: spec.Fast})
 }
 
-// agent is the other end of a session.
+// agent is the client side of a session.
 type agent struct {
 	w      *world
 	number int64
@@ -186,7 +186,7 @@ func (a *agent) recv() *agentv1.ConnectResponse {
 	return m
 }
 
-// open reads Welcome and the full set.
+// open reads Welcome and the full sync.
 func (a *agent) open() *agentv1.Assignments {
 	a.w.t.Helper()
 	if a.recv().GetWelcome() == nil {
@@ -195,7 +195,7 @@ func (a *agent) open() *agentv1.Assignments {
 	return a.full()
 }
 
-// full reads the full sets: of names, of what pods are made of, and of pods.
+// full reads the full sync of Services, configs and assignments.
 func (a *agent) full() *agentv1.Assignments {
 	a.w.t.Helper()
 	if m := a.recv(); !m.GetServices().GetFull() {
@@ -211,7 +211,7 @@ func (a *agent) full() *agentv1.Assignments {
 	return set
 }
 
-func (a *agent) say(h *spec.ReportedStatus) *agentv1.StatusAck {
+func (a *agent) report(h *spec.ReportedStatus) *agentv1.StatusAck {
 	a.w.t.Helper()
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Statuses{Statuses: &agentv1.StatusBatch{
 		Statuses: []*musterv1.HeldStatus{wire.ReportedStatusToProto(h)},
@@ -260,7 +260,7 @@ func TestASessionEndsWhenTheNodesCertificateIsRevoked(t *testing.T) {
 	}
 }
 
-func TestFactsThatChangeDuringASessionAreStored(t *testing.T) {
+func TestChangedNodeInfoIsStored(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	if !a.recv().GetWelcome().GetTakesFacts() {
@@ -278,7 +278,7 @@ func TestFactsThatChangeDuringASessionAreStored(t *testing.T) {
 	t.Errorf("facts %+v", w.cache.View().Lookup(key))
 }
 
-func TestASetOfLargePodsComesInSeveralMessagesAsOne(t *testing.T) {
+func TestLargeFullSyncIsSplitIntoChunks(t *testing.T) {
 	w := serve(t)
 	const pods = 9
 	for i := range pods {
@@ -307,7 +307,7 @@ func TestASetOfLargePodsComesInSeveralMessagesAsOne(t *testing.T) {
 	}
 }
 
-func TestASessionOpensWhenThereIsAPlaceForIt(t *testing.T) {
+func TestSessionWaitsForOpeningSlot(t *testing.T) {
 	w := serve(t)
 	for range maxOpening {
 		if _, err := w.d.opening.acquire(t.Context(), openSlotTimeout); err != nil {
@@ -319,7 +319,7 @@ func TestASessionOpensWhenThereIsAPlaceForIt(t *testing.T) {
 	if took := time.Since(begun); took < openSlotTimeout/2 {
 		t.Errorf("open after %v, want when the others have had their time, %v", took, openSlotTimeout)
 	}
-	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each has a timer of its own
+	for end := time.Now().Add(10 * openSlotTimeout); len(w.d.opening) > 0; time.Sleep(time.Millisecond) { // each slot has its own timer
 		if time.Now().After(end) {
 			t.Fatalf("%d places are still taken", len(w.d.opening))
 		}
@@ -345,7 +345,7 @@ func TestChangesComeAsDeltas(t *testing.T) {
 	}
 }
 
-func TestAStatusIsStoredOnlyForTheBindingItSpeaksOf(t *testing.T) {
+func TestStatusIsStoredOnlyForCurrentBinding(t *testing.T) {
 	w := serve(t)
 	epoch := w.bind("web", "node-1")
 	theirs := w.bind("other", "node-2")
@@ -361,7 +361,7 @@ func TestAStatusIsStoredOnlyForTheBindingItSpeaksOf(t *testing.T) {
 		"no pod at all":      {spec.ReportedStatus{UID: "uid-none", Epoch: 1, Status: running}, false},
 		"its own":            {spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: running}, true},
 	} {
-		ack := a.say(&tc.held)
+		ack := a.report(&tc.held)
 		if got := len(ack.GetCommitted()) == 1; got != tc.committed || len(ack.GetNotYours()) == 1 == tc.committed {
 			t.Errorf("%s: %v", name, ack)
 		}
@@ -375,15 +375,15 @@ func TestAStatusIsStoredOnlyForTheBindingItSpeaksOf(t *testing.T) {
 	}
 }
 
-func TestWhatIsSaidAgainIsNotWrittenAgainAndStoppedIsFinal(t *testing.T) {
+func TestRepeatedStatusIsNotRewrittenAndStoppedIsFinal(t *testing.T) {
 	w := serve(t)
 	epoch := w.bind("web", "node-1")
 	a := w.connect(1)
 	a.open()
 	held := &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseRunning}}
-	a.say(held)
+	a.report(held)
 	before := w.cache.View().Revision()
-	if ack := a.say(held); len(ack.GetCommitted()) != 1 {
+	if ack := a.report(held); len(ack.GetCommitted()) != 1 {
 		t.Errorf("said again: %v, want committed", ack)
 	}
 	if after := w.cache.View().Revision(); after != before {
@@ -391,8 +391,8 @@ func TestWhatIsSaidAgainIsNotWrittenAgainAndStoppedIsFinal(t *testing.T) {
 	}
 	stopped := *held
 	stopped.Stopped = true
-	a.say(&stopped)
-	a.say(held)
+	a.report(&stopped)
+	a.report(held)
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "web"}))
 	if err != nil || !rec.Value.(*spec.ReportedStatus).Stopped {
 		t.Errorf("stored %+v, %v after Stopped was followed by another status", rec.Value, err)
@@ -410,13 +410,13 @@ func TestAnAgentIsToldWhichOfItsPodsHaveFinished(t *testing.T) {
 		t.Error("a pod that nothing was said of is finished")
 	}
 	held := &spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}
-	a.say(held)
+	a.report(held)
 	b := w.connect(2)
 	if set := b.open(); len(set.GetAssignments()) != 1 || !set.GetAssignments()[0].GetFinished() {
 		t.Errorf("after it has succeeded: %v, want it finished", set)
 	}
-	// An agent that has lost what it knew, and is asked to stop the pod.
-	b.say(&spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Stopped: true, Status: spec.PodStatus{Phase: spec.PhasePending}})
+	// The agent has lost its state, and reports the finished pod as stopped and Pending.
+	b.report(&spec.ReportedStatus{UID: "uid-job", Epoch: epoch, Stopped: true, Status: spec.PodStatus{Phase: spec.PhasePending}})
 	rec, err := w.store.Get(t.Context(), store.StatusKey(spec.ObjectName{Namespace: "default", Name: "job"}))
 	if err != nil || !rec.Value.(*spec.ReportedStatus).Stopped || rec.Value.(*spec.ReportedStatus).Status.Phase != spec.PhaseSucceeded {
 		t.Errorf("stored %+v, %v; want Stopped, and that it has succeeded", rec.Value, err)
@@ -461,7 +461,7 @@ func TestRenewalsAreAcknowledgedInTheirSessionOnly(t *testing.T) {
 	}
 }
 
-// refusing leases take no renewal.
+// refusing rejects every renewal.
 type refusing struct{ Leases }
 
 func (refusing) Renew(string, int64, uint64, bool, time.Duration) (lease.Ack, error) {
@@ -484,7 +484,7 @@ func TestARenewalIsAcknowledgedOnlyOnceTheLeaseHasTakenIt(t *testing.T) {
 	}
 }
 
-func TestProbesAreBelievedByTheirHandles(t *testing.T) {
+func TestProbeResultsAreMatchedByHandle(t *testing.T) {
 	w := serve(t)
 	w.bind("web", "node-1")
 	a := w.connect(1)
@@ -502,7 +502,7 @@ func TestProbesAreBelievedByTheirHandles(t *testing.T) {
 	}
 }
 
-func TestProbesAreAsPodsWereUntilTheirAgentsSpeak(t *testing.T) {
+func TestProbesFollowStoredStatusUntilAgentReports(t *testing.T) {
 	w := serve(t)
 	held := func(name string, epoch int64) {
 		w.put(store.StatusKey(spec.ObjectName{Namespace: "default", Name: name}), &spec.ReportedStatus{UID: "uid-" + name, Epoch: epoch, Status: spec.PodStatus{
@@ -526,7 +526,7 @@ func TestProbesAreAsPodsWereUntilTheirAgentsSpeak(t *testing.T) {
 	if len(rows) != len(want) {
 		t.Errorf("%d probes, want %d", len(rows), len(want))
 	}
-	// No agent tells that they are gone.
+	// Probes must be removed even if no agent is connected.
 	for i, name := range []string{"web", "moved"} {
 		key := []store.Key{store.PodKey(spec.ObjectName{Namespace: "default", Name: name}), store.BindingKey(spec.ObjectName{Namespace: "default", Name: name})}[i]
 		again.apply(store.Changes{Revision: w.cache.View().Revision() + 1, Changes: []store.Change{{Key: key, Revision: w.cache.View().Revision() + 1}}})
@@ -536,7 +536,7 @@ func TestProbesAreAsPodsWereUntilTheirAgentsSpeak(t *testing.T) {
 	}
 }
 
-func TestAQuestionIsAnsweredThroughAStreamOfItsOwn(t *testing.T) {
+func TestResponseUsesSeparateStream(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
@@ -562,7 +562,7 @@ func TestAQuestionIsAnsweredThroughAStreamOfItsOwn(t *testing.T) {
 	if err != nil || got != "one two" {
 		t.Errorf("answer %q, %v", got, err)
 	}
-	// An answer that has nothing to say ends when whoever asked has gone.
+	// An idle response stream ends when the request is canceled.
 	ctx, cancel := context.WithCancel(t.Context())
 	silent := make(chan error, 1)
 	go func() {
@@ -586,11 +586,11 @@ func TestAQuestionIsAnsweredThroughAStreamOfItsOwn(t *testing.T) {
 	}
 	_ = stream.Send(&agentv1.AnswerRequest{Id: 77})
 	if _, err := stream.CloseAndRecv(); err == nil || errors.Is(err, io.EOF) {
-		t.Errorf("an answer that nobody wants was taken: %v", err)
+		t.Errorf("a response without a request was accepted: %v", err)
 	}
 }
 
-func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
+func TestExecUsesSeparateStream(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
@@ -625,7 +625,7 @@ func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	<-ids
-	// A log is no command, and a command no log.
+	// The type of the response stream must match the request.
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- w.d.Exec(ctx, "node-1", ask(), input, nil) }()
@@ -643,7 +643,7 @@ func TestACommandIsHeardThroughAStreamOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestANodeSpeaksOfItselfAndItsPodsOnly(t *testing.T) {
+func TestNodeReportsEventsOnlyForItselfAndItsPods(t *testing.T) {
 	w := serve(t)
 	epoch := w.bind("web", "node-1")
 	w.bind("other", "node-2")
@@ -655,7 +655,7 @@ func TestANodeSpeaksOfItselfAndItsPodsOnly(t *testing.T) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Events{Events: &agentv1.EventBatch{Events: []*musterv1.Event{
 		event("Pod", "web"), event("Pod", "other"), event("Node", "node-1"), event("Node", "node-2"), event("Deployment", "web"),
 	}}}})
-	a.say(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // what came before it has been taken in
+	a.report(&spec.ReportedStatus{UID: "uid-web", Epoch: epoch}) // the ack proves that the events were processed
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.events) != 2 || w.events[0].Involved.Name != "web" || w.events[1].Involved.Name != "node-1" || w.events[0].Node != "node-1" {
@@ -676,7 +676,7 @@ func TestVersionsMoreThanOneMinorApartAreRefused(t *testing.T) {
 	}
 }
 
-func TestAStatusThatIsTooLargeHoldsNoOther(t *testing.T) {
+func TestOversizedStatusDoesNotBlockOthers(t *testing.T) {
 	w := serve(t)
 	w.d.deps.Store = tight{w.store}
 	big, small := w.bind("big", "node-1"), w.bind("small", "node-1")
@@ -699,7 +699,7 @@ func TestAStatusThatIsTooLargeHoldsNoOther(t *testing.T) {
 	}
 }
 
-// tight is a store that has no room for a status with a message.
+// tight is a store that rejects any status with a message as too large.
 type tight struct{ store.Store }
 
 func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, error) {
@@ -711,7 +711,7 @@ func (s tight) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error, 
 	return s.Store.CommitEach(ctx, ts)
 }
 
-func TestWhatCouldNotBeWrittenDoesNotReplaceWhatWasSaidSince(t *testing.T) {
+func TestRequeuedStatusDoesNotReplaceNewerOne(t *testing.T) {
 	name := spec.ObjectName{Namespace: "default", Name: "web"}
 	input := func(phase spec.Phase, epoch int64, stopped bool) pendingStatus {
 		return pendingStatus{name: name, report: &spec.ReportedStatus{UID: "uid-web", Epoch: epoch, Stopped: stopped, Status: spec.PodStatus{Phase: phase}}}
@@ -721,11 +721,11 @@ func TestWhatCouldNotBeWrittenDoesNotReplaceWhatWasSaidSince(t *testing.T) {
 		input, back pendingStatus
 		want        spec.Phase
 	}{
-		"a later word stays":                    {input(later, 1, false), input(earlier, 1, false), later},
-		"a later binding's word stays":          {input(later, 2, false), input(earlier, 1, true), later},
-		"Stopped is the last word of a binding": {input(later, 1, false), input(earlier, 1, true), earlier},
-		"what was not said anew is there again": {pendingStatus{}, input(earlier, 1, false), earlier},
-		"a later Stopped stays":                 {input(later, 1, true), input(earlier, 1, false), later},
+		"a later word stays":                       {input(later, 1, false), input(earlier, 1, false), later},
+		"a later binding's word stays":             {input(later, 2, false), input(earlier, 1, true), later},
+		"Stopped is the last word of a binding":    {input(later, 1, false), input(earlier, 1, true), earlier},
+		"a status without a newer one is requeued": {pendingStatus{}, input(earlier, 1, false), earlier},
+		"a later Stopped stays":                    {input(later, 1, true), input(earlier, 1, false), later},
 	} {
 		q := newStatusQueue()
 		if tc.input.report != nil {
@@ -738,11 +738,11 @@ func TestWhatCouldNotBeWrittenDoesNotReplaceWhatWasSaidSince(t *testing.T) {
 	}
 }
 
-func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
+func TestPreviousNodeCannotDisplaceQueuedStatus(t *testing.T) {
 	w := serve(t)
 	lost := w.bind("web", "node-1")
 	has := w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "web"}), &spec.Binding{UID: "uid-web", Node: "node-2", Class: spec.Fast})
-	d := New(w.d.cfg, w.d.deps) // it does not run: what is queued waits
+	d := New(w.d.cfg, w.d.deps) // not running, so statuses stay queued
 	say := func(node string, epoch int64) *session {
 		s := &session{node: node, out: make(chan *agentv1.ConnectResponse, 1)}
 		if err := d.handleStatuses(s, &agentv1.StatusBatch{Statuses: []*musterv1.HeldStatus{
@@ -762,7 +762,7 @@ func TestWhoeverLostAPodTakesNoWordFromWhoHasIt(t *testing.T) {
 	}
 }
 
-func TestStoppedIsTheWordOfTheLastSessionThatSaidAnything(t *testing.T) {
+func TestStoppedIsAttributedToLatestSession(t *testing.T) {
 	over, now := &session{number: 1}, &session{number: 2}
 	input := func(from *session, stopped bool) pendingStatus {
 		return pendingStatus{name: spec.ObjectName{Name: "web"}, report: &spec.ReportedStatus{Epoch: 1, Stopped: stopped}, from: from}

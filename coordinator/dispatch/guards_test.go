@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// guardTable guards the pods that the test names.
-type guardTable struct {
+// fakeLimiter returns the permits that the test sets.
+type fakeLimiter struct {
 	mu    sync.Mutex
 	pods  map[string]spec.RestartPermit
 	heard chan spec.RestartReport
 }
 
-func (g *guardTable) set(uid string, pg spec.RestartPermit) {
+func (g *fakeLimiter) set(uid string, pg spec.RestartPermit) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.pods == nil {
@@ -30,7 +30,7 @@ func (g *guardTable) set(uid string, pg spec.RestartPermit) {
 	g.pods[uid] = pg
 }
 
-func (g *guardTable) Permit(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
+func (g *fakeLimiter) Permit(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	pg, ok := g.pods[p.UID]
@@ -38,14 +38,14 @@ func (g *guardTable) Permit(_ *store.View, p *fleet.Pod) (spec.RestartPermit, bo
 	return pg, ok
 }
 
-func (g *guardTable) Observe(node string, reports []spec.RestartReport) {
+func (g *fakeLimiter) Observe(node string, reports []spec.RestartReport) {
 	for _, w := range reports {
 		w.UID = node + "/" + w.UID
 		g.heard <- w
 	}
 }
 
-func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
+func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	w := serve(t)
 	w.guards.set("uid-a", spec.RestartPermit{Allowed: true, Version: 3})
 	w.bind("a", "node-1")
@@ -66,7 +66,7 @@ func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
 	if got := a.recv().GetRestartGuards().GetPods(); len(got) != 1 || got[0].GetAllowed() || !got[0].GetHolding() || got[0].GetVersion() != 4 {
 		t.Errorf("guards %v, want the change", got)
 	}
-	w.d.Wake([]string{"node-1"}) // nothing has changed, so nothing comes before what follows
+	w.d.Wake([]string{"node-1"}) // nothing has changed, so this must not send a message
 	w.guards.set("uid-b", spec.RestartPermit{})
 	w.bind("b", "node-1")
 	if d := a.recv().GetAssignments(); len(d.GetAssignments()) != 1 || !d.GetAssignments()[0].GetGuarded() {
@@ -77,7 +77,7 @@ func TestAnAgentHearsWhichOfItsPodsAreGuardedAndHowThatChanges(t *testing.T) {
 	}
 }
 
-func TestWordsOfRestartsAreHandedOnAndWrongOnesEndTheSession(t *testing.T) {
+func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 	w := serve(t)
 	w.guards.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)

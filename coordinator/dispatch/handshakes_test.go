@@ -14,11 +14,10 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-const patience = 2 * time.Second
+const testMaxWait = 2 * time.Second
 
-// shaker is a coordinator's side of handshakes, with a node's credentials. Connections that only claim to be agents have all of their
-// places until leave.
-func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
+// busyHandshakes returns a Handshakes and a node's credentials. All slots for unknown agents are occupied until release is called.
+func busyHandshakes(t *testing.T) (server *Handshakes, node *identity.Credentials, release func()) {
 	t.Helper()
 	authority, err := trust.Open(t.Context(), memory.New(), nil)
 	if err != nil {
@@ -30,7 +29,7 @@ func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, relea
 	}
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
-	server = NewHandshakes(identity.ServerTLS(authority.CA(), holder), patience)
+	server = NewHandshakes(identity.ServerTLS(authority.CA(), holder), testMaxWait)
 	t.Cleanup(func() { server.unauth.Close() })
 	key, err := identity.NewKey()
 	if err != nil {
@@ -70,7 +69,7 @@ func shaker(t *testing.T) (server *Handshakes, node *identity.Credentials, relea
 	}
 }
 
-// shake tells how a client's handshake has ended.
+// dial starts a client handshake. The channel receives its result.
 func (h *Handshakes) dial(t *testing.T, client *tls.Config) <-chan error {
 	client.NextProtos = []string{"h2"}
 	done := make(chan error, 1)
@@ -81,11 +80,11 @@ func (h *Handshakes) dial(t *testing.T, client *tls.Config) <-chan error {
 	return done
 }
 
-func TestAgentsWaitForEachOthersHandshakesAndNobodyElseDoes(t *testing.T) {
-	server, node, release := shaker(t)
+func TestOnlyAgentsQueueForHandshakes(t *testing.T) {
+	server, node, release := busyHandshakes(t)
 	agent := server.dial(t, identity.AgentTLS(node.CA, nil))
 	if err := <-server.dial(t, identity.ClientTLS(node.CA, nil)); err != nil {
-		t.Errorf("somebody who is no agent: %v", err)
+		t.Errorf("a client that is not an agent: %v", err)
 	}
 	select {
 	case err := <-agent:
@@ -120,24 +119,24 @@ func agentTLS(ca *x509.Certificate, cert *tls.Certificate) *tls.Config {
 	return identity.AgentTLS(ca, holder)
 }
 
-func TestStrangersKeepNoAgentOutForLongAndAKnownOneNotAtAll(t *testing.T) {
+func TestFakeAgentsDelayUnknownAgentsBrieflyAndKnownAgentsNever(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, release := shaker(t)
+		server, node, release := busyHandshakes(t)
 		defer release()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "a new agent", agent, patience)
+		server.mustTake(t, "a new agent", agent, testMaxWait)
 		server.mustTake(t, "its second connection", agent, 0)
 		server.mustTake(t, "its third connection", agent, 0)
 	})
 }
 
-func TestAStrangerDoesNotPassAsAKnownAgent(t *testing.T) {
+func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, release := shaker(t)
+		server, node, release := busyHandshakes(t)
 		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "the agent", agent, patience)
+		server.mustTake(t, "the agent", agent, testMaxWait)
 		stranger := func(name string) *tls.Config {
 			c := identity.AgentTLS(node.CA, nil)
 			c.ServerName = name
@@ -150,21 +149,21 @@ func TestAStrangerDoesNotPassAsAKnownAgent(t *testing.T) {
 		if public.PrivateKey, err = identity.NewKey(); err != nil {
 			t.Fatal(err)
 		}
-		server.mustTake(t, "a stranger with the certificate", stranger(agentTLS(node.CA, &public).ServerName), patience)
+		server.mustTake(t, "a stranger with the certificate", stranger(agentTLS(node.CA, &public).ServerName), testMaxWait)
 
 		// The name crosses the network in plain text.
 		server.mustTake(t, "the first use of an overheard name", stranger(agent.ServerName), 0)
-		server.mustTake(t, "the second use", stranger(agent.ServerName), patience)
+		server.mustTake(t, "the second use", stranger(agent.ServerName), testMaxWait)
 	})
 }
 
-func TestWaitingStrangersMakeRoomForAKnownAgent(t *testing.T) {
+func TestWaitingPeersDoNotExhaustMemoryForKnownAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		server, node, release := shaker(t)
+		server, node, release := busyHandshakes(t)
 		defer release()
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
-		server.mustTake(t, "a new agent", agent, patience)
+		server.mustTake(t, "a new agent", agent, testMaxWait)
 
 		const room = 10
 		server.limit.Total = room * waitingCost

@@ -12,14 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// member makes a node of the network known, with a CIDR.
+// member registers a node of the pod network with a pod CIDR.
 func (w *world) member(name, address, cidr string) {
 	w.put(store.Key{Family: store.NodeFacts, Name: name}, &spec.NodeInfo{Address: address, Network: spec.NetworkHostGW})
 	w.put(store.Key{Family: store.NodeNetworks, Name: name}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix(cidr)})
 }
 
-// take opens a session as a node of the network.
-func (w *world) take(number int64) *agent {
+// connectInNetwork opens a session as a node of the pod network.
+func (w *world) connectInNetwork(number int64) *agent {
 	w.t.Helper()
 	stream, err := w.client.Connect(w.t.Context())
 	if err != nil {
@@ -36,7 +36,7 @@ func (w *world) take(number int64) *agent {
 	return a
 }
 
-// network reads one message about the network, in short.
+// network reads one Network message and returns a summary of it.
 func (a *agent) network() string {
 	a.w.t.Helper()
 	m := a.recv().GetNetwork()
@@ -50,37 +50,37 @@ func (a *agent) network() string {
 	return fmt.Sprintf("full %v own %q of %s nodes [%s] removed %v", m.GetFull(), m.GetPodCidr(), m.GetClusterCidr(), strings.Join(nodes, ", "), m.GetRemoved())
 }
 
-func (a *agent) hears(want string) {
+func (a *agent) expect(want string) {
 	a.w.t.Helper()
 	if got := a.network(); got != want {
 		a.w.t.Errorf("heard %s\nwant  %s", got, want)
 	}
 }
 
-func TestANodeOfTheNetworkHearsItWholeAndThenItsChanges(t *testing.T) {
+func TestNetworkIsSentInFullAndThenAsChanges(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.PodCIDR = netip.MustParsePrefix("10.77.0.0/16")
 	w.member("node-2", "192.0.2.2", "10.77.2.0/24")
 	w.put(store.Key{Family: store.NodeFacts, Name: "plain"}, &spec.NodeInfo{Address: "192.0.2.9"})
-	a := w.take(1)
-	a.hears(`full true own "" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.2] removed []`)
+	a := w.connectInNetwork(1)
+	a.expect(`full true own "" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.2] removed []`)
 	a.full()
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-1"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.1.0/24")})
-	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
+	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, &spec.NodeNetwork{PodCIDR: netip.MustParsePrefix("10.77.3.0/24")})
 	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW})
-	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-3 10.77.3.0/24 via 192.0.2.3] removed []`)
-	// Another address is a change, other facts are none.
+	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-3 10.77.3.0/24 via 192.0.2.3] removed []`)
+	// A new address is sent, but other changes to the node info are not.
 	w.put(store.Key{Family: store.NodeFacts, Name: "node-3"}, &spec.NodeInfo{Address: "192.0.2.3", Network: spec.NetworkHostGW, Kernel: "x"})
 	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkHostGW})
-	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.22] removed []`)
+	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [node-2 10.77.2.0/24 via 192.0.2.22] removed []`)
 	w.put(store.Key{Family: store.NodeFacts, Name: "node-2"}, &spec.NodeInfo{Address: "192.0.2.22", Network: spec.NetworkNone})
-	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-2]`)
+	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-2]`)
 	w.put(store.Key{Family: store.NodeNetworks, Name: "node-3"}, nil)
-	a.hears(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-3]`)
+	a.expect(`full false own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed [node-3]`)
 
-	// A new session hears all of it again; one that takes no part hears nothing.
-	w.take(2).hears(`full true own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
+	// A new session gets a full sync. A node outside the pod network gets no routes.
+	w.connectInNetwork(2).expect(`full true own "10.77.1.0/24" of 10.77.0.0/16 nodes [] removed []`)
 	w.connect(3).open()
 }
 
@@ -104,7 +104,7 @@ func TestALargeNetworkComesInParts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a := w.take(1)
+	a := w.connectInNetwork(1)
 	seen := map[string]bool{}
 	for i, want := range []int{nodesChunk, nodesChunk, 5} {
 		m := a.recv().GetNetwork()

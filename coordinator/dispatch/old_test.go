@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAnOldBindingEndsWithItsAgentsWord(t *testing.T) {
+func TestOldBindingEndsWithAgentReport(t *testing.T) {
 	w := serve(t)
 	name := spec.ObjectName{Namespace: "default", Name: "db"}
 	old := func(epoch int64, instance string) store.Key {

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// afterRestore makes the world's store one that comes from a snapshot and still waits.
+// afterRestore marks the store as restored, with the restore window still open.
 func (w *world) afterRestore() *restored.Window {
 	w.t.Helper()
 	w.restored(true)
@@ -23,7 +23,7 @@ func (w *world) afterRestore() *restored.Window {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if err := w.d.Wait(w.t.Context()); err != nil { // what was there when it began has been read without a window
+	if err := w.d.Wait(w.t.Context()); err != nil { // let the initial indexing finish before changing deps
 		w.t.Fatal(err)
 	}
 	w.d.deps.Restored = window
@@ -53,13 +53,13 @@ func (w *world) hello(number, generation int64, says bool) *agent {
 	return a
 }
 
-func TestAfterARestoreOnlyWhatAnAgentHoldsIsAssignedUntilTheWaitIsOver(t *testing.T) {
+func TestRestoreWindowAssignsOnlyConfirmedPods(t *testing.T) {
 	w := serve(t)
 	held, lost := w.bind("held", "node-1"), w.bind("lost", "node-1")
 	w.afterRestore()
 	a := w.hello(1, 0, true)
 	if !a.recv().GetWelcome().GetAskHoldings() {
-		t.Fatal("nobody is asked what it holds")
+		t.Fatal("the agent is not asked for its local pods")
 	}
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Holdings{Holdings: &agentv1.Holdings{All: []*agentv1.Holding{
 		{Uid: "uid-held", Epoch: held, Live: true}, {Uid: "uid-lost", Epoch: lost},
@@ -77,7 +77,7 @@ func TestAfterARestoreOnlyWhatAnAgentHoldsIsAssignedUntilTheWaitIsOver(t *testin
 	}
 }
 
-func TestAfterARestoreAnAgentThatCannotSayWhatItHoldsGetsNothingYet(t *testing.T) {
+func TestRestoreWindowAssignsNothingToAgentWithoutLocalPodList(t *testing.T) {
 	w := serve(t)
 	w.bind("held", "node-1")
 	w.afterRestore()
@@ -90,7 +90,7 @@ func TestAfterARestoreAnAgentThatCannotSayWhatItHoldsGetsNothingYet(t *testing.T
 	}
 }
 
-func TestAnotherMessageThanHoldingsEndsTheSession(t *testing.T) {
+func TestUnexpectedMessageInsteadOfLocalPodsEndsSession(t *testing.T) {
 	w := serve(t)
 	w.afterRestore()
 	for name, m := range map[string]*agentv1.ConnectRequest{
@@ -111,7 +111,7 @@ func TestAnotherMessageThanHoldingsEndsTheSession(t *testing.T) {
 	}
 }
 
-func TestACoordinatorFromBeforeARestoreGetsNoAgentThatHasSeenIt(t *testing.T) {
+func TestAgentOfNewerGenerationIsRejected(t *testing.T) {
 	w := serve(t)
 	w.d.cfg.Generation = 1
 	if _, err := w.hello(1, 1000, true).stream.Recv(); status.Code(err) != codes.FailedPrecondition {

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// service makes one that leads to pods with the label app.
+// service creates a Service that selects pods by the label app.
 func (w *world) service(name, app string) {
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: name}, &spec.Service{
 		Meta: spec.Meta{Namespace: "default", Name: name, UID: "svc-" + name},
@@ -23,7 +23,7 @@ func (w *world) service(name, app string) {
 	})
 }
 
-// member makes a pod of that app, bound and with a status.
+// pod creates a bound pod with the label app and a status.
 func (w *world) pod(name, app, ip string, ready bool) {
 	n := spec.ObjectName{Namespace: "default", Name: name}
 	w.put(store.PodKey(n), &spec.Pod{
@@ -40,13 +40,13 @@ func (w *world) pod(name, app, ip string, ready bool) {
 	}})
 }
 
-func TestAnAgentHearsTheReadyEndpointsOfAllServicesAndTheirChanges(t *testing.T) {
+func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()
-	// hears waits until the agent knows these addresses of a Service.
+	// expect reads messages until the agent has received these addresses for each Service.
 	known := map[string]string{}
-	hears := func(want map[string]string) {
+	expect := func(want map[string]string) {
 		t.Helper()
 		for !maps.Equal(known, want) {
 			m := a.recv().GetServices()
@@ -72,22 +72,22 @@ func TestAnAgentHearsTheReadyEndpointsOfAllServicesAndTheirChanges(t *testing.T)
 		}
 	}
 	w.service("web", "web")
-	hears(map[string]string{"web": ""})
+	expect(map[string]string{"web": ""})
 	w.pod("web-1", "web", "10.77.2.3", true)
-	hears(map[string]string{"web": "10.77.2.3"})
+	expect(map[string]string{"web": "10.77.2.3"})
 	w.pod("web-2", "web", "10.77.2.4", false)
 	w.pod("other", "db", "10.77.2.5", true)
 	w.pod("web-3", "web", "10.77.2.6", true)
-	hears(map[string]string{"web": "10.77.2.3 10.77.2.6"})
+	expect(map[string]string{"web": "10.77.2.3 10.77.2.6"})
 	w.pod("web-1", "web", "10.77.2.3", false)
-	hears(map[string]string{"web": "10.77.2.6"})
+	expect(map[string]string{"web": "10.77.2.6"})
 	w.service("db", "db")
-	hears(map[string]string{"web": "10.77.2.6", "db": "10.77.2.5"})
+	expect(map[string]string{"web": "10.77.2.6", "db": "10.77.2.5"})
 	w.put(store.Key{Family: store.Services, Namespace: "default", Name: "web"}, nil)
-	hears(map[string]string{"db": "10.77.2.5"})
+	expect(map[string]string{"db": "10.77.2.5"})
 }
 
-func TestANodeIsToldOnlyWhatItsPodsAreMadeOfAndBeforeThem(t *testing.T) {
+func TestNodeReceivesOnlyItsConfigsAndBeforeItsPods(t *testing.T) {
 	w := serve(t)
 	key := func(family store.Family, name string) store.Key {
 		return store.Key{Family: family, Namespace: "default", Name: name}

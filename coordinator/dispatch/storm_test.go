@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// leaseRecords are leases whose records are as they were written.
+// leaseRecords is a fake Leases with a fixed revision for each node.
 type leaseRecords map[string]int64
 
 func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
@@ -32,8 +32,8 @@ func (leaseRecords) Closed(string, int64)                          {}
 func (l leaseRecords) Revision(node string, _ int64) (int64, bool) { r, ok := l[node]; return r, ok }
 func (leaseRecords) Bye(string, int64, time.Duration)              {}
 
-// BenchmarkStorm is the status of each of 15,000 pods on 500 nodes changing at once, until the last agent has its
-// acknowledgement, on an embedded store that syncs to disk. Beside it a record is written every 50 ms, as a verdict is.
+// BenchmarkStorm changes the status of 15,000 pods on 500 nodes simultaneously, and measures the time to the last acknowledgement
+// on an embedded etcd with fsync. It also measures the latency of an unrelated write every 50 ms.
 func BenchmarkStorm(b *testing.B) {
 	const nodes, pods = 500, 30
 	log := slog.New(slog.DiscardHandler)
@@ -93,7 +93,7 @@ func BenchmarkStorm(b *testing.B) {
 		b.Fatal(err)
 	}
 
-	var beside []time.Duration
+	var latencies []time.Duration
 	stop := make(chan struct{})
 	var besides sync.WaitGroup
 	besides.Go(func() {
@@ -109,7 +109,7 @@ func BenchmarkStorm(b *testing.B) {
 			}}}); err != nil {
 				return
 			}
-			beside = append(beside, time.Since(began))
+			latencies = append(latencies, time.Since(began))
 		}
 	})
 	ready := false
@@ -145,14 +145,14 @@ func BenchmarkStorm(b *testing.B) {
 	close(stop)
 	besides.Wait()
 	b.ReportMetric(nodes*pods*float64(b.N)/b.Elapsed().Seconds(), "changes/s")
-	if len(beside) > 0 {
-		slices.Sort(beside)
-		b.ReportMetric(float64(beside[len(beside)/2].Microseconds())/1000, "ms/write_p50")
-		b.ReportMetric(float64(beside[len(beside)-1].Microseconds())/1000, "ms/write_max")
+	if len(latencies) > 0 {
+		slices.Sort(latencies)
+		b.ReportMetric(float64(latencies[len(latencies)/2].Microseconds())/1000, "ms/write_p50")
+		b.ReportMetric(float64(latencies[len(latencies)-1].Microseconds())/1000, "ms/write_max")
 	}
 }
 
-// runningStatus is that of a pod that runs, as an agent says it.
+// runningStatus returns a typical status of a running pod.
 func runningStatus(ready bool) spec.PodStatus {
 	truth := spec.ConditionFalse
 	if ready {

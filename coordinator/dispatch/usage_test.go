@@ -21,7 +21,7 @@ func (a *agent) uses(containers ...wire.HandleUsage) {
 	a.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Usage{Usage: wire.UsageBatchToProto(u, 0, containers)}})
 }
 
-// reported polls for what is known of node-1.
+// reported polls the usage report of node-1 until wanted returns true.
 func (w *world) reported(what string, wanted func(*usage.Report) bool) *usage.Report {
 	w.t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; {
@@ -36,7 +36,7 @@ func (w *world) reported(what string, wanted func(*usage.Report) bool) *usage.Re
 	}
 }
 
-func TestWhatIsUsedIsKeptByPodUntilItsSessionEnds(t *testing.T) {
+func TestUsageIsKeptByPodUntilSessionEnds(t *testing.T) {
 	w := serve(t)
 	epoch := w.bind("web", "node-1")
 	a := w.connect(1)
@@ -58,7 +58,7 @@ func TestWhatIsUsedIsKeptByPodUntilItsSessionEnds(t *testing.T) {
 	w.reported("after the end of the session", func(r *usage.Report) bool { return r == nil })
 }
 
-func TestAUsageThatMakesNoSenseEndsTheSession(t *testing.T) {
+func TestInvalidUsageEndsSession(t *testing.T) {
 	w := serve(t)
 	a := w.connect(1)
 	a.open()

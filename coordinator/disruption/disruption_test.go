@@ -20,7 +20,7 @@ func budget(least, most *spec.IntOrPercent) *spec.PodDisruptionBudget {
 	}}
 }
 
-// group is so many pods, of them so many ready; of a workload of that many replicas, or bare ones where it is negative.
+// group returns n pods, of which the given number are ready. They belong to one Deployment, or are bare if replicas is negative.
 func group(n, ready int, replicas int32) (pods []Pod) {
 	for i := range n {
 		p := Pod{
@@ -35,7 +35,7 @@ func group(n, ready int, replicas int32) (pods []Pod) {
 	return pods
 }
 
-func TestABudgetCountsWhatItNeeds(t *testing.T) {
+func TestCount(t *testing.T) {
 	with := func(pods []Pod, change func(*Pod)) []Pod { change(&pods[0]); return pods }
 	for name, c := range map[string]struct {
 		least, most *spec.IntOrPercent
@@ -69,7 +69,7 @@ func TestABudgetCountsWhatItNeeds(t *testing.T) {
 	}
 }
 
-func TestWhatABudgetAllows(t *testing.T) {
+func TestAllows(t *testing.T) {
 	ready := Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning, Ready: true}
 	unready := Pod{Pod: &spec.Pod{}, Phase: spec.PhaseRunning}
 	for name, c := range map[string]struct {
@@ -95,16 +95,16 @@ func TestWhatABudgetAllows(t *testing.T) {
 	}
 }
 
-// seen is what an eviction was decided on.
+// seen is the state that an eviction has read but not yet acted on.
 type seen struct {
 	pods  []Pod
 	state int // the budget state's revision
 	pod   int
-	lost  int // how many healthy pods had been lost otherwise
+	lost  int // healthy pods lost so far for reasons other than eviction
 }
 
-// TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget interleaves drains that look and later write, on the condition that
-// the state of the budget is as it was, with pods that become ready, cease to be, and go with their nodes.
+// This test interleaves evictions with readiness changes and node losses. Each eviction reads first and writes later, on the
+// condition that the budget's state is unchanged.
 func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 8).Draw(t, "pods")
@@ -123,7 +123,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 		}
 		b.Spec.UnhealthyPodPolicy = rapid.SampledFrom([]spec.UnhealthyPodPolicy{spec.IfHealthyBudget, spec.AlwaysAllow}).Draw(t, "policy")
 		state, lost := 0, 0
-		var under []seen // by two drains and more
+		var under []seen // evictions in flight
 		look := func() []Pod {
 			copied := make([]Pod, len(pods))
 			for i, p := range pods {
@@ -158,7 +158,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 				}
 				wasReady := p.Ready && pods[s.pod].Ready
 				if !p.Ready && pods[s.pod].Ready {
-					continue // the pod's own status is a condition too
+					continue // the eviction is also conditional on the pod's status
 				}
 				state++
 				pods[s.pod].Leaving = true
@@ -174,7 +174,7 @@ func TestEvictionsNeverTakeTheHealthyPodsBelowTheBudget(t *testing.T) {
 			case 5: // the node is lost
 				fall(i)
 				fall((i + 1) % n)
-			case 6: // a new pod is there, or it is ready again
+			case 6: // the pod is replaced or becomes ready again
 				pods[i].Ready, pods[i].Leaving, pods[i].DeleteTime = true, false, time.Time{}
 			}
 		}

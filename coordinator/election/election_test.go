@@ -24,7 +24,7 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func TestOfThreeCandidatesOneLeadsAtATimeAndEachInTurn(t *testing.T) {
+func TestThreeCandidatesLeadOneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
@@ -57,7 +57,7 @@ func TestOfThreeCandidatesOneLeadsAtATimeAndEachInTurn(t *testing.T) {
 					})
 					select {
 					case <-ctx.Done():
-					case <-time.After(time.Second): // let another one in
+					case <-time.After(time.Second): // give another candidate a chance
 					}
 				}
 			})
@@ -176,7 +176,7 @@ func TestALeaderThatIsCutOffFromTheStoreStopsLeading(t *testing.T) {
 					}
 					return nil
 				})
-				s.HoldWatches() // that the key has gone is not seen, either
+				s.HoldWatches() // also hide the deletion of the key
 				s.On(func(c storetest.Call) storetest.Fault {
 					if c.Op == storetest.KeepAlive {
 						return fault
@@ -217,7 +217,7 @@ func TestALeaderThatIsSlowToStopStopsInItsTime(t *testing.T) {
 	})
 }
 
-func TestWhoResignsLetsTheNextOneLeadAtOnce(t *testing.T) {
+func TestResignationAllowsImmediateTakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
@@ -230,7 +230,7 @@ func TestWhoResignsLetsTheNextOneLeadAtOnce(t *testing.T) {
 			return wait(lead, term)
 		})
 		defer second()
-		time.Sleep(10 * time.Hour) // both leases are kept alive meanwhile
+		time.Sleep(10 * time.Hour) // both candidates keep their leases alive
 		select {
 		case <-elected:
 			t.Fatal("two lead at once")
@@ -244,7 +244,7 @@ func TestWhoResignsLetsTheNextOneLeadAtOnce(t *testing.T) {
 	})
 }
 
-func TestWhoDiesIsReplacedWhenItsLeaseIsOver(t *testing.T) {
+func TestCrashedLeaderIsReplacedAfterLeaseExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
@@ -269,7 +269,7 @@ func TestWhoDiesIsReplacedWhenItsLeaseIsOver(t *testing.T) {
 	})
 }
 
-func TestAKeyOfOnesOwnIsWrittenAnewUnderTheNewLease(t *testing.T) {
+func TestOwnStaleKeyIsRewrittenUnderNewLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := memory.New()
 		defer s.Close()
@@ -319,7 +319,7 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 						t.Errorf("elected after %v, want %v", took, 2*retryDelay)
 					}
 					terms++
-					time.Sleep(30 * time.Second) // what was late has come
+					time.Sleep(30 * time.Second) // wait until the delayed write has been applied
 					if _, err := s.Commit(lead, store.Txn{If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "x"}, Value: &spec.Blob{}}}}); err != nil {
 						t.Errorf("write of the leader: %v", err)
 					}
@@ -339,7 +339,7 @@ func TestAnUnansweredClaimIsReadAgain(t *testing.T) {
 	}
 }
 
-func TestABrokenWatchDeposesNobodyUnlessTheKeyHasChanged(t *testing.T) {
+func TestBrokenWatchEndsTermOnlyIfKeyChanged(t *testing.T) {
 	for _, tc := range []struct {
 		name           string
 		broken         error
@@ -386,7 +386,7 @@ func TestABrokenWatchDeposesNobodyUnlessTheKeyHasChanged(t *testing.T) {
 	}
 }
 
-func TestOneUnansweredKeepAliveDeposesNobody(t *testing.T) {
+func TestOneLostKeepAliveDoesNotEndTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storetest.NewFaults(memory.New())
 		defer s.Close()
@@ -435,7 +435,7 @@ func TestALeaseThatIsGoneEndsTheLeadershipThoughTheWatchIsStale(t *testing.T) {
 			}
 			return nil
 		})
-		time.Sleep(21 * time.Second) // it has been kept alive once
+		time.Sleep(21 * time.Second) // wait for the first renewal
 		s.HoldWatches()
 		gone := time.Now()
 		mu.Lock()
@@ -453,7 +453,7 @@ func TestALeaseThatIsGoneEndsTheLeadershipThoughTheWatchIsStale(t *testing.T) {
 	})
 }
 
-func TestACampaignThatFailsLeavesNoLeaseAndIsSpokenOfOnce(t *testing.T) {
+func TestFailedCampaignLeaksNoLeaseAndLogsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storetest.NewFaults(memory.New())
 		defer s.Close()
@@ -471,7 +471,7 @@ func TestACampaignThatFailsLeavesNoLeaseAndIsSpokenOfOnce(t *testing.T) {
 		}
 		s.On(fail)
 		var log strings.Builder
-		e := New(Config{Owner: "c", TTL: -1}, s, slog.New(slog.NewTextHandler(&log, nil))) // a TTL that is too short is 2 s
+		e := New(Config{Owner: "c", TTL: -1}, s, slog.New(slog.NewTextHandler(&log, nil))) // the TTL is raised to 2 s
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Minute+retryDelay/2, func() { s.On(nil) })
 		time.AfterFunc(3*time.Minute+retryDelay/2, cancel)
@@ -484,7 +484,7 @@ func TestACampaignThatFailsLeavesNoLeaseAndIsSpokenOfOnce(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		granted++ // the term's own, which was not counted
+		granted++ // the lease of the successful campaign was not counted
 		if granted < 100 || granted != revoked || !led {
 			t.Errorf("%d leases granted, %d revoked, led %v", granted, revoked, led)
 		}
@@ -524,8 +524,8 @@ func TestTheRunEndsWithTheStore(t *testing.T) {
 	})
 }
 
-// TestTermsNeverOverlapInTheStore lets three candidates lead on a store whose answers are lost, late or refused: what is
-// written under one term is never after anything of a later one, and once the store is well, somebody leads.
+// TestTermsNeverOverlapInTheStore runs three candidates on a store that loses, delays and rejects requests. No write of a term
+// may follow a write of a later term, and a leader must emerge once the faults end.
 func TestTermsNeverOverlapInTheStore(t *testing.T) {
 	mark := store.Key{Family: store.Config, Name: "mark"}
 	rapid.Check(t, func(rt *rapid.T) {
@@ -554,7 +554,7 @@ func TestTermsNeverOverlapInTheStore(t *testing.T) {
 				wg.Go(func() {
 					_ = e.Run(ctx, func(lead context.Context, term Term) error {
 						for n := 0; lead.Err() == nil && n < 20; n++ {
-							// On purpose not with the context of the leadership: the write of one that was deposed is on its way.
+							// Deliberately ignore the term's context, to simulate a write that is in flight when the leader is deposed.
 							_, _ = s.Commit(ctx, store.Txn{If: []store.Cond{term.Cond()}, Then: []store.Write{{Key: mark, Value: &spec.Blob{Data: fmt.Append(nil, term.Revision)}}}})
 							time.Sleep(500 * time.Millisecond)
 						}
@@ -588,7 +588,7 @@ func TestTermsNeverOverlapInTheStore(t *testing.T) {
 			wg.Wait()
 			s.Close()
 			if len(terms) == before {
-				rt.Fatalf("nobody leads though the store is well")
+				rt.Fatalf("there is no leader although the store is healthy")
 			}
 			last := 0
 			for _, term := range terms {

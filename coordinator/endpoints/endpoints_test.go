@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a store with a table on it.
+// world is a running Table on an in-memory store.
 type world struct {
 	t     fataler
 	store *memory.Store
@@ -72,7 +72,7 @@ func serviceKey(n string) store.Key {
 	return store.Key{Family: store.Services, Namespace: "default", Name: n}
 }
 
-// shown are the endpoints of a Service as text, those that are not ready with a "!".
+// shown formats the endpoints of a Service, and marks unready ones with "!".
 func (w *world) shown(service string) string {
 	e, ok := w.table.Get(name(service))
 	if !ok {
@@ -113,7 +113,7 @@ func (w *world) bind(n, node string) int64 {
 	return w.put(store.BindingKey(name(n)), &spec.Binding{UID: "uid-" + n, Node: node, Class: spec.Fast})
 }
 
-func (w *world) says(n string, epoch int64, ip string, ready bool, phase spec.Phase) {
+func (w *world) report(n string, epoch int64, ip string, ready bool, phase spec.Phase) {
 	st := spec.ConditionFalse
 	if ready {
 		st = spec.ConditionTrue
@@ -123,7 +123,7 @@ func (w *world) says(n string, epoch int64, ip string, ready bool, phase spec.Ph
 	}})
 }
 
-func TestAPodIsBehindAServiceWhileItIsReadyAndWanted(t *testing.T) {
+func TestEndpointFollowsPodReadinessAndDeletion(t *testing.T) {
 	w := begin(t)
 	defer w.stop()
 	app := map[string]string{"app": "web"}
@@ -137,26 +137,26 @@ func TestAPodIsBehindAServiceWhileItIsReadyAndWanted(t *testing.T) {
 	w.becomes("web", "")
 	p := w.pod("a", app, spec.Port{Name: "web", Number: 8080, Protocol: "TCP"})
 	w.pod("other", map[string]string{"app": "db"})
-	w.says("other", w.bind("other", "n1"), "10.0.0.9", true, spec.PhaseRunning)
+	w.report("other", w.bind("other", "n1"), "10.0.0.9", true, spec.PhaseRunning)
 	epoch := w.bind("a", "n1")
-	w.says("a", epoch, "10.0.0.1", false, spec.PhaseRunning)
+	w.report("a", epoch, "10.0.0.1", false, spec.PhaseRunning)
 	w.becomes("web", "!10.0.0.1 http:8080 more:99")
 	w.becomes("all", "10.0.0.1")
-	w.says("a", epoch, "10.0.0.1", true, spec.PhaseRunning)
+	w.report("a", epoch, "10.0.0.1", true, spec.PhaseRunning)
 	w.becomes("web", "10.0.0.1 http:8080 more:99")
-	// The verdict on its node counts.
+	// The node's verdict affects readiness.
 	node := store.Key{Family: store.NodeStatus, Name: "n1"}
 	w.put(node, &spec.NodeStatus{Verdict: spec.VerdictUnreachable, PodsNotReady: true})
 	w.becomes("web", "!10.0.0.1 http:8080 more:99")
 	w.put(node, &spec.NodeStatus{Verdict: spec.VerdictReady})
 	w.becomes("web", "10.0.0.1 http:8080 more:99")
-	// Its deletion counts before anybody has stopped it.
+	// A terminating pod is unready even before it has stopped.
 	p = p.Clone()
 	p.DeleteTime = time.Now()
 	w.put(store.PodKey(name("a")), p)
 	w.becomes("web", "!10.0.0.1 http:8080 more:99")
 	w.becomes("all", "10.0.0.1")
-	w.says("a", epoch, "10.0.0.1", false, spec.PhaseSucceeded)
+	w.report("a", epoch, "10.0.0.1", false, spec.PhaseSucceeded)
 	w.becomes("all", "")
 	w.put(serviceKey("web"), nil)
 	w.becomes("web", "none")
@@ -165,7 +165,7 @@ func TestAPodIsBehindAServiceWhileItIsReadyAndWanted(t *testing.T) {
 	}
 }
 
-func TestAWatchHearsOfWhatChangesAlone(t *testing.T) {
+func TestWatchReportsOnlyChangedServices(t *testing.T) {
 	w := begin(t)
 	defer w.stop()
 	for _, n := range []string{"a", "b"} {
@@ -178,7 +178,7 @@ func TestAWatchHearsOfWhatChangesAlone(t *testing.T) {
 		t.Errorf("it begins with %v", names)
 	}
 	w.pod("p", map[string]string{"app": "b"})
-	w.says("p", w.bind("p", "n1"), "10.0.0.1", true, spec.PhaseRunning)
+	w.report("p", w.bind("p", "n1"), "10.0.0.1", true, spec.PhaseRunning)
 	w.becomes("b", "10.0.0.1")
 	<-watch.C()
 	if names, revision := watch.Take(); !slices.Equal(names, []spec.ObjectName{name("b")}) || revision == 0 {
@@ -189,8 +189,7 @@ func TestAWatchHearsOfWhatChangesAlone(t *testing.T) {
 	}
 }
 
-// TestTheTableIsWhatALookAtEverythingFinds holds the table, which follows changes, to what its definition says.
-func TestTheTableIsWhatALookAtEverythingFinds(t *testing.T) {
+func TestIncrementalTableMatchesReference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := begin(t)
 		defer w.stop()
@@ -217,7 +216,7 @@ func TestTheTableIsWhatALookAtEverythingFinds(t *testing.T) {
 			case 5:
 				epochs[n] = w.bind(n, rapid.SampledFrom([]string{"n1", "n2"}).Draw(t, "node"))
 			case 6, 7:
-				w.says(n, epochs[n], "10.0.0."+n, rapid.Bool().Draw(t, "ready"), rapid.SampledFrom([]spec.Phase{spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"))
+				w.report(n, epochs[n], "10.0.0."+n, rapid.Bool().Draw(t, "ready"), rapid.SampledFrom([]spec.Phase{spec.PhaseRunning, spec.PhaseFailed}).Draw(t, "phase"))
 			case 8:
 				w.put(store.Key{Family: store.NodeStatus, Name: rapid.SampledFrom([]string{"n1", "n2"}).Draw(t, "of")}, &spec.NodeStatus{PodsNotReady: rapid.Bool().Draw(t, "unreachable")})
 			}
@@ -232,7 +231,7 @@ func TestTheTableIsWhatALookAtEverythingFinds(t *testing.T) {
 	})
 }
 
-// naive is what the definition says: every pod that the Service selects, that is bound, has an address and has not finished.
+// naive computes endpoints from scratch: all selected pods that are bound, have an address and have not finished.
 func naive(v *store.View, service string) string {
 	s, _, ok := store.Get[*spec.Service](v, serviceKey(service))
 	if !ok {
@@ -277,7 +276,7 @@ func TestPodsOfUnreachableNodesAreTheLastResort(t *testing.T) {
 	w.put(serviceKey("web"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "web"}, Spec: spec.ServiceSpec{Selector: labels}})
 	for _, n := range []string{"1", "2"} {
 		w.pod(n, labels)
-		w.says(n, w.bind(n, n), "10.0.0."+n, true, spec.PhaseRunning)
+		w.report(n, w.bind(n, n), "10.0.0."+n, true, spec.PhaseRunning)
 	}
 	judge := func(node string, v spec.Verdict, cause string) int64 {
 		status := &spec.NodeStatus{Verdict: v, Cause: cause, PodsNotReady: v == spec.VerdictLost}

@@ -74,7 +74,7 @@ func stored(t *testing.T, s *counted, name string) (int32, bool) {
 	return rec.Value.(*spec.Event).Count, true
 }
 
-func TestEventsAreWrittenInBatchesTheLastOfANameCounts(t *testing.T) {
+func TestEventsAreBatchedAndLatestVersionWins(t *testing.T) {
 	bubble(t, func(w *Writer, s *counted, run func()) {
 		for i := range store.MaxOps + 1 {
 			w.Write(event(fmt.Sprint("e", i), 1))
@@ -125,7 +125,7 @@ func TestAnEventLivesOneToTwoHoursWithoutAnythingBeingKeptAlive(t *testing.T) {
 	})
 }
 
-func TestALeaseThatIsGoneIsMadeAnew(t *testing.T) {
+func TestExpiredLeaseIsReplaced(t *testing.T) {
 	bubble(t, func(w *Writer, s *counted, run func()) {
 		run()
 		w.Write(event("a", 1))
@@ -163,7 +163,7 @@ func TestAFullQueueDropsTheNewestAndCountsThem(t *testing.T) {
 	})
 }
 
-func TestEventsThatCannotBeWrittenHoldNoOther(t *testing.T) {
+func TestFailedWriteDoesNotBlockLaterEvents(t *testing.T) {
 	bubble(t, func(w *Writer, s *counted, run func()) {
 		run()
 		s.fail = store.ErrFull

@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestVerdictsAtTheirEdges(t *testing.T) {
+func TestVerdictEdgeCases(t *testing.T) {
 	silent := Witness{Member: "w0", Guard: GuardSilent}
 	for _, c := range []struct {
 		name  string
@@ -28,7 +28,7 @@ func TestVerdictsAtTheirEdges(t *testing.T) {
 			f := newFleet(4, 1)
 			f.silent["n1"] = true
 			c.signs(f.node("n1"))
-			f.look(MaxRenewalAge + 100*ms)
+			f.tick(MaxRenewalAge + 100*ms)
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s", got, c.want)
 			}
@@ -36,7 +36,7 @@ func TestVerdictsAtTheirEdges(t *testing.T) {
 	}
 }
 
-func TestALittleLatenessForgivesNothing(t *testing.T) {
+func TestSmallLoopLagIsNotCompensated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.late, f.silent["n1"] = MaxLoopLag, true
 	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
@@ -44,23 +44,23 @@ func TestALittleLatenessForgivesNothing(t *testing.T) {
 	}
 }
 
-func TestGreatLatenessForgivesNothingThatIsToCome(t *testing.T) {
+func TestLoopLagDoesNotExcuseFutureSilence(t *testing.T) {
 	f := newFleet(3, 1)
 	f.late = time.Hour
-	f.look(time.Hour)
+	f.tick(time.Hour)
 	f.late, f.silent["n1"] = 0, true
 	if f.pass(MaxRenewalAge + 200*ms); f.node("n1").Stored != spec.VerdictUnreachable {
 		t.Errorf("verdict %s: an hour's sleep is no hour's grace", f.node("n1").Stored)
 	}
 }
 
-func TestAFlappingNodeIsKeptOutForHalfAnHourAtMost(t *testing.T) {
+func TestFlappingPenaltyIsAtMostHalfAnHour(t *testing.T) {
 	f := newFleet(3, 1)
 	for range 9 {
 		f.cut("n1", GuardRefused)
-		f.look(sec)
-		f.back("n1")
-		f.look(sec)
+		f.tick(sec)
+		f.reconnect("n1")
+		f.tick(sec)
 	}
 	if f.pass(maxFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("let in too early")
@@ -70,14 +70,14 @@ func TestAFlappingNodeIsKeptOutForHalfAnHourAtMost(t *testing.T) {
 	}
 }
 
-func TestAMachinesOwnWordConfirmsItsLoss(t *testing.T) {
+func TestResponseOfMachineConfirmsItsLoss(t *testing.T) {
 	for _, g := range []GuardResult{GuardRefused, GuardNothingLeft} {
 		f := newFleet(9, 1)
 		f.pass(sec)
 		for i := range 4 {
 			f.cut(f.nodes[i].Node, g)
 		}
-		if p := f.look(500 * ms); p.Frozen != "" || len(p.Evacuate) != 4 || p.MovesPerSecond == 0 {
+		if p := f.tick(500 * ms); p.Frozen != "" || len(p.Evacuate) != 4 || p.MovesPerSecond == 0 {
 			t.Errorf("guard %d: frozen %q, leave %v, %d a second", g, p.Frozen, p.Evacuate, p.MovesPerSecond)
 		}
 	}
@@ -86,38 +86,38 @@ func TestAMachinesOwnWordConfirmsItsLoss(t *testing.T) {
 func TestAFreezeThawsWhenALostNodesMachineAnswers(t *testing.T) {
 	f := freeze(t)
 	f.pass(2 * time.Minute)
-	f.node("n1").Guard = GuardAgentRuns // cut off from us, yet alive
-	if p := f.look(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
+	f.node("n1").Guard = GuardAgentRuns // alive, but cut off from the coordinator
+	if p := f.tick(100 * ms); p.Frozen != "" || len(p.Evacuate) != 3 || p.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
 	}
 }
 
-func TestWhoResumesHasAMinute(t *testing.T) {
+func TestResumeDisablesBreakerForOneMinute(t *testing.T) {
 	f := freeze(t)
 	f.Resume(f.now)
-	f.look(10 * sec)
+	f.tick(10 * sec)
 	for i := 4; i < 8; i++ {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if p := f.look(500 * ms); p.Frozen != "" || len(p.Evacuate) != 8 {
+	if p := f.tick(500 * ms); p.Frozen != "" || len(p.Evacuate) != 8 {
 		t.Errorf("frozen %q, leave %v", p.Frozen, p.Evacuate)
 	}
 }
 
-// What a coordinator that has just started does with a node that answers its guard but does not come back to it.
-func TestARestartedCoordinatorLeavesANodeThatIsCutOffOnceItsLeaseIsOver(t *testing.T) {
+// The node's guard responds, but its agent never reconnects to the restarted coordinator.
+func TestRestartedCoordinatorEvacuatesCutOffNodeAfterLeaseExpiry(t *testing.T) {
 	f := newFleet(3, 1)
 	f.restart()
-	f.look(0)
-	f.back("n2")
-	f.back("n3")
+	f.tick(0)
+	f.reconnect("n2")
+	f.reconnect("n3")
 	s := f.node("n1")
 	s.Guard = GuardAgentRuns
 	if f.pass(lease + reconnectWait); s.Stored != spec.VerdictUnreachable || len(f.plan.Evacuate) != 0 {
 		t.Errorf("%s, leave %v: its lease may live", s.Stored, f.plan.Evacuate)
 	}
 	s.LeaseExpired = true
-	if f.look(100 * ms); s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
+	if f.tick(100 * ms); s.Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
 		t.Errorf("%s, leave %v", s.Stored, f.plan.Evacuate)
 	}
 }

@@ -20,19 +20,19 @@ const (
 	grace = 10 * sec
 )
 
-// fleet drives a Tracker: signs are kept from one look to the next, and what Decide stores is stored.
+// fleet drives a Tracker. It keeps the signals between calls of Decide and applies the status writes of each plan.
 type fleet struct {
 	Tracker
 	now    time.Duration
 	nodes  []Signals
-	silent map[string]bool // nodes that say nothing from now on
+	silent map[string]bool // nodes that have stopped renewing
 	late   time.Duration
 	free   int
 	plan   Plan
 	writes int
 }
 
-// newFleet has n Ready nodes with a pod each on machines of their own, spread over so many domains. Its coordinator has heard them for a while.
+// newFleet returns n Ready nodes with one pod each, on separate machines and spread over the given number of zones.
 func newFleet(n, domains int) *fleet {
 	f := &fleet{now: 1000*sec - 2*reconnectWait, silent: map[string]bool{}, free: 100}
 	for i := range n {
@@ -44,8 +44,8 @@ func newFleet(n, domains int) *fleet {
 			Node: fmt.Sprint("n", i+1), Domain: domain, Connected: true, LastSeen: f.now, Member: "alive", Responded: -1, HasPods: true, Stored: spec.VerdictReady,
 		})
 	}
-	f.look(0)
-	f.look(2 * reconnectWait)
+	f.tick(0)
+	f.tick(2 * reconnectWait)
 	return f
 }
 
@@ -58,8 +58,8 @@ func (f *fleet) node(name string) *Signals {
 	panic(name)
 }
 
-// look decides after d.
-func (f *fleet) look(d time.Duration) Plan {
+// tick advances the clock by d and calls Decide.
+func (f *fleet) tick(d time.Duration) Plan {
 	f.now += d
 	for i := range f.nodes {
 		if s := &f.nodes[i]; s.Connected && !f.silent[s.Node] {
@@ -75,15 +75,15 @@ func (f *fleet) look(d time.Duration) Plan {
 	return f.plan
 }
 
-// pass looks every 100 ms for d.
+// pass calls Decide every 100 ms for d.
 func (f *fleet) pass(d time.Duration) Plan {
 	for end := f.now + d; f.now < end; {
-		f.look(100 * ms)
+		f.tick(100 * ms)
 	}
 	return f.plan
 }
 
-// cut breaks a node's session and silences it; its guard says g, and so many witnesses of these domains hear nothing.
+// cut disconnects a node, sets its guard result to g, and adds a silent witness from each of the given zones.
 func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	s := f.node(name)
 	f.silent[name], s.Connected, s.Guard, s.Member = true, false, g, "dead"
@@ -93,8 +93,8 @@ func (f *fleet) cut(name string, g GuardResult, witnesses ...string) {
 	}
 }
 
-// back brings a node back.
-func (f *fleet) back(name string) {
+// reconnect makes a node healthy again.
+func (f *fleet) reconnect(name string) {
 	s := f.node(name)
 	delete(f.silent, name)
 	s.Connected, s.LastSeen, s.Guard, s.Witnesses, s.Responded, s.Member = true, f.now, GuardUnknown, nil, -1, "alive"
@@ -121,7 +121,7 @@ func TestVerdicts(t *testing.T) {
 		{"in time, though dead to the gossip", func(s *Signals) { s.Member = "dead" }, sec, spec.VerdictReady, ""},
 		{"late", func(*Signals) {}, 1700 * ms, spec.VerdictUnreachable, ""},
 		{"session down", down, 100 * ms, spec.VerdictUnreachable, ""},
-		{"session down, and nobody has answered yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
+		{"session down, and no witness has responded yet", func(s *Signals) { s.Connected, s.Guard = false, GuardSilent }, sec, spec.VerdictUnreachable, ""},
 		{"the guard says that the agent runs", func(s *Signals) { s.Connected, s.Guard = false, GuardAgentRuns }, 5 * sec, spec.VerdictUnreachable, ""},
 		{"so for longer than its lease", func(s *Signals) { s.Connected, s.Guard, s.LeaseExpired = false, GuardAgentRuns, true }, 13 * sec, spec.VerdictLost, "Lost"},
 		{"a witness hears the agent", func(s *Signals) {
@@ -151,7 +151,7 @@ func TestVerdicts(t *testing.T) {
 			f := newFleet(4, 1)
 			f.silent["n1"] = true
 			c.signs(f.node("n1"))
-			p := f.look(c.after)
+			p := f.tick(c.after)
 			if got := f.node("n1").Stored; got != c.want {
 				t.Errorf("verdict %s, want %s: %+v", got, c.want, p.Status["n1"])
 			}
@@ -186,17 +186,17 @@ func TestPodsShowThatTheirNodeIsUnreachableAfterThreeSeconds(t *testing.T) {
 		if got := f.node("n1").StoredNotReady; got != c.want {
 			t.Errorf("guard %d after %v: %v, want %v", c.guard, c.after, got, c.want)
 		}
-		f.back("n1")
-		if f.look(100 * ms); f.node("n1").StoredNotReady || f.node("n1").Stored != spec.VerdictReady {
+		f.reconnect("n1")
+		if f.tick(100 * ms); f.node("n1").StoredNotReady || f.node("n1").Stored != spec.VerdictReady {
 			t.Errorf("back, yet %+v", f.node("n1"))
 		}
 	}
 }
 
-func TestTheGraceOfAnAgentThatWasOnlyCutOffBeginsWhenItStops(t *testing.T) {
+func TestAgentGraceOfCutOffNodeStartsWhenAgentStops(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)
-	f.pass(3 * grace) // under a long lease
+	f.pass(3 * grace) // the lease has not expired yet
 	f.node("n1").Guard = GuardAgentDown
 	if f.pass(grace - 200*ms); f.node("n1").Stored != spec.VerdictAgentDown || len(f.plan.Evacuate) > 0 {
 		t.Errorf("within the grace: %s, pods leave %v", f.node("n1").Stored, f.plan.Evacuate)
@@ -206,47 +206,47 @@ func TestTheGraceOfAnAgentThatWasOnlyCutOffBeginsWhenItStops(t *testing.T) {
 	}
 }
 
-func TestThatPodsAreNotReadyIsWrittenUntilItIsStored(t *testing.T) {
+func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)
 	f.pass(NotReadyAfter + 100*ms)
 	f.node("n1").StoredNotReady = false // the write has failed
-	if f.look(100 * ms); !f.node("n1").StoredNotReady {
+	if f.tick(100 * ms); !f.node("n1").StoredNotReady {
 		t.Error("it is not written again")
 	}
 }
 
-func TestACauseIsWrittenUntilItIsStored(t *testing.T) {
+func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	f := newFleet(3, 1)
 	s := f.node("n1")
 	s.Member = "dead"
-	f.look(100 * ms)
+	f.tick(100 * ms)
 	if s.StoredCause == "" {
 		t.Fatal("that the gossip calls a Ready node dead is not said")
 	}
 	s.StoredCause = "" // the write has failed
-	if f.look(100 * ms); s.StoredCause == "" {
+	if f.tick(100 * ms); s.StoredCause == "" {
 		t.Error("it is not written again")
 	}
 	s.Member = "alive"
 	f.Tracker = Tracker{} // a restart of the coordinator
-	if f.look(100 * ms); s.StoredCause != "" {
+	if f.tick(100 * ms); s.StoredCause != "" {
 		t.Errorf("it still says %q after a restart", s.StoredCause)
 	}
 	s.Connected, s.Guard = false, GuardAgentRuns
 	f.silent["n1"] = true
 	f.pass(MaxRenewalAge + 500*ms)
-	s.StoredCause = "session down" // as before it was known to be cut off
-	if f.look(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
+	s.StoredCause = "session down" // the cause from before the guard responded
+	if f.tick(100 * ms); !strings.Contains(s.StoredCause, "cut off") {
 		t.Errorf("%s: %q, want it cut off", s.Stored, s.StoredCause)
 	}
 	f.Tracker, f.writes = Tracker{}, 0
-	if f.look(100 * ms); f.writes != 0 {
+	if f.tick(100 * ms); f.writes != 0 {
 		t.Errorf("%d writes after another restart: %q", f.writes, s.StoredCause)
 	}
 }
 
-func TestASteadyFleetIsNotWritten(t *testing.T) {
+func TestSteadyFleetCausesNoWrites(t *testing.T) {
 	f := newFleet(5, 1)
 	f.cut("n5", GuardRefused)
 	f.pass(sec)
@@ -256,11 +256,11 @@ func TestASteadyFleetIsNotWritten(t *testing.T) {
 	}
 }
 
-func TestNobodyIsLateBecauseThisCoordinatorWas(t *testing.T) {
+func TestLoopLagDoesNotMakeNodesLate(t *testing.T) {
 	f := newFleet(3, 1)
 	f.silent["n1"], f.silent["n2"], f.silent["n3"] = true, true, true
 	f.late = 5 * sec
-	if f.look(5 * sec); len(f.plan.Status) != 0 {
+	if f.tick(5 * sec); len(f.plan.Status) != 0 {
 		t.Errorf("after a sleep of its own: %+v", f.plan.Status)
 	}
 	f.late = 0
@@ -269,7 +269,7 @@ func TestNobodyIsLateBecauseThisCoordinatorWas(t *testing.T) {
 	}
 }
 
-// restart is a new leader, of a new run, on the same stored verdicts.
+// restart simulates a coordinator restart, which keeps only the stored statuses.
 func (f *fleet) restart() {
 	f.Tracker = Tracker{}
 	for i := range f.nodes {
@@ -279,18 +279,18 @@ func (f *fleet) restart() {
 	}
 }
 
-func TestARestartedCoordinatorFlipsNoVerdictOfAgentsThatComeBack(t *testing.T) {
+func TestRestartKeepsVerdictsOfReconnectingAgents(t *testing.T) {
 	f := newFleet(3, 1)
 	f.restart()
 	f.writes = 0
-	f.look(0)
+	f.tick(0)
 	if f.plan.Check["n1"] == 0 {
-		t.Error("its guard isn't asked meanwhile")
+		t.Error("its guard is not checked during the wait")
 	}
 	f.node("n1").Guard, f.node("n2").Guard, f.node("n3").Guard = GuardAgentRuns, GuardAgentRuns, GuardAgentRuns
 	f.pass(4800 * ms)
 	for _, n := range []string{"n1", "n2", "n3"} {
-		f.back(n)
+		f.reconnect(n)
 	}
 	f.pass(sec)
 	if f.writes != 0 {
@@ -298,22 +298,22 @@ func TestARestartedCoordinatorFlipsNoVerdictOfAgentsThatComeBack(t *testing.T) {
 	}
 }
 
-func TestALargeFleetHasTheTimeItTakesToComeBackButNotForEver(t *testing.T) {
+func TestReconnectWaitIsExtendedButLimited(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes, back int
 		every       time.Duration
 		unreachable time.Duration // after the restart, 0 for never
 	}{
-		"all come back one by one":                     {7, 7, 4 * sec, 0},
-		"one does not, and the others have":            {11, 10, 800 * ms, 8*sec + reconnectWait},
-		"there is too long a pause":                    {10, 10, reconnectWait + 200*ms, reconnectWait},
-		"there is no end of those who still come":      {40, 40, 4 * sec, maxReconnectWait},
-		"nobody comes, though the guards say they run": {3, 0, sec, reconnectWait},
+		"all come back one by one":                {7, 7, 4 * sec, 0},
+		"one does not, and the others have":       {11, 10, 800 * ms, 8*sec + reconnectWait},
+		"there is too long a pause":               {10, 10, reconnectWait + 200*ms, reconnectWait},
+		"there is no end of those who still come": {40, 40, 4 * sec, maxReconnectWait},
+		"running agents never reconnect":          {3, 0, sec, reconnectWait},
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
 		f.writes = 0
-		f.look(0)
+		f.tick(0)
 		for i := range f.nodes {
 			f.nodes[i].Guard = GuardAgentRuns
 		}
@@ -321,9 +321,9 @@ func TestALargeFleetHasTheTimeItTakesToComeBackButNotForEver(t *testing.T) {
 		for f.now-begun < maxReconnectWait+15*sec && fell == 0 {
 			if f.now-begun >= time.Duration(back+1)*c.every && back < c.back {
 				back++
-				f.back(fmt.Sprint("n", back))
+				f.reconnect(fmt.Sprint("n", back))
 			}
-			if f.look(100 * ms); f.writes > 0 {
+			if f.tick(100 * ms); f.writes > 0 {
 				fell = f.now - begun
 			}
 		}
@@ -333,28 +333,28 @@ func TestALargeFleetHasTheTimeItTakesToComeBackButNotForEver(t *testing.T) {
 	}
 }
 
-func TestTheFirstOfThousandsHasLongerToComeBack(t *testing.T) {
+func TestReconnectWaitGrowsWithFleetSize(t *testing.T) {
 	const nodes = 2000
 	f := newFleet(nodes, 1)
 	f.restart()
 	f.writes = 0
-	f.look(0)
+	f.tick(0)
 	for i := range f.nodes {
 		f.nodes[i].Guard = GuardAgentRuns
 	}
-	most := reconnectWait + nodes*reconnectWaitPerNode
-	if f.pass(most - 200*ms); f.writes != 0 {
-		t.Errorf("%d verdicts written within %v", f.writes, most)
+	limit := reconnectWait + nodes*reconnectWaitPerNode
+	if f.pass(limit - 200*ms); f.writes != 0 {
+		t.Errorf("%d verdicts written within %v", f.writes, limit)
 	}
 	if f.pass(400 * ms); f.writes != nodes {
-		t.Errorf("%d verdicts written after %v, though nobody has come", f.writes, most)
+		t.Errorf("%d verdicts written after %v, though no agent has reconnected", f.writes, limit)
 	}
 }
 
 func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes    int
-		expected bool // one more comes back at each look
+		expected bool // one more node reconnects in each pass
 		member   string
 		patient  time.Duration
 	}{
@@ -365,14 +365,14 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	} {
 		f := newFleet(c.nodes, 1)
 		f.restart()
-		f.look(0)
-		f.back("n1")
-		f.look(100 * ms)
+		f.tick(0)
+		f.reconnect("n1")
+		f.tick(100 * ms)
 		if !c.expected {
 			for i := 2; i <= c.nodes; i++ {
-				f.back(fmt.Sprint("n", i))
+				f.reconnect(fmt.Sprint("n", i))
 			}
-			f.look(100 * ms)
+			f.tick(100 * ms)
 			f.pass(maxGrace)
 		}
 		s := f.node("n1")
@@ -380,9 +380,9 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 		heard := f.now
 		for i := 2; s.Stored == spec.VerdictReady && f.now-heard < time.Minute; i++ {
 			if c.expected && i <= c.nodes {
-				f.back(fmt.Sprint("n", i))
+				f.reconnect(fmt.Sprint("n", i))
 			}
-			f.look(100 * ms)
+			f.tick(100 * ms)
 		}
 		if d := f.now - heard - c.patient; d < 0 || d > 200*ms {
 			t.Errorf("%s: it was unreachable after %v, want %v", name, f.now-heard, c.patient)
@@ -390,13 +390,13 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	}
 }
 
-func TestASilentGuardIsNoSignWhileThousandsComeBack(t *testing.T) {
+func TestSilentGuardIsToleratedWhileThousandsReconnect(t *testing.T) {
 	for name, c := range map[string]struct {
 		nodes  int
 		member string
-		after  time.Duration // the restart
+		after  time.Duration // time since the restart
 	}{
-		"one of thousands":                 {2000, "alive", 4*sec + reconnectWait}, // the others come for 4 s
+		"one of thousands":                 {2000, "alive", 4*sec + reconnectWait}, // the other nodes keep reconnecting for 4 s
 		"one of a few":                     {20, "alive", MaxRenewalAge},
 		"the gossip knows that it is dead": {2000, "dead", MaxRenewalAge},
 	} {
@@ -404,11 +404,11 @@ func TestASilentGuardIsNoSignWhileThousandsComeBack(t *testing.T) {
 		f.restart()
 		s := f.node("n1")
 		s.Guard, s.Member = GuardSilent, c.member
-		f.look(0)
+		f.tick(0)
 		begun := f.now
-		for i := 2; s.Stored == spec.VerdictReady && f.now-begun < time.Minute; f.look(100 * ms) {
+		for i := 2; s.Stored == spec.VerdictReady && f.now-begun < time.Minute; f.tick(100 * ms) {
 			for ; i <= c.nodes && time.Duration(i)*4*sec <= (f.now-begun)*time.Duration(c.nodes); i++ {
-				f.back(fmt.Sprint("n", i))
+				f.reconnect(fmt.Sprint("n", i))
 			}
 		}
 		if d := f.now - begun - c.after; d < 0 || d > 300*ms {
@@ -417,12 +417,12 @@ func TestASilentGuardIsNoSignWhileThousandsComeBack(t *testing.T) {
 	}
 }
 
-func TestARestartedCoordinatorStillFindsWhoDiedMeanwhile(t *testing.T) {
+func TestRestartedCoordinatorDetectsNodesThatDiedDuringRestart(t *testing.T) {
 	f := newFleet(3, 1)
 	f.restart()
-	f.look(0)
-	f.back("n2")
-	f.back("n3")
+	f.tick(0)
+	f.reconnect("n2")
+	f.reconnect("n3")
 	f.cut("n1", GuardSilent, "", "")
 	f.pass(MaxRenewalAge + 200*ms)
 	if f.node("n1").Stored != spec.VerdictLost || f.plan.Evacuate["n1"] == "" {
@@ -430,14 +430,14 @@ func TestARestartedCoordinatorStillFindsWhoDiedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestAnInheritedVerdictStandsButMovesNothingUntilSomebodyWasAsked(t *testing.T) {
+func TestInheritedVerdictMovesNoPodsUntilRechecked(t *testing.T) {
 	f := newFleet(3, 1)
 	f.cut("n1", GuardSilent, "", "")
 	f.pass(sec)
 	f.restart()
-	f.look(0)
+	f.tick(0)
 	for _, n := range []string{"n2", "n3"} {
-		f.back(n)
+		f.reconnect(n)
 	}
 	s := f.node("n1")
 	for _, g := range []GuardResult{GuardUnknown, GuardSilent} { // the witnesses have not answered
@@ -447,12 +447,12 @@ func TestAnInheritedVerdictStandsButMovesNothingUntilSomebodyWasAsked(t *testing
 		}
 	}
 	f.cut("n1", GuardSilent, "", "")
-	if f.look(100 * ms); f.plan.Evacuate["n1"] == "" {
+	if f.tick(100 * ms); f.plan.Evacuate["n1"] == "" {
 		t.Error("confirmed, and nothing may leave")
 	}
 }
 
-func TestANodeWithoutPodsIsLeftByNobody(t *testing.T) {
+func TestNodeWithoutPodsIsNotEvacuated(t *testing.T) {
 	f := newFleet(3, 1)
 	f.node("n1").HasPods = false
 	f.cut("n1", GuardRefused)
@@ -461,22 +461,22 @@ func TestANodeWithoutPodsIsLeftByNobody(t *testing.T) {
 	}
 }
 
-func TestANodeLostThreeTimesGetsNoPodsForAWhileAndThenTwiceAsLong(t *testing.T) {
+func TestFlappingPenaltyStartsAtThirdLossAndDoubles(t *testing.T) {
 	f := newFleet(3, 1)
 	lose := func() {
 		f.cut("n1", GuardRefused)
 		f.pass(sec)
-		f.node("n1").Guard = GuardAgentRuns // it answers for a moment: still the same absence
-		f.look(100 * ms)
+		f.node("n1").Guard = GuardAgentRuns // a brief response does not start a new outage
+		f.tick(100 * ms)
 		f.node("n1").Guard = GuardRefused
-		f.look(100 * ms)
-		f.back("n1")
-		f.look(100 * ms)
+		f.tick(100 * ms)
+		f.reconnect("n1")
+		f.tick(100 * ms)
 	}
 	flaps := func() time.Duration {
 		begin := f.now
 		for f.plan.Flapping["n1"] && f.now-begin < time.Hour {
-			f.look(sec)
+			f.tick(sec)
 		}
 		return f.now - begin
 	}
@@ -503,13 +503,13 @@ func TestANodeLostThreeTimesGetsNoPodsForAWhileAndThenTwiceAsLong(t *testing.T) 
 	}
 }
 
-func TestAFlappingNodeIsKeptOutFromWhenItIsBack(t *testing.T) {
+func TestFlappingPenaltyCountsFromReconnect(t *testing.T) {
 	f := newFleet(3, 1)
 	for range 3 {
 		f.cut("n1", GuardRefused)
 		f.pass(100 * sec)
-		f.back("n1")
-		f.look(100 * ms)
+		f.reconnect("n1")
+		f.tick(100 * ms)
 	}
 	if f.pass(minFlapPenalty - sec); !f.plan.Flapping["n1"] {
 		t.Error("let in too early")
@@ -519,25 +519,25 @@ func TestAFlappingNodeIsKeptOutFromWhenItIsBack(t *testing.T) {
 	}
 }
 
-func TestPodsOnceShownAsNotReadyStaySoWhileTheirNodeIsNot(t *testing.T) {
+func TestPodsStayNotReadyUntilTheirNodeIsReady(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardRefused)
-	f.look(500 * ms)
+	f.tick(500 * ms)
 	f.node("n1").Guard = GuardAgentRuns
-	if f.look(100 * ms); f.node("n1").Stored != spec.VerdictUnreachable || !f.node("n1").StoredNotReady {
+	if f.tick(100 * ms); f.node("n1").Stored != spec.VerdictUnreachable || !f.node("n1").StoredNotReady {
 		t.Errorf("%s, not ready %v", f.node("n1").Stored, f.node("n1").StoredNotReady)
 	}
 }
 
-// The brake's table: how many nodes of how many domains are lost, what the others say, and whether that freezes.
-func TestTheBrake(t *testing.T) {
+// Each case loses some nodes of a fleet, and checks whether failover is frozen or rate-limited.
+func TestCircuitBreaker(t *testing.T) {
 	for _, c := range []struct {
 		nodes, domains, lost int
-		confirmed            bool // by all that are left, not only by one
+		confirmed            bool // by all remaining nodes instead of just one
 		frozen               bool
 		paced                bool
 	}{
-		{1, 1, 1, false, true, false}, // all: this coordinator hears no other machine
+		{1, 1, 1, false, true, false}, // the coordinator reaches no other machine
 		{2, 1, 1, true, false, false},
 		{2, 1, 2, false, true, false},
 		{3, 1, 1, true, false, false},
@@ -545,14 +545,14 @@ func TestTheBrake(t *testing.T) {
 		{3, 1, 3, false, true, false},
 		{3, 3, 2, true, false, false},
 		{3, 3, 3, false, true, false},
-		{6, 1, 2, false, false, false}, // not more than two
+		{6, 1, 2, false, false, false}, // a mass loss needs more than two nodes
 		{6, 1, 3, true, false, true},
 		{6, 1, 3, false, true, false},
 		{6, 3, 2, true, false, false}, // a zone without power
 		{6, 3, 3, true, false, true},
-		{6, 3, 4, true, true, false}, // it reaches fewer than half itself
+		{6, 3, 4, true, true, false}, // the coordinator reaches fewer than half of the nodes
 		{6, 1, 6, false, true, false},
-		{9, 3, 3, false, false, false}, // not more than a third
+		{9, 3, 3, false, false, false}, // a mass loss needs more than a third of the nodes
 		{9, 3, 4, true, false, true},
 		{9, 3, 4, false, true, false},
 		{9, 1, 4, true, false, true},
@@ -591,14 +591,14 @@ func TestTheBrake(t *testing.T) {
 }
 
 func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
-	// Two nodes of zone0 and two of zone1 are lost; one of each is left, and three of zone2. So four are of other domains.
+	// zone0 and zone1 each lose two of their three nodes. So each lost node has four possible witnesses in other zones.
 	for _, c := range []struct {
 		witnesses []string
 		frozen    bool
 	}{
 		{[]string{"zone2", "zone2"}, false},
 		{[]string{"zone2"}, true},
-		{[]string{"zone2", "zone0"}, true}, // n1's own domain says nothing about n1, and n2's nothing about n2
+		{[]string{"zone2", "zone0"}, true}, // witnesses in the lost node's own zone do not count
 	} {
 		f := newFleet(9, 3)
 		f.pass(sec)
@@ -609,14 +609,14 @@ func TestHalfOfTheOtherDomainsConfirmALoss(t *testing.T) {
 			}
 			f.cut(n, GuardSilent, w...)
 		}
-		if p := f.look(500 * ms); (p.Frozen != "") != c.frozen {
+		if p := f.tick(500 * ms); (p.Frozen != "") != c.frozen {
 			t.Errorf("confirmed by %v: frozen %q", c.witnesses, p.Frozen)
 		}
 	}
 }
 
-func TestALittleLessThanHalfIsNotEnough(t *testing.T) {
-	for confirm, frozen := range map[int]bool{3: true, 4: false} { // of seven members of other domains
+func TestFewerThanHalfDoNotConfirmALoss(t *testing.T) {
+	for confirm, frozen := range map[int]bool{3: true, 4: false} { // out of seven members in other zones
 		f := newFleet(12, 3)
 		f.pass(sec)
 		var w []string
@@ -626,36 +626,36 @@ func TestALittleLessThanHalfIsNotEnough(t *testing.T) {
 		for _, n := range []string{"n1", "n4", "n7", "n10", "n2"} {
 			f.cut(n, GuardSilent, w...)
 		}
-		if p := f.look(500 * ms); (p.Frozen != "") != frozen {
+		if p := f.tick(500 * ms); (p.Frozen != "") != frozen {
 			t.Errorf("%d of seven: frozen %q", confirm, p.Frozen)
 		}
 	}
 	f := freeze(t)
 	for i := range 4 {
-		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five that are left
+		f.cut(f.nodes[i].Node, GuardSilent, "", "") // two of the five remaining nodes confirm
 	}
-	if f.look(100 * ms); f.plan.Frozen == "" {
+	if f.tick(100 * ms); f.plan.Frozen == "" {
 		t.Error("two of five")
 	}
 }
 
-func TestAFewOfManyConfirmALoss(t *testing.T) {
+func TestSampleOfWitnessesConfirmsLossInLargeFleet(t *testing.T) {
 	for _, domains := range []int{1, 3} {
-		for confirm, frozen := range map[int]bool{7: true, 8: false} { // of the fifteen that are asked
+		for confirm, frozen := range map[int]bool{7: true, 8: false} { // out of 15 witnesses
 			f := newFleet(300, domains)
 			f.pass(sec)
 			w := slices.Repeat([]string{"elsewhere"}, confirm)
 			for i := range 110 {
 				f.cut(f.nodes[i].Node, GuardSilent, w...)
 			}
-			if p := f.look(500 * ms); (p.Frozen != "") != frozen || p.Check["n1"] > 15 {
+			if p := f.tick(500 * ms); (p.Frozen != "") != frozen || p.Check["n1"] > 15 {
 				t.Errorf("%d domains, %d confirm: frozen %q, %d are asked", domains, confirm, p.Frozen, p.Check["n1"])
 			}
 		}
 	}
 }
 
-// freeze is a fleet of nine, frozen by four losses that one of the others confirms.
+// freeze returns a fleet of nine nodes in which failover is frozen, because four are lost and only one witness confirms it.
 func freeze(t *testing.T) *fleet {
 	t.Helper()
 	f := newFleet(9, 1)
@@ -663,7 +663,7 @@ func freeze(t *testing.T) *fleet {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
-	if f.look(500 * ms); f.plan.Frozen == "" {
+	if f.tick(500 * ms); f.plan.Frozen == "" {
 		t.Fatal("not frozen")
 	}
 	return f
@@ -682,7 +682,7 @@ func TestAFreezeOutlastsItsWindow(t *testing.T) {
 func TestAFreezeThawsWhenEnoughAnswer(t *testing.T) {
 	f := freeze(t)
 	f.pass(2 * time.Minute)
-	f.back("n1")
+	f.reconnect("n1")
 	if f.pass(sec); f.plan.Frozen != "" || len(f.plan.Evacuate) != 3 || f.plan.Evacuate["n1"] != "" {
 		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
@@ -693,12 +693,12 @@ func TestAFreezeThawsWhenTheLossIsConfirmed(t *testing.T) {
 	for i := range 4 {
 		f.cut(f.nodes[i].Node, GuardSilent, "", "", "")
 	}
-	if f.look(100 * ms); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
+	if f.tick(100 * ms); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond == 0 {
 		t.Errorf("frozen %q, leave %v, %d a second", f.plan.Frozen, f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 }
 
-func TestAFreezeThawsWhenSomebodyResumes(t *testing.T) {
+func TestResumeUnfreezesFailover(t *testing.T) {
 	f := freeze(t)
 	if !f.Resume(f.now) {
 		t.Fatal("there was nothing to resume")
@@ -711,17 +711,17 @@ func TestAFreezeThawsWhenSomebodyResumes(t *testing.T) {
 	}
 }
 
-func TestAFreezeAndItsEndOutlastTheLeader(t *testing.T) {
+func TestFreezeAndResumeSurviveLeaderChange(t *testing.T) {
 	f := freeze(t)
 	f.pass(10 * time.Minute)
 	again := func() {
 		f.restart()
-		f.look(0)
+		f.tick(0)
 		for i := range f.nodes {
-			if f.look(100 * ms); i < 4 {
-				f.cut(f.nodes[i].Node, GuardSilent, "") // to one of the five that are left
+			if f.tick(100 * ms); i < 4 {
+				f.cut(f.nodes[i].Node, GuardSilent, "") // only one of the five remaining nodes confirms
 			} else {
-				f.back(f.nodes[i].Node)
+				f.reconnect(f.nodes[i].Node)
 			}
 		}
 		f.pass(2 * time.Minute)
@@ -730,18 +730,18 @@ func TestAFreezeAndItsEndOutlastTheLeader(t *testing.T) {
 		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.Resume(f.now)
-	f.look(100 * ms)
+	f.tick(100 * ms)
 	if again(); f.plan.Frozen != "" || len(f.plan.Evacuate) != 4 {
 		t.Errorf("resumed, then frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 }
 
-func TestAFreezeOutlastsARestartAfterWhichItsNodesAnswerOthersForAWhile(t *testing.T) {
+func TestFreezeSurvivesRestartWhileNodesAreCutOff(t *testing.T) {
 	f := newFleet(9, 1)
 	f.pass(sec)
 	cut := func(leaseOver bool) {
 		for i := range 6 {
-			f.cut(f.nodes[i].Node, GuardAgentRuns) // to us alone
+			f.cut(f.nodes[i].Node, GuardAgentRuns) // cut off from the coordinator only
 			f.nodes[i].LeaseExpired = leaseOver
 		}
 	}
@@ -750,11 +750,11 @@ func TestAFreezeOutlastsARestartAfterWhichItsNodesAnswerOthersForAWhile(t *testi
 		t.Fatal("not frozen")
 	}
 	f.restart()
-	f.look(0)
+	f.tick(0)
 	for i := 6; i < 9; i++ {
-		f.back(f.nodes[i].Node)
+		f.reconnect(f.nodes[i].Node)
 	}
-	cut(false) // a coordinator that has just begun knows of no lease that it is over
+	cut(false) // after a restart, leases count as valid again
 	f.pass(12 * sec)
 	cut(true)
 	if f.pass(sec); f.plan.Frozen == "" || len(f.plan.Evacuate) != 0 {
@@ -762,7 +762,7 @@ func TestAFreezeOutlastsARestartAfterWhichItsNodesAnswerOthersForAWhile(t *testi
 	}
 }
 
-func TestALargeLossMovesAtItsPaceHoweverOldItIs(t *testing.T) {
+func TestOldMassLossIsStillRateLimited(t *testing.T) {
 	confirm := func(f *fleet) {
 		for i := range 4 {
 			f.cut(f.nodes[i].Node, GuardSilent, "", "", "")
@@ -775,10 +775,10 @@ func TestALargeLossMovesAtItsPaceHoweverOldItIs(t *testing.T) {
 		t.Errorf("after a long freeze %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
 	}
 	f.restart()
-	f.look(0)
+	f.tick(0)
 	confirm(f)
 	for i := 4; i < 9; i++ {
-		f.back(f.nodes[i].Node)
+		f.reconnect(f.nodes[i].Node)
 	}
 	if f.pass(5 * sec); len(f.plan.Evacuate) != 4 || f.plan.MovesPerSecond != f.free/5 {
 		t.Errorf("under another leader %v leave, %d a second", f.plan.Evacuate, f.plan.MovesPerSecond)
@@ -789,7 +789,7 @@ func TestALargeLossMovesAtItsPaceHoweverOldItIs(t *testing.T) {
 	}
 }
 
-func TestWhatAWitnessHeardLongAgoCountsNoMore(t *testing.T) {
+func TestWitnessReportsExpire(t *testing.T) {
 	heard, silent := Witness{At: 100 * sec, AgentAnswered: true}, Witness{At: 100 * sec, Guard: GuardSilent}
 	for after, want := range map[time.Duration][4]bool{9 * sec: {false, false, false, true}, 14 * sec: {}, 15 * sec: {true, false, true, false}} {
 		now := 100*sec + after
@@ -799,12 +799,12 @@ func TestWhatAWitnessHeardLongAgoCountsNoMore(t *testing.T) {
 	}
 }
 
-// A zone of 110 among 300 nodes is lost to a coordinator, and 15 of the 190 others are asked each turn.
-func TestAFreezeGoesByWhatAFewOthersSayEachTurn(t *testing.T) {
+// The coordinator loses a zone with 110 of 300 nodes. Each round asks 15 of the other 190.
+func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
 		name         string
-		silent, mute int // of those others so many hear nothing, and so many never answer
+		silent, mute int // numbers of witnesses that confirm the loss, and that never respond
 		thaws        bool
 	}{
 		{"a rack is cut off with the coordinator", 20, 0, false},
@@ -814,7 +814,7 @@ func TestAFreezeGoesByWhatAFewOthersSayEachTurn(t *testing.T) {
 		f := newFleet(300, 1)
 		f.pass(sec)
 		thawed := false
-		for range 300 { // turns, or 50 minutes
+		for range 300 { // 300 rounds are 50 minutes
 			for i := range 110 {
 				var w []Witness
 				for _, m := range r.Perm(190)[:15] {
@@ -828,7 +828,7 @@ func TestAFreezeGoesByWhatAFewOthersSayEachTurn(t *testing.T) {
 				f.cut(f.nodes[i].Node, GuardSilent)
 				f.nodes[i].Witnesses, f.nodes[i].Responded, f.nodes[i].LeaseExpired = w, len(w), true
 			}
-			f.look(10 * sec)
+			f.tick(10 * sec)
 			thawed = thawed || f.plan.Frozen == "" && len(f.plan.Evacuate) > 0
 		}
 		if thawed != c.thaws {
@@ -837,15 +837,15 @@ func TestAFreezeGoesByWhatAFewOthersSayEachTurn(t *testing.T) {
 	}
 }
 
-func TestNodesThatAnEarlierLeaderWasInDoubtAboutCountForTheBrake(t *testing.T) {
+func TestBreakerCountsNodesUnreachableUnderPreviousLeader(t *testing.T) {
 	f := newFleet(6, 1)
 	for i := range 5 {
 		f.cut(f.nodes[i].Node, GuardUnknown)
 	}
-	f.look(500 * ms)
+	f.tick(500 * ms)
 	f.restart()
-	f.look(0)
-	f.back("n6")
+	f.tick(0)
+	f.reconnect("n6")
 	for i := range 5 {
 		f.cut(f.nodes[i].Node, GuardSilent, "")
 	}
@@ -854,7 +854,7 @@ func TestNodesThatAnEarlierLeaderWasInDoubtAboutCountForTheBrake(t *testing.T) {
 	}
 }
 
-func TestNodesLostEarlierAndDeletedOnesDoNotCountForTheBrake(t *testing.T) {
+func TestBreakerIgnoresOldLossesAndDeletedNodes(t *testing.T) {
 	f := newFleet(6, 1)
 	f.cut("n1", GuardRefused)
 	f.cut("n2", GuardRefused)
@@ -864,12 +864,12 @@ func TestNodesLostEarlierAndDeletedOnesDoNotCountForTheBrake(t *testing.T) {
 		t.Errorf("frozen %q, leave %v", f.plan.Frozen, f.plan.Evacuate)
 	}
 	f.nodes = f.nodes[2:]
-	if f.look(100 * ms); len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
+	if f.tick(100 * ms); len(f.plan.Evacuate) != 1 || f.Tracker.nodes["n1"] != nil {
 		t.Errorf("deleted nodes are remembered: %v", f.plan.Evacuate)
 	}
 }
 
-func TestTimingIsThatOfTheAbsence(t *testing.T) {
+func TestTimingDescribesCurrentOutage(t *testing.T) {
 	f := newFleet(3, 1)
 	if _, _, _, ok := f.Timing("n1"); ok {
 		t.Error("of a Ready node")
@@ -877,18 +877,18 @@ func TestTimingIsThatOfTheAbsence(t *testing.T) {
 	heard := f.now
 	f.cut("n1", GuardSilent)
 	f.node("n1").Member = "alive"
-	f.look(200 * ms)
+	f.tick(200 * ms)
 	f.cut("n1", GuardSilent, "", "")
-	f.look(300 * ms)
+	f.tick(300 * ms)
 	h, s, j, ok := f.Timing("n1")
 	if !ok || h != heard || s != heard+200*ms || j != heard+500*ms {
 		t.Errorf("heard %v, suspected %v, judged %v", h-heard, s-heard, j-heard)
 	}
 }
 
-// Whatever the signs, nothing leaves a node that is heard in time or whose agent is only down, nothing leaves while
-// frozen, and looking again at the same signs changes nothing, whatever a node that is heard in time holds.
-func TestNothingLeavesWithoutReason(t *testing.T) {
+// For any signals, pods never leave a node that is on time or AgentDown, and never move while failover is frozen. Repeating
+// Decide with the same signals changes nothing.
+func TestOnlyLostNodesAreEvacuated(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "nodes")
 		f := newFleet(n, rapid.IntRange(1, 3).Draw(t, "domains"))
@@ -897,7 +897,7 @@ func TestNothingLeavesWithoutReason(t *testing.T) {
 				s := &f.nodes[i]
 				switch rapid.IntRange(0, 9).Draw(t, "what") {
 				case 0:
-					f.back(s.Node)
+					f.reconnect(s.Node)
 				case 1:
 					var w []string
 					for range rapid.IntRange(0, 3).Draw(t, "witnesses") {
@@ -912,7 +912,7 @@ func TestNothingLeavesWithoutReason(t *testing.T) {
 					s.LeaseExpired = rapid.Bool().Draw(t, "over")
 				}
 			}
-			p := f.look(time.Duration(rapid.IntRange(1, 4000).Draw(t, "ms")) * ms)
+			p := f.tick(time.Duration(rapid.IntRange(1, 4000).Draw(t, "ms")) * ms)
 			if p.Frozen != "" && len(p.Evacuate) > 0 {
 				t.Fatalf("%v leave while frozen", p.Evacuate)
 			}
@@ -932,10 +932,10 @@ func TestNothingLeavesWithoutReason(t *testing.T) {
 			}
 			for i := range f.nodes {
 				if s := &f.nodes[i]; s.OnTime(f.now) {
-					s.HasPods = !s.HasPods // nobody asks
+					s.HasPods = !s.HasPods // must not matter for a node that is on time
 				}
 			}
-			again := f.look(0)
+			again := f.tick(0)
 			if len(again.Status) != 0 || !maps.Equal(again.Evacuate, p.Evacuate) || again.Frozen != p.Frozen {
 				t.Fatalf("a second look changes: %+v, then %+v", p, again)
 			}
@@ -946,8 +946,8 @@ func TestNothingLeavesWithoutReason(t *testing.T) {
 	})
 }
 
-// Progress: a machine that is dead to everyone is left within 2.5 s, unless the brake holds.
-func TestADeadMachineIsLeftSoon(t *testing.T) {
+// A machine that no member can reach is evacuated within 2.5 s, unless failover is frozen.
+func TestDeadMachineIsEvacuatedQuickly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 9).Draw(t, "nodes")
 		f := newFleet(n, rapid.IntRange(1, 3).Draw(t, "domains"))
@@ -966,7 +966,7 @@ func TestADeadMachineIsLeftSoon(t *testing.T) {
 		up := s.Connected
 		f.cut(name, GuardSilent, w...)
 		s.Connected, s.Member = up, "suspect"
-		if f.look(800 * ms); f.plan.Evacuate[name] == "" {
+		if f.tick(800 * ms); f.plan.Evacuate[name] == "" {
 			t.Fatalf("not left: %+v", s)
 		}
 	})

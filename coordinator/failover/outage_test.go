@@ -12,35 +12,35 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// lease is T and margin M of the simulated nodes.
+// The lease TTL and the safety margin of the simulated nodes.
 const lease, margin = 10 * sec, 2 * sec
 
-// network is a fleet whose signs come from a simulated network between the coordinator and its nodes. The paths between the nodes always work.
+// network derives a fleet's signals from a simulated network between the coordinator and the nodes. The nodes always reach each other.
 type network struct {
 	*fleet
-	// random draws 0 to most, of 100 ms each.
-	random func(most time.Duration) time.Duration
+	// random returns a duration between 0 and its argument, in steps of 100 ms.
+	random func(limit time.Duration) time.Duration
 	paths  []path
-	began  time.Duration // this run of the coordinator
+	began  time.Duration // when the coordinator started
 }
 
-// path is what lies between the coordinator and one node.
+// path is the simulated link between the coordinator and one node.
 type path struct {
-	tcp, udp, guard bool // whether sessions, the gossip, and questions to the guard get through
-	dead            bool // the node itself, for good
-	// breaks is when the coordinator finds out that the session is gone, back when the agent is heard again.
+	tcp, udp, guard bool // whether the session, gossip and guard checks get through
+	dead            bool // the node has failed permanently
+	// breaks is when the coordinator notices that the session is broken. back is when the agent reconnects.
 	breaks, back time.Duration
-	missed       time.Duration // since when it is not heard though most others are
-	// gossip is when what the gossip says of the node changes.
+	missed       time.Duration // since when the node has been silent while most others are reachable
+	// gossip is when the node's gossip state changes next.
 	gossip time.Duration
-	// tested is when the test under way ends, and found what it finds.
+	// tested is when the running check completes, and found is its result.
 	tested time.Duration
 	found  GuardResult
 }
 
 const never = time.Duration(1<<63 - 1)
 
-func newNetwork(nodes, local, domains int, random func(most time.Duration) time.Duration) *network {
+func newNetwork(nodes, local, domains int, random func(limit time.Duration) time.Duration) *network {
 	w := &network{fleet: newFleet(nodes, domains), random: random, paths: make([]path, nodes)}
 	for i := range w.paths {
 		w.paths[i] = path{tcp: true, udp: true, guard: true, breaks: never, gossip: never, tested: never, missed: never}
@@ -63,20 +63,20 @@ func (w *network) set(i int, tcp, udp, guard bool) {
 	p.tcp, p.udp, p.guard = tcp, udp, guard
 }
 
-// kill takes a node's power away.
+// kill simulates a power failure of a node.
 func (w *network) kill(i int) {
 	w.set(i, false, false, false)
 	w.paths[i].dead = true
 }
 
-// run lets so much time pass.
+// run simulates the duration d.
 func (w *network) run(d time.Duration) {
 	for end := w.now + d; w.now < end; {
 		w.step(100 * ms)
 	}
 }
 
-// step lets d pass, in which the coordinator sees nothing, and has it look.
+// step advances the network by d and then calls Decide once.
 func (w *network) step(d time.Duration) {
 	now, heard, silent := w.now+d, 0, 0
 	for i := range w.paths {
@@ -95,7 +95,7 @@ func (w *network) step(d time.Duration) {
 			p.missed = never
 		case p.missed == never:
 			p.missed = now
-		case now-p.missed > lease-sec: // a node that is cut off for longer while most others are heard is given up on purpose
+		case now-p.missed > lease-sec: // heal the link, because a longer cut would rightly make the node Lost
 			p.tcp, p.udp, p.guard, p.back, p.missed = true, true, true, now, never
 		}
 		switch {
@@ -107,22 +107,22 @@ func (w *network) step(d time.Duration) {
 		case now >= p.breaks:
 			s.Connected = false
 		}
-		w.silent[s.Node] = true // Heard is set here
+		w.silent[s.Node] = true // this function sets LastSeen itself
 		s.LeaseExpired = now-max(s.LastSeen, w.began) >= lease+margin
-		w.chat(i, now)
+		w.updateGossip(i, now)
 		w.test(i, now)
 	}
 	w.late = max(0, d-100*ms)
-	w.look(d)
+	w.tick(d)
 }
 
-// chat has the gossip notice: a member is alive while anybody whom the coordinator hears reaches it.
-func (w *network) chat(i int, now time.Duration) {
+// updateGossip simulates gossip. A member is alive if the coordinator can reach it directly or through another member.
+func (w *network) updateGossip(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	alive := p.udp || !p.dead && slices.ContainsFunc(w.paths, func(o path) bool { return o.udp && !o.dead })
 	if w.nodes[i].Local {
 		alive = true
-	} else if !p.udp && !p.dead { // who is on the coordinator's machine reaches nobody else either
+	} else if !p.udp && !p.dead { // members on the coordinator's machine share its outage
 		alive = false
 		for j := range w.paths {
 			alive = alive || w.paths[j].udp && !w.nodes[j].Local
@@ -140,7 +140,7 @@ func (w *network) chat(i int, now time.Duration) {
 	}
 }
 
-// test asks guard and witnesses as coordinator/leader does.
+// test checks a node's guard and witnesses like package leader.
 func (w *network) test(i int, now time.Duration) {
 	p, s := &w.paths[i], &w.nodes[i]
 	if w.plan.Check[s.Node] == 0 {
@@ -205,7 +205,7 @@ func (w *network) outage(t *rapid.T, check func()) {
 		}
 		restore[i]()
 	}
-	blips := make([]time.Duration, len(w.paths)) // when those end that single nodes have besides
+	blips := make([]time.Duration, len(w.paths)) // end times of additional short outages of single nodes
 	for range rapid.IntRange(1, 600).Draw(t, "length") {
 		if i := int(w.random(100*sec) / (100 * ms)); i < len(blips) && blips[i] == 0 {
 			w.set(i, false, false, false)
@@ -234,13 +234,13 @@ func (w *network) outage(t *rapid.T, check func()) {
 	}
 }
 
-// However the coordinator's own network fails, and how often, no pod leaves a node that is well, and no node is held against it later.
+// Failures of the coordinator's own network must never evacuate a healthy node or mark it as flapping.
 func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 12).Draw(t, "nodes")
 		r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
-		w := newNetwork(n, rapid.IntRange(0, 1).Draw(t, "local"), rapid.IntRange(1, 3).Draw(t, "domains"), func(most time.Duration) time.Duration {
-			return time.Duration(r.IntN(int(most/(100*ms)+1))) * 100 * ms
+		w := newNetwork(n, rapid.IntRange(0, 1).Draw(t, "local"), rapid.IntRange(1, 3).Draw(t, "domains"), func(limit time.Duration) time.Duration {
+			return time.Duration(r.IntN(int(limit/(100*ms)+1))) * 100 * ms
 		})
 		check := func() {
 			if len(w.plan.Evacuate)+len(w.plan.Flapping) > 0 {
@@ -268,15 +268,15 @@ func TestNoOutageOfTheCoordinatorsNetworkMovesAPod(t *testing.T) {
 	})
 }
 
-// What a coordinator does about nodes that are silent to it, where nothing but their own machines and other machines can say why.
-func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
+// An isolated coordinator declares a node lost only if the node's machine or a remote witness confirms it.
+func TestIsolatedCoordinatorMovesNothing(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		nodes int
-		local int                                 // of them are on the coordinator's machine, the first ones
-		signs map[string]func(f *fleet, n string) // of the nodes that are away
+		local int                                 // number of leading nodes that run on the coordinator's machine
+		signs map[string]func(f *fleet, n string) // how each missing node fails
 		leave int
-		why   string // it is frozen
+		why   string // expected reason for the freeze
 	}{
 		{name: "two machines, the other one is silent", nodes: 2, local: 1, signs: away(silent, "n2"), why: "reaches 0 of 1 other machines"},
 		{name: "two machines, the other one has power and no muster", nodes: 2, local: 1, signs: away(refused, "n2"), leave: 1},
@@ -285,7 +285,7 @@ func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
 		{name: "four machines, and one other answers", nodes: 4, local: 1, signs: away(silent, "n3", "n4"), why: "reaches 1 of 3 other machines"},
 		{name: "four machines, and the one that answers confirms it", nodes: 4, local: 1, signs: away(confirmed, "n3", "n4"), leave: 2},
 		{name: "three machines, the third confirms it", nodes: 3, local: 1, signs: away(confirmed, "n2"), leave: 1},
-		{name: "no agent beside the coordinator", nodes: 3, signs: away(silent, "n1", "n2", "n3"), why: "reaches 0 of 3 other machines"},
+		{name: "no agent on the coordinator's machine", nodes: 3, signs: away(silent, "n1", "n2", "n3"), why: "reaches 0 of 3 other machines"},
 		{name: "agents run, and their sessions do not get through", nodes: 2, signs: away(unheard, "n1", "n2"), why: "reaches 0 of 2 other machines"},
 		{name: "all on one machine", nodes: 3, local: 3, signs: away(silent, "n2", "n3"), leave: 2},
 	} {
@@ -308,7 +308,7 @@ func TestACoordinatorThatHearsTooFewOtherMachinesMovesNothing(t *testing.T) {
 				t.Fatal("there is nothing to resume")
 			}
 			if p = f.pass(2 * time.Minute); len(p.Evacuate) != len(c.signs) || p.Frozen != "" {
-				t.Errorf("after somebody resumed pods leave %v, frozen %q", p.Evacuate, p.Frozen)
+				t.Errorf("after Resume pods leave %v, frozen %q", p.Evacuate, p.Frozen)
 			}
 		})
 	}
@@ -337,7 +337,7 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		before func(w *network)
-		within time.Duration // of the death, or of the end of the outage
+		within time.Duration // counted from the node's failure or from the end of the outage
 	}{
 		{"there was none", func(*network) {}, 2500 * ms},
 		{"it dies after one of 30 s", func(w *network) { all(w, false); w.run(30 * sec); all(w, true); w.run(4 * sec) }, 2500 * ms},
@@ -353,7 +353,7 @@ func TestADeadNodeIsFoundAsFastAfterAnOutageAsBefore(t *testing.T) {
 		{"it dies with the network", func(w *network) { w.kill(4); all(w, false); w.run(20 * sec); all(w, true) }, reconnectWait},
 	} {
 		for _, local := range []int{0, 1} {
-			w := newNetwork(6, local, 1, func(most time.Duration) time.Duration { return most / 10 / (100 * ms) * 100 * ms })
+			w := newNetwork(6, local, 1, func(limit time.Duration) time.Duration { return limit / 10 / (100 * ms) * 100 * ms })
 			c.before(w)
 			w.kill(4)
 			begun := w.now

@@ -55,7 +55,7 @@ func TestAMoveIsRecordedByPhase(t *testing.T) {
 	}
 }
 
-func TestAPodThatIsSeenReadyAtOnceWasDeliveredAndRan(t *testing.T) {
+func TestReadyStatusCompletesEarlierPhases(t *testing.T) {
 	h := readyStatus()
 	m := &Move{UID: "u", Epoch: 7, Bound: 110 * sec}
 	if !m.Observe(112*sec, h) || m.Delivered != 112*sec || m.Running != 112*sec || m.Ready != 112*sec {
@@ -66,7 +66,7 @@ func TestAPodThatIsSeenReadyAtOnceWasDeliveredAndRan(t *testing.T) {
 	}
 }
 
-func TestTheSpansOfAMoveAreThePhasesThatItsRecordHas(t *testing.T) {
+func TestSpansMatchRecordedPhases(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &Move{}
 		at := time.Duration(0)

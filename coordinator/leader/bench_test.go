@@ -16,8 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// BenchmarkPass is what a leader's look at 5,000 nodes with 150,000 pods of 500 Deployments takes: when nothing has changed, and when
-// one pod's status has.
+// BenchmarkPass measures one pass over 5,000 nodes, 150,000 pods and 500 Deployments, without changes and with one changed pod status.
 func BenchmarkPass(b *testing.B) {
 	const nodes, pods, deployments = 5000, 150_000, 500
 	log := slog.New(slog.DiscardHandler)

@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a leader on a store in memory, with nodes whose signs the test sets.
+// world is a leader on an in-memory store, with nodes whose health the test controls.
 type world struct {
 	window *restored.Window
 	t      *testing.T
@@ -32,21 +32,21 @@ type world struct {
 	leader *Leader
 	start  time.Time
 
-	looks atomic.Int64 // at Deployments
+	looks atomic.Int64 // how often a Deployment was examined
 
 	mu    sync.Mutex
-	dead  map[string]time.Duration // since when nothing is heard
+	dead  map[string]time.Duration // when each dead node stopped renewing
 	guard map[string]failover.GuardResult
-	// witnesses are members that are asked about every node and hear nothing; witnessAsked counts by member and node.
+	// witnesses are members that report every node as silent. witnessAsked counts the requests by member and node.
 	witnesses    []string
 	witnessAsked map[string]int
-	// hearing is a witness that does hear every node.
+	// hearing names a witness that reaches every node.
 	hearing string
-	// guardAsked counts by the guard's address.
+	// guardAsked counts the checks by guard address.
 	guardAsked map[string]int
 	moved      []*spec.Failover
 	ended      []string // pod, outcome, last phase
-	said       []string
+	recorded   []string
 }
 
 func (w *world) now() time.Duration { return time.Since(w.start) + time.Second }
@@ -63,14 +63,14 @@ func (w *world) Activity(node string) lease.Activity {
 func (w *world) Record(_ spec.ObjectRef, _, reason, message string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.said = append(w.said, reason+": "+message)
+	w.recorded = append(w.recorded, reason+": "+message)
 }
 
-// told returns the events.
-func (w *world) told() []string {
+// events returns the recorded events.
+func (w *world) events() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.said
+	return w.recorded
 }
 
 func (w *world) Failover(f *spec.Failover) {
@@ -86,7 +86,7 @@ func (w *world) Moved(m *failover.Move, now time.Duration, outcome string) {
 	w.ended = append(w.ended, fmt.Sprint(m.Pod.Name, " ", outcome, " ", spans[len(spans)-1].Phase))
 }
 
-// asked is how many tests there were.
+// asked returns the total number of node checks.
 func (w *world) asked() (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -114,13 +114,13 @@ func (w *world) kill(node string) {
 	w.dead[node], w.guard[node] = w.now(), failover.GuardRefused
 }
 
-// led is the store as the leader has it: every write of a leader must fail once it has been deposed.
-type led struct {
+// leaderStore fails the test if a write lacks the leadership condition.
+type leaderStore struct {
 	store.Store
 	t *testing.T
 }
 
-func (l led) check(txns ...store.Txn) {
+func (l leaderStore) check(txns ...store.Txn) {
 	for _, txn := range txns {
 		if !slices.ContainsFunc(txn.If, func(c store.Cond) bool { return c.Key == election.Key && c.Revision != 0 }) {
 			l.t.Errorf("the leader writes without the condition that it leads: %+v", txn.Then)
@@ -128,17 +128,17 @@ func (l led) check(txns ...store.Txn) {
 	}
 }
 
-func (l led) Commit(ctx context.Context, txn store.Txn) (int64, error) {
+func (l leaderStore) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	l.check(txn)
 	return l.Store.Commit(ctx, txn)
 }
 
-func (l led) CommitEach(ctx context.Context, txns []store.Txn) (int64, []error, error) {
+func (l leaderStore) CommitEach(ctx context.Context, txns []store.Txn) (int64, []error, error) {
 	l.check(txns...)
 	return l.Store.CommitEach(ctx, txns)
 }
 
-// lagging is a store whose changes are seen so much later.
+// lagging is a store whose watches deliver changes with a delay.
 type lagging struct {
 	store.Store
 	lag time.Duration
@@ -176,10 +176,10 @@ func (l lagging) Watch(ctx context.Context, after int64) store.Watch {
 	return w
 }
 
-// lead runs test beside a leader of so many nodes, in a bubble.
+// lead runs test in a synctest bubble, with a running leader and the given number of nodes.
 func lead(t *testing.T, nodes int, test func(w *world)) { leadLate(t, nodes, 0, test) }
 
-// leadLate is lead with a leader that sees what happens only so much later.
+// leadLate is like lead, but the leader's cache is behind by lag.
 func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{t: t, store: memory.New(), start: time.Now(), dead: map[string]time.Duration{}, guard: map[string]failover.GuardResult{}, guardAsked: map[string]int{}, witnessAsked: map[string]int{}}
@@ -192,7 +192,7 @@ func leadLate(t *testing.T, nodes int, lag time.Duration, test func(w *world)) {
 			t.Fatal(err)
 		}
 		w.leader = New(Config{AgentGrace: 5 * time.Second, LeaseTTL: 5 * time.Second, PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
-			Store: led{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
+			Store: leaderStore{w.store, t}, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache), Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 			CheckGuard: func(_ context.Context, address string) failover.GuardResult {
 				w.mu.Lock()
 				defer w.mu.Unlock()
@@ -239,14 +239,14 @@ func (w *world) pod(name string, class spec.FailoverClass) {
 	time.Sleep(500 * time.Millisecond)
 }
 
-func (w *world) look(name string) *fleet.Pod {
+func (w *world) getPod(name string) *fleet.Pod {
 	w.t.Helper()
 	p, _ := fleet.LookupPod(w.cache.View(), spec.ObjectName{Namespace: "default", Name: name})
 	return &p
 }
 
-// say is what the pod's holder reports.
-func (w *world) say(name string, stopped bool) {
+// reportReady stores a running and ready status for a pod, as its agent would.
+func (w *world) reportReady(name string, stopped bool) {
 	w.report(name, stopped, spec.PodStatus{
 		Phase:      spec.PhaseRunning,
 		Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
@@ -254,13 +254,13 @@ func (w *world) say(name string, stopped bool) {
 	})
 }
 
-// finish is say of a pod that has done its work.
+// finish stores the status Succeeded for a pod.
 func (w *world) finish(name string, stopped bool) {
 	w.report(name, stopped, spec.PodStatus{Phase: spec.PhaseSucceeded})
 }
 
 func (w *world) report(name string, stopped bool, st spec.PodStatus) {
-	p := w.look(name)
+	p := w.getPod(name)
 	w.put(store.StatusKey(p.Key()), &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: stopped, Status: st})
 	time.Sleep(500 * time.Millisecond)
 }
@@ -268,10 +268,10 @@ func (w *world) report(name string, stopped bool, st spec.PodStatus) {
 func TestAPendingPodIsBoundAndASteadyFleetWritesNothing(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.pod("web", spec.Fast)
-		if w.look("web").Node() == "" {
+		if w.getPod("web").Node() == "" {
 			t.Fatal("not bound")
 		}
-		w.say("web", false)
+		w.reportReady("web", false)
 		before := w.cache.View().Revision()
 		time.Sleep(time.Minute)
 		if after := w.cache.View().Revision(); after != before {
@@ -280,7 +280,7 @@ func TestAPendingPodIsBoundAndASteadyFleetWritesNothing(t *testing.T) {
 	})
 }
 
-func TestACalmLeaderLooksAtEverythingEveryTenSecondsAndAtOnceWhenPoked(t *testing.T) {
+func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d", Generation: 1}}
 		d.Spec.Replicas, d.Spec.Template.Labels = 2, map[string]string{"app": "web"}
@@ -295,7 +295,7 @@ func TestACalmLeaderLooksAtEverythingEveryTenSecondsAndAtOnceWhenPoked(t *testin
 		if n := looks(time.Minute); n < 5 || n > 7 {
 			t.Errorf("it looks %d times a minute", n)
 		}
-		time.Sleep(3 * time.Second) // between two of those
+		time.Sleep(3 * time.Second) // stop between two periodic passes
 		w.leader.wake.Notify()
 		if n := looks(100 * time.Millisecond); n != 1 {
 			t.Errorf("it looks %d times when poked", n)
@@ -310,16 +310,16 @@ func TestACalmLeaderLooksAtEverythingEveryTenSecondsAndAtOnceWhenPoked(t *testin
 func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 	lead(t, 3, func(w *world) {
 		w.pod("web", spec.Fast)
-		w.say("web", false)
-		from := w.look("web").Node()
+		w.reportReady("web", false)
+		from := w.getPod("web").Node()
 		w.kill(from)
 		time.Sleep(3500 * time.Millisecond)
-		p := w.look("web")
+		p := w.getPod("web")
 		if p.Node() == from || p.Node() == "" {
 			t.Fatalf("on node %q 3.5 s after %s has died", p.Node(), from)
 		}
 		w.leader.Delivered(p.UID, p.Epoch)
-		w.say("web", false)
+		w.reportReady("web", false)
 		time.Sleep(time.Second)
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -335,27 +335,27 @@ func TestAMoveIsTracedOnceWhenItHasFinishedOrIsGivenUp(t *testing.T) {
 		w = in
 		for _, name := range []string{"good", "again", "open"} {
 			w.pod(name, spec.Fast)
-			w.say(name, false)
+			w.reportReady(name, false)
 		}
 		move := func(name string) {
-			from := w.look(name).Node()
-			if err := w.leader.Move(t.Context(), w.look(name).Key(), false); err != nil {
+			from := w.getPod(name).Node()
+			if err := w.leader.Move(t.Context(), w.getPod(name).Key(), false); err != nil {
 				t.Fatal(err)
 			}
-			w.say(name, true)
+			w.reportReady(name, true)
 			time.Sleep(time.Second)
-			if p := w.look(name); p.Node() == from {
+			if p := w.getPod(name); p.Node() == from {
 				t.Fatalf("%s is still on %s", name, from)
 			}
-			w.leader.Delivered("", w.look(name).Epoch)
+			w.leader.Delivered("", w.getPod(name).Epoch)
 			time.Sleep(2 * time.Second)
 		}
 		move("good")
-		w.say("good", false)
+		w.reportReady("good", false)
 		move("again")
-		w.kill(w.look("again").Node())
+		w.kill(w.getPod("again").Node())
 		time.Sleep(10 * time.Second)
-		w.say("again", false)
+		w.reportReady("again", false)
 		move("open")
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -368,10 +368,10 @@ func TestAMoveIsTracedOnceWhenItHasFinishedOrIsGivenUp(t *testing.T) {
 	}
 }
 
-func TestAFencedPodWaitsForTheSealedLeaseAndLeavesOnlyIfItIsStillThat(t *testing.T) {
+func TestFencedPodMovesOnlyAfterUnchangedSealedLeaseExpires(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("db", spec.Fenced)
-		from := w.look("db").Node()
+		from := w.getPod("db").Node()
 		key := store.Key{Family: store.NodeLeases, Name: from}
 		w.kill(from)
 		time.Sleep(2 * time.Second)
@@ -380,18 +380,18 @@ func TestAFencedPodWaitsForTheSealedLeaseAndLeavesOnlyIfItIsStillThat(t *testing
 			t.Fatalf("lease is %s, want sealing", l.State)
 		}
 		time.Sleep(20 * time.Second)
-		if got := w.look("db").Node(); got != from {
+		if got := w.getPod("db").Node(); got != from {
 			t.Fatalf("on %s though the lease's owner has not sealed it", got)
 		}
 		sealed := *l
 		sealed.State, sealed.Remaining = spec.LeaseSealed, 4*time.Second
 		w.put(key, &sealed)
 		time.Sleep(3900 * time.Millisecond)
-		if got := w.look("db").Node(); got != from {
+		if got := w.getPod("db").Node(); got != from {
 			t.Fatalf("moved to %s before the wait was over", got)
 		}
 		time.Sleep(200 * time.Millisecond)
-		if got := w.look("db").Node(); got == from {
+		if got := w.getPod("db").Node(); got == from {
 			t.Errorf("still on %s after the wait (lease revision %d)", from, revision)
 		}
 	})
@@ -400,7 +400,7 @@ func TestAFencedPodWaitsForTheSealedLeaseAndLeavesOnlyIfItIsStillThat(t *testing
 func TestAFencedPodLeavesThoughTheLeaseRecordWasDeleted(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("db", spec.Fenced)
-		from := w.look("db").Node()
+		from := w.getPod("db").Node()
 		key := store.Key{Family: store.NodeLeases, Name: from}
 		w.put(key, nil)
 		w.kill(from)
@@ -412,12 +412,12 @@ func TestAFencedPodLeavesThoughTheLeaseRecordWasDeleted(t *testing.T) {
 	})
 }
 
-func TestTheWaitForASealedLeaseCountsFromTheViewThatHasIt(t *testing.T) {
+func TestSealWaitCountsFromTheViewThatContainsIt(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		leader := New(w.leader.cfg, w.leader.deps)
 		leader.term, leader.leading = election.Term{Owner: "me", Revision: 1}, true
 		term, woke := leader.newTerm(t.Context()), w.now()
-		time.Sleep(2 * time.Second) // the loop gets no processor time
+		time.Sleep(2 * time.Second) // the loop gets no CPU time
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Remaining: 4 * time.Second})
 		synctest.Wait()
 		term.pass(woke, 0, false)
@@ -427,7 +427,7 @@ func TestTheWaitForASealedLeaseCountsFromTheViewThatHasIt(t *testing.T) {
 	})
 }
 
-func TestALeaderIsNotInAHurryForANodeWhoseLeaseIsOver(t *testing.T) {
+func TestExpiredLeaseDoesNotCauseBusyLoop(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, w.deployment(0, "x"))
 		w.put(store.Key{Family: store.NodeLeases, Name: "n0"}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, Remaining: time.Second})
@@ -441,14 +441,14 @@ func TestALeaderIsNotInAHurryForANodeWhoseLeaseIsOver(t *testing.T) {
 	})
 }
 
-func TestAStayPodWaitsForAPerson(t *testing.T) {
+func TestStayPodWaitsForUser(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("disk", spec.Stay)
-		from := w.look("disk").Node()
+		from := w.getPod("disk").Node()
 		w.kill(from)
 		time.Sleep(time.Minute)
 		name := spec.ObjectName{Namespace: "default", Name: "disk"}
-		if got := w.look("disk").Node(); got != from {
+		if got := w.getPod("disk").Node(); got != from {
 			t.Fatalf("moved to %s by itself", got)
 		}
 		if err := w.leader.Move(t.Context(), name, false); err == nil {
@@ -458,46 +458,46 @@ func TestAStayPodWaitsForAPerson(t *testing.T) {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
-		if got := w.look("disk").Node(); got == from {
+		if got := w.getPod("disk").Node(); got == from {
 			t.Error("not moved though the risk was accepted")
 		}
 	})
 }
 
-func TestADeletedPodGoesWhenItsHolderHasStoppedIt(t *testing.T) {
+func TestDeletedPodIsRemovedAfterItsAgentStopsIt(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.pod("web", spec.Fenced)
-		p := w.look("web")
+		p := w.getPod("web")
 		del := p.Pod.Clone()
 		del.DeleteTime = time.Now()
 		w.put(store.PodKey(p.Key()), del)
 		time.Sleep(10 * time.Second)
-		if w.look("web").Pod == nil {
+		if w.getPod("web").Pod == nil {
 			t.Fatal("gone before its holder has said Stopped")
 		}
-		w.say("web", true)
-		if p := w.look("web"); p.Pod != nil || w.cache.View().Len(store.Bindings)+w.cache.View().Len(store.PodStatuses) != 0 {
+		w.reportReady("web", true)
+		if p := w.getPod("web"); p.Pod != nil || w.cache.View().Len(store.Bindings)+w.cache.View().Len(store.PodStatuses) != 0 {
 			t.Errorf("pod %v, %d bindings, %d statuses are left", p.Pod, w.cache.View().Len(store.Bindings), w.cache.View().Len(store.PodStatuses))
 		}
 	})
 }
 
-func TestADeletedPodThatHasFinishedGoesThoughItsNodeIsLost(t *testing.T) {
+func TestFinishedPodOnLostNodeCanBeDeleted(t *testing.T) {
 	for _, class := range []spec.FailoverClass{spec.Fast, spec.Fenced, spec.Stay} {
 		lead(t, 2, func(w *world) {
 			w.pod("job", class)
 			w.finish("job", false)
-			p := w.look("job")
+			p := w.getPod("job")
 			w.kill(p.Node())
 			time.Sleep(10 * time.Second)
-			if got := w.look("job"); got.Epoch != p.Epoch {
+			if got := w.getPod("job"); got.Epoch != p.Epoch {
 				t.Fatal("what has finished was moved")
 			}
 			del := p.Pod.Clone()
 			del.DeleteTime = time.Now()
 			w.put(store.PodKey(p.Key()), del)
 			time.Sleep(2 * time.Second)
-			if w.look("job").Pod != nil || w.cache.View().Len(store.Bindings) != 0 {
+			if w.getPod("job").Pod != nil || w.cache.View().Len(store.Bindings) != 0 {
 				t.Errorf("%s: there is still a pod or its binding", class)
 			}
 		})
@@ -507,34 +507,34 @@ func TestADeletedPodThatHasFinishedGoesThoughItsNodeIsLost(t *testing.T) {
 func TestAMovedPodIsStoppedFirstAndStartsElsewhere(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("web", spec.Fenced)
-		w.say("web", false)
-		p := w.look("web")
+		w.reportReady("web", false)
+		p := w.getPod("web")
 		if err := w.leader.Move(t.Context(), p.Key(), false); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		if got := w.look("web"); got.Stop == nil || got.Epoch != p.Epoch {
+		if got := w.getPod("web"); got.Stop == nil || got.Epoch != p.Epoch {
 			t.Fatalf("stop %v, epoch %d; want its holder asked, and the binding as it was", got.Stop, got.Epoch)
 		}
-		w.say("web", true)
+		w.reportReady("web", true)
 		time.Sleep(time.Second)
-		if got := w.look("web"); got.Node() == p.Node() || got.Node() == "" || got.Epoch <= p.Epoch {
+		if got := w.getPod("web"); got.Node() == p.Node() || got.Node() == "" || got.Epoch <= p.Epoch {
 			t.Errorf("on %q under epoch %d, stop %v; want elsewhere, above %d, none", got.Node(), got.Epoch, got.Stop, p.Epoch)
 		}
 	})
 }
 
-func TestAPodThatHasFinishedRunsOnlyOnceWhoeverWantsItMoved(t *testing.T) {
+func TestMoveDoesNotRerunFinishedPod(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("job", spec.Fenced)
-		w.say("job", false)
-		p := w.look("job")
+		w.reportReady("job", false)
+		p := w.getPod("job")
 		if err := w.leader.Move(t.Context(), p.Key(), false); err != nil {
 			t.Fatal(err)
 		}
-		w.finish("job", true) // before it was asked to stop
+		w.finish("job", true) // the pod finished before the stop request arrived
 		time.Sleep(5 * time.Second)
-		if got := w.look("job"); got.Epoch != p.Epoch || got.Stop != nil {
+		if got := w.getPod("job"); got.Epoch != p.Epoch || got.Stop != nil {
 			t.Errorf("it is bound under epoch %d, want %d; its stop is %v", got.Epoch, p.Epoch, got.Stop)
 		}
 		if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrFinished) {
@@ -543,16 +543,16 @@ func TestAPodThatHasFinishedRunsOnlyOnceWhoeverWantsItMoved(t *testing.T) {
 	})
 }
 
-func TestAPodOfTheNameOfOneThatWasToMoveHasNotMoved(t *testing.T) {
+func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 	for what, end := range map[string]func(w *world){
 		"it finished first":        func(w *world) { w.finish("job", true) },
-		"it had no place to go to": func(w *world) { w.say("job", true) },
+		"it had no place to go to": func(w *world) { w.reportReady("job", true) },
 	} {
 		t.Run(what, func(t *testing.T) {
 			lead(t, 1, func(w *world) {
 				w.pod("job", spec.Fenced)
-				w.say("job", false)
-				old := w.look("job")
+				w.reportReady("job", false)
+				old := w.getPod("job")
 				if err := w.leader.Move(t.Context(), old.Key(), false); err != nil {
 					t.Fatal(err)
 				}
@@ -565,7 +565,7 @@ func TestAPodOfTheNameOfOneThatWasToMoveHasNotMoved(t *testing.T) {
 				anew.UID = "anew"
 				w.put(store.PodKey(old.Key()), anew)
 				time.Sleep(2 * time.Minute)
-				if p := w.look("job"); p.Binding == nil || p.Binding.Cause != "scheduled" || w.cache.View().Len(store.Failovers) != 0 {
+				if p := w.getPod("job"); p.Binding == nil || p.Binding.Cause != "scheduled" || w.cache.View().Len(store.Failovers) != 0 {
 					t.Errorf("binding %+v, %d records of failovers; want it scheduled, and none", p.Binding, w.cache.View().Len(store.Failovers))
 				}
 			})
@@ -573,22 +573,22 @@ func TestAPodOfTheNameOfOneThatWasToMoveHasNotMoved(t *testing.T) {
 	}
 }
 
-func TestNoPodIsBoundToANodeThatIsDeletedMeanwhile(t *testing.T) {
+func TestNoPodIsBoundToConcurrentlyDeletedNode(t *testing.T) {
 	const lag = 300 * time.Millisecond
 	leadLate(t, 1, lag, func(w *world) {
 		p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "web"}}
 		p.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"x"}}}
 		w.put(store.PodKey(p.Key()), p)
 		time.Sleep(lag / 2)
-		w.put(factsKey("n0"), nil)
+		w.put(infoKey("n0"), nil)
 		time.Sleep(5 * time.Second)
-		if on := w.look("web").Node(); on != "" {
+		if on := w.getPod("web").Node(); on != "" {
 			t.Errorf("it is bound to %s, which is gone", on)
 		}
 	})
 }
 
-func TestADeploymentsPodsAreMadeAndTakenAway(t *testing.T) {
+func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		d := &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
 			Replicas: 3, Template: spec.PodTemplate{Labels: map[string]string{"app": "web"}, Spec: spec.PodSpec{Containers: []spec.Container{{Name: "c"}}}},
@@ -608,7 +608,7 @@ func TestADeploymentsPodsAreMadeAndTakenAway(t *testing.T) {
 		w.put(key, gone)
 		time.Sleep(time.Second)
 		for _, p := range fleet.Pods(w.cache.View()) {
-			w.say(p.Name, true)
+			w.reportReady(p.Name, true)
 		}
 		time.Sleep(time.Second)
 		if v := w.cache.View(); v.Len(store.Pods)+v.Len(store.Deployments)+v.Len(store.DeployState)+v.Len(store.DeployRevisions) != 0 {
@@ -618,7 +618,7 @@ func TestADeploymentsPodsAreMadeAndTakenAway(t *testing.T) {
 	})
 }
 
-func TestManyNodesInDoubtAreTestedInTurnAndNoMoreASecondThanMayBe(t *testing.T) {
+func TestNodeChecksAreFairAndRateLimited(t *testing.T) {
 	const nodes = 1200
 	lead(t, nodes, func(w *world) {
 		w.mu.Lock()
@@ -652,7 +652,7 @@ func TestManyNodesInDoubtAreTestedInTurnAndNoMoreASecondThanMayBe(t *testing.T) 
 	})
 }
 
-func TestTheOldestRecordsOfFailoversMakeRoomForNewOnes(t *testing.T) {
+func TestOldestFailoverRecordsArePruned(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		key := func(name string) store.Key { return store.Key{Family: store.Failovers, Name: name} }
 		for i := range maxFailoverRecords {
@@ -660,7 +660,7 @@ func TestTheOldestRecordsOfFailoversMakeRoomForNewOnes(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 		term := w.leader.newTerm(w.t.Context())
-		// The first is the oldest, and changes; two are new.
+		// Update the oldest record and add two new ones.
 		term.writeMoves([]*failover.Move{{ID: "old-0"}, {ID: "new-0"}, {ID: "new-1"}})
 		time.Sleep(100 * time.Millisecond)
 		v := w.cache.View()
@@ -675,11 +675,11 @@ func TestTheOldestRecordsOfFailoversMakeRoomForNewOnes(t *testing.T) {
 	})
 }
 
-func TestPodsThatFitNowhereDoNotUseUpThePaceOfAMassLoss(t *testing.T) {
+func TestUnschedulablePodsDoNotConsumeMoveRate(t *testing.T) {
 	lead(t, 9, func(w *world) {
 		for i := range 4 {
 			name := fmt.Sprint("n", i)
-			w.put(factsKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Labels: map[string]string{"disk": "big"}})
+			w.put(infoKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Labels: map[string]string{"disk": "big"}})
 		}
 		for i := range 20 {
 			p := &spec.Pod{Meta: spec.Meta{
@@ -706,7 +706,7 @@ func TestPodsThatFitNowhereDoNotUseUpThePaceOfAMassLoss(t *testing.T) {
 	})
 }
 
-func TestWhoHasConfirmedALossIsNotAskedAgainAtOnceWhileFailoverIsFrozen(t *testing.T) {
+func TestWitnessReportsAreReusedWhileFrozen(t *testing.T) {
 	lead(t, 6, func(w *world) {
 		for i := range 12 {
 			w.pod(fmt.Sprint("p", i), spec.Fast)
@@ -730,7 +730,7 @@ func TestWhoHasConfirmedALossIsNotAskedAgainAtOnceWhileFailoverIsFrozen(t *testi
 	})
 }
 
-func TestAMassLossFreezesFailoverUntilSomebodyResumesIt(t *testing.T) {
+func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 	lead(t, 6, func(w *world) {
 		for i := range 12 {
 			w.pod(fmt.Sprint("p", i), spec.Fast)
@@ -753,7 +753,7 @@ func TestAMassLossFreezesFailoverUntilSomebodyResumesIt(t *testing.T) {
 		if w.leader.Frozen() == "" {
 			t.Fatal("the next term has forgotten that failover is frozen")
 		}
-		// The first two losses are no mass loss yet, so pods of two nodes may have left.
+		// Two losses do not trip the circuit breaker, so the pods of two nodes may have moved.
 		left := map[string]bool{}
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Node() != before[p.Name] {
@@ -790,7 +790,7 @@ func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
 			want   spec.Verdict
 		}{
 			{[]string{"n1", "n2", "n3"}, spec.VerdictUnreachable},
-			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // the answer of n1 may only be lost
+			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // n1's response may have been dropped, so its old report counts
 			{[]string{"n2", "n3", "n4"}, spec.VerdictLost},
 		} {
 			w.mu.Lock()

@@ -22,15 +22,15 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func factsKey(node string) store.Key   { return store.Key{Family: store.NodeFacts, Name: node} }
+func infoKey(node string) store.Key    { return store.Key{Family: store.NodeFacts, Name: node} }
 func networkKey(node string) store.Key { return store.Key{Family: store.NodeNetworks, Name: node} }
 
-// join makes a node of the flat network known.
+// join registers a node that uses the pod network.
 func (w *world) join(name string) {
-	w.put(factsKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Network: spec.NetworkHostGW})
+	w.put(infoKey(name), &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore", Network: spec.NetworkHostGW})
 }
 
-// cidrs are the networks by node.
+// cidrs returns the pod CIDR of each node.
 func cidrs(v *store.View) map[string]string {
 	out := map[string]string{}
 	for rec := range v.All(store.NodeNetworks) {
@@ -42,7 +42,7 @@ func cidrs(v *store.View) map[string]string {
 func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 	lead(t, 0, func(w *world) {
 		w.pod("early", spec.Fast)
-		w.put(factsKey("plain"), &spec.NodeInfo{GuardAddress: "plain", Network: spec.NetworkNone})
+		w.put(infoKey("plain"), &spec.NodeInfo{GuardAddress: "plain", Network: spec.NetworkNone})
 		w.join("b")
 		time.Sleep(time.Second)
 		w.join("a")
@@ -51,10 +51,10 @@ func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 		if got := cidrs(w.cache.View()); !maps.Equal(got, want) {
 			t.Fatalf("networks %v, want %v", got, want)
 		}
-		if p := w.look("early"); p.Node() == "" || p.Epoch < w.cache.View().Lookup(networkKey(p.Node())).Revision {
+		if p := w.getPod("early"); p.Node() == "" || p.Epoch < w.cache.View().Lookup(networkKey(p.Node())).Revision {
 			t.Errorf("pod on %q at %d: want it bound after its node had a network", p.Node(), p.Epoch)
 		}
-		w.put(factsKey("b"), &spec.NodeInfo{GuardAddress: "b", MaxPods: 10, Network: spec.NetworkNone})
+		w.put(infoKey("b"), &spec.NodeInfo{GuardAddress: "b", MaxPods: 10, Network: spec.NetworkNone})
 		time.Sleep(time.Minute)
 		if got := cidrs(w.cache.View()); !maps.Equal(got, want) {
 			t.Errorf("networks %v, want %v: a node keeps what it has", got, want)
@@ -62,7 +62,7 @@ func TestANodeOfTheNetworkGetsACIDRBeforeAnyPodAndKeepsIt(t *testing.T) {
 	})
 }
 
-func TestAFullPoolIsToldOnceAndADeletedNodesCIDRIsGivenAgain(t *testing.T) {
+func TestExhaustedPoolIsReportedOnceAndFreedCIDRIsReused(t *testing.T) {
 	lead(t, 0, func(w *world) {
 		for i := range 4 {
 			w.join(fmt.Sprint("n", i))
@@ -70,12 +70,12 @@ func TestAFullPoolIsToldOnceAndADeletedNodesCIDRIsGivenAgain(t *testing.T) {
 		time.Sleep(time.Second)
 		w.join("n4")
 		time.Sleep(time.Minute)
-		told := slices.DeleteFunc(slices.Clone(w.told()), func(s string) bool { return !strings.HasPrefix(s, "PodCIDRsExhausted") })
+		told := slices.DeleteFunc(slices.Clone(w.events()), func(s string) bool { return !strings.HasPrefix(s, "PodCIDRsExhausted") })
 		if len(told) != 1 || !strings.Contains(told[0], "node n4: every /24 of 10.77.0.0/22 is taken") {
 			t.Errorf("told %q, want one that names n4", told)
 		}
 		w.pod("late", spec.Fast)
-		if why := w.leader.Explain(w.look("late").Pod); why != "" {
+		if why := w.leader.Explain(w.getPod("late").Pod); why != "" {
 			t.Errorf("does not fit: %s", why)
 		}
 		for _, f := range []store.Family{store.NodeFacts, store.NodeStatus, store.NodeNetworks} {
@@ -88,11 +88,10 @@ func TestAFullPoolIsToldOnceAndADeletedNodesCIDRIsGivenAgain(t *testing.T) {
 	})
 }
 
-// flaky is a store whose answers to the leader are not what they seem.
+// flaky is a store that drops or delays writes and loses responses.
 type flaky struct {
 	store.Store
-	// fate says what becomes of the next write: whether it is written now, kept to be written later, and what is answered
-	// for a write that went well.
+	// fate decides whether the next write is applied now or later, and which error the caller gets if it succeeds.
 	fate func() (now, later bool, answer error)
 	late []store.Txn
 }
@@ -112,8 +111,7 @@ func (f *flaky) Commit(ctx context.Context, txn store.Txn) (int64, error) {
 	return rev, err
 }
 
-// TestNoCIDRIsEverGivenTwice lets writes fail, happen without an answer, or happen late, views be old, nodes come, go
-// and change, and leaders follow one another.
+// TestNoCIDRIsEverGivenTwice combines failed, unconfirmed and late writes with stale views, node churn and leader changes.
 func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	rapid.Check(t, func(rt *rapid.T) {
@@ -125,7 +123,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 		defer func() { cancel(); _ = db.Close(); wg.Wait() }()
 
 		views := []*store.View{cache.View()}
-		at := 0 // the view that the leader has come to
+		at := 0 // index of the leader's current view
 		has := map[string]string{}
 		commit := func(txn store.Txn) error {
 			rev, err := db.Commit(ctx, txn)
@@ -137,7 +135,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 			return nil
 		}
-		// see holds the store to what must be true at all times.
+		// see checks the invariants against the store.
 		see := func() {
 			if err := cache.Wait(ctx, views[len(views)-1].Revision()); err != nil {
 				rt.Fatal(err)
@@ -158,7 +156,7 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 					rt.Fatalf("%s was given to %s and %s", cidr, node, other)
 				}
 				taken[cidr] = node
-				if v.Lookup(factsKey(node)) == nil {
+				if v.Lookup(infoKey(node)) == nil {
 					rt.Fatalf("%s was given to %s, which is not known", cidr, node)
 				}
 				if was := has[node]; was != "" && was != cidr {
@@ -212,31 +210,31 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			switch rapid.IntRange(0, 9).Draw(rt, "what") {
 			case 0:
 				lead()
-			case 1: // as the API deletes a node
+			case 1: // delete a node like the API does
 				delete(has, node)
-				if err := commit(store.Txn{Then: []store.Write{{Key: factsKey(node)}, {Key: networkKey(node)}}}); err != nil {
+				if err := commit(store.Txn{Then: []store.Write{{Key: infoKey(node)}, {Key: networkKey(node)}}}); err != nil {
 					rt.Fatal(err)
 				}
 			case 2, 3:
 				f := &spec.NodeInfo{Network: spec.NetworkHostGW, Instance: fmt.Sprint(rapid.IntRange(0, 3).Draw(rt, "instance"))}
-				if err := commit(store.Txn{Then: []store.Write{{Key: factsKey(node), Value: f}}}); err != nil {
+				if err := commit(store.Txn{Then: []store.Write{{Key: infoKey(node), Value: f}}}); err != nil {
 					rt.Fatal(err)
 				}
 			case 4:
 				if len(answers.late) > 0 {
-					_ = commit(answers.late[0]) // its conditions may not hold any more
+					_ = commit(answers.late[0]) // may fail with a conflict
 					answers.late = answers.late[1:]
 				}
 			default:
 				at = rapid.IntRange(at, len(views)-1).Draw(rt, "view")
-				term.allocatePodCIDRs(views[at], seen(views[at]).Nodes)
+				term.allocatePodCIDRs(views[at], indexOf(views[at]).Nodes)
 			}
 			see()
 		}
-		// When all is well again every node has one.
+		// Without faults, every node must eventually get a CIDR.
 		faults = false
 		for range 3 {
-			term.allocatePodCIDRs(cache.View(), seen(cache.View()).Nodes)
+			term.allocatePodCIDRs(cache.View(), indexOf(cache.View()).Nodes)
 			see()
 		}
 		for rec := range cache.View().All(store.NodeFacts) {
@@ -245,15 +243,15 @@ func TestNoCIDRIsEverGivenTwice(t *testing.T) {
 			}
 		}
 		before := cache.View().Revision()
-		term.allocatePodCIDRs(cache.View(), seen(cache.View()).Nodes)
+		term.allocatePodCIDRs(cache.View(), indexOf(cache.View()).Nodes)
 		if see(); cache.View().Revision() != before {
 			rt.Fatal("a steady fleet writes")
 		}
 	})
 }
 
-// seen is what is seen of a view without an earlier one.
-func seen(v *store.View) *fleet.Index {
+// indexOf builds a new index from a view.
+func indexOf(v *store.View) *fleet.Index {
 	var s fleet.Index
 	s.Update(v)
 	return &s

@@ -13,30 +13,30 @@ import (
 
 // edit changes the failover class of a pod, as an edited manifest does.
 func (w *world) edit(name string, class spec.FailoverClass) {
-	p := w.look(name).Pod.Clone()
+	p := w.getPod(name).Pod.Clone()
 	p.Annotations = map[string]string{spec.AnnotationFailover: string(class)}
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(500 * time.Millisecond)
 }
 
-// delete asks for the deletion of a pod.
+// delete marks a pod for deletion.
 func (w *world) delete(name string) {
-	p := w.look(name).Pod.Clone()
+	p := w.getPod(name).Pod.Clone()
 	p.DeleteTime = time.Now()
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(3 * time.Second)
 }
 
-// sealed answers the leader's seal of a node's lease, with no time left.
+// sealed completes the seal of a node's lease, with no remaining time.
 func (w *world) sealed(node string) {
 	w.put(store.Key{Family: store.NodeLeases, Name: node}, &spec.NodeLease{State: spec.LeaseSealed, Grantor: "me", Session: 1, TTL: 5 * time.Second})
 	time.Sleep(500 * time.Millisecond)
 }
 
-func TestAnEditedClassCountsAtOnceOnALostNode(t *testing.T) {
+func TestEditedClassAppliesImmediatelyOnLostNode(t *testing.T) {
 	for _, c := range []struct {
 		was, is spec.FailoverClass
-		leaves  string // after which word
+		leaves  string // the step after which the pod moves
 	}{
 		{spec.Fast, spec.Fast, "none"},
 		{spec.Fast, spec.Fenced, "a person's"},
@@ -51,19 +51,19 @@ func TestAnEditedClassCountsAtOnceOnALostNode(t *testing.T) {
 		t.Run(string(c.was+" to "+c.is), func(t *testing.T) {
 			lead(t, 2, func(w *world) {
 				w.pod("db", c.was)
-				w.say("db", false)
+				w.reportReady("db", false)
 				w.edit("db", c.is)
-				p := w.look("db")
+				p := w.getPod("db")
 				w.kill(p.Node())
 				time.Sleep(5 * time.Second)
 				after := "none"
-				if w.look("db").Epoch == p.Epoch {
+				if w.getPod("db").Epoch == p.Epoch {
 					after = "the lease's"
 					w.sealed(p.Node())
 				}
-				if w.look("db").Epoch == p.Epoch {
+				if w.getPod("db").Epoch == p.Epoch {
 					after = "a person's"
-					if told := strings.Join(w.told(), "\n"); !strings.Contains(told, "muster move db --accept-risk") {
+					if told := strings.Join(w.events(), "\n"); !strings.Contains(told, "muster move db --accept-risk") {
 						t.Errorf("no event says what to do:\n%s", told)
 					}
 					if err := w.leader.Move(t.Context(), p.Key(), false); !errors.Is(err, ErrRisk) {
@@ -74,7 +74,7 @@ func TestAnEditedClassCountsAtOnceOnALostNode(t *testing.T) {
 					}
 					time.Sleep(500 * time.Millisecond)
 				}
-				got := w.look("db")
+				got := w.getPod("db")
 				if after != c.leaves || got.Node() == p.Node() || got.Binding.Class != c.is {
 					t.Errorf("it left after %s word, want %s; now on %s as %s", after, c.leaves, got.Node(), got.Binding.Class)
 				}
@@ -83,11 +83,11 @@ func TestAnEditedClassCountsAtOnceOnALostNode(t *testing.T) {
 	}
 }
 
-func TestANameIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
+func TestFencedPodWaitsForOldBindingsOfItsName(t *testing.T) {
 	for how, before := range map[string]func(w *world){
 		"deleted and created again": func(w *world) {
 			w.delete("db")
-			if w.look("db").Pod != nil {
+			if w.getPod("db").Pod != nil {
 				w.t.Fatal("a deleted pod of the class fast is still there after 3 s")
 			}
 			w.pod("db", spec.Fenced)
@@ -96,24 +96,24 @@ func TestANameIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
 			w.edit("db", spec.Fenced)
 			w.delete("db")
 			w.pod("db", spec.Fast)
-			w.say("db", false)
+			w.reportReady("db", false)
 			w.edit("db", spec.Fenced)
-			if err := w.leader.Move(w.t.Context(), w.look("db").Key(), false); err != nil {
+			if err := w.leader.Move(w.t.Context(), w.getPod("db").Key(), false); err != nil {
 				w.t.Fatal(err)
 			}
-			w.say("db", true)
+			w.reportReady("db", true)
 		},
 		"moved, then edited and moved again": func(w *world) {
 			time.Sleep(3 * time.Second)
-			w.say("db", false)
+			w.reportReady("db", false)
 			w.edit("db", spec.Fenced)
-			if err := w.leader.Move(w.t.Context(), w.look("db").Key(), false); err != nil {
+			if err := w.leader.Move(w.t.Context(), w.getPod("db").Key(), false); err != nil {
 				w.t.Fatal(err)
 			}
-			w.say("db", true)
+			w.reportReady("db", true)
 		},
 		"of a node that was deleted": func(w *world) {
-			from := w.look("db").Node()
+			from := w.getPod("db").Node()
 			w.delete("db")
 			w.put(store.Key{Family: store.NodeFacts, Name: from}, nil)
 			w.pod("db", spec.Fenced)
@@ -123,19 +123,19 @@ func TestANameIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
 			t.Run(how+", "+word+" word", func(t *testing.T) {
 				lead(t, 3, func(w *world) {
 					w.pod("db", spec.Fast)
-					w.say("db", false)
-					first := w.look("db")
+					w.reportReady("db", false)
+					first := w.getPod("db")
 					w.kill(first.Node())
 					before(w)
 					time.Sleep(time.Minute)
-					db := w.look("db")
+					db := w.getPod("db")
 					if db.Binding != nil {
 						t.Fatalf("bound to %s as %s, and the first instance has not ended", db.Node(), db.Binding.Class)
 					}
 					if why := w.leader.Explain(db.Pod); !strings.Contains(why, "may still run on "+first.Node()) || !strings.Contains(why, "--accept-risk") {
 						t.Errorf("it waits because %q", why)
 					}
-					if word == "the agent's" { // coordinator/dispatch takes it
+					if word == "the agent's" { // simulate package dispatch, which deletes the old binding
 						w.put(store.OldBindingKey(db.Key(), first.Epoch), nil)
 					} else {
 						if err := w.leader.Move(t.Context(), db.Key(), false); !errors.Is(err, ErrRisk) {
@@ -146,7 +146,7 @@ func TestANameIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
 						}
 					}
 					time.Sleep(time.Second)
-					if got := w.look("db"); got.Binding == nil || got.Binding.Class != spec.Fenced {
+					if got := w.getPod("db"); got.Binding == nil || got.Binding.Class != spec.Fenced {
 						t.Errorf("binding %+v after that", got.Binding)
 					}
 				})
@@ -155,14 +155,14 @@ func TestANameIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
 	}
 }
 
-func TestARecreatedDeploymentIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing.T) {
+func TestFencedDeploymentWaitsForItsOldBindings(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		d := w.deployment(1, "x")
 		d.Spec.Strategy.Type = spec.Recreate
 		w.put(store.Key{Family: store.Deployments, Namespace: "default", Name: "web"}, d)
 		time.Sleep(time.Second)
 		first := fleet.Pods(w.cache.View())[0]
-		w.say(first.Name, false)
+		w.reportReady(first.Name, false)
 		w.kill(first.Node())
 		time.Sleep(100 * time.Millisecond)
 		again := *d
@@ -176,32 +176,32 @@ func TestARecreatedDeploymentIsFencedOnlyWhenNothingOfItRunsElsewhere(t *testing
 	})
 }
 
-func TestAMachineThatWasReplacedCantEndWhatTheFirstOneStarted(t *testing.T) {
+func TestReplacementMachineCannotEndEarlierBindings(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
 		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "first"})
 		w.pod("db", spec.Fast)
 		w.put(facts, &spec.NodeInfo{GuardAddress: "n0", MaxPods: 10, Images: "ignore", Instance: "second"})
 		w.edit("db", spec.Fenced)
-		w.say("db", true)
-		if p := w.look("db"); p.Binding != nil {
+		w.reportReady("db", true)
+		if p := w.getPod("db"); p.Binding != nil {
 			t.Errorf("bound as %s, and the first machine's instance may still run", p.Binding.Class)
 		}
 	})
 }
 
-func TestANameThatWasGivenUpIsFreeForAFencedPod(t *testing.T) {
+func TestForgetFreesNameForFencedPod(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("db", spec.Fast)
-		name := w.look("db").Key()
-		w.kill(w.look("db").Node())
+		name := w.getPod("db").Key()
+		w.kill(w.getPod("db").Node())
 		w.delete("db")
 		if err := w.leader.Forget(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
 		w.pod("db", spec.Fenced)
-		if w.look("db").Binding == nil {
-			t.Error(w.leader.Explain(w.look("db").Pod))
+		if w.getPod("db").Binding == nil {
+			t.Error(w.leader.Explain(w.getPod("db").Pod))
 		}
 	})
 }

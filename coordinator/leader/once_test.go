@@ -14,17 +14,17 @@ import (
 // neverPod binds the pod "job" with restartPolicy Never.
 func (w *world) neverPod(class spec.FailoverClass) *fleet.Pod {
 	w.pod("job", class)
-	p := w.look("job").Pod.Clone()
+	p := w.getPod("job").Pod.Clone()
 	p.Spec.RestartPolicy = spec.RestartNever
 	w.put(store.PodKey(p.Key()), p)
 	time.Sleep(500 * time.Millisecond)
-	return w.look("job")
+	return w.getPod("job")
 }
 
 func (w *world) wantFailed(was *fleet.Pod, want bool, when string) {
 	w.t.Helper()
 	time.Sleep(3 * time.Second)
-	p := w.look(was.Name)
+	p := w.getPod(was.Name)
 	if s := fleet.PodStatus(w.cache.View(), p); p.Epoch != was.Epoch || (s.Phase == spec.PhaseFailed && s.Reason != "") != want || s.Ready() {
 		w.t.Errorf("%s: epoch %d, was %d; status %+v, want failed: %v", when, p.Epoch, was.Epoch, s, want)
 	}
@@ -47,7 +47,7 @@ func TestNeverPodOnALostNodeFailsOnceItIsCertainlyDead(t *testing.T) {
 				lead(t, 2, func(w *world) {
 					p := w.neverPod(class)
 					if reported {
-						w.say("job", false)
+						w.reportReady("job", false)
 					}
 					w.kill(p.Node())
 					time.Sleep(2 * time.Second)
@@ -58,7 +58,7 @@ func TestNeverPodOnALostNodeFailsOnceItIsCertainlyDead(t *testing.T) {
 						w.acceptRisk(p)
 						w.wantFailed(p, true, "after --accept-risk")
 					}
-					if w.delete("job"); w.look("job").Pod != nil {
+					if w.delete("job"); w.getPod("job").Pod != nil {
 						t.Error("the failed pod can't be deleted")
 					}
 				})
@@ -71,7 +71,7 @@ func TestStoppedNeverPodMovesOnlyIfItHasNotStarted(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		first := w.neverPod(spec.Fenced)
 		w.report("job", true, spec.PodStatus{Phase: spec.PhasePending})
-		p := w.look("job")
+		p := w.getPod("job")
 		if p.Epoch <= first.Epoch {
 			t.Error("a pod that has not started is not bound again")
 		}
@@ -90,7 +90,7 @@ func TestOrphanedNeverPodFailsOnlyWithAcceptRisk(t *testing.T) {
 		facts := store.Key{Family: store.NodeFacts, Name: "n0"}
 		w.put(facts, &spec.NodeInfo{MaxPods: 10, Instance: "old"})
 		p := w.neverPod(spec.Stay)
-		w.say("job", false)
+		w.reportReady("job", false)
 		w.put(facts, &spec.NodeInfo{MaxPods: 10, Instance: "new"})
 		w.wantFailed(p, false, "after the machine was replaced")
 		w.acceptRisk(p)

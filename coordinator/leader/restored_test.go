@@ -10,19 +10,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAfterARestoreOnlyFastPodsAreBoundBeforeTheWaitIsOverAndThenWhatNobodyHoldsGetsANewEpoch(t *testing.T) {
+func TestRestoreWindowBindsOnlyFastPodsThenRewritesUnconfirmedBindings(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		w.pod("held", spec.Fenced)
 		w.pod("lost", spec.Fenced)
 		job := w.neverPod(spec.Fenced)
-		held, lost := w.look("held"), w.look("lost")
+		held, lost := w.getPod("held"), w.getPod("lost")
 		state := restored.State{Generation: w.cache.View().Revision() + 1, Longest: time.Minute, Pending: true}
 		text, err := json.Marshal(state)
 		if err != nil {
 			t.Fatal(err)
 		}
 		w.put(restored.Key, &spec.Blob{Data: text})
-		time.Sleep(time.Millisecond) // until it is in the view
+		time.Sleep(time.Millisecond) // wait for the cache
 		w.window.ReportLocalPods(w.cache.View(), held.Node(), []spec.LocalPod{{UID: "held", Epoch: held.Epoch, Live: true}})
 		w.pod("fast", spec.Fast)
 		w.pod("new", spec.Fenced)
@@ -31,27 +31,27 @@ func TestAfterARestoreOnlyFastPodsAreBoundBeforeTheWaitIsOverAndThenWhatNobodyHo
 			t.Fatalf("left %v, pending %v", left, pending)
 		}
 		time.Sleep(time.Second)
-		if p := w.look("fast"); p.Binding == nil {
+		if p := w.getPod("fast"); p.Binding == nil {
 			t.Error("a fast pod has to wait")
 		}
 		time.Sleep(left - 2*time.Second)
-		if p := w.look("new"); p.Binding != nil {
+		if p := w.getPod("new"); p.Binding != nil {
 			t.Error("a new fenced pod is bound before the wait is over")
 		}
-		if w.look("lost").Epoch != lost.Epoch {
-			t.Error("a binding is written anew before the wait is over")
+		if w.getPod("lost").Epoch != lost.Epoch {
+			t.Error("a binding is rewritten before the wait is over")
 		}
 		time.Sleep(15 * time.Second)
-		if w.look("job").Epoch != job.Epoch {
+		if w.getPod("job").Epoch != job.Epoch {
 			t.Error("a pod with restartPolicy Never has a new epoch")
 		}
-		if got := w.look("held"); got.Epoch != held.Epoch {
+		if got := w.getPod("held"); got.Epoch != held.Epoch {
 			t.Errorf("what is held is at epoch %d, was %d", got.Epoch, held.Epoch)
 		}
-		if got := w.look("lost"); got.Epoch <= lost.Epoch || got.Node() != lost.Node() || got.Binding.Cause != "restored" {
-			t.Errorf("what nobody holds is %+v at epoch %d, was %d", got.Binding, got.Epoch, lost.Epoch)
+		if got := w.getPod("lost"); got.Epoch <= lost.Epoch || got.Node() != lost.Node() || got.Binding.Cause != "restored" {
+			t.Errorf("the unconfirmed binding is %+v at epoch %d, was %d", got.Binding, got.Epoch, lost.Epoch)
 		}
-		if p := w.look("new"); p.Binding == nil {
+		if p := w.getPod("new"); p.Binding == nil {
 			t.Error("a new pod is not bound after the wait")
 		}
 		if s, _, _, err := restored.Load(w.cache.View()); err != nil || s.Pending || s.Generation != state.Generation {

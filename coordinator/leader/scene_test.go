@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestASceneIsWhatWouldBeSeenWithoutAnEarlierOne(t *testing.T) {
+func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 	kv := memory.New()
 	cache := store.NewCache(kv, slog.New(slog.DiscardHandler))
 	done := make(chan error, 1)

@@ -10,11 +10,11 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestOneOtherNodePullsAheadAlsoAfterItsLoss(t *testing.T) {
+func TestStandbyNodeIsChosenAndReplacedAfterLoss(t *testing.T) {
 	lead(t, 4, func(w *world) {
 		nodes := []string{"n0", "n1", "n2", "n3"}
 		for _, n := range nodes {
-			w.put(factsKey(n), &spec.NodeInfo{GuardAddress: n, MaxPods: 10, Images: spec.ImagesRun})
+			w.put(infoKey(n), &spec.NodeInfo{GuardAddress: n, MaxPods: 10, Images: spec.ImagesRun})
 		}
 		standbys := func(want int) (found []string) {
 			w.t.Helper()
@@ -24,7 +24,7 @@ func TestOneOtherNodePullsAheadAlsoAfterItsLoss(t *testing.T) {
 					found = append(found, n)
 				}
 			}
-			if len(found) != want || want > 0 && found[0] == w.look("web").Node() {
+			if len(found) != want || want > 0 && found[0] == w.getPod("web").Node() {
 				w.t.Fatalf("standby nodes %v, want %d other than the pod's", found, want)
 			}
 			return found
@@ -33,7 +33,7 @@ func TestOneOtherNodePullsAheadAlsoAfterItsLoss(t *testing.T) {
 		p.Spec.Containers = []spec.Container{{Name: "a", Image: "app"}, {Name: "b", Image: "local:1", ImagePullPolicy: spec.PullNever}}
 		p.Spec.ImagePullSecrets = []string{"login"}
 		w.put(store.PodKey(p.Key()), p)
-		standbys(0) // it has not started
+		standbys(0) // the pod has not started yet
 
 		w.report("web", false, spec.PodStatus{Containers: []spec.ContainerStatus{{Name: "a", ImageID: "id"}, {Name: "b", ImageID: "other"}}})
 		first := standbys(1)[0]

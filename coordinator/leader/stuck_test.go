@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestPodsThatNeverStartedLeaveANodeWhereNoneCan(t *testing.T) {
+func TestUnstartedPodsLeaveNodeThatCannotStartPods(t *testing.T) {
 	for _, class := range []spec.FailoverClass{spec.Fast, spec.Fenced, spec.Stay} {
 		t.Run(string(class), func(t *testing.T) {
 			lead(t, 2, func(w *world) {
@@ -17,31 +17,31 @@ func TestPodsThatNeverStartedLeaveANodeWhereNoneCan(t *testing.T) {
 				}
 				w.pod("runs", class)
 				report("runs", "c-1", false)
-				node := w.look("runs").Node()
+				node := w.getPod("runs").Node()
 				w.put(store.Key{Family: store.Nodes, Name: "n0"}, &spec.Node{Meta: spec.Meta{Name: "n0"}, Unschedulable: node != "n0"})
 				w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1"}, Unschedulable: node != "n1"})
 				w.pod("waits", class)
 				report("waits", "", false)
-				if w.look("waits").Node() != node {
-					t.Fatalf("on %s, want %s", w.look("waits").Node(), node)
+				if w.getPod("waits").Node() != node {
+					t.Fatalf("on %s, want %s", w.getPod("waits").Node(), node)
 				}
 				for _, name := range []string{"n0", "n1"} {
 					w.put(store.Key{Family: store.Nodes, Name: name}, &spec.Node{Meta: spec.Meta{Name: name}})
 				}
-				w.put(factsKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
+				w.put(infoKey(node), &spec.NodeInfo{GuardAddress: node, MaxPods: 10, Images: "ignore", CannotStart: "no space left on its data directory"})
 				time.Sleep(time.Second)
-				if got := w.look("waits").Stop; got == nil || got.Reason != stopStuck {
+				if got := w.getPod("waits").Stop; got == nil || got.Reason != stopStuck {
 					t.Fatalf("the holder of the pod that never started is asked %v", got)
 				}
-				if w.look("waits").Node() != node {
+				if w.getPod("waits").Node() != node {
 					t.Fatal("bound elsewhere before its holder has let it go")
 				}
 				report("waits", "", true)
 				time.Sleep(time.Second)
-				if got := w.look("waits").Node(); got == "" || got == node {
+				if got := w.getPod("waits").Node(); got == "" || got == node {
 					t.Errorf("bound to %q, want the other node", got)
 				}
-				if p := w.look("runs"); p.Stop != nil || p.Node() != node {
+				if p := w.getPod("runs"); p.Stop != nil || p.Node() != node {
 					t.Errorf("the pod that runs is on %q, and its holder is asked %v", p.Node(), p.Stop)
 				}
 			})

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestTheTaintThatIsOverFirstSaysHowLongAPodMayStay(t *testing.T) {
+func TestShortestTolerationApplies(t *testing.T) {
 	a, b := spec.Taint{Key: "a", Effect: spec.NoExecute}, spec.Taint{Key: "b", Effect: spec.NoExecute}
 	all := func(key string, seconds ...int64) spec.Toleration {
 		out := spec.Toleration{Key: key, Operator: spec.TolerationExists}
@@ -44,7 +44,7 @@ func TestTheTaintThatIsOverFirstSaysHowLongAPodMayStay(t *testing.T) {
 	}
 }
 
-// taint gives a node taints; none takes them away.
+// taint replaces the taints of a node.
 func (w *world) taint(node string, taints ...spec.Taint) {
 	w.put(store.Key{Family: store.Nodes, Name: node}, &spec.Node{Meta: spec.Meta{Name: node}, Taints: taints})
 	time.Sleep(time.Second)
@@ -63,19 +63,19 @@ func TestATaintKeepsPodsOffUntilItIsGone(t *testing.T) {
 		w.taint("n0", gpu)
 		w.tolerant("web")
 		w.tolerant("trainer", spec.Toleration{Key: "gpu", Operator: spec.TolerationExists})
-		if w.look("web").Node() != "" || w.look("trainer").Node() != "n0" {
-			t.Fatalf("web on %q, trainer on %q; want nowhere and n0", w.look("web").Node(), w.look("trainer").Node())
+		if w.getPod("web").Node() != "" || w.getPod("trainer").Node() != "n0" {
+			t.Fatalf("web on %q, trainer on %q; want nowhere and n0", w.getPod("web").Node(), w.getPod("trainer").Node())
 		}
-		if want := "FailedScheduling: 0/1 nodes fit: 1 untolerated taint {gpu=yes:NoSchedule}"; !slices.Contains(w.told(), want) {
-			t.Errorf("told %q, want %q among it", w.told(), want)
+		if want := "FailedScheduling: 0/1 nodes fit: 1 untolerated taint {gpu=yes:NoSchedule}"; !slices.Contains(w.events(), want) {
+			t.Errorf("told %q, want %q among it", w.events(), want)
 		}
 		w.taint("n0")
-		if got := w.look("web").Node(); got != "n0" {
+		if got := w.getPod("web").Node(); got != "n0" {
 			t.Errorf("web on %q once the taint is gone", got)
 		}
 		w.taint("n0", gpu)
 		time.Sleep(10 * time.Second)
-		if p := w.look("web"); p.Node() != "n0" || p.Stop != nil {
+		if p := w.getPod("web"); p.Node() != "n0" || p.Stop != nil {
 			t.Errorf("web on %q, stop %v; want it left alone by NoSchedule", p.Node(), p.Stop)
 		}
 	})
@@ -86,68 +86,68 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 		exists := spec.Toleration{Key: "gone", Operator: spec.TolerationExists}
 		while := exists
 		while.Effect, while.Seconds = spec.NoExecute, new(int64(20))
-		// n1 is closed at first, so that all are on n0.
+		// Taint n1 at first, so that all pods go to n0.
 		w.taint("n1", spec.Taint{Key: "closed", Effect: spec.NoSchedule})
 		w.tolerant("web")
 		w.tolerant("waits", while)
 		w.tolerant("stays", exists)
 		w.taint("n1")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
-		if p := w.look("web"); p.Stop == nil || p.Stop.Reason != "taint" {
+		if p := w.getPod("web"); p.Stop == nil || p.Stop.Reason != "taint" {
 			t.Fatalf("web: stop %v, want its holder asked at once", p.Stop)
 		}
 		for _, name := range []string{"waits", "stays"} {
-			if p := w.look(name); p.Stop != nil {
+			if p := w.getPod(name); p.Stop != nil {
 				t.Fatalf("%s: stop %v, want none yet", name, p.Stop)
 			}
 		}
-		w.say("web", true)
+		w.reportReady("web", true)
 		time.Sleep(time.Second)
-		if got := w.look("web").Node(); got != "n1" {
+		if got := w.getPod("web").Node(); got != "n1" {
 			t.Errorf("web went to %q, want n1", got)
 		}
 		time.Sleep(15 * time.Second)
-		if p := w.look("waits"); p.Stop != nil {
+		if p := w.getPod("waits"); p.Stop != nil {
 			t.Errorf("waits: asked to stop after 17 s, want 20")
 		}
 		time.Sleep(5 * time.Second)
-		if p := w.look("waits"); p.Stop == nil {
+		if p := w.getPod("waits"); p.Stop == nil {
 			t.Error("waits: not asked to stop after 22 s")
 		}
-		w.say("waits", true)
+		w.reportReady("waits", true)
 		time.Sleep(time.Second)
-		if got := w.look("waits").Node(); got != "n1" {
+		if got := w.getPod("waits").Node(); got != "n1" {
 			t.Errorf("waits went to %q, though it would be sent away again", got)
 		}
 		time.Sleep(time.Minute)
-		if p := w.look("stays"); p.Stop != nil || p.Node() != "n0" {
+		if p := w.getPod("stays"); p.Stop != nil || p.Node() != "n0" {
 			t.Errorf("stays: on %q, stop %v", p.Node(), p.Stop)
 		}
-		if !slices.ContainsFunc(w.told(), func(s string) bool {
+		if !slices.ContainsFunc(w.events(), func(s string) bool {
 			return strings.HasPrefix(s, "TaintEviction: Leaves n0 for its taint {gone:NoExecute}")
 		}) {
-			t.Errorf("told %q", w.told())
+			t.Errorf("told %q", w.events())
 		}
 	})
 }
 
-func TestAPodComesBackAsSoonAsTheTaintThatSentItAwayIsGone(t *testing.T) {
+func TestEvictedPodReturnsWhenTaintIsRemoved(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.tolerant("web")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
-		w.say("web", true)
+		w.reportReady("web", true)
 		time.Sleep(time.Second)
-		if got := w.look("web").Node(); got != "" {
+		if got := w.getPod("web").Node(); got != "" {
 			t.Fatalf("on %q", got)
 		}
 		w.taint("n0")
-		if got := w.look("web").Node(); got != "n0" {
-			t.Errorf("on %q; told %q", got, w.told())
+		if got := w.getPod("web").Node(); got != "n0" {
+			t.Errorf("on %q; told %q", got, w.events())
 		}
 	})
 }
 
-func TestATaintThatGoesInTimeSendsNobodyAway(t *testing.T) {
+func TestTaintRemovedInTimeEvictsNothing(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		w.tolerant("waits", spec.Toleration{Operator: spec.TolerationExists, Effect: spec.NoExecute, Seconds: new(int64(10))})
 		gone := spec.Taint{Key: "gone", Effect: spec.NoExecute}
@@ -156,13 +156,13 @@ func TestATaintThatGoesInTimeSendsNobodyAway(t *testing.T) {
 		w.taint("n0")
 		w.taint("n0", gone)
 		time.Sleep(7 * time.Second)
-		if p := w.look("waits"); p.Stop != nil {
-			t.Error("asked to stop, though its time has begun anew")
+		if p := w.getPod("waits"); p.Stop != nil {
+			t.Error("asked to stop, though its toleration time has restarted")
 		}
 	})
 }
 
-func TestAPodThatComesOffALostNodeDoesNotKeepItselfAway(t *testing.T) {
+func TestMovingPodDoesNotConflictWithItsOwnAntiAffinity(t *testing.T) {
 	lead(t, 2, func(w *world) {
 		labels := map[string]string{"app": "web"}
 		for _, n := range []string{"n0", "n1"} {
@@ -173,11 +173,11 @@ func TestAPodThatComesOffALostNodeDoesNotKeepItselfAway(t *testing.T) {
 		p.Spec.Affinity.PodAnti.Required = []spec.PodTerm{{TopologyKey: "zone", Selector: &spec.Selector{Labels: labels}}}
 		w.put(store.PodKey(p.Key()), p)
 		time.Sleep(time.Second)
-		from := w.look("web").Node()
+		from := w.getPod("web").Node()
 		w.kill(from)
 		time.Sleep(20 * time.Second)
-		if to := w.look("web").Node(); to == from || to == "" {
-			t.Errorf("on %q, came from %q; told %q", to, from, w.told())
+		if to := w.getPod("web").Node(); to == from || to == "" {
+			t.Errorf("on %q, came from %q; told %q", to, from, w.events())
 		}
 		if why := w.leader.Explain(p); why != "" {
 			t.Errorf("applied again: %s", why)

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// deployment is one of a container that runs command.
+// deployment returns a Deployment with one container that runs command.
 func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 	return &spec.Deployment{Meta: spec.Meta{Namespace: "default", Name: "web", UID: "d"}, Spec: spec.DeploymentSpec{
 		Replicas: replicas, Template: spec.PodTemplate{
@@ -21,12 +21,12 @@ func (w *world) deployment(replicas int32, command string) *spec.Deployment {
 	}}
 }
 
-// keepUp has every holder say what is asked of it for a while: ready, or stopped where the pod is being deleted.
+// keepUp simulates the agents for some rounds. They report terminating pods as stopped and all others as ready.
 func (w *world) keepUp(rounds int) {
 	for range rounds {
 		for _, p := range fleet.Pods(w.cache.View()) {
 			if p.Binding != nil && (p.Current() == nil || p.Deleting()) {
-				w.say(p.Name, p.Deleting())
+				w.reportReady(p.Name, p.Deleting())
 			}
 		}
 		time.Sleep(time.Second)
@@ -68,7 +68,7 @@ func TestARolloutLeavesARevisionForEachTemplateAndThenWritesNothing(t *testing.T
 	})
 }
 
-func TestADeadlineIsToldWhenItIsOverAndOnce(t *testing.T) {
+func TestProgressDeadlineIsReportedOnceWhenDue(t *testing.T) {
 	lead(t, 1, func(w *world) {
 		d := w.deployment(1, "a")
 		d.Spec.ProgressDeadline = 30 * time.Second
@@ -93,10 +93,10 @@ func TestADeadlineIsToldWhenItIsOverAndOnce(t *testing.T) {
 	})
 }
 
-func TestALeaderThatSeesLateMakesNoPodTwiceAndFillsNoNodeBeyondItsRoom(t *testing.T) {
+func TestLaggingCacheCausesNoDuplicatePodsOrOvercommit(t *testing.T) {
 	leadLate(t, 2, 300*time.Millisecond, func(w *world) {
 		made := map[string]bool{}
-		// Something else changes all the time, so that the leader looks again before it sees what it has done.
+		// Unrelated writes keep waking the leader before its own writes reach the cache.
 		pass := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 				w.put(store.Key{Family: store.Config, Name: "other"}, &spec.Blob{})
@@ -126,7 +126,7 @@ func TestALeaderThatSeesLateMakesNoPodTwiceAndFillsNoNodeBeyondItsRoom(t *testin
 	})
 }
 
-// list is what the store has now, whatever is seen of it.
+// list reads a family from the store, bypassing the cache.
 func (w *world) list(f store.Family) iter.Seq[store.Record] {
 	w.t.Helper()
 	recs, _, err := w.store.List(w.t.Context(), f)

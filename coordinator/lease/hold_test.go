@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// holding begins an orderly stop that may take a minute, and returns what it says once it is done.
-func (b *bench) holding() <-chan int {
+// startExtending calls ExtendForShutdown in the background with a timeout of one minute. The channel receives its result.
+func (b *bench) startExtending() <-chan int {
 	n := make(chan int, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
@@ -22,11 +22,11 @@ func (b *bench) holding() <-chan int {
 	return n
 }
 
-func TestAHoldWaitsForAnAcknowledgementWithIt(t *testing.T) {
+func TestExtensionWaitsForAcknowledgedRenewal(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		b.renew(1, 0) // before the hold: that one had the short lease
-		n := b.holding()
+		b.renew(1, 0) // acknowledged with the normal TTL, so it does not count
+		n := b.startExtending()
 		time.Sleep(time.Second)
 		select {
 		case n := <-n:
@@ -43,10 +43,10 @@ func TestAHoldWaitsForAnAcknowledgementWithIt(t *testing.T) {
 	})
 }
 
-func TestASessionThatEndsDuringTheHoldIsNotWaitedFor(t *testing.T) {
+func TestExtensionDoesNotWaitForClosedSession(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		n, begin := b.holding(), time.Now()
+		n, begin := b.startExtending(), time.Now()
 		b.Closed("n1", 1)
 		if got := <-n; got != 0 || time.Since(begin) > 100*time.Millisecond {
 			t.Errorf("%d nodes, after %v", got, time.Since(begin))
@@ -54,10 +54,10 @@ func TestASessionThatEndsDuringTheHoldIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-func TestOnlyWhatMayHaveBeenAcknowledgedWithTheHoldIsHeld(t *testing.T) {
+func TestUnacknowledgedExtensionIsReverted(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		do   func(b *bench) // the hold is under way
+		do   func(b *bench) // runs during ExtendForShutdown
 		want time.Duration
 	}{
 		{"the session ended before", nil, ttl},
@@ -69,7 +69,7 @@ func TestOnlyWhatMayHaveBeenAcknowledgedWithTheHoldIsHeld(t *testing.T) {
 			if c.do == nil {
 				b.Closed("n1", 1)
 			}
-			n := b.holding()
+			n := b.startExtending()
 			if c.do != nil {
 				c.do(b)
 			}
@@ -81,7 +81,7 @@ func TestOnlyWhatMayHaveBeenAcknowledgedWithTheHoldIsHeld(t *testing.T) {
 	}
 }
 
-func TestAnOpenThatLosesARaceIsTriedOnWhatWon(t *testing.T) {
+func TestOpenRetriesAfterConflict(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.store.fail = append(b.store.fail, func(commit func() (int64, error)) (int64, error) {
@@ -101,7 +101,7 @@ func TestAnOpenThatLosesARaceIsTriedOnWhatWon(t *testing.T) {
 	})
 }
 
-func TestAnOlderSessionsGoodbyeIsNotThisOnes(t *testing.T) {
+func TestByeOfOlderSessionIsIgnored(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.open(hello(2))

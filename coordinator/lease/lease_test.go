@@ -16,7 +16,7 @@ import (
 
 const ttl = 10 * time.Second
 
-// faulty is a store whose next commits end as the test says.
+// faulty is a store whose next commits the test can intercept.
 type faulty struct {
 	store.Store
 	fail []func(commit func() (int64, error)) (int64, error)
@@ -32,7 +32,7 @@ func (f *faulty) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return next(commit)
 }
 
-// bench is a run of a coordinator in fake time.
+// bench runs Leases in fake time.
 type bench struct {
 	*Leases
 	t     *testing.T
@@ -62,7 +62,7 @@ func (b *bench) kill() {
 	}
 }
 
-// restart is the next run on the same store.
+// restart simulates a coordinator restart on the same store.
 func (b *bench) restart() {
 	b.t.Helper()
 	b.kill()
@@ -115,7 +115,7 @@ func (b *bench) stored() (*spec.NodeLease, int64) {
 	return rec.Value.(*spec.NodeLease), rec.Revision
 }
 
-// seal is what a leader writes.
+// seal requests a seal, as the leader would.
 func (b *bench) seal() {
 	b.t.Helper()
 	l, revision := b.stored()
@@ -179,7 +179,7 @@ func TestSessionsAreRefusedByReason(t *testing.T) {
 	})
 }
 
-func TestTheOwnerAnswersASealAndAcknowledgesNoMore(t *testing.T) {
+func TestSealStopsAcknowledgements(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.renew(1, 0)
@@ -212,7 +212,7 @@ func TestASealCountsFromTheLastRenewalThatWasAcknowledged(t *testing.T) {
 	})
 }
 
-func TestARunAnswersForTheOneBeforeIt(t *testing.T) {
+func TestSealIsCompletedForPreviousRun(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.restart()
@@ -224,7 +224,7 @@ func TestARunAnswersForTheOneBeforeIt(t *testing.T) {
 	})
 }
 
-func TestASealThatWasWaitingIsAnsweredAtTheStart(t *testing.T) {
+func TestPendingSealIsCompletedAtStart(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.kill()
@@ -264,7 +264,7 @@ func TestAnUnansweredOpenThatWasNotWrittenIsRefused(t *testing.T) {
 	})
 }
 
-func TestAnOpenThatIsSealedBeforeItsAnswerIsNotUp(t *testing.T) {
+func TestOpenFailsIfSealedConcurrently(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.store.fail = append(b.store.fail, func(commit func() (int64, error)) (int64, error) {
 			rev, err := commit()
@@ -280,7 +280,7 @@ func TestAnOpenThatIsSealedBeforeItsAnswerIsNotUp(t *testing.T) {
 	})
 }
 
-func TestASealIsAnsweredOnceTheStoreCan(t *testing.T) {
+func TestSealIsRetriedAfterStoreError(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		failing := func(func() (int64, error)) (int64, error) { return 0, store.ErrFull }
@@ -299,8 +299,8 @@ func TestASealIsAnsweredOnceTheStoreCan(t *testing.T) {
 	})
 }
 
-// hold runs Hold while the node renews, and returns what the last renewal was acknowledged with.
-func (b *bench) hold(session int64) (nodes int, last time.Duration) {
+// extend calls ExtendForShutdown while the node renews. It returns the number of extended leases and the last acknowledged TTL.
+func (b *bench) extend(session int64) (nodes int, last time.Duration) {
 	ctx, cancel := context.WithTimeout(b.ctx, 3*time.Second)
 	defer cancel()
 	done := make(chan struct{})
@@ -317,10 +317,10 @@ func (b *bench) hold(session int64) (nodes int, last time.Duration) {
 	}
 }
 
-func TestAHoldOutlivesTheRunAndIsTakenBackWhenNothingStandsOnIt(t *testing.T) {
+func TestExtensionSurvivesRestartAndEndsWhenNoDeadlineNeedsIt(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		if n, last := b.hold(1); n != 1 || last != fence.ShutdownTTL {
+		if n, last := b.extend(1); n != 1 || last != fence.ShutdownTTL {
 			t.Fatalf("%d nodes hold, acknowledged with %v", n, last)
 		}
 		b.restart()
@@ -347,13 +347,13 @@ func TestAHoldOutlivesTheRunAndIsTakenBackWhenNothingStandsOnIt(t *testing.T) {
 	})
 }
 
-func TestALoweringThatWaitsDoesNotUndoAHold(t *testing.T) {
+func TestQueuedLoweringDoesNotUndoExtension(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		b.hold(1)
+		b.extend(1)
 		b.restart()
 		b.open(hello(2))
-		// The renewal asks for it while its writer is busy; the hold is written first.
+		// Queue a lower TTL without waking the writer, so that the extension is written first.
 		s := b.slot("n1")
 		s.mu.Lock()
 		rec, ok := s.grantor.LowerTTL(0)
@@ -373,27 +373,27 @@ func TestALoweringThatWaitsDoesNotUndoAHold(t *testing.T) {
 	})
 }
 
-func TestAHoldThatLosesARaceIsWrittenOverWhatWon(t *testing.T) {
+func TestExtensionRetriesAfterConflict(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.store.fail = append(b.store.fail, func(commit func() (int64, error)) (int64, error) {
 			l, _ := b.stored()
-			same := *l // whoever wrote it: the revision is another
+			same := *l // rewriting the same value still changes the revision
 			if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1"), Value: &same}}}); err != nil {
 				t.Error(err)
 			}
 			return commit()
 		})
-		if n, last := b.hold(1); n != 1 || last != fence.ShutdownTTL {
+		if n, last := b.extend(1); n != 1 || last != fence.ShutdownTTL {
 			t.Errorf("%d nodes hold, acknowledged with %v", n, last)
 		}
 	})
 }
 
-func TestASessionThatOpensDuringTheHoldIsHeldToo(t *testing.T) {
+func TestSessionOpenedDuringShutdownIsExtended(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
-		b.hold(1)
+		b.extend(1)
 		b.open(hello(2))
 		if got := b.renew(2, 0); got != fence.ShutdownTTL {
 			t.Errorf("acknowledged with %v", got)
@@ -401,7 +401,7 @@ func TestASessionThatOpensDuringTheHoldIsHeldToo(t *testing.T) {
 	})
 }
 
-func TestANodeThatIsGoneDoesNotKeepTheStopWaiting(t *testing.T) {
+func TestLostNodeDoesNotBlockShutdown(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))
 		b.Closed("n1", 1)
@@ -412,7 +412,7 @@ func TestANodeThatIsGoneDoesNotKeepTheStopWaiting(t *testing.T) {
 	})
 }
 
-func TestSignsOfLife(t *testing.T) {
+func TestActivity(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if s := b.Activity("n1"); s != (Activity{Expired: true}) {
 			t.Errorf("before anything %+v", s)
@@ -455,7 +455,7 @@ func TestSignsOfLife(t *testing.T) {
 	})
 }
 
-func TestALeaseOfSeveralCoordinatorsIsRefusedByName(t *testing.T) {
+func TestMultiCoordinatorLeaseIsRejected(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1"), Value: &spec.NodeLease{
 			State: spec.LeaseOpen, Grantor: "x", Session: 1, Instance: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
@@ -468,7 +468,7 @@ func TestALeaseOfSeveralCoordinatorsIsRefusedByName(t *testing.T) {
 	})
 }
 
-// delete is what an operator does to free a node's name by hand.
+// delete removes the lease record, as an operator might do to free a node's name.
 func (b *bench) delete() {
 	b.t.Helper()
 	if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1")}}}); err != nil {
@@ -480,7 +480,7 @@ func (b *bench) delete() {
 func TestADeletedRecordIsWrittenAgainAtTheSecondTry(t *testing.T) {
 	for name, write := range map[string]func(b *bench){
 		"by the next session": func(b *bench) { b.open(hello(2)) },
-		"by a hold":           func(b *bench) { b.holding(); b.renew(1, 0) },
+		"by a hold":           func(b *bench) { b.startExtending(); b.renew(1, 0) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {

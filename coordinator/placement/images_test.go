@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// storing returns a Ready node with images, and with pods of an owner.
+// storing returns a Ready node with the given images and number of pods of owner.
 func storing(name string, pods int, owner string, images ...string) Node {
 	n := ready(name)
 	n.Images = []spec.NodeImage{{Names: images}}
@@ -28,7 +28,7 @@ func TestPlacementPrefersNodesWithTheImages(t *testing.T) {
 	for name, tt := range map[string]struct {
 		nodes []Node
 		pod   Pod
-		want  string // the nodes of several such pods
+		want  string // the nodes chosen for consecutive copies of the pod
 	}{
 		"new pods don't pile up":  {[]Node{a, holder}, Pod{Images: app}, "b b b a b a"},
 		"nor those with requests": {[]Node{a, holder}, Pod{Images: app, Requests: spec.ResourceList{MilliCPU: 10}}, "b b b a b a"},
@@ -87,7 +87,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 			p, kind := &pods[i], rapid.IntRange(0, 2).Draw(t, "urgency")
 			p.Images, p.Moving, p.NeverPull, p.Spread = images.Draw(t, "images"), kind == 1, kind == 2, spread
 		}
-		if diff := cmp.Diff(plainly(nodes, pods), Place(nodes, pods)); diff != "" {
+		if diff := cmp.Diff(placeNaively(nodes, pods), Place(nodes, pods)); diff != "" {
 			t.Fatal(diff)
 		}
 	})

@@ -17,12 +17,12 @@ const (
 	zone = "topology.kubernetes.io/zone"
 )
 
-// in is a ready node of a zone.
+// in returns a Ready node in zone z.
 func in(z, name string, bound ...Bound) Node {
 	return with(ready(name), func(n *Node) { n.Labels, n.Bound = map[string]string{host: name, zone: z}, bound })
 }
 
-// app is a bound pod with that label.
+// app returns a bound pod with the label app=name.
 func app(name string, change ...func(*Bound)) Bound {
 	b := Bound{Namespace: "default", Labels: map[string]string{"app": name}}
 	for _, c := range change {
@@ -33,7 +33,7 @@ func app(name string, change ...func(*Bound)) Bound {
 
 func of(app string) *spec.Selector { return &spec.Selector{Labels: map[string]string{"app": app}} }
 
-// nearTo means pods with that label, by a label of nodes.
+// nearTo returns an affinity term that selects pods by the label app, with the given topology key.
 func nearTo(key, app string) spec.PodTerm { return spec.PodTerm{TopologyKey: key, Selector: of(app)} }
 
 func apartFrom(terms ...spec.PodTerm) *spec.Affinity {
@@ -305,7 +305,7 @@ func TestTaintsAffinityAndSpreadDecideWhereAPodGoes(t *testing.T) {
 	}
 }
 
-func TestAReplicaANodeAndNoMore(t *testing.T) {
+func TestAntiAffinityAllowsOneReplicaPerNode(t *testing.T) {
 	var pods []Pod
 	for i := range 4 {
 		p := pod(fmt.Sprint(i))
@@ -354,8 +354,8 @@ func TestEachNodeIsExplained(t *testing.T) {
 	}
 }
 
-// resides is a pod that has its place, for the naive rules.
-type resides struct {
+// placedPod is a pod with its node, for the reference implementation.
+type placedPod struct {
 	node      *Node
 	namespace string
 	labels    map[string]string
@@ -363,9 +363,8 @@ type resides struct {
 	leaving   bool
 }
 
-// breaks is the rules written down once more, naively and from Kubernetes' words: what keeps p off n while the others are
-// where they are. Empty when it may go there.
-func breaks(nodes []Node, there []resides, p *Pod, n *Node) string {
+// violatedRule is a naive reference implementation of the rules as Kubernetes documents them. It returns why p cannot go to n, or "".
+func violatedRule(nodes []Node, there []placedPod, p *Pod, n *Node) string {
 	taints := n.Taints
 	if n.Cordoned {
 		taints = append([]spec.Taint{{Key: "node.kubernetes.io/unschedulable", Effect: spec.NoSchedule}}, taints...)
@@ -516,7 +515,7 @@ func counted(p *Pod, c *spec.SpreadConstraint, namespace string, labels map[stri
 	return true
 }
 
-// drawNear draws a small fleet and pods with rules about each other.
+// drawNear generates a small fleet and pods with inter-pod rules.
 func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	namespaces := rapid.SampledFrom([]string{"x", "x", "y"})
 	labels := rapid.SampledFrom([]map[string]string{{"app": "a"}, {"app": "b"}, {"app": "a", "v": "1"}, {"app": "b", "v": "2"}, nil})
@@ -611,14 +610,14 @@ func drawNear(t *rapid.T, eases bool) ([]Node, []Pod) {
 	}
 	pods := make([]Pod, rapid.IntRange(1, 25).Draw(t, "pods"))
 	for i := range pods {
-		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some come late
+		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds first appear late in the round
 		pods[i].Name.Name = fmt.Sprint(i)
 		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "", "n0"}).Draw(t, "not")
 	}
 	return nodes, pods
 }
 
-func TestTheRulesAboutOtherPodsHoldForEachPodAndNode(t *testing.T) {
+func TestInterPodRulesMatchReference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := drawNear(t, true)
 		order := rapid.Permutation(nodes).Draw(t, "order")
@@ -627,39 +626,39 @@ func TestTheRulesAboutOtherPodsHoldForEachPodAndNode(t *testing.T) {
 		if diff := cmp.Diff(results, Place(order, pods)); diff != "" {
 			t.Fatalf("another order gives other results:\n%s", diff)
 		}
-		if diff := cmp.Diff(plainly(nodes, pods), results); diff != "" {
+		if diff := cmp.Diff(placeNaively(nodes, pods), results); diff != "" {
 			t.Fatalf("with the index:\n%s", diff)
 		}
 		if fmt.Sprint(nodes, pods) != before {
 			t.Fatal("the input was changed")
 		}
-		var there []resides
+		var there []placedPod
 		byName := map[string]*Node{}
 		for i := range nodes {
 			byName[nodes[i].Name] = &nodes[i]
 			for _, b := range nodes[i].Bound {
-				there = append(there, resides{&nodes[i], b.Namespace, b.Labels, b.Affinity, b.Terminating})
+				there = append(there, placedPod{&nodes[i], b.Namespace, b.Labels, b.Affinity, b.Terminating})
 			}
 		}
 		for i := range pods {
 			p, r := &pods[i], results[i]
 			if r.Node == "" {
 				for j := range nodes {
-					if breaks(nodes, there, p, &nodes[j]) == "" {
+					if violatedRule(nodes, there, p, &nodes[j]) == "" {
 						t.Fatalf("pod %+v is refused (%s), but fits %+v", p, r.Why, nodes[j])
 					}
 				}
 				continue
 			}
-			if why := breaks(nodes, there, p, byName[r.Node]); why != "" {
+			if why := violatedRule(nodes, there, p, byName[r.Node]); why != "" {
 				t.Fatalf("pod %+v on node %+v breaks a rule: %s", p, byName[r.Node], why)
 			}
-			there = append(there, resides{byName[r.Node], p.Name.Namespace, p.Labels, p.Affinity, false})
+			there = append(there, placedPod{byName[r.Node], p.Name.Namespace, p.Labels, p.Affinity, false})
 		}
 	})
 }
 
-// bound is the fleet once the results are written.
+// bound applies the results, and returns the updated nodes and the unplaced pods.
 func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod) {
 	at := map[string][]Bound{}
 	for i, r := range results {
@@ -677,7 +676,7 @@ func bound(nodes []Node, pods []Pod, results []Result) (after []Node, left []Pod
 	return after, left
 }
 
-func TestDecidingAgainPlacesNothingThatOnlyGetsHarder(t *testing.T) {
+func TestSecondRoundPlacesNothingUnderMonotonicRules(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := drawNear(t, false)
 		results := Place(nodes, pods)
@@ -690,7 +689,7 @@ func TestDecidingAgainPlacesNothingThatOnlyGetsHarder(t *testing.T) {
 	})
 }
 
-func TestDecidingAgainComesToRest(t *testing.T) {
+func TestRepeatedPlacementConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := drawNear(t, true)
 		for range len(pods) + 1 {
@@ -707,7 +706,7 @@ func TestDecidingAgainComesToRest(t *testing.T) {
 	})
 }
 
-// The fleet of the benchmarks: 5,000 nodes in five zones with 30 pods each, of 300 Deployments.
+// benchNodes returns 5,000 nodes in five zones. Each runs 30 pods out of 300 Deployments.
 func benchNodes() []Node {
 	nodes := make([]Node, 5000)
 	for i := range nodes {

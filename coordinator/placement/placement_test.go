@@ -31,7 +31,7 @@ func TestPodsOfOneCallDoNotShareAHostPort(t *testing.T) {
 	}
 }
 
-func TestAPodGoesWhereItFitsBestOrIsToldWhyNowhere(t *testing.T) {
+func TestPodGetsBestNodeOrExplanation(t *testing.T) {
 	small := spec.ResourceList{MilliCPU: 600, MemoryBytes: 600}
 	for name, tc := range map[string]struct {
 		nodes []Node
@@ -87,7 +87,7 @@ func TestAPodGoesWhereItFitsBestOrIsToldWhyNowhere(t *testing.T) {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv", "/data"} })},
 			pod:   func(p *Pod) { p.HostPaths = []string{"/data", "/srv/a"} }, node: "a",
 		},
-		"a path of the node beside what may be mounted": {
+		"a host path outside the allowed directories": {
 			nodes: []Node{with(ready("a"), func(n *Node) { n.HostPaths = []string{"/srv"} })}, pod: func(p *Pod) { p.HostPaths = []string{"/srv/a", "/srv2"} },
 			why: "0/1 nodes fit: 1 without --host-path-allow for the mounted path",
 		},
@@ -203,7 +203,7 @@ func TestPodsOfOneOwnerSpreadOverTheNodes(t *testing.T) {
 	}
 }
 
-func TestWhatWasJustPlacedCountsAsLoad(t *testing.T) {
+func TestEarlierPlacementsCountAsLoad(t *testing.T) {
 	var pods []Pod
 	for i := range 11 {
 		p := pod(fmt.Sprint(i))
@@ -221,7 +221,7 @@ func TestWhatWasJustPlacedCountsAsLoad(t *testing.T) {
 	}
 }
 
-func TestEachOwnersPodsAreSpreadForThemselves(t *testing.T) {
+func TestOwnersAreSpreadIndependently(t *testing.T) {
 	var pods []Pod
 	for i, owner := range []string{"o", "x", "o", "x"} {
 		p := pod(fmt.Sprint(i))
@@ -237,7 +237,7 @@ func TestEachOwnersPodsAreSpreadForThemselves(t *testing.T) {
 	}
 }
 
-func TestWhoComesFirstIsPlacedFirst(t *testing.T) {
+func TestPodsArePlacedInInputOrder(t *testing.T) {
 	nodes := []Node{with(ready("a"), func(n *Node) { n.MaxPods = 2 })}
 	var got []string
 	for _, r := range Place(nodes, []Pod{pod("z"), pod("m"), pod("a")}) {
@@ -248,7 +248,7 @@ func TestWhoComesFirstIsPlacedFirst(t *testing.T) {
 	}
 }
 
-func TestANodeThatOnePodMustLeaveIsOpenToTheNext(t *testing.T) {
+func TestExcludeNodeAffectsOnlyOnePod(t *testing.T) {
 	leaves := pod("leaves")
 	leaves.ExcludeNode = "a"
 	results := Place([]Node{ready("a"), with(ready("b"), func(n *Node) { n.Cordoned = true })}, []Pod{leaves, pod("comes")})
@@ -276,8 +276,8 @@ func TestPodOfTakesWhatPlacementNeeds(t *testing.T) {
 	}
 }
 
-// plainly is placement without an index: it looks at every node for every pod.
-func plainly(nodes []Node, pods []Pod) []Result {
+// placeNaively is a reference for Place that examines every node for every pod.
+func placeNaively(nodes []Node, pods []Pod) []Result {
 	f := newScheduler(nodes, pods)
 	results := []Result{}
 	for i := range pods {
@@ -309,7 +309,7 @@ func plainly(nodes []Node, pods []Pod) []Result {
 	return results
 }
 
-// draw draws a small fleet and pods, alike ones among them.
+// draw generates a small fleet and pods, some of which have the same shape.
 func draw(t *rapid.T) ([]Node, []Pod) {
 	amounts := func(most int64) spec.ResourceList {
 		return spec.ResourceList{MilliCPU: rapid.Int64Range(0, most).Draw(t, "cpu"), MemoryBytes: rapid.Int64Range(0, most).Draw(t, "memory")}
@@ -336,17 +336,17 @@ func draw(t *rapid.T) ([]Node, []Pod) {
 	}
 	pods := make([]Pod, rapid.IntRange(0, 150).Draw(t, "pods"))
 	for i := range pods {
-		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some come late
+		pods[i] = rapid.SampledFrom(kinds[:1+i*len(kinds)/len(pods)]).Draw(t, "kind") // some kinds first appear late in the round
 		pods[i].Name = pod(fmt.Sprint(i)).Name
 		pods[i].ExcludeNode = rapid.SampledFrom([]string{"", "", "n0", "n1"}).Draw(t, "not")
 	}
 	return nodes, pods
 }
 
-func TestTheIndexFindsWhatLookingAtEveryNodeFinds(t *testing.T) {
+func TestIndexMatchesFullSearch(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := draw(t)
-		if diff := cmp.Diff(plainly(nodes, pods), Place(nodes, pods)); diff != "" {
+		if diff := cmp.Diff(placeNaively(nodes, pods), Place(nodes, pods)); diff != "" {
 			t.Fatalf("with the index:\n%s", diff)
 		}
 	})
@@ -390,7 +390,7 @@ func TestPlacementNeverOvercommitsAndDoesNotDependOnTheOrderOfNodes(t *testing.T
 				used.MilliCPU += b.Requests.MilliCPU
 				used.MemoryBytes += b.Requests.MemoryBytes
 			}
-			// What was there before may be too much already; what asks for none of it does not make it worse.
+			// A node may already be overcommitted, so check only the resources that the pod requests.
 			if len(n.Bound) > n.MaxPods || p.Requests.MilliCPU > 0 && used.MilliCPU > n.Allocatable.MilliCPU ||
 				p.Requests.MemoryBytes > 0 && used.MemoryBytes > n.Allocatable.MemoryBytes {
 				t.Fatalf("node %+v has %d pods with %+v", n, len(n.Bound), used)

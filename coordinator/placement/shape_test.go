@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// fill gives every field of v something: one element to each list and map, something to point at to each pointer.
+// fill sets every field of v to a non-zero value, including slices, maps and pointers.
 func fill(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -32,7 +32,7 @@ func fill(v reflect.Value) {
 	}
 }
 
-// vary changes every part of v for the time of a call of look, one after the other.
+// vary changes each field of v in turn, calls the callback, and restores the field.
 func vary(path string, v reflect.Value, look func(path string)) {
 	was := reflect.New(v.Type()).Elem()
 	was.Set(v)
@@ -66,13 +66,13 @@ func vary(path string, v reflect.Value, look func(path string)) {
 	}
 }
 
-func TestPodsThatDifferInWhatCountsHaveOtherShapes(t *testing.T) {
+func TestShapeCoversAllRelevantFields(t *testing.T) {
 	var p Pod
 	fill(reflect.ValueOf(&p).Elem())
 	var w keyWriter
 	w.shape(&p, true)
 	same := string(w.b)
-	// What is of one pod, or how long a taint is tolerated, makes no shape.
+	// These fields are deliberately not part of the shape.
 	free := map[string]bool{".Name.Name": true, ".Not": true, ".Tolerations[0].Seconds": true}
 	seen, last := 0, ""
 	vary("", reflect.ValueOf(&p).Elem(), func(path string) {
@@ -94,6 +94,6 @@ func TestPodsThatDifferInWhatCountsHaveOtherShapes(t *testing.T) {
 	asked := string(w.b)
 	p.Labels["key"] = "value"
 	if w.shape(&p, false); string(w.b) != asked {
-		t.Error("labels make a shape though nobody asks for them")
+		t.Error("labels affect the shape although there are no inter-pod rules")
 	}
 }

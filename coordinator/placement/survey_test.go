@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestWhatASurveySaysFitsIsPlaced(t *testing.T) {
+func TestFeasiblePodCanBePlaced(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := drawNear(t, rapid.Bool().Draw(t, "eases"))
 		s := NewFeasibility(nodes)
@@ -18,7 +18,7 @@ func TestWhatASurveySaysFitsIsPlaced(t *testing.T) {
 	})
 }
 
-func TestASurveyKnowsOfEveryPodThatHasNothingToDoWithOthers(t *testing.T) {
+func TestFeasibilityIsExactWithoutInterPodRules(t *testing.T) {
 	fitted := 0
 	rapid.Check(t, func(t *rapid.T) {
 		nodes, pods := draw(t)

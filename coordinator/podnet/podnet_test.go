@@ -50,7 +50,7 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 	}
 }
 
-func TestPoolsThatCannotBeAreRefused(t *testing.T) {
+func TestInvalidPoolsAreRejected(t *testing.T) {
 	for _, good := range []string{Default, "10.0.0.0/8", "192.168.7.0/24", "100.64.0.0/10"} {
 		if err := Check(cidr(good)); err != nil {
 			t.Error(err)
@@ -66,7 +66,7 @@ func TestPoolsThatCannotBeAreRefused(t *testing.T) {
 	}
 }
 
-// TestNoTwoNodesEverOverlap lets nodes come, go and change their minds, under pools that change.
+// TestNoTwoNodesEverOverlap randomly adds, removes and changes nodes, and switches between pools.
 func TestNoTwoNodesEverOverlap(t *testing.T) {
 	pools := []netip.Prefix{cidr("10.77.0.0/21"), cidr("10.77.4.0/22"), cidr("10.77.0.0/24"), cidr("10.0.0.0/8")}
 	rapid.Check(t, func(t *rapid.T) {

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// every is n attempts, so far apart, that took that much processor time.
+// every returns n attempts with the given period and CPU times.
 func every(n int, period time.Duration, cpu ...time.Duration) (all []spec.Attempt) {
 	for i := range n {
 		all = append(all, spec.Attempt{Start: time.Unix(1000, 0).Add(time.Duration(i) * period), CPU: cpu[i%len(cpu)]})
@@ -16,7 +16,7 @@ func every(n int, period time.Duration, cpu ...time.Duration) (all []spec.Attemp
 	return all
 }
 
-func TestAProbesCostIsThatOfItsLastAttempts(t *testing.T) {
+func TestCostIsAverageOfRecentAttempts(t *testing.T) {
 	const ms = time.Millisecond
 	hung := every(3, 40*time.Second, -1)
 	hung[2].Duration = 40 * time.Second
@@ -42,7 +42,7 @@ func TestAProbesCostIsThatOfItsLastAttempts(t *testing.T) {
 	}
 }
 
-func TestAProbeThatIsNoLongerAskedCostsNothing(t *testing.T) {
+func TestIdleProbeCostsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table := New()
 		id := spec.ProbeID{PodUID: "u", Container: "c", Kind: spec.Liveness}
@@ -55,7 +55,7 @@ func TestAProbeThatIsNoLongerAskedCostsNothing(t *testing.T) {
 		}
 		for range 10 {
 			time.Sleep(10 * time.Second)
-			// The agent's clock is far from this one.
+			// The agent's clock is one hour behind the coordinator's.
 			observe(table, Key{id, 5}, spec.Attempt{Start: time.Now().Add(-time.Hour), Result: spec.ResultSuccess, CPU: time.Millisecond})
 		}
 		if got := table.Cost(id, time.Now()); got != (Cost{6, time.Millisecond}) {

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// A fleet has 450,000 probes; a tenth of them is measured here.
-func TestWhatIsBelievedOfAFleetsProbesFitsInAGibibyte(t *testing.T) {
+// The largest supported fleet has 450,000 probes. This test measures a tenth of them.
+func TestProbesOfLargeFleetFitInOneGibibyte(t *testing.T) {
 	const fleet, part = 450_000, 10
 	used := func() uint64 {
 		runtime.GC()

@@ -32,7 +32,7 @@ func observe(t *Table, k Key, a spec.Attempt) {
 
 var all = Filter{}
 
-func TestAnOldEpochCanNoLongerSpeakOfAProbe(t *testing.T) {
+func TestUpdatesForOldEpochAreIgnored(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	table.SetVerdict(table.Handle(Key{live, 6}), &spec.ProbeState{Verdict: spec.ResultFailure})
@@ -42,7 +42,7 @@ func TestAnOldEpochCanNoLongerSpeakOfAProbe(t *testing.T) {
 	}
 }
 
-func TestANewEpochForgetsWhatWasBelieved(t *testing.T) {
+func TestNewEpochResetsProbeState(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	table.SetVerdict(table.Handle(Key{live, 7}), &spec.ProbeState{Verdict: spec.ResultSuccess, Since: t0})
@@ -71,7 +71,7 @@ func TestOnlyTheLastEightAttemptsAreKept(t *testing.T) {
 	}
 }
 
-func TestAWatcherSeesVerdictsChangeAndProbesGo(t *testing.T) {
+func TestSubscriberSeesVerdictChangesAndDeletions(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	sub := table.Subscribe(all)
@@ -95,7 +95,7 @@ func TestAWatcherSeesVerdictsChangeAndProbesGo(t *testing.T) {
 	}
 }
 
-func TestAWatcherIsToldOnlyOfWhatItWants(t *testing.T) {
+func TestSubscriberGetsOnlyMatchingRows(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	failing := Filter{Namespace: "default", Pod: "web", Node: "node-1", Match: func(r *Row) bool { return r.Verdict == spec.ResultFailure }}
@@ -154,7 +154,7 @@ func TestPagesHaveEveryRowOnce(t *testing.T) {
 		for _, r := range rows {
 			got, last = append(got, r.ID), r.Pod.Name
 		}
-		if last == "pod-2" { // one comes meanwhile, and one goes
+		if last == "pod-2" { // add one pod and remove another between pages
 			table.Declare("new", spec.ObjectName{Namespace: "default", Name: "pod-0a"}, "n0", 1, []spec.ProbeState{{ID: spec.ProbeID{PodUID: "new"}}})
 			table.Forget("u8", 1)
 			want = slices.Delete(want, 4, 5)
@@ -165,7 +165,7 @@ func TestPagesHaveEveryRowOnce(t *testing.T) {
 	}
 }
 
-func TestRowsAreInOrderAndCountedWhateverCameAndWentAndPagesMayEndWithinAPod(t *testing.T) {
+func TestOrderCountsAndPagingSurviveChurn(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table, there := New(), map[string]bool{}
 		verdict := func(t *rapid.T) spec.Result { return spec.Result(rapid.IntRange(0, 2).Draw(t, "verdict")) }
@@ -232,7 +232,7 @@ func TestRowsAreInOrderAndCountedWhateverCameAndWentAndPagesMayEndWithinAPod(t *
 	})
 }
 
-func TestAWatcherThatIsBehindIsToldOfEachRowOnceAsItIsThen(t *testing.T) {
+func TestSlowSubscriberGetsLatestStateOnce(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	sub := table.Subscribe(all)
@@ -282,7 +282,7 @@ func TestAWatcherThatIsBehindIsToldOfEachRowOnceAsItIsThen(t *testing.T) {
 	}
 }
 
-func TestWhoSpeaksOfAProbeThatIsGoneIsNotHeard(t *testing.T) {
+func TestUpdatesForRemovedProbeAreIgnored(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	late := table.Handle(Key{live, 7})
@@ -300,7 +300,7 @@ func TestWhoSpeaksOfAProbeThatIsGoneIsNotHeard(t *testing.T) {
 	}
 }
 
-func TestAWatcherThatReadsNothingHoldsOnToNothingThatCameAndWent(t *testing.T) {
+func TestStalledSubscriberDoesNotRetainRemovedRows(t *testing.T) {
 	table := New()
 	declared(table, 7, live)
 	sub := table.Subscribe(all)

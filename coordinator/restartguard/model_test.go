@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// container is a pod as it truly is, with what its agent believes.
+// container is the actual state of a pod, with the permit that its agent has received.
 type container struct {
 	Pod
 	failing   bool
@@ -23,25 +23,25 @@ type container struct {
 	live      bool
 }
 
-// link is one session: what is under way on it comes in order, late, or never.
+// link is a simulated session. Messages stay in order, but may be delayed or lost.
 type link struct {
-	up     bool
-	down   [][]spec.RestartPermit
-	words  [][]spec.RestartReport
-	told   map[Key]spec.RestartPermit
-	spoken map[Key]spec.RestartReport
+	up      bool
+	down    [][]spec.RestartPermit
+	reports [][]spec.RestartReport
+	told    map[Key]spec.RestartPermit
+	spoken  map[Key]spec.RestartReport
 }
 
 // fleet is a coordinator, agents, and the network between them.
 type fleet struct {
 	now      time.Duration
 	settings spec.RestartLimit
-	guard    *Limiter
+	limiter  *Limiter
 	last     Decision
 	runs     uint64
 	pods     []*container
 	links    map[string]*link
-	// restarts has every restart that was truly done.
+	// restarts lists every restart that actually happened.
 	restarts []restart
 }
 
@@ -64,18 +64,18 @@ func newFleet(pods, nodes int, settings spec.RestartLimit) *fleet {
 
 func (f *fleet) nodes() []string { return slices.Sorted(maps.Keys(f.links)) }
 
-// most is what the contract says: half of the pods, or another share, rounded down.
-func (f *fleet) most() int { return len(f.pods) * f.settings.Share / 100 }
+// limit returns the configured share of the pods, rounded down.
+func (f *fleet) limit() int { return len(f.pods) * f.settings.Share / 100 }
 
-// coordinator starts one that knows nothing.
+// coordinator starts a new coordinator with an empty Limiter.
 func (f *fleet) coordinator() {
 	f.runs++
-	f.guard = New(f.now, f.runs<<32)
+	f.limiter = New(f.now, f.runs<<32)
 	var pods []Pod
 	for _, c := range f.pods {
 		pods = append(pods, c.Pod)
 	}
-	f.guard.Set(f.settings, len(pods), pods)
+	f.limiter.Set(f.settings, len(pods), pods)
 	for _, node := range f.nodes() {
 		f.cut(node)
 	}
@@ -87,18 +87,18 @@ func (f *fleet) cut(node string) { *f.links[node] = link{} }
 func (f *fleet) connect(node string) {
 	if l := f.links[node]; !l.up {
 		*l = link{up: true, told: map[Key]spec.RestartPermit{}, spoken: map[Key]spec.RestartReport{}}
-		f.speak(node)
-		f.tell()
+		f.sendReports(node)
+		f.sendPermits()
 	}
 }
 
-// decide decides, and tells the agents what is new to them.
+// decide calls Decide and sends the changed permits to the agents.
 func (f *fleet) decide() {
-	f.last = f.guard.Decide(f.now)
-	f.tell()
+	f.last = f.limiter.Decide(f.now)
+	f.sendPermits()
 }
 
-func (f *fleet) tell() {
+func (f *fleet) sendPermits() {
 	for _, node := range f.nodes() {
 		l := f.links[node]
 		if !l.up {
@@ -106,7 +106,7 @@ func (f *fleet) tell() {
 		}
 		var list []spec.RestartPermit
 		for _, c := range f.pods {
-			if s := f.guard.Permit(c.Key); c.Node == node && (l.told[c.Key] != s || len(l.told) == 0) {
+			if s := f.limiter.Permit(c.Key); c.Node == node && (l.told[c.Key] != s || len(l.told) == 0) {
 				list = append(list, s)
 			}
 		}
@@ -119,38 +119,38 @@ func (f *fleet) tell() {
 	}
 }
 
-// speak has an agent say what is new of its pods.
-func (f *fleet) speak(node string) {
+// sendReports sends the changed restart reports of one agent.
+func (f *fleet) sendReports(node string) {
 	l := f.links[node]
 	if !l.up {
 		return
 	}
-	var words []spec.RestartReport
+	var reports []spec.RestartReport
 	for _, c := range f.pods {
-		// Ago is by the moment of the restart here, and counts from the moment of arrival there.
+		// While the report is in transit, Ago contains the absolute time of the restart.
 		w := spec.RestartReport{UID: c.UID, Epoch: c.Epoch, Version: c.version, Allowed: c.allowed, Deferred: c.failing && !c.allowed,
 			Restarted: c.restarted, Ago: c.at, Live: c.live}
 		if old, ok := l.spoken[c.Key]; c.Node == node && (!ok || old != w) {
 			l.spoken[c.Key] = w
 			w.Ago = f.now - c.at
-			words = append(words, w)
+			reports = append(reports, w)
 		}
 	}
-	if len(words) > 0 {
-		l.words = append(l.words, words)
+	if len(reports) > 0 {
+		l.reports = append(l.reports, reports)
 	}
 }
 
-// act has an agent restart what fails and may be restarted.
+// act restarts a container if it is failing and has a permit.
 func (f *fleet) act(c *container) {
 	if c.failing && c.allowed {
 		c.failing, c.restarted, c.at, c.live = false, true, f.now, false
 		f.restarts = append(f.restarts, restart{c.UID, f.now})
 	}
-	f.speak(c.Node)
+	f.sendReports(c.Node)
 }
 
-// deliver lets the oldest message of one direction arrive; false without one.
+// deliver delivers the oldest message in one direction. It returns false if there is none.
 func (f *fleet) deliver(node string, down bool) bool {
 	l := f.links[node]
 	switch {
@@ -165,11 +165,11 @@ func (f *fleet) deliver(node string, down bool) bool {
 				}
 			}
 		}
-	case !down && len(l.words) > 0:
-		words := l.words[0]
-		l.words = l.words[1:]
-		for i := range words {
-			f.guard.Observe(f.now, &words[i])
+	case !down && len(l.reports) > 0:
+		reports := l.reports[0]
+		l.reports = l.reports[1:]
+		for i := range reports {
+			f.limiter.Observe(f.now, &reports[i])
 		}
 		f.decide()
 	default:
@@ -178,7 +178,7 @@ func (f *fleet) deliver(node string, down bool) bool {
 	return true
 }
 
-// settle connects everybody and lets every message arrive.
+// settle connects all agents and delivers all messages.
 func (f *fleet) settle() {
 	for _, node := range f.nodes() {
 		f.connect(node)
@@ -192,7 +192,7 @@ func (f *fleet) settle() {
 	}
 }
 
-// within counts the pods that were restarted after a moment.
+// within counts the pods that were restarted after since.
 func (f *fleet) within(since time.Duration) int {
 	pods := map[string]bool{}
 	for _, r := range f.restarts {
@@ -203,8 +203,8 @@ func (f *fleet) within(since time.Duration) int {
 	return len(pods)
 }
 
-// chance lets something happen to the network, the agents, the coordinator or the time.
-func (f *fleet) chance(t *rapid.T) {
+// randomStep applies a random event to the network, an agent, the coordinator or the clock.
+func (f *fleet) randomStep(t *rapid.T) {
 	node := rapid.SampledFrom(f.nodes()).Draw(t, "node")
 	switch rapid.IntRange(0, 13).Draw(t, "what") {
 	case 0:
@@ -212,7 +212,7 @@ func (f *fleet) chance(t *rapid.T) {
 	case 1, 2:
 		f.connect(node)
 	case 3:
-		f.cut(node) // the agent starts anew: it knows its restarts from the disk, but no allowance
+		f.cut(node) // the agent restarts, which keeps its restart history but not its permits
 		for _, c := range f.pods {
 			if c.Node == node {
 				c.allowed, c.version = false, 0
@@ -234,7 +234,7 @@ func (f *fleet) chance(t *rapid.T) {
 
 func settings() spec.RestartLimit {
 	g := spec.DefaultRestartLimit()
-	g.ReleaseAfter = 1000 * time.Hour // nothing is let go by time alone
+	g.ReleaseAfter = 1000 * time.Hour // effectively disable the timeout
 	return g
 }
 
@@ -254,15 +254,15 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 				f.act(c)
 			case 1:
 				c.failing, c.live = false, true
-				f.speak(c.Node)
+				f.sendReports(c.Node)
 			default:
-				f.chance(t)
+				f.randomStep(t)
 			}
 			n := f.within(f.now - f.settings.Window)
-			if n > f.most() {
-				t.Fatalf("%d of %d pods were restarted within a window, at most %d may", n, len(f.pods), f.most())
+			if n > f.limit() {
+				t.Fatalf("%d of %d pods were restarted within a window, at most %d may", n, len(f.pods), f.limit())
 			}
-			if n == f.most() && n > 1 {
+			if n == f.limit() && n > 1 {
 				most++
 			}
 		}
@@ -272,31 +272,31 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 	}
 }
 
-func TestThroughAnOutageNeverMoreThanTheShareIsRestarted(t *testing.T) {
+func TestOutageRestartsAtMostTheShare(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := drawFleet(t, settings())
 		f.settle()
 		begun := f.now
 		f.now += time.Millisecond
 		for range rapid.IntRange(1, 150).Draw(t, "steps") {
-			if rapid.Bool().Draw(t, "fail") { // and once restarted it fails again
+			if rapid.Bool().Draw(t, "fail") { // pods fail again after a restart
 				c := rapid.SampledFrom(f.pods).Draw(t, "pod")
 				c.failing, c.live = true, false
 				f.act(c)
 			} else {
-				f.chance(t)
+				f.randomStep(t)
 			}
-			if n := f.within(begun); n > f.most() {
-				t.Fatalf("%d of %d pods were restarted in an outage of %v, at most %d may", n, len(f.pods), f.now-begun, f.most())
+			if n := f.within(begun); n > f.limit() {
+				t.Fatalf("%d of %d pods were restarted in an outage of %v, at most %d may", n, len(f.pods), f.now-begun, f.limit())
 			}
 		}
-		// It ends: those that run on succeed, and all is as it was.
+		// End the outage. All pods pass liveness again.
 		for _, c := range f.pods {
 			c.failing, c.live = false, true
 		}
 		for range 3 {
 			for _, node := range f.nodes() {
-				f.speak(node)
+				f.sendReports(node)
 			}
 			f.settle()
 			f.now += f.settings.Window + revokeTimeout
@@ -308,24 +308,24 @@ func TestThroughAnOutageNeverMoreThanTheShareIsRestarted(t *testing.T) {
 				allowed++
 			}
 		}
-		if f.last.Limiting || f.last.Deferred != 0 || allowed != f.most() {
-			t.Fatalf("afterwards: %+v, %d allowed, want nothing held and %d allowed", f.last, allowed, f.most())
+		if f.last.Limiting || f.last.Deferred != 0 || allowed != f.limit() {
+			t.Fatalf("afterwards: %+v, %d allowed, want nothing held and %d allowed", f.last, allowed, f.limit())
 		}
 	})
 }
 
-func TestAFewThatFailAreRestartedWhereverTheyAre(t *testing.T) {
+func TestFewFailingPodsAreAlwaysRestarted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := settings()
 		f := newFleet(rapid.IntRange(3, 9).Draw(t, "pods"), rapid.IntRange(1, 4).Draw(t, "nodes"), s)
 		for range rapid.IntRange(0, 40).Draw(t, "steps before") {
-			f.chance(t)
+			f.randomStep(t)
 		}
 		f.settle()
 		f.now += revokeTimeout
 		f.settle()
 		perm := rapid.Permutation(f.pods).Draw(t, "order")
-		for _, c := range perm[:rapid.IntRange(1, f.most()).Draw(t, "failing")] {
+		for _, c := range perm[:rapid.IntRange(1, f.limit()).Draw(t, "failing")] {
 			c.failing = true
 			f.act(c)
 			f.settle()
@@ -336,7 +336,7 @@ func TestAFewThatFailAreRestartedWhereverTheyAre(t *testing.T) {
 	})
 }
 
-func TestAfterReleaseAfterOneAtATimeIsLetGo(t *testing.T) {
+func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := spec.DefaultRestartLimit()
 		f := newFleet(rapid.IntRange(3, 9).Draw(t, "pods"), rapid.IntRange(1, 4).Draw(t, "nodes"), s)
@@ -348,7 +348,7 @@ func TestAfterReleaseAfterOneAtATimeIsLetGo(t *testing.T) {
 		}
 		f.settle()
 		resumed := rapid.Bool().Draw(t, "somebody resumes")
-		if resumed && !f.guard.Resume() {
+		if resumed && !f.limiter.Resume() {
 			t.Fatal("there was nothing to resume")
 		}
 		before, began := f.within(-1), f.now
@@ -372,7 +372,7 @@ func TestAfterReleaseAfterOneAtATimeIsLetGo(t *testing.T) {
 				for _, c := range f.pods {
 					if !c.failing {
 						c.live = true
-						f.speak(c.Node)
+						f.sendReports(c.Node)
 					}
 				}
 			case n == 0:

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fail has a pod fail, and everybody hear of what follows.
+// fail makes a pod fail and delivers all resulting messages.
 func (f *fleet) fail(c *container) {
 	c.failing = true
 	f.act(c)
@@ -24,7 +24,7 @@ func (f *fleet) restarted(c *container) bool {
 	return false
 }
 
-func TestOfThreePodsOneIsRestartedAndTheSecondIsHeld(t *testing.T) {
+func TestOfThreePodsOneRestartsAndSecondIsDeferred(t *testing.T) {
 	f := newFleet(3, 3, settings())
 	f.settle()
 	for _, c := range f.pods {
@@ -35,16 +35,16 @@ func TestOfThreePodsOneIsRestartedAndTheSecondIsHeld(t *testing.T) {
 	}
 }
 
-func TestNothingIsLetGoWhileMoreThanTheShareFails(t *testing.T) {
+func TestNoReleaseWhileTooManyFail(t *testing.T) {
 	f := newFleet(7, 2, settings())
 	f.settle()
 	f.now += time.Second
 	for _, c := range f.pods {
 		f.fail(c)
 	}
-	for _, c := range f.pods { // those that were restarted are well
+	for _, c := range f.pods { // the restarted pods are live again
 		c.live = !c.failing
-		f.speak(c.Node)
+		f.sendReports(c.Node)
 	}
 	f.settle()
 	f.now += time.Hour
@@ -53,9 +53,9 @@ func TestNothingIsLetGoWhileMoreThanTheShareFails(t *testing.T) {
 		t.Errorf("%d restarted, %+v; want 3, and 4 held", f.within(-1), f.last)
 	}
 	for _, c := range f.pods {
-		if c.failing { // one recovers by itself: three of seven are no more than half
+		if c.failing { // one pod recovers, which leaves three of seven failing
 			c.failing, c.live = false, true
-			f.speak(c.Node)
+			f.sendReports(c.Node)
 			break
 		}
 	}
@@ -84,7 +84,7 @@ func TestAPodThatKeepsFailingAloneIsRestartedEachTime(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatDoesNotAnswerKeepsNoOtherPodWaiting(t *testing.T) {
+func TestUnresponsiveAgentDoesNotBlockOtherPods(t *testing.T) {
 	f := newFleet(5, 5, settings())
 	f.settle()
 	var mute, asks *container
@@ -112,7 +112,7 @@ func TestAnAgentThatDoesNotAnswerKeepsNoOtherPodWaiting(t *testing.T) {
 	}
 }
 
-func TestFewerPodsThanAreWantedCountAsFew(t *testing.T) {
+func TestLimitUsesActualPodCount(t *testing.T) {
 	for name, tc := range map[string]struct{ there, wanted, pods, most int }{
 		"all are there":                     {10, 10, 10, 5},
 		"more are, in a rollout":            {12, 10, 10, 5},
@@ -126,15 +126,15 @@ func TestFewerPodsThanAreWantedCountAsFew(t *testing.T) {
 			for _, c := range f.pods {
 				pods = append(pods, c.Pod)
 			}
-			f.guard.Set(f.settings, tc.wanted, pods)
-			if d := f.guard.Decide(0); d.Pods != tc.pods || d.Max != tc.most {
+			f.limiter.Set(f.settings, tc.wanted, pods)
+			if d := f.limiter.Decide(0); d.Pods != tc.pods || d.Max != tc.most {
 				t.Errorf("%+v, want %d pods of which %d", d, tc.pods, tc.most)
 			}
 		})
 	}
 }
 
-func TestWordsOfPodsThatAreUnknownAreDropped(t *testing.T) {
+func TestReportsAboutUnknownPodsAreIgnored(t *testing.T) {
 	g := New(0, 1)
 	g.Set(settings(), 3, []Pod{{Key: Key{"a", 2}, Fresh: true}})
 	g.Observe(0, &spec.RestartReport{UID: "a", Epoch: 1, Deferred: true})
@@ -144,7 +144,7 @@ func TestWordsOfPodsThatAreUnknownAreDropped(t *testing.T) {
 	}
 }
 
-func TestTheAllowanceIsSpreadOverTheNodes(t *testing.T) {
+func TestPermitsAreSpreadOverNodes(t *testing.T) {
 	f := newFleet(9, 3, settings())
 	f.settle()
 	on := map[string]int{}

@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// world is a table on a store in memory, with agents that do what it tells them.
+// world is a Table on an in-memory store, with simulated agents that obey their permits.
 type world struct {
 	t     *testing.T
 	store *memory.Store
@@ -34,7 +34,7 @@ type world struct {
 	changed int
 }
 
-// agent is one pod as its agent has it.
+// agent is the agent's state for one pod.
 type agent struct {
 	name     string
 	failing  bool
@@ -59,7 +59,7 @@ func (w *world) put(k store.Key, v store.Value) int64 {
 	return rev
 }
 
-// pause lets what was heard be decided about.
+// pause waits until the table has processed all reports.
 func (w *world) pause() {
 	w.t.Helper()
 	time.Sleep(minPause)
@@ -76,7 +76,7 @@ func (w *world) deployment(replicas int32, annotation string) {
 	w.put(siteKey, d)
 }
 
-// bind makes a pod of the Deployment, each on a node of its own.
+// bind creates a pod of the Deployment on a new node.
 func (w *world) bind(name string) {
 	p := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: name, UID: "uid-" + name, Owner: &spec.OwnerRef{Kind: "Deployment", Name: "site", UID: "d"}}}
 	w.put(store.PodKey(p.Key()), p)
@@ -84,7 +84,7 @@ func (w *world) bind(name string) {
 	w.pods[name] = &agent{name: name, word: spec.RestartReport{UID: p.UID, Epoch: epoch}}
 }
 
-func (w *world) guarded(name string) (spec.RestartPermit, bool) {
+func (w *world) permit(name string) (spec.RestartPermit, bool) {
 	w.t.Helper()
 	v := w.cache.View()
 	p, ok := fleet.LookupPod(v, spec.ObjectName{Namespace: "default", Name: name})
@@ -94,8 +94,8 @@ func (w *world) guarded(name string) (spec.RestartPermit, bool) {
 	return w.table.Permit(v, &p)
 }
 
-// standing is the last decision about the Deployment.
-func (w *world) standing() restartguard.Decision {
+// decision returns the limiter's last decision for the Deployment.
+func (w *world) decision() restartguard.Decision {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
 	return w.table.owners["d"].last
@@ -110,13 +110,13 @@ func (w *world) names() []string {
 	return names
 }
 
-// settle has all agents take in what they are told and say how it stands, until nothing is new.
+// settle exchanges permits and reports until nothing changes.
 func (w *world) settle() {
 	w.t.Helper()
 	for range 20 {
 		for _, name := range w.names() {
 			a := w.pods[name]
-			g, _ := w.guarded(name)
+			g, _ := w.permit(name)
 			a.word.Allowed, a.word.Version = g.Allowed, g.Version
 			if a.failing && g.Allowed {
 				a.failing, a.word.Restarted, a.word.Live, a.last = false, true, false, time.Now()
@@ -142,7 +142,7 @@ func (w *world) restarted() (n int) {
 	return n
 }
 
-// run starts a table; it is a new coordinator's.
+// run starts a new Table, as after a coordinator restart.
 func (w *world) run() {
 	if w.stop != nil {
 		w.stop()
@@ -194,7 +194,7 @@ func bubble(t *testing.T, f func(w *world)) {
 	})
 }
 
-// outage has all pods fail, with agents that answer between one and the next.
+// outage makes the pods fail one after another, and lets the agents report after each failure.
 func (w *world) outage() {
 	for _, name := range w.names() {
 		w.pods[name].failing = true
@@ -202,7 +202,7 @@ func (w *world) outage() {
 	}
 }
 
-func TestTheAllowanceIsThereBeforeAnythingFails(t *testing.T) {
+func TestPermitsAreGrantedInAdvance(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(4, "")
 		for _, name := range []string{"a", "b", "c", "d"} {
@@ -210,7 +210,7 @@ func TestTheAllowanceIsThereBeforeAnythingFails(t *testing.T) {
 		}
 		allowed := 0
 		for _, name := range w.names() {
-			g, on := w.guarded(name)
+			g, on := w.permit(name)
 			if !on || g.ReleaseAfter != 10*time.Minute || g.Limiting {
 				t.Errorf("pod %s: %+v, %v", name, g, on)
 			}
@@ -227,31 +227,31 @@ func TestTheAllowanceIsThereBeforeAnythingFails(t *testing.T) {
 	})
 }
 
-func TestWhatIsSmallOffOrBareIsNotGuarded(t *testing.T) {
+func TestSmallOrOptedOutDeploymentsAndBarePodsAreNotLimited(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(2, "")
 		w.bind("a")
-		if _, on := w.guarded("a"); on {
+		if _, on := w.permit("a"); on {
 			t.Error("a Deployment of two pods is guarded")
 		}
 		w.deployment(3, "off")
-		if _, on := w.guarded("a"); on {
+		if _, on := w.permit("a"); on {
 			t.Error("off does not turn it off")
 		}
 		w.deployment(3, "")
-		if _, on := w.guarded("a"); !on {
+		if _, on := w.permit("a"); !on {
 			t.Error("a Deployment of three pods is not guarded")
 		}
 		bare := &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "bare", UID: "uid-bare"}}
 		w.put(store.PodKey(bare.Key()), bare)
 		w.put(store.BindingKey(bare.Key()), &spec.Binding{UID: bare.UID, Node: "n", Class: spec.Fast})
-		if _, on := w.guarded("bare"); on {
+		if _, on := w.permit("bare"); on {
 			t.Error("a bare pod is guarded")
 		}
 	})
 }
 
-func TestTheAgentsHearThatTheGuardIsOff(t *testing.T) {
+func TestAgentsAreNotifiedWhenLimiterIsDisabled(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(4, "")
 		for _, name := range []string{"a", "b", "c", "d"} {
@@ -269,7 +269,7 @@ func TestTheAgentsHearThatTheGuardIsOff(t *testing.T) {
 	})
 }
 
-func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
+func TestOutageAndRecoveryAreEachReportedOnce(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(4, "")
 		for _, name := range []string{"a", "b", "c", "d"} {
@@ -279,7 +279,7 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 		w.outage()
 		time.Sleep(2 * time.Minute)
 		w.settle()
-		s := w.standing()
+		s := w.decision()
 		if deployments, pods := w.table.Deferred(); !s.Limiting || w.restarted() != 2 || deployments != 1 || pods != 2 {
 			t.Fatalf("%+v, %d restarted, %d Deployments and %d pods held", s, w.restarted(), deployments, pods)
 		}
@@ -290,8 +290,8 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 		if why, known := w.table.DeferralReason("d"); why != "" || !known {
 			t.Errorf("afterwards: %q, known %v", why, known)
 		}
-		// Told is that it is known, then that restarts are held, then that they are not.
-		if s := w.standing(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
+		// Changed is called three times: when the state is known, when limiting starts, and when it ends.
+		if s := w.decision(); s.Limiting || w.restarted() != 2 || w.changed != 3 {
 			t.Errorf("afterwards %+v, %d restarted, %d changes", s, w.restarted(), w.changed)
 		}
 		if len(w.said) != 2 || !strings.HasPrefix(w.said[0], "Warning Deployment/site RestartsHeld: More than 50% of the pods fail liveness within 1m0s") ||
@@ -301,7 +301,7 @@ func TestAnOutageIsToldOnceAndSoIsItsEnd(t *testing.T) {
 	})
 }
 
-func TestHeldRestartsGoOnOneAtATimeAfterAWhileOrWhenSomebodyResumes(t *testing.T) {
+func TestDeferredRestartsAreReleasedSinglyAfterTimeoutOrResume(t *testing.T) {
 	for name, resumed := range map[string]bool{"after a while": false, "resumed": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
@@ -342,7 +342,7 @@ func TestHeldRestartsGoOnOneAtATimeAfterAWhileOrWhenSomebodyResumes(t *testing.T
 	}
 }
 
-func TestACoordinatorThatComesBackLearnsFromAgentsWhatIsAllowedAndRestarted(t *testing.T) {
+func TestRestartedCoordinatorRebuildsStateFromAgents(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(4, "")
 		for _, name := range []string{"a", "b", "c", "d"} {
@@ -358,20 +358,20 @@ func TestACoordinatorThatComesBackLearnsFromAgentsWhatIsAllowedAndRestarted(t *t
 			t.Errorf("before an agent has spoken: %q, known %v", why, known)
 		}
 		if w.table.Resume("d") {
-			t.Error("it knows of held restarts that nobody has told it of")
+			t.Error("restarts are deferred before any agent has reported")
 		}
 		for range 3 {
 			w.settle()
 			time.Sleep(50 * time.Second)
 		}
-		s := w.standing()
+		s := w.decision()
 		if w.restarted() != 2 || !s.Limiting || s.Failing != 4 {
 			t.Errorf("%d restarted, %+v; want 2, and the others held", w.restarted(), s)
 		}
 	})
 }
 
-func TestOnlyTheHolderSpeaksForAPod(t *testing.T) {
+func TestReportsFromOtherNodesAreIgnored(t *testing.T) {
 	bubble(t, func(w *world) {
 		w.deployment(3, "")
 		w.bind("a")
@@ -380,18 +380,18 @@ func TestOnlyTheHolderSpeaksForAPod(t *testing.T) {
 		w.table.Observe("elsewhere", []spec.RestartReport{held})
 		held.Epoch++
 		w.table.Observe("node-a", []spec.RestartReport{held, {UID: "none", Epoch: 1}})
-		if s := w.standing(); s.Deferred != 0 {
+		if s := w.decision(); s.Deferred != 0 {
 			t.Errorf("%+v, want nothing held", s)
 		}
 	})
 }
 
-func TestAnAgentIsHeardThoughItSpeaksBeforeItsPodWasLookedAt(t *testing.T) {
+func TestReportBeforePodIsIndexedIsNotLost(t *testing.T) {
 	for name, looked := range map[string]bool{"not looked at": false, "not decided about": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(w *world) {
 				w.deployment(3, "")
-				w.stop() // from here on nobody looks or decides by himself
+				w.stop() // the table no longer updates in the background
 				w.bind("a")
 				v := w.cache.View()
 				if looked {
@@ -401,7 +401,7 @@ func TestAnAgentIsHeardThoughItSpeaksBeforeItsPodWasLookedAt(t *testing.T) {
 				word.Deferred = true
 				w.table.Observe("node-a", []spec.RestartReport{word})
 				w.table.pass()
-				if s := w.standing(); s.Deferred != 1 {
+				if s := w.decision(); s.Deferred != 1 {
 					t.Errorf("%+v, want it held", s)
 				}
 			})
@@ -414,7 +414,7 @@ func TestNothingIsLeftOfADeploymentThatIsGone(t *testing.T) {
 		w.deployment(3, "")
 		w.bind("a")
 		w.put(siteKey, nil)
-		if _, on := w.guarded("a"); on {
+		if _, on := w.permit("a"); on {
 			t.Error("its pod is guarded still")
 		}
 		w.put(store.PodKey(spec.ObjectName{Namespace: "default", Name: "a"}), nil)

@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// instance is what a node holds of the name under one epoch.
+// instance is a node's local state for the pod under one epoch.
 type instance struct {
 	deadline int
 	stopped  bool
 }
 
-// history is what befell one fenced name on two nodes, as the fence lets it: a new epoch only once the one before has been stopped
-// for good, or its deadline has passed.
+// history models one fenced pod on two nodes. As with the real fence, a new epoch starts only after the previous one has stopped
+// or its deadline has passed.
 type history struct {
 	now   int
 	node  int
@@ -54,7 +54,7 @@ func (h *history) step(t *rapid.T) {
 		h.epoch += rapid.Int64Range(1, 5).Draw(t, "writes")
 		h.node = rapid.IntRange(0, 1).Draw(t, "to")
 		h.moves++
-	case "forget": // what has stopped, once no set has it any more
+	case "forget": // agents discard stopped instances that are no longer assigned
 		for _, held := range h.held {
 			for e, i := range held {
 				if i.stopped && e != h.epoch {
@@ -65,7 +65,7 @@ func (h *history) step(t *rapid.T) {
 	}
 }
 
-func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndTheNextIsAbove(t *testing.T) {
+func TestOnlyNewestEpochOfFencedPodSurvivesRestore(t *testing.T) {
 	nodes := [2]string{"n0", "n1"}
 	goesOn, moved := 0, 0
 	scenario := func(t *rapid.T) {
@@ -90,7 +90,7 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 			}
 			return rev
 		}
-		// As in the snapshot: the binding with the revision it had. What is in front of it gives it that.
+		// Rewrite the pod until the next revision is the epoch, so that the binding gets the same revision as in the snapshot.
 		name := spec.ObjectName{Namespace: "default", Name: "db"}
 		for put(store.PodKey(name), &spec.Pod{Meta: spec.Meta{Namespace: "default", Name: "db", UID: "u"}}) < epoch-1 {
 		}
@@ -132,7 +132,7 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 		rewritten := len(w.Rewrites(v, []*fleet.Pod{&p})) == 1
 		switch {
 		case rewritten && w.MayAssign(v, &p):
-			t.Fatal("what goes on is written anew, with nobody at a later epoch")
+			t.Fatal("a confirmed binding is rewritten although no node has a later epoch")
 		case !rewritten && epoch != newest:
 			t.Fatalf("it stays at epoch %d, and %d was given out since", epoch, newest)
 		case !rewritten:
@@ -141,12 +141,12 @@ func TestWhateverBefellAFencedNameAfterTheSnapshotOnlyItsNewestEpochGoesOnAndThe
 			moved++
 		}
 	}
-	for range 100 { // a short run may see only one of the two
+	for range 100 { // repeat until both outcomes have occurred
 		if rapid.Check(t, scenario); goesOn > 0 && moved > 0 {
 			break
 		}
 	}
 	if goesOn == 0 || moved == 0 {
-		t.Errorf("the model shows nothing: %d went on, %d were written anew after moves", goesOn, moved)
+		t.Errorf("the model lacks coverage: %d bindings were confirmed, %d were rewritten after moves", goesOn, moved)
 	}
 }

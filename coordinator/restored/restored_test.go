@@ -27,14 +27,14 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func TestARestoredStoreBeginsAboveAllThatTheLostOneCanHaveReached(t *testing.T) {
+func TestRestoredRevisionExceedsAllRevisionsOfLostStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		revision := rapid.Int64Range(1, 1<<40).Draw(t, "revision")
 		taken := time.Unix(1_700_000_000, 0)
 		first := rapid.Int64Range(0, 1<<31).Draw(t, "seconds to the first restore")
 		again := rapid.Int64Range(0, 1<<31).Draw(t, "seconds from there to the second")
 		writes := min(100_000, rapid.Int64Range(0, 100_000).Draw(t, "writes a second"))
-		// Of one snapshot, twice.
+		// Restore the same snapshot twice.
 		one := baseRevision(revision, taken, taken.Add(time.Duration(first)*time.Second))
 		two := baseRevision(revision, taken, taken.Add(time.Duration(first)*time.Second).Add(time.Duration(again)*time.Second))
 		if one <= revision+writes*first || two < one+writes*again {
@@ -46,7 +46,7 @@ func TestARestoredStoreBeginsAboveAllThatTheLostOneCanHaveReached(t *testing.T) 
 	})
 }
 
-// a restored store in memory with one pod, bound to n1, and its view.
+// restoredStore returns a restored in-memory store with one pod bound to n1, together with its cache and the pod's epoch.
 func restoredStore(t *testing.T, status *spec.ReportedStatus) (*store.Cache, *memory.Store, int64) {
 	t.Helper()
 	db := memory.New()
@@ -91,7 +91,7 @@ func inWindow(t *testing.T, status *spec.ReportedStatus, test func(w *Window, ca
 	})
 }
 
-func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
+func TestBindingIsConfirmedOnlyBySameNodeAndEpoch(t *testing.T) {
 	for name, c := range map[string]struct {
 		node  string
 		holds spec.LocalPod
@@ -127,7 +127,7 @@ func TestOnlyWhatItsOwnNodeHoldsAtThatEpochGoesOn(t *testing.T) {
 	}
 }
 
-func TestABindingOfWhichSomebodyHoldsALaterEpochIsWrittenAnewThoughItIsHeld(t *testing.T) {
+func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
 	inWindow(t, nil, func(w *Window, cache *store.Cache, _ *memory.Store, epoch int64) {
 		w.ReportLocalPods(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
 		w.ReportLocalPods(cache.View(), "n2", []spec.LocalPod{{UID: "u", Epoch: epoch + 3, Live: true}})
@@ -138,7 +138,7 @@ func TestABindingOfWhichSomebodyHoldsALaterEpochIsWrittenAnewThoughItIsHeld(t *t
 	})
 }
 
-func TestWhatHadFinishedStaysUnlessItsNodeKnowsNothingOfIt(t *testing.T) {
+func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
 	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}}, func(w *Window, cache *store.Cache, _ *memory.Store, _ int64) {
 		time.Sleep(144 * time.Second)
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
@@ -151,7 +151,7 @@ func TestWhatHadFinishedStaysUnlessItsNodeKnowsNothingOfIt(t *testing.T) {
 	})
 }
 
-func TestTheWaitIsTheLongestLeaseWithItsMarginAndBeginsAnewWithEachRun(t *testing.T) {
+func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
 	inWindow(t, nil, func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
 		if left, pending := w.Pending(cache.View()); !pending || left != 144*time.Second {
 			t.Errorf("left %v, pending %v, want 2m24s", left, pending)
@@ -186,7 +186,7 @@ func TestTheWaitIsTheLongestLeaseWithItsMarginAndBeginsAnewWithEachRun(t *testin
 	})
 }
 
-func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady(t *testing.T) {
+func TestUnconfirmedFastPodsStartImmediatelyAndOthersAreSpared(t *testing.T) {
 	ready := &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}}}}
 	inWindow(t, markUnreported(ready, time.Now()), func(w *Window, cache *store.Cache, db *memory.Store, _ int64) {
 		write := func(txn store.Txn) int64 {
@@ -214,7 +214,7 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 			t.Fatalf("%d are written again before their node has spoken", n)
 		}
 		w.ReportLocalPods(cache.View(), "n1", nil)
-		fenced := pod.Clone() // since it was bound: it may have moved as fenced after the snapshot
+		fenced := pod.Clone() // the class was edited, so the pod may have moved as fenced after the snapshot
 		fenced.Annotations = nil
 		write(store.Txn{Then: []store.Write{{Key: store.PodKey(name), Value: fenced}}})
 		if n := len(w.Rewrites(cache.View(), pods(cache.View()))); n != 0 {
@@ -244,7 +244,7 @@ func TestFastPodsThatTheirNodesDoNotHoldStartAtOnceAndOthersRunUntilTheyAreReady
 	})
 }
 
-func TestWhatWasReadyInTheSnapshotIsNotBeforeItsNodeReportsIt(t *testing.T) {
+func TestRestoredPodIsNotReadyUntilReported(t *testing.T) {
 	was := &spec.ReportedStatus{Status: spec.PodStatus{
 		Phase: spec.PhaseRunning, Conditions: []spec.Condition{{Type: spec.ConditionReady, Status: spec.ConditionTrue}},
 		Containers: []spec.ContainerStatus{{Name: "c", Ready: true}},
@@ -291,7 +291,7 @@ func save(t *testing.T, db *etcd.Store, path string) {
 	}
 }
 
-func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *testing.T) {
+func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 	dir := t.TempDir()
 	old, file, restored := filepath.Join(dir, "old"), filepath.Join(dir, "file"), filepath.Join(dir, "new")
 	if err := os.Mkdir(old, 0o700); err != nil {
@@ -307,7 +307,7 @@ func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *test
 	}
 	name := func(i int) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: fmt.Sprint("p", i)} }
 	epochs := map[string]int64{}
-	for i := range 20 { // two bindings a transaction: they share a revision
+	for i := range 20 { // each transaction writes two bindings, which share a revision
 		rev := put(db, store.Write{Key: store.BindingKey(name(2 * i)), Value: &spec.Binding{UID: "u", Node: "n1", Class: spec.Fenced}},
 			store.Write{Key: store.BindingKey(name(2*i + 1)), Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}})
 		epochs[store.BindingKey(name(2*i)).String()], epochs[store.BindingKey(name(2*i+1)).String()] = rev, rev
@@ -370,7 +370,7 @@ func TestARestoredStoreIsAsTheSnapshotWithTheSameEpochsAndLaterRevisions(t *test
 	if err := w.Err(); !errors.Is(err, store.ErrCompacted) {
 		t.Errorf("a watch from before: got %v, want %v", err, store.ErrCompacted)
 	}
-	// It takes writes, conditioned on the old epochs, and gives new ones above.
+	// Conditions on the old epochs still succeed, and new epochs are higher.
 	key := store.BindingKey(name(7))
 	rev, err := db.Commit(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: epochs[key.String()]}}, Then: []store.Write{{Key: key, Value: &spec.Binding{UID: "v", Node: "n2", Class: spec.Fast}}}})
 	if err != nil || rev <= state.Generation {

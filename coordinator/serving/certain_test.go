@@ -10,12 +10,12 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 )
 
-// distant is a store whose answers take a while, until there are none.
+// distant is a store with slow responses. It stops responding when cut is set.
 type distant struct {
 	store.Store
 	delay time.Duration
 	cut   atomic.Bool
-	// asked is when the last request was sent that was answered.
+	// asked is the send time of the last request that got a response.
 	asked atomic.Pointer[time.Time]
 }
 
@@ -43,8 +43,8 @@ func (d *distant) Commit(ctx context.Context, t store.Txn) (int64, error) {
 	return d.Store.Commit(ctx, t)
 }
 
-// A run that counts from the answer would serve for longer, the longer the answer takes.
-func TestARunIsCertainFromWhenItAskedNotFromTheAnswer(t *testing.T) {
+// If validity counted from the response, a slow response would extend the claim.
+func TestProofIsValidFromSendTime(t *testing.T) {
 	certain := func(delay, serves time.Duration) (after time.Duration) {
 		bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
 			d := &distant{Store: s, delay: delay}

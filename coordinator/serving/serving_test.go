@@ -18,17 +18,16 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// fault is how a member of the store fails the coordinator that is connected to it.
+// fault is a failure mode of the etcd member that a coordinator is connected to.
 type fault int32
 
 const (
 	none fault = iota
-	// hangs answers nothing.
+	// hangs never responds.
 	hangs
-	// oldLeader renews leases from memory, which has no effect, and answers nothing else: etcd before 3.4.31 and 3.5.13 with a disk
-	// that hangs.
+	// oldLeader acknowledges lease renewals without effect, and ignores all other requests. It models a deposed etcd leader.
 	oldLeader
-	// late carries out writes, and loses the answers.
+	// late applies writes but loses the responses.
 	late
 )
 
@@ -46,7 +45,7 @@ func (m *member) hang(ctx context.Context) error {
 	if fault(m.fault.Load()) == none {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // as the store on etcd
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the request timeout of the etcd store
 	defer cancel()
 	<-ctx.Done()
 	return ctx.Err()
@@ -101,7 +100,7 @@ func bubble(t *testing.T, f func(ctx context.Context, s store.Store, began time.
 	})
 }
 
-func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
+func TestTakeoverWaitsUntilPreviousRunHasStopped(t *testing.T) {
 	for name, f := range map[string]fault{"its member hangs": hangs, "its member is an old leader": oldLeader} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
@@ -117,7 +116,7 @@ func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
 					c, _ := Wait(ctx, config("b", "home-b", began), s, slog.New(slog.DiscardHandler))
 					claimed <- c
 				}()
-				time.Sleep(time.Hour + interval/2) // while a request is answered
+				time.Sleep(time.Hour + interval/2) // stop while a request is in flight
 				synctest.Wait()
 				if !first.Valid() || len(claimed) != 0 {
 					t.Fatalf("after an hour: valid %v, another serves %v", first.Valid(), len(claimed) != 0)
@@ -143,9 +142,8 @@ func TestTheNextServesOnceTheLastHasCertainlyStopped(t *testing.T) {
 	}
 }
 
-// Whatever happens to members of the store, to its leases and to the coordinators, at most one of them serves, and what another one
-// writes is refused.
-func TestNeverDoTwoServe(t *testing.T) {
+// Under any mix of store faults, lease expiries and coordinator failures, at most one coordinator is active and only its writes succeed.
+func TestAtMostOneCoordinatorIsActive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rapid.SyncTest(t, func(t *rapid.T) {
 			ctx, cancel := context.WithCancel(context.Background())
@@ -210,7 +208,7 @@ func TestNeverDoTwoServe(t *testing.T) {
 					return
 				}
 			}
-			t.Fatal("nobody serves once all is well")
+			t.Fatal("no coordinator is active after all faults have ended")
 		})
 	})
 }
@@ -248,13 +246,13 @@ func TestWritesOfARunThatHasBeenReplacedAreRefused(t *testing.T) {
 	})
 }
 
-func TestAnEarlyEndOfTheLeaseLetsNobodyServeTooEarly(t *testing.T) {
+func TestEarlyLeaseExpiryDoesNotAllowEarlyTakeover(t *testing.T) {
 	bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
 		first, err := Wait(ctx, config("a", "home-a", began), s, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Revoke(ctx, first.lease); err != nil { // as a clock of the store that jumps does
+		if err := s.Revoke(ctx, first.lease); err != nil { // simulate a clock jump in etcd
 			t.Fatal(err)
 		}
 		if _, err := Wait(ctx, config("b", "home-b", began), s, slog.New(slog.DiscardHandler)); err != nil {
@@ -269,7 +267,7 @@ func TestAnEarlyEndOfTheLeaseLetsNobodyServeTooEarly(t *testing.T) {
 	})
 }
 
-func TestAnOrderlyEndAndARestartOnTheSameDirectoryCostNoWait(t *testing.T) {
+func TestNoWaitAfterReleaseOrRestartOnSameDirectory(t *testing.T) {
 	bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
 		log := slog.New(slog.DiscardHandler)
 		if _, err := Wait(ctx, config("a", "home-a", began), s, log); err != nil {
@@ -289,7 +287,7 @@ func TestAnOrderlyEndAndARestartOnTheSameDirectoryCostNoWait(t *testing.T) {
 	})
 }
 
-func TestOneThatWasWronglyTakenForDeadStops(t *testing.T) {
+func TestReplacedRunStops(t *testing.T) {
 	bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
 		first, err := Wait(ctx, config("a", "home-a", began), s, slog.New(slog.DiscardHandler))
 		if err != nil {
@@ -297,7 +295,7 @@ func TestOneThatWasWronglyTakenForDeadStops(t *testing.T) {
 		}
 		lost := make(chan error, 1)
 		go func() { lost <- first.Run(ctx) }()
-		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler)) // on a copy of its directory
+		second, err := Wait(ctx, config("b", "home-a", began), s, slog.New(slog.DiscardHandler)) // simulate a copy of the directory with the same identity
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -318,7 +316,7 @@ func TestOneThatWasWronglyTakenForDeadStops(t *testing.T) {
 	})
 }
 
-func TestOfTwoThatStartAtOnceOneServes(t *testing.T) {
+func TestOneOfTwoSimultaneousCandidatesWins(t *testing.T) {
 	bubble(t, func(ctx context.Context, s store.Store, began time.Time) {
 		claimed := make(chan *Claim, 2)
 		for _, name := range []string{"a", "b"} {

@@ -50,7 +50,7 @@ var some = []Record{
 	{Key: "pods/default/web", Value: []byte{}, Revision: 9, Created: 5, Version: 3},
 }
 
-func TestWhatIsWrittenIsReadBack(t *testing.T) {
+func TestRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		recs := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) Record {
 			made := rapid.Int64Range(1, 1000).Draw(t, "made")
@@ -100,13 +100,13 @@ func TestEveryTruncationIsFound(t *testing.T) {
 	}
 }
 
-// signed puts the right checksum at the end, as somebody would who writes such files.
+// signed appends a valid checksum.
 func signed(b []byte) []byte {
 	sum := sha256.Sum256(b)
 	return append(slices.Clone(b), sum[:]...)
 }
 
-func TestAnotherFormatIsRefusedByItsNumber(t *testing.T) {
+func TestUnknownFormatVersionIsRejected(t *testing.T) {
 	b := file(t, head, some)
 	b = b[:len(b)-sha256.Size]
 	binary.BigEndian.PutUint32(b[len(magic):], Format+1)
@@ -115,7 +115,7 @@ func TestAnotherFormatIsRefusedByItsNumber(t *testing.T) {
 	}
 }
 
-func TestWhatIsSignedButSenselessIsRefused(t *testing.T) {
+func TestInvalidContentWithValidChecksumIsRejected(t *testing.T) {
 	for name, recs := range map[string][]Record{
 		"out of order":       {some[2], some[0]},
 		"twice":              {some[0], some[0]},
@@ -128,7 +128,7 @@ func TestWhatIsSignedButSenselessIsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range recs {
-			if err := w.frame(appendRecord(nil, &recs[i])); err != nil { // past Add, which refuses it as well
+			if err := w.frame(appendRecord(nil, &recs[i])); err != nil { // bypass the validation in Add
 				t.Fatal(err)
 			}
 			w.count.Records++
@@ -143,7 +143,7 @@ func TestWhatIsSignedButSenselessIsRefused(t *testing.T) {
 	}
 }
 
-func TestOtherFilesAreNoSnapshots(t *testing.T) {
+func TestOtherFilesAreRejected(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{"empty": "", "garbage": "apiVersion: v1\nkind: Pod\n and so on, for longer than a header"} {
 		path := filepath.Join(dir, name)

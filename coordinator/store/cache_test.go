@@ -27,7 +27,7 @@ func key(name string) store.Key {
 	return store.Key{Family: store.Bindings, Namespace: "default", Name: name}
 }
 
-// tester is what testing.T, testing.B and rapid.T have in common.
+// tester is the common interface of testing.T, testing.B and rapid.T.
 type tester interface {
 	Helper()
 	Errorf(format string, args ...any)
@@ -85,7 +85,7 @@ func (b *bench) set(name, node string) int64 {
 	return rev
 }
 
-// wait waits for a revision, not longer than a minute.
+// wait waits up to one minute for the cache to reach a revision.
 func (b *bench) wait(rev int64) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
@@ -95,7 +95,7 @@ func (b *bench) wait(rev int64) {
 	}
 }
 
-// content is what a view has.
+// content returns the node of each binding in a view.
 func content(v *store.View) map[string]string {
 	out := map[string]string{}
 	for r := range v.All(store.Bindings) {
@@ -104,7 +104,7 @@ func content(v *store.View) map[string]string {
 	return out
 }
 
-// follow applies what a subscription has buffered to content.
+// follow applies the buffered changes of a subscription to have.
 func follow(t tester, ctx context.Context, sub *store.Subscription, have map[string]string) {
 	ctx, cancel := context.WithCancel(ctx)
 	time.AfterFunc(time.Second, cancel)
@@ -236,7 +236,7 @@ func TestViewAndSubscriptionMissNothingBetweenThem(t *testing.T) {
 	})
 }
 
-func TestASlowSubscriberIsCutAndCanResume(t *testing.T) {
+func TestSlowSubscriberIsDroppedAndCanResume(t *testing.T) {
 	bubble(t, func(b *bench) {
 		v, sub := b.Subscribe(2)
 		have := content(v)
@@ -259,11 +259,11 @@ func TestASlowSubscriberIsCutAndCanResume(t *testing.T) {
 	})
 }
 
-func TestWhoNeverHadTheViewOfARevisionIsNotGivenTheChangesUpToIt(t *testing.T) {
+func TestSubscribeAfterSkipsChangesUpToRevision(t *testing.T) {
 	bubble(t, func(b *bench) {
 		seen := b.set("a", "n1")
 		b.wait(seen)
-		ahead, err := b.SubscribeAfter(store.Interest{}, seen+2, 10) // another coordinator was ahead of this one
+		ahead, err := b.SubscribeAfter(store.Interest{}, seen+2, 10) // the client has seen a newer revision than this cache
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -309,7 +309,7 @@ func TestOnlyRecentChangesAreRemembered(t *testing.T) {
 	})
 }
 
-func TestNothingFromBeforeTheCacheIsRemembered(t *testing.T) {
+func TestHistoryStartsAtFirstView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := memory.New()
 		before := &bench{t: t, ctx: t.Context(), memory: m}
@@ -334,7 +334,7 @@ func TestNothingFromBeforeTheCacheIsRemembered(t *testing.T) {
 	})
 }
 
-func TestWhoSubscribedBeforeTheCacheWasFilledIsCut(t *testing.T) {
+func TestSubscriptionBeforeFirstViewIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := memory.New()
 		(&bench{t: t, ctx: t.Context(), memory: m}).set("a", "n1")
@@ -354,7 +354,7 @@ func TestWhoSubscribedBeforeTheCacheWasFilledIsCut(t *testing.T) {
 	})
 }
 
-func TestOfABatchOnlyWhatWasNotSeenIsDelivered(t *testing.T) {
+func TestSeenPartOfBatchIsSkipped(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.wait(b.set("before", "n1"))
 		b.faults.HoldWatches()
@@ -363,7 +363,7 @@ func TestOfABatchOnlyWhatWasNotSeenIsDelivered(t *testing.T) {
 		b.memory.Compact(last)
 		b.faults.BreakWatches(store.ErrCompacted)
 		b.faults.ReleaseWatches()
-		b.wait(last) // by one list, so in one batch
+		b.wait(last) // the cache lists again, so all changes form one batch
 		sub, err := b.SubscribeAfter(store.Interest{}, first, 1)
 		if err != nil {
 			t.Fatal(err)
@@ -390,7 +390,7 @@ func TestAClosedSubscriptionIsNotFilledAnyMore(t *testing.T) {
 	})
 }
 
-func TestABrokenWatchIsBegunAgain(t *testing.T) {
+func TestBrokenWatchIsRestarted(t *testing.T) {
 	for name, broken := range map[string]error{"where it broke": errors.New("connection lost"), "by a new list": store.ErrCompacted, "without a reason": nil} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(b *bench) {
@@ -420,7 +420,7 @@ func TestABrokenWatchIsBegunAgain(t *testing.T) {
 	}
 }
 
-func TestAStoreThatFailsIsAskedEverMoreSeldomAndSpokenOfOnce(t *testing.T) {
+func TestCacheBacksOffAndLogsOnce(t *testing.T) {
 	bubble(t, func(b *bench) {
 		lists := 0
 		b.faults.On(func(c storetest.Call) storetest.Fault {
@@ -475,9 +475,8 @@ func TestTheCacheEndsWithTheStore(t *testing.T) {
 	})
 }
 
-// TestWhateverHappensTheCacheAndItsSubscribersComeToHaveWhatTheStoreHas mixes writes with stale, broken and compacted
-// watches and lists that fail, and subscribers that are slow and resume.
-func TestWhateverHappensTheCacheAndItsSubscribersComeToHaveWhatTheStoreHas(t *testing.T) {
+// This test mixes writes with stale, broken and compacted watches, failing lists, and slow subscribers that resume.
+func TestCacheAndSubscribersConvergeUnderFaults(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		steps := make([]step, rapid.IntRange(1, 60).Draw(rt, "steps"))
 		for i := range steps {
@@ -490,7 +489,7 @@ func TestWhateverHappensTheCacheAndItsSubscribersComeToHaveWhatTheStoreHas(t *te
 	})
 }
 
-// step is one thing that happens.
+// step is one random action of the test.
 type step struct {
 	what       int
 	name, node string
@@ -560,7 +559,7 @@ func misbehave(rt *rapid.T, b *bench, steps []step, buffer int) {
 	}
 }
 
-func TestWhoWantsSomeChangesIsToldOfThoseOnlyAndNotCutForOthers(t *testing.T) {
+func TestUnmatchedChangesAreNotDeliveredOrBuffered(t *testing.T) {
 	bubble(t, func(b *bench) {
 		_, all := b.Subscribe(100)
 		defer all.Close()

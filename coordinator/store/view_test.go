@@ -45,7 +45,7 @@ func TestSinceYieldsExactlyWhatDiffersFromAnEarlierView(t *testing.T) {
 	})
 }
 
-// BenchmarkSince is what the change of one record costs someone who follows the views.
+// BenchmarkSince measures the comparison of two views that differ in one record.
 func BenchmarkSince(b *testing.B) {
 	key := func(i int) Key { return Key{Family: PodStatuses, Namespace: "default", Name: fmt.Sprint(i)} }
 	v := emptyView
@@ -66,7 +66,7 @@ func BenchmarkSince(b *testing.B) {
 	}
 }
 
-// BenchmarkOneChange is what the next view costs.
+// BenchmarkOneChange measures the creation of a view with one changed record.
 func BenchmarkOneChange(b *testing.B) {
 	for _, records := range []int{10_000, 150_000} {
 		b.Run(fmt.Sprintf("among%d", records), func(b *testing.B) {
@@ -86,7 +86,7 @@ func BenchmarkOneChange(b *testing.B) {
 	}
 }
 
-// BenchmarkFanOut is what the change of one record costs the cache that 2,000 watchers follow: one in a hundred wants it, or all.
+// BenchmarkFanOut measures one change with 2,000 subscribers, of which either 1% or all are interested.
 func BenchmarkFanOut(b *testing.B) {
 	for name, namespaces := range map[string]int{"one in 100 wants it": 100, "all want it": 1} {
 		b.Run(name, func(b *testing.B) {

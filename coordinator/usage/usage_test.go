@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-func TestAReportIsShownWhileItIsFreshAndItsSessionIsNotOver(t *testing.T) {
+func TestReportExpiresWithAgeOrSession(t *testing.T) {
 	table, now := New(), time.Unix(1_700_000_000, 0)
 	table.Put("n1", &Report{Session: 4, At: now})
 	if r := table.Node("n1", now.Add(MaxAge)); r == nil || r.Session != 4 {
@@ -30,7 +30,7 @@ func TestAReportIsShownWhileItIsFreshAndItsSessionIsNotOver(t *testing.T) {
 	}
 }
 
-func TestAContainerIsKnownByItsPodsBinding(t *testing.T) {
+func TestContainerIsLookedUpByBinding(t *testing.T) {
 	table, now := New(), time.Now()
 	of := func(n int64) spec.Usage { return spec.Usage{MicroCPU: n, MemoryBytes: 10 * n} }
 	table.Put("n1", &Report{At: now, Containers: []Container{

@@ -15,7 +15,7 @@ import (
 func number(n int32) *spec.IntOrPercent  { return &spec.IntOrPercent{Value: n} }
 func percent(n int32) *spec.IntOrPercent { return &spec.IntOrPercent{Value: n, Percent: true} }
 
-// rolled is a world of so many ready pods whose template has just changed.
+// rolled returns a world with ready pods whose template has just changed.
 func rolled(replicas int32, s spec.Strategy) *world {
 	w := &world{d: deployment(replicas, "a")}
 	w.d.Spec.Strategy = s
@@ -30,8 +30,8 @@ func (w *world) command(c string) {
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{c}}}
 }
 
-// goes removes the pods that are being deleted.
-func (w *world) goes() {
+// removeTerminating removes the pods that are being deleted.
+func (w *world) removeTerminating() {
 	w.pods = slices.DeleteFunc(w.pods, func(p Pod) bool { return p.Deleting() })
 }
 
@@ -45,7 +45,7 @@ func (w *world) commands() map[string]int {
 	return n
 }
 
-func TestTheStrategySaysHowManyPodsRollAtATime(t *testing.T) {
+func TestStrategyLimitsPodsPerStep(t *testing.T) {
 	for _, c := range []struct {
 		replicas         int32
 		surge, least     *spec.IntOrPercent
@@ -58,9 +58,9 @@ func TestTheStrategySaysHowManyPodsRollAtATime(t *testing.T) {
 		{10, percent(100), percent(0), 10, 0},
 		{10, percent(0), percent(100), 10, 10},
 		{3, percent(34), percent(34), 3, 1},
-		{3, percent(1), percent(1), 1, 0},    // 1 above: rounded up; 0 below: rounded down
-		{3, percent(0), percent(1), 1, 1},    // both come to 0
-		{10, number(50), number(50), 10, 10}, // no more than all
+		{3, percent(1), percent(1), 1, 0},    // maxSurge rounds up to 1, maxUnavailable rounds down to 0
+		{3, percent(0), percent(1), 1, 1},    // both round to 0, so maxUnavailable becomes 1
+		{10, number(50), number(50), 10, 10}, // capped at the replica count
 	} {
 		t.Run(fmt.Sprint(c.replicas, c.surge, c.least), func(t *testing.T) {
 			out := rolled(c.replicas, spec.Strategy{Type: spec.RollingUpdate, MaxSurge: c.surge, MaxUnavailable: c.least}).step()
@@ -71,7 +71,7 @@ func TestTheStrategySaysHowManyPodsRollAtATime(t *testing.T) {
 	}
 }
 
-func TestOldPodsThatAreNotAvailableGoFirstButNotAllOfThem(t *testing.T) {
+func TestUnavailableOldPodsAreDeletedFirstWithinBudget(t *testing.T) {
 	w := rolled(10, spec.Strategy{MaxSurge: number(0), MaxUnavailable: number(3)})
 	for i := range 2 {
 		w.pods[i].Ready = false
@@ -107,7 +107,7 @@ func TestAPodCountsAsAvailableOnceItHasBeenReadyForLongEnough(t *testing.T) {
 	if want := now.Add(6 * time.Second); !out.Recheck.Equal(want) {
 		t.Errorf("look again at %v, want %v", out.Recheck, want)
 	}
-	// A rollout waits for it too.
+	// A rollout also waits for minReadySeconds.
 	w.d.Spec.Strategy = spec.Strategy{MaxSurge: number(1), MaxUnavailable: number(0)}
 	w.command("b")
 	w.step()
@@ -133,13 +133,13 @@ func TestRecreateMakesTheFirstNewPodWhenTheLastOldOneHasGone(t *testing.T) {
 	if out := w.step(); len(out.Create) != 0 {
 		t.Fatalf("%d created while two are stopping", len(out.Create))
 	}
-	w.pods[0].Phase, w.pods[1].Phase = spec.PhaseSucceeded, spec.PhaseFailed // they run no more
+	w.pods[0].Phase, w.pods[1].Phase = spec.PhaseSucceeded, spec.PhaseFailed // the old pods have terminated
 	if out := w.step(); len(out.Create) != 3 {
 		t.Errorf("%d created, want 3", len(out.Create))
 	}
 }
 
-func TestAPausedDeploymentKeepsItsPodsAndItsNumber(t *testing.T) {
+func TestPausedDeploymentKeepsPodsAndReplicaCount(t *testing.T) {
 	w := rolled(4, spec.Strategy{})
 	w.d.Spec.Paused = true
 	if out := w.step(); len(out.Create)+len(out.Delete) != 0 || out.Record != nil || condition(out.Status, "Progressing").Reason != "DeploymentPaused" {
@@ -160,8 +160,8 @@ func TestAPausedDeploymentKeepsItsPodsAndItsNumber(t *testing.T) {
 	if len(out.Create) != 1 || out.Record == nil || condition(out.Status, "Progressing").Reason != "DeploymentResumed" {
 		t.Errorf("resumed: %+v, want a new pod, a revision and the reason", out)
 	}
-	// Half way both templates stay as they are.
-	w.goes()
+	// Pausing during a rollout keeps the pods of both templates.
+	w.removeTerminating()
 	w.d.Spec.Paused = true
 	w.allReady()
 	if out := w.step(); len(out.Create)+len(out.Delete) != 0 {
@@ -183,7 +183,7 @@ func (w *world) numbers() map[int64]string {
 	return n
 }
 
-func TestEachTemplateIsARevisionAndOneThatComesBackGetsANewNumber(t *testing.T) {
+func TestReusedTemplateGetsNewRevisionNumber(t *testing.T) {
 	w := &world{d: deployment(1, "a")}
 	limit := int32(2)
 	w.d.Spec.RevisionHistoryLimit = &limit
@@ -237,7 +237,7 @@ func TestATemplateWithPodsIsNotForgotten(t *testing.T) {
 	}
 }
 
-func TestATemplateThatWasHashedOtherwiseKeepsItsPods(t *testing.T) {
+func TestTemplateWithLegacyHashKeepsItsPods(t *testing.T) {
 	w := rolled(2, spec.Strategy{})
 	w.command("a")
 	for i := range w.pods {
@@ -249,7 +249,7 @@ func TestATemplateThatWasHashedOtherwiseKeepsItsPods(t *testing.T) {
 	}
 }
 
-func TestARolloutThatDoesNotProgressIsTold(t *testing.T) {
+func TestStalledRolloutIsReported(t *testing.T) {
 	w := rolled(4, spec.Strategy{})
 	w.d.Spec.ProgressDeadline = time.Minute
 	out := w.step()
@@ -262,8 +262,8 @@ func TestARolloutThatDoesNotProgressIsTold(t *testing.T) {
 		w.d.Status = out.Status
 		return condition(out.Status, "Progressing")
 	}
-	w.goes()
-	if c := progress(now.Add(30 * time.Second)); c.Reason != "ReplicaSetUpdated" { // the pods that were made are progress
+	w.removeTerminating()
+	if c := progress(now.Add(30 * time.Second)); c.Reason != "ReplicaSetUpdated" { // creating pods counts as progress
 		t.Fatalf("after 30 s: %+v", c)
 	}
 	if c := progress(now.Add(89 * time.Second)); c.Status != spec.ConditionTrue {
@@ -290,8 +290,7 @@ func TestARolloutThatDoesNotProgressIsTold(t *testing.T) {
 	}
 }
 
-// TestAnyRolloutStaysWithinItsBounds draws strategies, and pods that come and go and change their minds, while the template and
-// the number change half way.
+// This test uses random strategies and pod state changes, and edits the template and the replica count during the rollout.
 func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bound := func(name string) *spec.IntOrPercent {
@@ -358,7 +357,7 @@ func TestAnyRolloutStaysWithinItsBounds(t *testing.T) {
 	})
 }
 
-// checkOrder holds that no old pod that was ready is deleted while one that was not stays.
+// checkOrder checks that no ready old pod is deleted while an unready one remains.
 func checkOrder(t *rapid.T, w *world, before []Pod, out Decision) {
 	hash := spec.TemplateHash(&w.d.Spec.Template)
 	gone := map[string]bool{}

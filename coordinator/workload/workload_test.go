@@ -25,7 +25,7 @@ func deployment(replicas int32, command string) *spec.Deployment {
 	}
 }
 
-// world applies decisions: what was created is there and what was deleted is deleting, until it goes.
+// world applies decisions to a list of pods. Deleted pods stay in the list as terminating until the test removes them.
 type world struct {
 	d       *spec.Deployment
 	pods    []Pod
@@ -123,7 +123,7 @@ func TestAPodThatFailsAtOnceIsNotReplacedAtOnce(t *testing.T) {
 	}
 }
 
-func TestScalingDownTakesThoseThatAreMissedLeast(t *testing.T) {
+func TestScaleDownDeletesLeastValuablePods(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	w.step()
 	w.allReady()
@@ -154,8 +154,8 @@ func TestScalingDownTakesAPodWithoutANodeBeforeOneThatIsNotReadyYet(t *testing.T
 func TestANewTemplateReplacesPodsStepByStep(t *testing.T) {
 	for _, tc := range []struct {
 		replicas           int32
-		created, deleted   int // at the first step, while all are ready
-		created2, deleted2 int // at the next, when the new ones have become ready and the deleted ones have gone
+		created, deleted   int // in the first step, with all pods ready
+		created2, deleted2 int // in the second step, after the first has completed
 		availableThrough   bool
 	}{
 		{replicas: 1, created: 1, deleted: 0, created2: 0, deleted2: 1, availableThrough: true},
@@ -208,7 +208,7 @@ func condition(s spec.DeploymentStatus, kind string) spec.Condition {
 	return spec.Condition{}
 }
 
-func TestTheStatusSaysHowADeploymentStands(t *testing.T) {
+func TestStatusReflectsPods(t *testing.T) {
 	w := &world{d: deployment(4, "a")}
 	w.d.Generation = 7
 	out := w.step()
@@ -258,7 +258,7 @@ func TestARolloutIsOverOnlyWhenTheOldPodsHaveGone(t *testing.T) {
 	w.allReady()
 	w.d.Spec.Template.Spec.Containers = []spec.Container{{Name: "c", Command: []string{"b"}}}
 	w.step()
-	// One of the new template that is not ready, one of the old that is: each number but that of all pods is right.
+	// One new pod is unready and one old pod is ready, so only the total count shows that the rollout is incomplete.
 	if c := condition(w.step().Status, "Progressing"); c.Reason != "ReplicaSetUpdated" {
 		t.Errorf("progressing %+v, want ReplicaSetUpdated", c)
 	}
@@ -328,7 +328,7 @@ func TestTheOrderOfThePodsDoesNotMatter(t *testing.T) {
 	})
 }
 
-func TestADeletedDeploymentGoesAfterItsPods(t *testing.T) {
+func TestDeletedDeploymentIsRemovedAfterItsPods(t *testing.T) {
 	w := &world{d: deployment(2, "a")}
 	w.step()
 	w.allReady()
@@ -371,7 +371,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 				if again := w.decide(now); len(again.Create)+len(again.Delete) != 0 {
 					t.Fatalf("deciding again gives %d to create, %d to delete", len(again.Create), len(again.Delete))
 				}
-				// Some of the pods become ready, some of those that are deleted go.
+				// Randomly make pods ready and remove terminating pods.
 				for i := range w.pods {
 					if rapid.Bool().Draw(t, "ready") {
 						w.pods[i].Ready, w.pods[i].Bound, w.pods[i].Phase = true, true, spec.PhaseRunning
@@ -403,7 +403,7 @@ func TestAnyChangeConvergesAndRollsWithinItsBounds(t *testing.T) {
 	})
 }
 
-func TestHeldRestartsAreAConditionForAsLongAsTheyAre(t *testing.T) {
+func TestDeferredRestartsSetCondition(t *testing.T) {
 	w := &world{d: deployment(3, "a")}
 	held := func(why string) *spec.Condition {
 		out := Decide(Input{Deployment: w.d, RestartsDeferred: why, Suffix: w.suffix, Now: now})

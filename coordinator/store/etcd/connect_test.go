@@ -39,7 +39,7 @@ func connect(t *testing.T, cfg ClientConfig) *Store {
 	return s
 }
 
-// withUser has a server ask for a user, and returns the file with its password.
+// withUser enables authentication on a server and returns the path of the password file.
 func withUser(t *testing.T, s *etcdtest.Server) string {
 	t.Helper()
 	root := connect(t, configFor(s))
@@ -60,7 +60,7 @@ func withUser(t *testing.T, s *etcdtest.Server) string {
 	return file
 }
 
-func TestAnEtcdOfOnesOwnConforms(t *testing.T) {
+func TestExternalEtcdConforms(t *testing.T) {
 	t.Parallel()
 	suite := func(start func(t *testing.T) ClientConfig) func(t *testing.T) {
 		return func(t *testing.T) {
@@ -68,11 +68,11 @@ func TestAnEtcdOfOnesOwnConforms(t *testing.T) {
 			cfg, compacted := start(t), false
 			outer := t
 			storetest.Run(t, func(t *testing.T) storetest.Harness {
-				if compacted { // the others begin with all of the history
+				if compacted { // start a new server, because the other cases need the full history
 					cfg, compacted = start(outer), false
 				}
 				s := connect(t, cfg)
-				if _, err := s.client.Delete(t.Context(), root, clientv3.WithPrefix()); err != nil { // what the case before has left
+				if _, err := s.client.Delete(t.Context(), root, clientv3.WithPrefix()); err != nil { // remove the keys of the previous case
 					t.Fatal(err)
 				}
 				return storetest.Harness{Store: s, Compact: func(t *testing.T, revision int64) {
@@ -93,7 +93,7 @@ func TestAnEtcdOfOnesOwnConforms(t *testing.T) {
 	}))
 }
 
-// aged has a server say that it is of an older version.
+// aged makes a server report an older version.
 type aged struct {
 	clientv3.Maintenance
 	version string
@@ -107,7 +107,7 @@ func (a aged) Status(ctx context.Context, endpoint string) (*clientv3.StatusResp
 	return r, err
 }
 
-func TestACacheDoesNotWaitForWhatOthersHaveWrittenToAnOlderEtcd(t *testing.T) {
+func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
 	t.Parallel()
 	s := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{})))
 	s.client.Maintenance = aged{s.client.Maintenance, "3.5.12"}
@@ -119,7 +119,7 @@ func TestACacheDoesNotWaitForWhatOthersHaveWrittenToAnOlderEtcd(t *testing.T) {
 	}
 }
 
-func TestAServerWithStaleReadsIsNamedAtTheStart(t *testing.T) {
+func TestConnectWarnsAboutVersionWithStaleReads(t *testing.T) {
 	t.Parallel()
 	server := etcdtest.Start(t, etcdtest.Config{})
 	s := connect(t, configFor(server))
@@ -134,7 +134,7 @@ func TestAServerWithStaleReadsIsNamedAtTheStart(t *testing.T) {
 	}
 }
 
-func TestWhoMayNotComeInIsToldAtOnceAndWhoIsEarlyWaits(t *testing.T) {
+func TestConnectFailsOnAuthErrorAndWaitsForServer(t *testing.T) {
 	t.Parallel()
 	s := etcdtest.Start(t, etcdtest.Config{})
 	cfg := configFor(s)
@@ -171,7 +171,7 @@ func TestWhoMayNotComeInIsToldAtOnceAndWhoIsEarlyWaits(t *testing.T) {
 	}
 }
 
-func TestAnEtcdThatIsGoneForAWhileIsTakenUpAgain(t *testing.T) {
+func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes most of a minute")
 	}
@@ -179,7 +179,7 @@ func TestAnEtcdThatIsGoneForAWhileIsTakenUpAgain(t *testing.T) {
 	s := etcdtest.Start(t, etcdtest.Config{})
 	db := connect(t, configFor(s))
 	key := store.Key{Family: store.Config, Name: "a"}
-	revision := int64(0) // that was read last: a write that comes late must find another one
+	revision := int64(0) // the last revision read; a delayed write must conflict with newer ones
 	var took time.Duration
 	put := func(text string) error {
 		began := time.Now()
@@ -215,7 +215,7 @@ func TestAnEtcdThatIsGoneForAWhileIsTakenUpAgain(t *testing.T) {
 	}
 }
 
-func TestAFullEtcdOfOnesOwnSaysSo(t *testing.T) {
+func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
 	t.Parallel()
 	db := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{QuotaBytes: minQuota})))
 	var err error
@@ -234,7 +234,7 @@ func TestAFullEtcdOfOnesOwnSaysSo(t *testing.T) {
 	}
 }
 
-func TestWrongSettingsAreRefusedByTheirFlags(t *testing.T) {
+func TestConfigErrorsNameTheFlag(t *testing.T) {
 	dir := t.TempDir()
 	bad := filepath.Join(dir, "bad.pem")
 	if err := os.WriteFile(bad, []byte("no certificate"), 0o600); err != nil {

@@ -11,7 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-func TestACopyIsOfOneRevisionThoughWritesGoOn(t *testing.T) {
+func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
 	s, err := Open(t.Context(), Config{Dir: filepath.Join(t.TempDir(), "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
@@ -45,7 +45,7 @@ func TestACopyIsOfOneRevisionThoughWritesGoOn(t *testing.T) {
 	if err := s.Copy(t.Context(), func(int64) error { return nil }, func(Raw) error { return stop }); !errors.Is(err, stop) {
 		t.Errorf("got %v, want %v", err, stop)
 	}
-	// What a copy can no longer be of is an error, and no shorter copy.
+	// A compaction during the copy must cause an error instead of an incomplete copy.
 	err = s.Copy(t.Context(), func(int64) error { return nil }, func(r Raw) error {
 		if strings.HasSuffix(r.Key, "/0000") {
 			put(root+"pods/default/0000", "newer")

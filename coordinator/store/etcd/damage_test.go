@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// written returns the directory of a member that has stopped in order, and has records.
+// written returns the data directory of a cleanly stopped etcd with some records.
 func written(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()

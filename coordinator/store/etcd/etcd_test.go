@@ -76,18 +76,20 @@ func TestEmbeddedEtcdConforms(t *testing.T) {
 	})
 }
 
-// deaf answers also those whose context has ended, as etcd may by chance.
-type deaf struct{ clientv3.KV }
+// ignoresCancel responds even if the context is canceled, as etcd occasionally does.
+type ignoresCancel struct{ clientv3.KV }
 
-func (d deaf) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+func (d ignoresCancel) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	return d.KV.Get(context.WithoutCancel(ctx), key, opts...)
 }
 
-func (d deaf) Txn(ctx context.Context) clientv3.Txn { return d.KV.Txn(context.WithoutCancel(ctx)) }
+func (d ignoresCancel) Txn(ctx context.Context) clientv3.Txn {
+	return d.KV.Txn(context.WithoutCancel(ctx))
+}
 
-func TestNoAnswerCountsOnceTheContextHasEndedButThatSomethingWasWritten(t *testing.T) {
+func TestCanceledCallFailsUnlessItsWriteSucceeded(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
-	s.client.KV = deaf{s.client.KV}
+	s.client.KV = ignoresCancel{s.client.KV}
 	key := store.Key{Family: store.Config, Name: "a"}
 	write := func(ctx context.Context, after int64) error {
 		_, err := s.Commit(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: after}}, Then: []store.Write{{Key: key, Value: &spec.Blob{}}}})
@@ -104,7 +106,7 @@ func TestNoAnswerCountsOnceTheContextHasEndedButThatSomethingWasWritten(t *testi
 	if _, err := s.Get(ctx, key); !errors.Is(err, context.Canceled) {
 		t.Errorf("get: %v, want context.Canceled", err)
 	}
-	for range 2 { // the first list of an embedded store is another
+	for range 2 { // the first List of an embedded store can take a different path
 		if _, _, err := s.List(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("list: %v, want context.Canceled", err)
 		}
@@ -183,7 +185,7 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 	if err := s.Writable(t.Context()); err != nil {
 		t.Errorf("writable: %v", err)
 	}
-	// A restart does the same by itself.
+	// A restart reclaims the space automatically.
 	empty(s, fill(s))
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -194,7 +196,7 @@ func TestAFullStoreHasRoomAgainAfterDeletes(t *testing.T) {
 	}
 }
 
-func TestAClusterOfOnesOwnIsNotReclaimed(t *testing.T) {
+func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 	inner := open(t, t.TempDir(), 0)
 	s := NewFromClient(v3client.New(inner.server.Server), jsonCodec{}, slog.New(slog.DiscardHandler))
 	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "a"}, Value: &spec.Blob{}}}}); err != nil {
@@ -221,7 +223,7 @@ func TestWithoutAnAnswerTheOutcomeIsUnknown(t *testing.T) {
 		"commit each": func() error { _, _, err := s.CommitEach(ctx, []store.Txn{txn}); return err },
 	} {
 		err := commit()
-		for tries := 0; err == nil && tries < 100; tries++ { // the answer may have been faster
+		for tries := 0; err == nil && tries < 100; tries++ { // the response may arrive before the cancellation
 			err = commit()
 		}
 		if !errors.Is(err, store.ErrUnknown) {
@@ -304,7 +306,7 @@ func TestEveryListIsOfOneRevisionWhileOthersWrite(t *testing.T) {
 	<-done
 }
 
-func TestTheFirstListIsWhatTheIndexLeadsTo(t *testing.T) {
+func TestPreloadedListMatchesNormalList(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "etcd")
 	random := rand.New(rand.NewPCG(1, 2))
 	churn := func(s *Store, rounds int) {
@@ -346,7 +348,7 @@ func TestTheFirstListIsWhatTheIndexLeadsTo(t *testing.T) {
 	nothing := func(*Store) {}
 	for _, tc := range []struct {
 		name          string
-		before, after func(*Store) // the member started
+		before, after func(*Store) // run before and after etcd restarts
 		fromFile      bool
 	}{
 		{"nothing written", nothing, nothing, true},
@@ -390,7 +392,7 @@ func TestEncodedSizesAreBoundedBeforeAnythingIsWritten(t *testing.T) {
 	}
 	var round []store.Txn
 	for i := range store.MaxRoundBytes / (64 << 10) {
-		round = append(round, record(i, 64<<10)) // a little more, with what else a binding has
+		round = append(round, record(i, 64<<10)) // the other fields of the binding add a few bytes
 	}
 	if _, _, err := s.CommitEach(t.Context(), round); !errors.Is(err, store.ErrTooLarge) {
 		t.Errorf("a round over the limit: %v, want ErrTooLarge", err)
@@ -403,10 +405,10 @@ func TestEncodedSizesAreBoundedBeforeAnythingIsWritten(t *testing.T) {
 	}
 }
 
-func TestAStartSaysNothingThatNobodyCanActOn(t *testing.T) {
+func TestStartLogsNoNoise(t *testing.T) {
 	var out bytes.Buffer
 	dir := t.TempDir()
-	for range 2 { // a new directory, and one that is there
+	for range 2 { // first with a new directory, then with an existing one
 		s, err := Open(t.Context(), Config{Dir: filepath.Join(dir, "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.NewTextHandler(&out, nil))})
 		if err != nil {
 			t.Fatal(err)
@@ -420,7 +422,7 @@ func TestAStartSaysNothingThatNobodyCanActOn(t *testing.T) {
 	}
 }
 
-func TestAQuotaBelowTheLeastIsRefused(t *testing.T) {
+func TestQuotaBelowMinimumIsRejected(t *testing.T) {
 	if _, err := Open(t.Context(), Config{Dir: t.TempDir(), QuotaBytes: minQuota - 1, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Error("it was opened")
 	}
@@ -438,7 +440,7 @@ func TestFixesAreKnownByVersion(t *testing.T) {
 	}
 }
 
-// follow returns a cache that has been filled, and is kept until ctx ends.
+// follow returns a filled cache that runs until ctx is canceled.
 func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	t.Helper()
 	cache := store.NewCache(s, slog.New(slog.DiscardHandler))
@@ -453,7 +455,7 @@ func follow(ctx context.Context, t *testing.T, s *Store) *store.Cache {
 	return cache
 }
 
-// waitForOthers has somebody else write to the server, and waits until the cache is as far.
+// waitForOthers writes a key of another application and waits until the cache has reached its revision.
 func waitForOthers(ctx context.Context, t *testing.T, s *Store, cache *store.Cache) {
 	t.Helper()
 	if _, err := s.client.Put(ctx, "/other", "x"); err != nil {
@@ -468,7 +470,7 @@ func waitForOthers(ctx context.Context, t *testing.T, s *Store, cache *store.Cac
 	}
 }
 
-func TestACacheDoesNotWaitForWhatOthersHaveWritten(t *testing.T) {
+func TestCacheWaitIgnoresForeignWrites(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -482,7 +484,7 @@ func TestACacheDoesNotWaitForWhatOthersHaveWritten(t *testing.T) {
 	}
 }
 
-func TestKeysThatAreNotOursAreLeftAlone(t *testing.T) {
+func TestForeignKeysAreIgnored(t *testing.T) {
 	s := open(t, t.TempDir(), 0)
 	if _, err := s.client.Put(t.Context(), root+"a/b/c/d", "x"); err != nil {
 		t.Fatal(err)

@@ -20,7 +20,7 @@ func TestWithoutAFaultEverythingPasses(t *testing.T) {
 	})
 }
 
-func TestFaultsDoWhatTheyAreOrderedTo(t *testing.T) {
+func TestFaultsAreInjected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := NewFaults(memory.New())
 		defer f.Close()
