@@ -24,7 +24,8 @@ import (
 func (a *Agent) buildSession(context.Context) error {
 	a.dialer = &dialer{join: a.cfg.Join, ca: a.cert.creds.CA, certificate: &a.cert.holder, connected: a.followAddress}
 	cfg := session.Config{
-		Node: a.cfg.Node, Incarnation: a.lease.Incarnation(), Version: version.Version, NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
+		Node: a.cfg.Node, Incarnation: a.lease.Incarnation(), Version: version.Version,
+		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
 		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
 	}
 	if a.podNet != nil {

@@ -21,7 +21,9 @@ type follower struct {
 // Follow calls take with batches of new attempts of the matching probes, until ctx ends or take fails. The first call has no
 // attempts and signals that the subscription is active. dropped counts the attempts lost before the batch because take was too
 // slow. match must not block.
-func (h *History) Follow(ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error) error {
+func (h *History) Follow(
+	ctx context.Context, match func(spec.ProbeID) bool, take func(attempts []spec.ProbeAttempt, dropped uint64) error,
+) error {
 	f := &follower{match: match, more: make(chan struct{}, 1)}
 	h.mu.Lock()
 	h.followers[f] = struct{}{}

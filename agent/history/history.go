@@ -31,7 +31,9 @@ type History struct {
 
 // New returns a History that is backed by file. If file is nil, attempts are kept in memory only.
 func New(file *File) *History {
-	return &History{file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}, followers: map[*follower]struct{}{}}
+	return &History{
+		file: file, rings: map[spec.ProbeID]*ring{}, outputs: outputs{numbers: map[string]uint32{}}, followers: map[*follower]struct{}{},
+	}
 }
 
 // Add stores an attempt. Durations are truncated to microseconds and capped at 71 minutes.
@@ -44,7 +46,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 		r = &ring{}
 		h.rings[id] = r
 	}
-	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag), outcome: a.Outcome, result: a.Result}
+	e := entry{start: a.Start.UnixNano(), took: micros(a.Duration), cpu: micros(a.CPU), lag: micros(a.Lag)}
+	e.outcome, e.result = a.Outcome, a.Result
 	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the output usually repeats; skip the map lookup
 		e.output = last.output
 		h.outputs.retain(e.output)

@@ -138,7 +138,8 @@ func (l *Lease) Moved() bool { return l.moved }
 // save writes the session record atomically and durably. It works on a full disk, because it reuses the space of an older version.
 func (l *Lease) save(session int64) error {
 	b, err := json.Marshal(sessionRecord{
-		Instance: l.incarnation.Instance, Session: session, Boot: l.incarnation.Boot, Directory: l.incarnation.Directory, Machine: l.incarnation.Machine,
+		Instance: l.incarnation.Instance, Session: session,
+		Boot: l.incarnation.Boot, Directory: l.incarnation.Directory, Machine: l.incarnation.Machine,
 	})
 	if err != nil {
 		return err

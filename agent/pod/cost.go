@@ -65,5 +65,6 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 	p.warnedAt = now
 	return Event{Type: spec.EventWarning, Reason: "ProbesExpensive", Message: fmt.Sprintf(
 		"Probes take %.1f%% of the CPU limit of %dm (more than %d%%): %v of CPU time in %v, of which the %s probe took %v in %d attempts",
-		part, milliCPU, percent, total.Round(time.Millisecond), over.Round(time.Second), costliest, most.CPU.Round(time.Millisecond), most.Attempts)}, true
+		part, milliCPU, percent, total.Round(time.Millisecond), over.Round(time.Second),
+		costliest, most.CPU.Round(time.Millisecond), most.Attempts)}, true
 }

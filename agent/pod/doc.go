@@ -6,12 +6,12 @@
 // and sidecars, and status.go the phase and conditions.
 //
 //	         containers started             all exited, none will restart
-//	Pending ───────────────────▶ Running ────────────────────────────────▶ Succeeded | Failed
-//	                              │   ▲
-//	                lease expired ▼   │ assigned by a new session
+//	Pending -------------------> Running --------------------------------> Succeeded | Failed
+//	                              |   ^
+//	                lease expired v   | assigned by a new session
 //	                              fenced
 //
-//	any state ── stop or deletion ──▶ SIGTERM, SIGKILL, remove sandbox ──▶ Stopped (final)
+//	any state -- stop or deletion --> SIGTERM, SIGKILL, remove sandbox --> Stopped (final)
 //
 // A PullImage action precedes each start of a container with an image. A failed pull has a separate back-off and does not count
 // as a restart.

@@ -35,7 +35,7 @@ func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 		t.Fatalf("actions %q, want %q", w.actions, want)
 	}
 	if s := w.status("web"); s.Started || s.Ready || s.State.Running == nil || len(w.plan.Probes) != 0 {
-		t.Errorf("meanwhile: %+v, probes %v", s, w.plan.Probes)
+		t.Errorf("during the hook: %+v, probes %v", s, w.plan.Probes)
 	}
 	if w.after(time.Hour); len(w.held) != 1 {
 		t.Errorf("%d hooks under way", len(w.held))

@@ -66,7 +66,8 @@ func (m *Machine) deferRestart(now time.Time, w *Desired, sc *spec.Container, c 
 	} else if !c.deferralReported {
 		c.deferralReported = true
 		_, text := deferralReason(w)
-		m.event(spec.EventWarning, ReasonRestartHeld, fmt.Sprintf("Container %s failed liveness probe, its restart is held: %s", sc.Name, text), sc.Name)
+		m.event(spec.EventWarning, ReasonRestartHeld,
+			fmt.Sprintf("Container %s failed liveness probe, its restart is held: %s", sc.Name, text), sc.Name)
 	}
 	return true
 }

@@ -153,7 +153,8 @@ func New(p *spec.Pod, m *Checkpoint, first map[string]int32, assigned bool) *Mac
 
 // Checkpoint returns the state to persist. New can resume from it.
 func (m *Machine) Checkpoint() Checkpoint {
-	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evicted, Containers: map[string]ContainerCheckpoint{}}
+	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evicted}
+	mem.Containers = map[string]ContainerCheckpoint{}
 	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
 	for name, c := range m.containers {
 		cm := c.ContainerCheckpoint
@@ -637,7 +638,9 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 
 // stop plans to stop a running instance with grace period g, or shortens the grace period of a stop in progress. probe is the
 // kind of probe that caused the stop, or 0.
-func (m *Machine) stop(now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan) {
+func (m *Machine) stop(
+	now time.Time, w *Desired, sc *spec.Container, c *container, probe spec.ProbeKind, g time.Duration, why string, plan *Plan,
+) {
 	deadline, hook := now.Add(g), false
 	if c.stopping == c.Instance.ID {
 		if !w.stopping() || !deadline.Before(c.deadline) {

@@ -292,7 +292,8 @@ func (c *conn) getFailed(err error) stage {
 			why = "the body stalled: "
 		}
 	}
-	c.result = failed(fmt.Sprintf("Get %q: %s%v", target(c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port())), why, err))
+	url := target(c.q.Probe.HTTP, hostOf(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
+	c.result = failed(fmt.Sprintf("Get %q: %s%v", url, why, err))
 	return finished
 }
 

@@ -224,7 +224,8 @@ func (h *head) parse(b []byte) parseState {
 
 // statusLine parses a line such as "HTTP/1.1 200 OK" and reports whether the fast path supports it.
 func (h *head) statusLine(line []byte) bool {
-	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' || len(line) > 12 && line[12] != ' ' || !printable(line) {
+	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' ||
+		len(line) > 12 && line[12] != ' ' || !printable(line) {
 		return false
 	}
 	for _, c := range line[9:12] {

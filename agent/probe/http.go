@@ -35,11 +35,12 @@ type httpClient struct {
 
 func newHTTPClient(d *net.Dialer) *httpClient {
 	c := &httpClient{dialer: d}
+	// Resuming sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
+	tlsConfig := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
 	c.client = &http.Client{
 		Transport: &http.Transport{
 			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
-			// Resuming sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
-			TLSClientConfig:        &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true}, //nolint:gosec // rule 3.3.3
+			TLSClientConfig:        tlsConfig,
 			TLSHandshakeTimeout:    10 * time.Second,
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,

@@ -49,7 +49,8 @@ func closeSocket(fd int) { _, _, _ = unix.RawSyscall(unix.SYS_CLOSE, uintptr(fd)
 func pollConnect(fd int) int16 {
 	var now unix.Timespec
 	at := unix.PollFd{Fd: int32(fd), Events: unix.POLLOUT}
-	if n, _, err := unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&at)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0); err != 0 || n == 0 {
+	n, _, err := unix.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&at)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
+	if err != 0 || n == 0 {
 		return 0
 	}
 	return at.Revents
@@ -57,7 +58,8 @@ func pollConnect(fd int) int16 {
 
 // ready reads the available epoll events without blocking and returns their number.
 func ready(epoll int, events []unix.EpollEvent) int {
-	n, _, err := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(epoll), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0)
+	n, _, err := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT,
+		uintptr(epoll), uintptr(unsafe.Pointer(unsafe.SliceData(events))), uintptr(len(events)), 0, 0, 0)
 	if err != 0 {
 		return 0
 	}

@@ -79,7 +79,7 @@ func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 		time.Sleep(time.Second)
 		r.Trigger(delayed.ID)
 		r.Trigger(gated.ID)
-		r.Trigger(spec.ProbeID{PodUID: "nobody"})
+		r.Trigger(spec.ProbeID{PodUID: "unknown"})
 	})
 	if starts := r.starts[delayed.ID]; len(starts) != 1 || starts[0] < 5*time.Second {
 		t.Errorf("5.2.8 attempts at %v, want one after the delay", starts)

@@ -118,7 +118,8 @@ func (r *Runner) ensureSandbox(ctx context.Context, pe *podEntry, w *pod.Desired
 	}
 	cfg := container.PodConfig{
 		PodRef: pe.ref, Namespace: w.Pod.Namespace, Name: w.Pod.Name, Hostname: hostname(w.Pod), Grace: s.TerminationGrace, IP: r.hostIP(),
-		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork, HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
+		OwnNetwork: r.cfg.PodNetwork && !s.HostNetwork, HostNetwork: s.HostNetwork,
+		HostPID: s.HostPID, HostIPC: s.HostIPC, SharePID: s.ShareProcessNamespace,
 		Volumes: r.volumes(w.Pod), Limits: podLimits(s, r.cfg.PodPIDs), UserNamespace: r.userNamespace(w.Pod),
 	}
 	if r.cfg.Resolv != nil {

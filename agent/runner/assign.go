@@ -66,15 +66,17 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	pe := r.pods[ref]
 	switch {
 	case !validUID.MatchString(ref.UID) || ref.Epoch <= 0 || len(a.Pod.Spec.Containers) == 0:
-		r.deps.Log.Error("assignment refused: invalid UID, epoch or container list", "pod", a.Pod.Key().String(), "pod_uid", ref.UID, "epoch", ref.Epoch)
+		r.deps.Log.Error("assignment refused: invalid UID, epoch or container list",
+			"pod", a.Pod.Key().String(), "pod_uid", ref.UID, "epoch", ref.Epoch)
 		return nil
 	case len(a.Pod.Spec.AllContainers()) > container.MaxContainers:
-		r.deps.Log.Error("assignment refused: too many containers", "pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "most", container.MaxContainers)
+		r.deps.Log.Error("assignment refused: too many containers",
+			"pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "max", container.MaxContainers)
 		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting(): // do not rerun it; only a stop needs an entry, to report Stopped
 		return nil
 	case pe == nil && len(r.pods) >= maxEntries:
-		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "most", maxEntries)
+		r.deps.Log.Error("assignment refused: too many pods", "pod", a.Pod.Key().String(), "max", maxEntries)
 		return nil
 	case pe == nil:
 		pe = r.addEntry(ref, a.Pod, a.Class)

@@ -140,7 +140,9 @@ func (r *Runner) serviceLinks(p *spec.Pod, ref container.PodRef) []string {
 }
 
 // variable returns the value of an environment variable, or false if its source is optional and missing.
-func (r *Runner) variable(p *spec.Pod, ip string, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool)) (string, bool, error) {
+func (r *Runner) variable(
+	p *spec.Pod, ip string, sc *spec.Container, v *spec.EnvVar, get func(string) (string, bool),
+) (string, bool, error) {
 	switch {
 	case v.FieldPath != "":
 		value, err := r.field(p, ip, v.FieldPath)

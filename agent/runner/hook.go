@@ -67,7 +67,8 @@ func (r *Runner) preStop(ctx context.Context, pe *podEntry, sc *spec.Container, 
 	switch {
 	case err == nil:
 		return left, nil
-	case ctx.Err() != nil, errors.Is(err, container.ErrTimeout), errors.Is(err, container.ErrNotRunning), errors.Is(err, container.ErrNotFound):
+	case ctx.Err() != nil, errors.Is(err, container.ErrTimeout),
+		errors.Is(err, container.ErrNotRunning), errors.Is(err, container.ErrNotFound):
 		r.deps.Log.Info("preStop hook not completed", "container", a.Container, "instance", a.ID, "err", err)
 		return left, nil
 	}

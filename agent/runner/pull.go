@@ -191,7 +191,8 @@ func (p *puller) awaitChange(ctx context.Context) bool {
 // pullSecrets returns a pod's registry credentials, and the names of pull secrets that are missing or contain no credentials.
 func (r *Runner) pullSecrets(p *spec.Pod) (auth []container.DockerConfig, missing []string) {
 	for _, name := range p.Spec.ImagePullSecrets {
-		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name}) // a Secret that has not arrived yet counts as missing
+		// A Secret that has not arrived yet counts as missing.
+		values, _ := r.configs.get(spec.ConfigKey{Kind: spec.KindSecret, Namespace: p.Namespace, Name: name})
 		if config := spec.DockerConfig(values); config != nil {
 			auth = append(auth, config)
 		} else if name != "" {

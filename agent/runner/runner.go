@@ -117,7 +117,8 @@ type rowState struct {
 // New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
-		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{}, startSlots: make(chan struct{}, maxStarts), writeSlots: make(chan struct{}, maxWriters),
+		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
+		startSlots: make(chan struct{}, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		listedOnce: make(chan struct{}), filesChanged: make(chan struct{}, 1), restartsReady: make(chan struct{}, 1),
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
@@ -131,8 +132,8 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 }
 
 func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.FailoverClass) *podEntry {
-	pe := &podEntry{ref: ref, pod: p, class: class, rows: map[spec.ProbeID]rowState{}, costs: map[string]*pod.ProbeCost{}, hooks: map[string]context.CancelFunc{}}
-	pe.pulls, pe.images = map[string]context.CancelFunc{}, map[string]*container.Image{}
+	pe := &podEntry{ref: ref, pod: p, class: class, rows: map[spec.ProbeID]rowState{}, costs: map[string]*pod.ProbeCost{}}
+	pe.hooks, pe.pulls, pe.images = map[string]context.CancelFunc{}, map[string]context.CancelFunc{}, map[string]*container.Image{}
 	r.pods[ref] = pe
 	return pe
 }
@@ -444,8 +445,8 @@ func (r *Runner) syncProbesLocked(pe *podEntry, plan *pod.Plan) {
 		pe.rows[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
 		r.deps.Prober.Set(prober.Row{ID: id, Pod: pe.pod.Key(), Probe: ExpandProbe(sc, row.Kind), Address: state.ip, Ports: sc.Ports,
-			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started, Adopted: row.Adopted,
-			ReportFirst: row.ReportFirst, Deferred: row.Deferred})
+			Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running, Started: row.Started,
+			Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred})
 	}
 	for id := range gone {
 		delete(pe.rows, id)

@@ -58,7 +58,7 @@ func (r *Runner) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecur
 	cfg.Groups = podGroups(ps)
 	own := os.Geteuid()
 	if own != 0 && (cfg.UID >= 0 || len(cfg.Groups) > 0) {
-		return errors.New("runAsUser, runAsGroup, supplementalGroups or fsGroup: this agent is not root, so it runs containers as its own user only")
+		return errors.New("runAsUser, runAsGroup, supplementalGroups or fsGroup: this agent is not root, so it can't switch users")
 	}
 	if own == 0 && len(cfg.Hidden) > 0 {
 		groups := []identity{{groupField, int64(cfg.GID)}}

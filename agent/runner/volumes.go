@@ -59,7 +59,8 @@ func (r *Runner) mount(p *spec.Pod, m spec.Mount, mapped bool) (container.Mount,
 			return container.Mount{}, fmt.Errorf("volume %q: readOnly needs mount namespaces, which are not available on this node", v.Name)
 		}
 		if out.Source != out.Target || m.SubPath != "" {
-			return container.Mount{}, fmt.Errorf("volume %q: mounting it at %s needs mount namespaces, which are not available on this node", v.Name, m.Path)
+			return container.Mount{}, fmt.Errorf("volume %q: mounting it at %s needs mount namespaces, which are not available on this node",
+				v.Name, m.Path)
 		}
 	}
 	return out, nil

@@ -47,7 +47,7 @@ func TestFollowStreamsAttemptsUntilClientLeaves(t *testing.T) {
 		select {
 		case <-w.unfollowed:
 		default:
-			t.Error("it goes on, for nobody")
+			t.Error("still running after the client left")
 		}
 	})
 }

@@ -118,7 +118,7 @@ func TestPortForwardClosesWhenClientLeaves(t *testing.T) {
 		select {
 		case <-ended:
 		default:
-			t.Error("it goes on, for nobody")
+			t.Error("still running after the client left")
 		}
 	})
 }

@@ -72,7 +72,8 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 			return err
 		}
 		for part := range slices.Chunk(reports, wire.MaxRestartBatch) {
-			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: wire.RestartReportsToProto(part)}}); err != nil {
+			pb := wire.RestartReportsToProto(part)
+			if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Restarts{Restarts: pb}}); err != nil {
 				return err
 			}
 		}

@@ -102,7 +102,8 @@ func (o *connection) sendHistory(ctx context.Context, w *responseWriter, q *agen
 				all[i].Results = append(all[i].Results, spec.ProbeAttempt{ID: id, Attempt: a})
 			}
 		}
-		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: wire.ContainerHistoryToProto(&all[i])}}); err != nil {
+		pb := wire.ContainerHistoryToProto(&all[i])
+		if err := w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_Evidence{Evidence: pb}}); err != nil {
 			return err
 		}
 	}

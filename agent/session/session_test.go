@@ -417,7 +417,7 @@ func (w *world) Interact(stream agentv1.AgentService_InteractServer) error {
 	case <-received:
 		return nil
 	case <-w.unwanted:
-		return status.Error(codes.Canceled, "nobody wants this answer")
+		return status.Error(codes.Canceled, "the client has left")
 	}
 }
 
@@ -1166,7 +1166,7 @@ func TestIdleExecEndsWhenClientLeaves(t *testing.T) {
 		select {
 		case <-ended:
 		default:
-			t.Error("it goes on, for nobody")
+			t.Error("still running after the client left")
 		}
 	})
 }

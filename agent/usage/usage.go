@@ -136,8 +136,8 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 
 // measure takes new readings and publishes the usage since the previous ones.
 func (m *Meter) measure(ctx context.Context) error {
-	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}, containers: map[container.ContainerID]container.Usage{}}
-	now.at = time.Now()
+	now := readings{machine: m.cfg.Machine(), self: m.cfg.Self(), supervisors: Reading{-1, -1}}
+	now.at, now.containers = time.Now(), map[container.ContainerID]container.Usage{}
 	spent, err := m.runtime.Overhead(ctx)
 	if err == nil {
 		now.supervisors.CPU = spent

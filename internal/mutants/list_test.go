@@ -82,7 +82,7 @@ var mutants = []mutant{
 	// Init containers and sidecars.
 	{"9.1", initGo, `if !initialized && !c.started(sc) {`, `if false {`},
 	{"9.3", machineGo, `if m.finished(w) {`, `if false {`},
-	{"9.4", initGo, `c.Instance.ExitCode != 0 && !c.willStart(w, sc) {`, `false {`},
+	{"9.4", initGo, `c.Instance.ExitCode != 0 && !c.willStart(w, sc) {`, `sc == nil {`},
 	// Deletion.
 	{"10.1", machineGo, `(w.stopping() && kind != spec.Readiness)`, `(w.stopping() && kind == spec.Startup)`},
 	{"10.4", initGo, `slices.Backward(w.Pod.Spec.AllContainers())`, `slices.All(w.Pod.Spec.AllContainers())`},
