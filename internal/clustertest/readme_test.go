@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/agent/image/imagetest"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/datadir"
 )
 
 // root returns the directory that contains the project's README and docs.
@@ -144,6 +145,16 @@ func (s *shell) startDev() {
 	s.eventually("muster dev", func() bool { return strings.Contains(output(), "muster is ready") })
 }
 
+// cleanUpLater marks dir as a dev cluster, so that "dev cleanup" can stop the guard that outlives an agent.
+func (s *shell) cleanUpLater(dir string) {
+	lock, err := datadir.Lock(dir, datadir.Dev, "")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	lock.Close()
+	s.t.Cleanup(func() { s.run("muster dev cleanup --data-dir " + dir) })
+}
+
 func (s *shell) portServesHTTP() bool {
 	r, err := http.Get("http://127.0.0.1:" + s.port)
 	return err == nil && r.Body.Close() == nil
@@ -184,7 +195,7 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 			s.eventually("the web server", s.portServesHTTP)
 			s.eventually("this output:\n"+e.output, func() bool { return stableWords(s.run(line)) == stableWords(e.output) })
 		case strings.HasPrefix(line, "muster coordinator"):
-			t.Cleanup(func() { s.run("muster dev cleanup --data-dir " + servers.Dir) })
+			s.cleanUpLater(servers.Dir)
 			s.start(line + " " + strings.Join(anyPorts["coordinator"], " "))
 		case line == "muster token create":
 			s.eventually("the coordinator", func() bool { return s.command(t.Context(), "muster status").Run() == nil })
