@@ -36,11 +36,11 @@ type httpClient struct {
 func newHTTPClient(d *net.Dialer) *httpClient {
 	c := &httpClient{dialer: d}
 	// Resuming sessions makes handshakes cheaper. Probes do not verify certificates (rule 3.3.3).
-	tlsConfig := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
+	cfg := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(tlsSessions), InsecureSkipVerify: true} //nolint:gosec // rule 3.3.3
 	c.client = &http.Client{
 		Transport: &http.Transport{
 			DisableKeepAlives: true, DisableCompression: true, ForceAttemptHTTP2: true, Proxy: nil,
-			TLSClientConfig:        tlsConfig,
+			TLSClientConfig:        cfg,
 			TLSHandshakeTimeout:    10 * time.Second,
 			DialContext:            c.dialContext,
 			MaxResponseHeaderBytes: maxHeader,
