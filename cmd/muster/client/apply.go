@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -47,10 +46,10 @@ You can apply the output of "muster get -o yaml". The status and other server-se
 		RunE: func(cmd *cobra.Command, _ []string) error { return runApply(cmd.Context(), o, a) },
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&a.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
+	filenameFlag(cmd, &a.files)
 	f.StringVar(&a.dryRun, "dry-run", "none", "none, server (validate, default and schedule without storing) or client (validate locally)")
 	f.BoolVar(&a.replace, "replace", false, "delete and recreate an object if an immutable field has changed")
-	f.BoolVar(&a.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
+	ignoreUnsupportedFlag(cmd, &a.ignoreUnsupported)
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	return cmd
@@ -66,54 +65,54 @@ type source struct {
 func (o *options) readSources(ctx context.Context, files []string) ([]source, error) {
 	var sources []source
 	for _, f := range files {
-		if f == "-" {
-			text, err := readAll("stdin", o.env.Stdin)
-			if err != nil {
-				return nil, err
-			}
-			sources = append(sources, source{"stdin", text})
-			continue
+		names, err := expandDirectory(f)
+		if err != nil {
+			return nil, err
 		}
-		if strings.HasPrefix(f, "https://") || strings.HasPrefix(f, "http://") {
-			s, err := download(ctx, http.DefaultTransport, f)
+		for _, name := range names {
+			s := source{name: name}
+			switch {
+			case name == "-":
+				s.name = "stdin"
+				s.text, err = readAll(s.name, o.env.Stdin)
+			case isURL(name):
+				s, err = download(ctx, http.DefaultTransport, name)
+			default:
+				s.text, err = readFile(name)
+			}
 			if err != nil {
 				return nil, err
 			}
 			sources = append(sources, s)
-			continue
-		}
-		names := []string{f}
-		fi, err := os.Stat(f)
-		if path, ok := errors.AsType[*fs.PathError](err); ok {
-			return nil, fmt.Errorf("-f %s: %w: want a file, a directory, or - for stdin", f, path.Err)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if fi.IsDir() {
-			entries, err := os.ReadDir(f)
-			if err != nil {
-				return nil, err
-			}
-			names = nil
-			for _, e := range entries { // sorted by name
-				if !e.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) {
-					names = append(names, filepath.Join(f, e.Name()))
-				}
-			}
-			if len(names) == 0 {
-				return nil, fmt.Errorf("%s: the directory has no *.yaml, *.yml or *.json files", f)
-			}
-		}
-		for _, name := range names {
-			text, err := readFile(name)
-			if err != nil {
-				return nil, err
-			}
-			sources = append(sources, source{name, text})
 		}
 	}
 	return sources, nil
+}
+
+func isURL(name string) bool {
+	return strings.HasPrefix(name, "https://") || strings.HasPrefix(name, "http://")
+}
+
+// expandDirectory returns the manifests in the directory f, sorted by name. Any other argument of -f is returned unchanged.
+func expandDirectory(f string) (names []string, err error) {
+	if f == "-" || isURL(f) {
+		return []string{f}, nil
+	}
+	if fi, err := os.Stat(f); err != nil {
+		return nil, fmt.Errorf("-f %s: %w: want a file, a directory, or - for stdin", f, errors.Unwrap(err))
+	} else if !fi.IsDir() {
+		return []string{f}, nil
+	}
+	entries, err := os.ReadDir(f)
+	for _, e := range entries {
+		if !e.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) {
+			names = append(names, filepath.Join(f, e.Name()))
+		}
+	}
+	if err == nil && len(names) == 0 {
+		err = fmt.Errorf("%s: the directory has no *.yaml, *.yml or *.json files", f)
+	}
+	return names, err
 }
 
 func readFile(name string) ([]byte, error) {
@@ -156,10 +155,7 @@ func runApply(ctx context.Context, o *options, a applyFlags) error {
 			})
 			objects = objects[n:]
 		}
-		if failed || ctx.Err() != nil {
-			return cli.ErrReported
-		}
-		return nil
+		return reportedIf(failed || ctx.Err() != nil)
 	})
 }
 
@@ -175,11 +171,7 @@ type outcome struct {
 
 // printOutcome prints the warnings and the result for an object, and reports whether applying it failed.
 func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool) {
-	for _, w := range r.warnings {
-		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
-	}
-	if r.err != nil {
-		o.report(*x, r.err)
+	if o.printProblems(x, r) {
 		return true
 	}
 	if r.done != "unchanged" {
@@ -196,6 +188,17 @@ func (o *options) printOutcome(x *object, a applyFlags, r outcome) (failed bool)
 	}
 	fmt.Fprintf(o.env.Stdout, "%s %s\n", x.ref(), r.done)
 	return false
+}
+
+// printProblems prints the warnings and the error of r, and reports whether there is an error.
+func (o *options) printProblems(x *object, r outcome) bool {
+	for _, w := range r.warnings {
+		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), w)
+	}
+	if r.err != nil {
+		o.report(*x, r.err)
+	}
+	return r.err != nil
 }
 
 // report prints the error for an object, with one line per field error.

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -24,22 +25,16 @@ func statusCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Args: cobra.NoArgs, Short: "Show the health of the cluster",
 		Example: "  muster status\n  muster status -o jsonpath='{.nodes}'",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			p, err := newPrinter(o.env.Stdout, o.output)
+		RunE: o.run(func(ctx context.Context, c *client, _ []string) error {
+			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 			if err != nil {
 				return err
 			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
-				if err != nil {
-					return err
-				}
-				if p.format != "table" {
-					return p.value(statusValue(s))
-				}
-				return printStatus(o.env.Stdout, c.target.Server, s)
-			})
-		},
+			if o.printer.format != "table" {
+				return o.printer.value(statusValue(s))
+			}
+			return printStatus(o.env.Stdout, c.target.Server, s)
+		}),
 	}
 	o.connectFlags(cmd)
 	o.outputFlag(cmd, "json", "yaml", "jsonpath=…")
@@ -47,10 +42,7 @@ func statusCommand(o *options) *cobra.Command {
 }
 
 func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) error {
-	leader := s.GetLeader()
-	if leader == "" {
-		leader = "none: pods are not scheduled or moved until a leader is elected"
-	}
+	leader := cmp.Or(s.GetLeader(), "none: pods are not scheduled or moved until a leader is elected")
 	store := fmt.Sprintf("writable, revision %d", s.GetRevision())
 	if !s.GetWritable() {
 		store = fmt.Sprintf("READ-ONLY, revision %d", s.GetRevision())
@@ -76,27 +68,18 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) er
 	for _, w := range s.GetWarnings() {
 		rows = append(rows, [2]string{"warning", w})
 	}
-	for _, r := range rows {
-		if _, err := fmt.Fprintf(out, "%-10s%s\n", r[0]+":", oneLine(r[1])); err != nil {
-			return err
-		}
-	}
-	return nil
+	return printFields(out, 10, rows)
 }
 
 // counts formats the non-zero counts, such as "2 Lost, 3 Ready".
 func counts(by map[string]int32) string {
-	total, parts := int32(0), []string{}
+	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(by)) {
 		if by[name] > 0 {
-			total += by[name]
 			parts = append(parts, fmt.Sprintf("%d %s", by[name], name))
 		}
 	}
-	if total == 0 {
-		return "none"
-	}
-	return strings.Join(parts, ", ")
+	return cmp.Or(strings.Join(parts, ", "), "none")
 }
 
 func resumeCommand(o *options) *cobra.Command {
@@ -121,9 +104,7 @@ one at a time, each after the previous one is live or the restart window has pas
 			})
 		},
 	}
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
+	o.objectFlags(cmd, completeObjects(o))
 	return cmd
 }
 
@@ -156,44 +137,30 @@ pods whose old instance was not fenced. "muster why POD" names the node, and --a
 A pod with restartPolicy Never that may have started does not move. On a lost node, --accept-risk marks it as Failed.`,
 		Example: `  muster move web
   muster move web --accept-risk   # only if you know that the old instance is dead`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := podName(args[0])
-			if err != nil {
-				return err
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
+				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				if _, err := c.pods.MovePod(ctx, &musterv1.MovePodRequest{Namespace: o.namespace, Name: name, AcceptRisk: risk}); err != nil {
-					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
-				}
-				result := "moving"
-				if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
-					result = "has restartPolicy Never: it moves only if it has certainly not started, and fails otherwise"
-				}
-				fmt.Fprintf(o.env.Stdout, "pod/%s %s\n", name, result)
-				return nil
-			})
-		},
+			result := "moving"
+			if r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: name}); err == nil && runsOnce(r.GetPod()) {
+				result = "has restartPolicy Never: it moves only if it has certainly not started, and fails otherwise"
+			}
+			fmt.Fprintf(o.env.Stdout, "pod/%s %s\n", name, result)
+			return nil
+		}),
 	}
 	cmd.Flags().BoolVar(&risk, "accept-risk", false, "do not wait for a lost node; two instances may then write to the same data")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completePod(o)
+	o.objectFlags(cmd, completePod(o))
 	return cmd
 }
 
 // podName parses NAME or pod/NAME.
 func podName(word string) (string, error) {
-	if !strings.Contains(word, "/") {
-		return word, nil
+	obj, err := parsePodOrObject(word)
+	if err == nil && obj.kind != podKind {
+		err = cli.Usagef("%s: want a pod", word)
 	}
-	objects, err := parseObjects([]string{word})
-	if err != nil {
-		return "", err
-	}
-	if objects[0].kind != podKind {
-		return "", cli.Usagef("%s: want a pod", word)
-	}
-	return objects[0].name, nil
+	return obj.name, err
 }
 
 func completePod(o *options) cobra.CompletionFunc {
@@ -214,21 +181,17 @@ func cordonCommand(o *options, unschedulable bool) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: verb + " NODE…", Short: short, Args: cobra.MinimumNArgs(1),
 		Example: "  muster " + verb + " node-1",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				for _, arg := range args {
-					if err := setCordon(ctx, o, c, strings.TrimPrefix(arg, "node/"), verb, unschedulable); err != nil {
-						return err
-					}
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			for _, arg := range args {
+				if err := setCordon(ctx, o, c, strings.TrimPrefix(arg, "node/"), verb, unschedulable); err != nil {
+					return err
 				}
-				return nil
-			})
-		},
+			}
+			return nil
+		}),
 	}
 	o.connectFlags(cmd)
-	cmd.ValidArgsFunction = func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
-	}
+	cmd.ValidArgsFunction = completeNodes(o)
 	return cmd
 }
 
@@ -281,30 +244,22 @@ func tokenCommand(o *options) *cobra.Command {
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
 		Example: "  muster token list",
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			p, err := newPrinter(o.env.Stdout, o.output)
-			if err != nil {
-				return err
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return listTokens(ctx, c, p) })
-		},
+		RunE:    o.run(o.listTokens),
 	}
 	o.outputFlag(list, "table", "json", "yaml", "jsonpath=…")
 	revoke := &cobra.Command{
 		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
 		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				_, err := c.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
-				if reason.Of(err) == reason.NotFound {
-					return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
-				}
-				if err == nil {
-					fmt.Fprintf(o.env.Stdout, "token %s revoked\n", args[0])
-				}
-				return err
-			})
-		},
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			_, err := c.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
+			if reason.Of(err) == reason.NotFound {
+				return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
+			}
+			if err == nil {
+				fmt.Fprintf(o.env.Stdout, "token %s revoked\n", args[0])
+			}
+			return err
+		}),
 	}
 	for _, c := range []*cobra.Command{create, list, revoke} {
 		o.connectFlags(c)
@@ -312,51 +267,41 @@ func tokenCommand(o *options) *cobra.Command {
 	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
 }
 
-func listTokens(ctx context.Context, c *client, p *printer) error {
+func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 	r, err := c.cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
 	if err != nil {
 		return err
 	}
-	if p.format != "table" {
-		values := []any{}
-		for _, t := range r.GetTokens() {
-			values = append(values, tokenValue(t))
-		}
-		return p.value(listValue(values, 0))
+	if o.printer.format != "table" {
+		return o.printer.value(listValue(valuesOf(r.GetTokens(), tokenValue), 0))
 	}
 	rows := [][]string{}
 	for _, t := range r.GetTokens() {
 		left := "expired"
-		if d := t.GetExpireTime().AsTime().Sub(time.Now()); d > 0 {
+		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
 			left = display.Duration(d)
 		}
 		rows = append(rows, []string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
 	}
-	return table(p.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
+	return table(o.printer.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }
 
-func runVersion(ctx context.Context, o *options, clientOnly bool) error {
-	p, err := newPrinter(o.env.Stdout, o.output)
-	if err != nil {
-		return err
-	}
+func runVersion(ctx context.Context, o *options, clientOnly bool) (err error) {
 	server := ""
 	if !clientOnly {
-		if o.timeout == 0 {
-			o.timeout = 5 * time.Second
-		}
+		o.timeout = cmp.Or(o.timeout, 5*time.Second)
 		err = o.withClient(ctx, func(ctx context.Context, c *client) error {
 			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 			server = s.GetVersion()
 			return err
 		})
 	}
-	if p.format != "table" {
+	if o.printer.format != "table" {
 		v := map[string]any{"client": map[string]string{"version": version.Version, "go": runtime.Version(), "platform": runtime.GOOS + "/" + runtime.GOARCH}}
 		if server != "" {
 			v["server"] = map[string]string{"version": server}
 		}
-		if perr := p.value(v); perr != nil {
+		if perr := o.printer.value(v); perr != nil {
 			return perr
 		}
 	} else {
@@ -370,4 +315,22 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) error {
 		fmt.Fprintln(o.env.Stderr, "server: "+cli.Explain(err))
 	}
 	return nil
+}
+
+// parsePodOrObject parses TYPE/NAME, or NAME for a pod.
+func parsePodOrObject(word string) (objectName, error) {
+	if !strings.Contains(word, "/") {
+		return objectName{podKind, word}, nil
+	}
+	objects, err := parseObjects([]string{word})
+	if err != nil {
+		return objectName{}, err
+	}
+	return objects[0], nil
+}
+
+func completeNodes(o *options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
+	}
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,17 +48,14 @@ func configCommand(o *options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			current, err := conf.Context(o.config.ContextName(o.env))
-			if err != nil {
-				current = clientconfig.Context{} // list the contexts even if none is current
-			}
+			current, _ := conf.Context(o.config.ContextName(o.env)) // list the contexts even if none is current
 			rows := [][]string{}
 			for _, c := range conf.Contexts {
 				mark := ""
 				if c.Name == current.Name {
 					mark = "*"
 				}
-				rows = append(rows, []string{mark, c.Name, c.Server, orDefault(c.Namespace)})
+				rows = append(rows, []string{mark, c.Name, c.Server, cmp.Or(c.Namespace, "default")})
 			}
 			return table(o.env.Stdout, []string{"CURRENT", "NAME", "SERVER", "NAMESPACE"}, rows)
 		},
@@ -83,9 +81,9 @@ func configCommand(o *options) *cobra.Command {
 	}
 	role := ""
 	export := &cobra.Command{
-		Use: "export DIR", Short: "Write ca.pem, cert.pem and key.pem, for grpcurl and programs of your own", Args: cobra.ExactArgs(1),
+		Use: "export DIR", Short: "Write ca.pem, cert.pem and key.pem for other clients", Args: cobra.ExactArgs(1),
 		Example: "  muster config export pem\n  grpcurl -cacert pem/ca.pem -cert pem/cert.pem -key pem/key.pem HOST:PORT list\n" +
-			"  muster config export --role viewer /etc/prometheus/muster     # a new certificate, which may only read",
+			"  muster config export --role viewer /etc/prometheus/muster     # a new read-only certificate",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			target, err := o.config.Target(o.env)
 			if err == nil && role != "" {
@@ -99,17 +97,9 @@ func configCommand(o *options) *cobra.Command {
 	}
 	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")
 	for _, c := range []*cobra.Command{view, contexts, use, export} {
-		c.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG, else ~/.config/muster/config.yaml)")
-		c.Flags().StringVar(&o.config.Context, "context", "", "context of the config file (default: $MUSTER_CONTEXT, else the file's current one)")
+		o.configFlags(c)
 	}
 	return cli.Parent("config", "View and modify the client config", view, contexts, use, export)
-}
-
-func orDefault(namespace string) string {
-	if namespace == "" {
-		return "default"
-	}
-	return namespace
 }
 
 func (o *options) loadConfig() (*clientconfig.Config, string, error) {

@@ -17,15 +17,10 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 	d.line(0, "Selector", display.Labels(s.GetSpec().GetSelector())...)
 	m := s.GetMeta()
 	d.line(0, "DNS name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
-	optional := func(name, value string) {
-		if value != "" {
-			d.line(0, name, value)
-		}
-	}
 	in := s.GetSpec()
-	optional("Type", in.GetType())
-	optional("IP", in.GetClusterIp())
-	optional("External Name", in.GetExternalName())
+	d.optional(0, "Type", in.GetType())
+	d.optional(0, "IP", in.GetClusterIp())
+	d.optional(0, "External Name", in.GetExternalName())
 	for _, p := range in.GetPorts() {
 		name := cmp.Or(p.GetName(), "<unset>")
 		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), p.GetProtocol()))
@@ -35,9 +30,9 @@ func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
 		}
 	}
 	d.endpoints(e)
-	optional("Session Affinity", in.GetSessionAffinity())
-	optional("External Traffic Policy", in.GetExternalTrafficPolicy())
-	optional("Internal Traffic Policy", in.GetInternalTrafficPolicy())
+	d.optional(0, "Session Affinity", in.GetSessionAffinity())
+	d.optional(0, "External Traffic Policy", in.GetExternalTrafficPolicy())
+	d.optional(0, "Internal Traffic Policy", in.GetInternalTrafficPolicy())
 }
 
 func (d *description) endpoints(e *musterv1.Endpoints) {
@@ -54,9 +49,7 @@ func (d *description) endpoints(e *musterv1.Endpoints) {
 		}
 	}
 	d.line(0, "Endpoints", ready...)
-	if len(unready) > 0 {
-		d.line(0, "Not Ready", unready...)
-	}
+	d.optional(0, "Not Ready", unready...)
 }
 
 // config describes a ConfigMap or Secret. It prints texts in full, and only the sizes of binary or secret values.

@@ -1,7 +1,11 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,12 +34,19 @@ type options struct {
 	selector       string
 	output         string
 	timeout        time.Duration
+	// printer prints in the format of -o. It is set before a command with that flag runs.
+	printer *printer
+}
+
+// configFlags adds --config and --context.
+func (o *options) configFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
+	cmd.Flags().StringVar(&o.config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
 }
 
 // connectFlags adds --config, --context and --timeout.
 func (o *options) connectFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
-	cmd.Flags().StringVar(&o.config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
+	o.configFlags(cmd)
 	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "maximum duration of the command; 0 limits only individual requests")
 }
 
@@ -43,7 +54,29 @@ func (o *options) namespaceFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&o.namespace, "namespace", "n", "", `namespace to use (default: the context's namespace or "default")`)
 }
 
-func (o *options) allNamespacesFlag(cmd *cobra.Command) {
+// objectFlags adds the connection flags, -n and the shell completion for a command whose arguments are objects.
+func (o *options) objectFlags(cmd *cobra.Command, complete cobra.CompletionFunc) {
+	o.connectFlags(cmd)
+	o.namespaceFlag(cmd)
+	cmd.ValidArgsFunction = complete
+}
+
+func filenameFlag(cmd *cobra.Command, files *[]string) {
+	cmd.Flags().StringSliceVarP(files, "filename", "f", nil, "manifest file, directory, https:// URL, or - for stdin (may be repeated)")
+}
+
+func ignoreUnsupportedFlag(cmd *cobra.Command, ignore *bool) {
+	cmd.Flags().BoolVar(ignore, "ignore-unsupported", false, "only warn about Kubernetes fields that muster does not support")
+}
+
+func probeFilterFlags(cmd *cobra.Command, container, kind *string) {
+	cmd.Flags().StringVarP(container, "container", "c", "", "select only the probes of this container")
+	cmd.Flags().StringVar(kind, "kind", "", "select only probes of this kind: liveness, readiness or startup")
+}
+
+// listFlags adds -l and -A.
+func (o *options) listFlags(cmd *cobra.Command) {
+	o.selectorFlag(cmd)
 	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "include objects in all namespaces")
 }
 
@@ -55,17 +88,15 @@ func (o *options) selectorFlag(cmd *cobra.Command) {
 func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
 	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: "+strings.Join(formats, "|"))
 	check := cmd.PreRunE
-	cmd.PreRunE = func(c *cobra.Command, args []string) error {
+	cmd.PreRunE = func(c *cobra.Command, args []string) (err error) {
 		name, _, _ := strings.Cut(o.output, "=")
-		for _, f := range append(formats, "") {
-			if known, _, _ := strings.Cut(f, "="); known == name {
-				if check != nil {
-					return check(c, args)
-				}
-				return nil
-			}
+		if name != "" && !slices.Contains(formats, name) && !slices.Contains(formats, name+"=…") {
+			return cli.Usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
 		}
-		return cli.Usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
+		if o.printer, err = newPrinter(o.env.Stdout, o.output); err != nil || check == nil {
+			return err
+		}
+		return check(c, args)
 	}
 }
 
@@ -85,20 +116,13 @@ type client struct {
 	cluster     musterv1.ClusterServiceClient
 }
 
-func (c *client) Close() { _ = c.conn.Close() }
-
 // connect returns a client for the selected context and sets the default namespace. It does not send a request.
 func (o *options) connect() (*client, error) {
 	target, err := o.config.Target(o.env)
 	if err != nil {
 		return nil, err
 	}
-	if o.namespaceGiven = o.namespace != ""; !o.namespaceGiven {
-		o.namespace = target.Namespace
-	}
-	if o.namespace == "" {
-		o.namespace = "default"
-	}
+	o.namespaceGiven, o.namespace = o.namespace != "", cmp.Or(o.namespace, target.Namespace, "default")
 	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
 	if err != nil {
 		return nil, err
@@ -127,7 +151,7 @@ func (o *options) withClient(ctx context.Context, f func(context.Context, *clien
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer c.conn.Close()
 	if o.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, o.timeout)
@@ -136,6 +160,49 @@ func (o *options) withClient(ctx context.Context, f func(context.Context, *clien
 	return f(ctx, c)
 }
 
+// run returns a cobra RunE function that calls f through withClient.
+func (o *options) run(f func(ctx context.Context, c *client, args []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return f(ctx, c, args) })
+	}
+}
+
+// runOnPod is like run for a command whose first argument is POD or pod/POD.
+func (o *options) runOnPod(f func(ctx context.Context, c *client, name string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		name, err := podName(args[0])
+		if err != nil {
+			return err
+		}
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return f(ctx, c, name) })
+	}
+}
+
+// receiveAll calls handle for each message until the stream ends or handle fails. It returns nil at the end of the stream.
+func receiveAll[M any](stream interface{ Recv() (M, error) }, handle func(M) error) error {
+	for {
+		m, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = handle(m)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// copyData writes the data of all messages of a stream to out.
+func copyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ Recv() (M, error) }) error {
+	return receiveAll(stream, func(m M) error {
+		_, err := out.Write(m.GetData())
+		return err
+	})
+}
+
+// unaryInterceptor applies callTimeout and adds the server's address to errors.
 func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if method != musterv1.ImageService_PullImage_FullMethodName { // pulls can take long, and the agent cancels stalled ones

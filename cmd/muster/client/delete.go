@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -44,7 +44,7 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&d.files, "filename", "f", nil, "delete what these manifests name: a file, a directory, an https:// URL, or - for stdin")
+	filenameFlag(cmd, &d.files)
 	f.BoolVar(&d.all, "all", false, "delete all objects of the type in the namespace")
 	f.BoolVar(&d.wait, "wait", true, "wait until the objects are gone; if false, return once the deletion is recorded")
 	f.Int64Var(&d.grace, "grace-period", 0, "seconds between SIGTERM and SIGKILL (default: the pod's grace period)")
@@ -52,10 +52,8 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 	f.BoolVar(&d.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
 	f.BoolVar(&d.force, "force", false, "nodes only: revoke the certificate and close the session even if the node has pods")
 	f.BoolVar(&d.secondCopy, "allow-second-copy", false, "delete a pod on a lost node immediately, although it may still be running")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	o.objectFlags(cmd, completeObjects(o))
 	o.selectorFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
 	return cmd
 }
 
@@ -73,8 +71,6 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		return cli.Usagef("--grace-period %d: must be at least 0", d.grace)
 	case len(d.files) > 0 && (len(args) > 0 || o.selector != "" || d.all):
 		return cli.Usagef("-f cannot be used together with names, -l or --all")
-	case d.all && o.selector != "":
-		return cli.Usagef("--all and -l cannot be used together")
 	}
 	if d.now {
 		d.grace, d.graceSet = 1, true
@@ -89,16 +85,15 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 			switch {
 			case !n.kind.supports(kind.Delete):
 				return cli.Usagef("%s cannot be deleted", n.kind.plural)
-			case n.name == "" && !d.all && o.selector == "":
-				return cli.Usagef("delete %s: want a name, -l SELECTOR or --all", n.kind.plural)
-			case n.name != "" && (d.all || o.selector != ""):
-				return cli.Usagef("a name and -l or --all cannot be used together")
 			case d.secondCopy && (n.kind != podKind || n.name == ""):
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
 		}
 	} else if d.secondCopy {
 		return cli.Usagef("--allow-second-copy requires pod names")
+	}
+	if err := o.checkSelection("delete", named, d.all); err != nil {
+		return err
 	}
 	if d.force && !slices.ContainsFunc(named, func(n objectName) bool { return n.kind == nodeKind }) {
 		fmt.Fprintln(o.env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
@@ -108,10 +103,7 @@ func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) er
 		if err != nil {
 			return err
 		}
-		if err := deleteAll(ctx, o, c, d, targets); err != nil || !bad {
-			return err
-		}
-		return cli.ErrReported
+		return cmp.Or(deleteAll(ctx, o, c, d, targets), reportedIf(bad))
 	})
 }
 
@@ -121,32 +113,24 @@ const maxConcurrentDeletes = 16
 // deleteAll requests all deletions first and then waits for them, so that their grace periods overlap.
 func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, targets []objectRef) error {
 	failed := false
-	type going struct {
+	type deletion struct {
 		objectRef
 		uid string
+		err error
 	}
-	uids, errs := make([]string, len(targets)), make([]error, len(targets))
-	var g errgroup.Group
-	g.SetLimit(maxConcurrentDeletes)
-	for i, t := range targets {
-		g.Go(func() error {
-			uids[i], errs[i] = deleteOne(ctx, o, c, d, t)
-			return nil
-		})
-	}
-	_ = g.Wait() // each error is told below
-	var waiting []going
-	for i, t := range targets {
-		uid, err := uids[i], errs[i]
-		switch {
-		case isCode(err, codes.NotFound) && d.ignoreMissing:
-		case err != nil:
-			fmt.Fprintln(o.env.Stderr, cli.Explain(t.wrapNotFound(err)))
+	var waiting []deletion
+	inOrder(len(targets), maxConcurrentDeletes, func(i int) deletion {
+		uid, err := deleteOne(ctx, o, c, d, targets[i])
+		return deletion{targets[i], uid, err}
+	}, func(_ int, r deletion) bool {
+		if r.err == nil {
+			waiting = append(waiting, r)
+		} else if !d.ignoreMissing || !isCode(r.err, codes.NotFound) {
+			fmt.Fprintln(o.env.Stderr, cli.Explain(r.wrapNotFound(r.err)))
 			failed = true
-		default:
-			waiting = append(waiting, going{t, uid})
 		}
-	}
+		return true
+	})
 	for _, w := range waiting {
 		if d.wait {
 			if err := waitForDeletion(ctx, c, w.objectRef, w.uid); err != nil {
@@ -159,10 +143,7 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		}
 		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.singular, w.name)
 	}
-	if failed {
-		return cli.ErrReported
-	}
-	return nil
+	return reportedIf(failed)
 }
 
 // wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
@@ -228,15 +209,15 @@ func waitForDeletion(ctx context.Context, c *client, t objectRef, uid string) er
 	if !t.kind.namespaced {
 		q.namespace = ""
 	}
-	there := false
+	exists := false
 	return follow(ctx, c, t.kind, q, func(ch change) (bool, error) {
 		if ch.what == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
-			return !there, nil
+			return !exists, nil
 		}
 		if uid != "" && ch.item.uid != uid {
 			return true, nil // the object has already been recreated
 		}
-		there = ch.what != musterv1.ChangeType_CHANGE_TYPE_DELETED
-		return !there, nil
+		exists = ch.what != musterv1.ChangeType_CHANGE_TYPE_DELETED
+		return !exists, nil
 	})
 }

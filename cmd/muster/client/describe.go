@@ -27,11 +27,8 @@ func describeCommand(o *options) *cobra.Command {
 		Example: "  muster describe pod web\n  muster describe node/node-1 deployment/site",
 		RunE:    func(cmd *cobra.Command, args []string) error { return runDescribe(cmd.Context(), o, args) },
 	}
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
+	o.objectFlags(cmd, completeObjects(o))
+	o.listFlags(cmd)
 	return cmd
 }
 
@@ -46,38 +43,20 @@ func runDescribe(ctx context.Context, o *options, args []string) error {
 		}
 	}
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		first := true
-		for _, obj := range objects {
-			names := []item{{namespace: o.namespace, name: obj.name}}
-			if obj.name == "" {
-				q, err := o.query(obj.kind, getFlags{})
-				if err != nil {
-					return err
-				}
-				if names, _, err = obj.kind.list(ctx, c, q); err != nil {
-					return err
-				}
-				if len(names) == 0 {
-					if err := o.printNoObjects([]objectName{obj}, getFlags{}); err != nil {
-						return err
-					}
-				}
+		targets, _, err := o.targets(ctx, c, objects, nil, false)
+		for i, t := range targets {
+			text, err := describe(ctx, c, t)
+			if err != nil {
+				return err
 			}
-			for _, n := range names {
-				text, err := describe(ctx, c, objectRef{obj.kind, n.namespace, n.name})
-				if err != nil {
-					return err
-				}
-				if !first {
-					text = "\n\n" + text
-				}
-				first = false
-				if _, err := io.WriteString(o.env.Stdout, text); err != nil {
-					return err
-				}
+			if i > 0 {
+				text = "\n\n" + text
+			}
+			if _, err := io.WriteString(o.env.Stdout, text); err != nil {
+				return err
 			}
 		}
-		return nil
+		return err
 	})
 }
 
@@ -178,6 +157,26 @@ func (d *description) line(level int, key string, values ...string) {
 	}
 }
 
+// optional is like line, but writes nothing if the values are missing or empty.
+func (d *description) optional(level int, key string, values ...string) {
+	if strings.Join(values, "") != "" {
+		d.line(level, key, values...)
+	}
+}
+
+// table writes a section with an indented table, or "<none>" if there are no rows.
+func (d *description) table(name string, header []string, rows [][]string) {
+	if len(rows) == 0 {
+		d.line(0, name)
+		return
+	}
+	d.head(0, name)
+	rows = slices.Insert(rows, 0, header)
+	for line := range strings.Lines(align(rows, widthsOf(rows))) {
+		d.b.WriteString("  " + strings.TrimRight(line, " \n") + "\n")
+	}
+}
+
 // head writes a section heading.
 func (d *description) head(level int, name string) {
 	fmt.Fprintf(&d.b, "%s%s:\n", strings.Repeat("  ", level), name)
@@ -195,9 +194,7 @@ func (d *description) columns(i item) {
 
 func (d *description) meta(m *musterv1.ObjectMeta) {
 	d.line(0, "Name", m.GetName())
-	if m.GetNamespace() != "" {
-		d.line(0, "Namespace", m.GetNamespace())
-	}
+	d.optional(0, "Namespace", m.GetNamespace())
 	d.line(0, "UID", display.OrNone(m.GetUid()))
 	d.line(0, "Created", timeAndAge(m.GetCreateTime()))
 	if m.GetDeleteTime() != nil {
@@ -215,9 +212,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	d.meta(p.GetMeta())
 	d.line(0, "Node", display.OrNone(p.GetNode()))
 	d.line(0, "Status", display.PodStatus(p))
-	if s.GetMessage() != "" {
-		d.line(0, "Message", s.GetMessage())
-	}
+	d.optional(0, "Message", s.GetMessage())
 	d.line(0, "Pod IP", display.OrNone(s.GetPodIp()))
 	d.line(0, "Started", timeAndAge(s.GetStartTime()))
 	failover := display.FailoverClass(p.GetFailoverClass())
@@ -232,9 +227,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 		d.line(0, "Epoch", fmt.Sprint(p.GetEpoch()))
 	}
 	d.line(0, "Restart Policy", restartPolicy(p.GetSpec().GetRestartPolicy()))
-	if names := p.GetSpec().GetImagePullSecrets(); len(names) > 0 {
-		d.line(0, "Pull Secrets", names...)
-	}
+	d.optional(0, "Pull Secrets", p.GetSpec().GetImagePullSecrets()...)
 	seen := map[string]*musterv1.ContainerStatus{}
 	for _, cs := range slices.Concat(s.GetInitContainers(), s.GetContainers()) {
 		seen[cs.GetName()] = cs
@@ -255,9 +248,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 			d.line(1, vol.GetName(), volumeText(vol))
 		}
 	}
-	if sel := p.GetSpec().GetNodeSelector(); len(sel) > 0 {
-		d.line(0, "Node Selector", display.Labels(sel)...)
-	}
+	d.optional(0, "Node Selector", display.Labels(p.GetSpec().GetNodeSelector())...)
 	d.placement(p.GetSpec())
 	d.conditions(s.GetConditions())
 }
@@ -269,10 +260,7 @@ const maxFits = 50
 func (d *description) fits(nodes []*musterv1.NodeFit) {
 	var lines []string
 	for _, n := range nodes[:min(len(nodes), maxFits)] {
-		why := n.GetRefusal()
-		if why == "" {
-			why = "fits"
-		}
+		why := cmp.Or(n.GetRefusal(), "fits")
 		lines = append(lines, n.GetNode()+": "+why)
 	}
 	if more := len(nodes) - maxFits; more > 0 {
@@ -310,20 +298,14 @@ func (d *description) container(c *musterv1.Container, cs *musterv1.ContainerSta
 		d.line(2, "Image", c.GetImage())
 		d.line(2, "Pull Policy", cmp.Or(c.GetImagePullPolicy(), string(spec.DefaultPullPolicy(c.GetImage()))))
 	}
-	if cs.GetImageId() != "" {
-		d.line(2, "Image ID", cs.GetImageId())
-	}
+	d.optional(2, "Image ID", cs.GetImageId())
 	if len(c.GetCommand()) > 0 {
 		d.line(2, "Command", quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
 	} else if len(c.GetArgs()) > 0 {
 		d.line(2, "Args", quoteArgs(c.GetArgs()))
 	}
-	if s := c.GetLifecycle().GetStopSignal(); s != "" {
-		d.line(2, "Stop Signal", s)
-	}
-	if cs.GetId() != "" {
-		d.line(2, "ID", cs.GetId())
-	}
+	d.optional(2, "Stop Signal", c.GetLifecycle().GetStopSignal())
+	d.optional(2, "ID", cs.GetId())
 	d.line(2, "State", containerState(cs.GetState())...)
 	if l := cs.GetLast(); l.GetState() != nil {
 		d.line(2, "Last State", containerState(l)...)
@@ -368,9 +350,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	f, s, l := n.GetFacts(), n.GetStatus(), n.GetLease()
 	d.meta(n.GetMeta())
 	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
-	if s.GetCause() != "" {
-		d.line(0, "Cause", s.GetCause())
-	}
+	d.optional(0, "Cause", s.GetCause())
 	if f.GetCannotStart() != "" {
 		d.line(0, diskPressure, "can't start pods: "+f.GetCannotStart())
 	}
@@ -407,16 +387,9 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "Requested", requestedText(pods))
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
 	d.line(0, "Boot ID", display.OrNone(f.GetBootId()))
-	if len(pods) == 0 {
-		d.line(0, "Pods")
-		return
-	}
-	d.head(0, "Pods")
-	rows := [][]string{{"  NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "FAILOVER"}}
-	for _, p := range pods {
-		rows = append(rows, []string{"  " + p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p), display.FailoverClass(p.GetFailoverClass())})
-	}
-	d.b.WriteString(align(rows, widthsOf(rows)))
+	d.table("Pods", []string{"NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "FAILOVER"}, each(pods, func(p *musterv1.Pod) []string {
+		return []string{p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p), display.FailoverClass(p.GetFailoverClass())}
+	}))
 }
 
 func (d *description) deployment(x *musterv1.Deployment) {
@@ -457,14 +430,12 @@ func (d *description) rollout(x *musterv1.Deployment) {
 func (d *description) template(t *musterv1.PodTemplate) {
 	d.head(0, "Pod Template")
 	d.line(1, "Labels", display.Labels(t.GetLabels())...)
-	if len(t.GetAnnotations()) > 0 {
-		d.line(1, "Annotations", display.Labels(t.GetAnnotations())...)
-	}
+	d.optional(1, "Annotations", display.Labels(t.GetAnnotations())...)
 	for _, c := range t.GetSpec().GetInitContainers() {
-		d.line(1, "Init Container", c.GetName()+": "+quoteArgs(append(slices.Clone(c.GetCommand()), c.GetArgs()...)))
+		d.line(1, "Init Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
 	}
 	for _, c := range t.GetSpec().GetContainers() {
-		d.line(1, "Container", c.GetName()+": "+quoteArgs(append(slices.Clone(c.GetCommand()), c.GetArgs()...)))
+		d.line(1, "Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
 		for _, k := range probesOf(c) {
 			d.line(2, k.name, probeText(k.probe))
 		}
@@ -475,38 +446,19 @@ func (d *description) conditions(conditions []*musterv1.Condition) {
 	if len(conditions) == 0 {
 		return
 	}
-	d.head(0, "Conditions")
-	rows := [][]string{{"  TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}}
-	for _, c := range conditions {
-		rows = append(rows, []string{"  " + c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), oneLine(c.GetMessage())})
-	}
-	d.b.WriteString(trimLines(align(rows, widthsOf(rows))))
+	d.table("Conditions", []string{"TYPE", "STATUS", "SINCE", "REASON", "MESSAGE"}, each(conditions, func(c *musterv1.Condition) []string {
+		return []string{c.GetType(), c.GetStatus(), display.Age(c.GetTransitionTime()), c.GetReason(), oneLine(c.GetMessage())}
+	}))
 }
 
 func (d *description) events(events []*musterv1.Event) {
-	if len(events) == 0 {
-		d.line(0, "Events")
-		return
-	}
-	d.head(0, "Events")
-	rows := [][]string{{"  TYPE", "REASON", "AGE", "FROM", "MESSAGE"}}
-	for _, e := range events {
+	d.table("Events", []string{"TYPE", "REASON", "AGE", "FROM", "MESSAGE"}, each(events, func(e *musterv1.Event) []string {
 		seen := display.Age(e.GetLastTime())
 		if e.GetCount() > 1 {
 			seen += fmt.Sprintf(" (x%d over %s)", e.GetCount(), display.Age(e.GetFirstTime()))
 		}
-		rows = append(rows, []string{"  " + e.GetType(), e.GetReason(), seen, e.GetSource(), oneLine(e.GetMessage())})
-	}
-	d.b.WriteString(align(rows, widthsOf(rows)))
-}
-
-// trimLines removes trailing spaces from each line.
-func trimLines(s string) string {
-	var b strings.Builder
-	for line := range strings.Lines(s) {
-		b.WriteString(strings.TrimRight(line, " \n") + "\n")
-	}
-	return b.String()
+		return []string{e.GetType(), e.GetReason(), seen, e.GetSource(), oneLine(e.GetMessage())}
+	}))
 }
 
 // timeAndAge formats t as local time followed by its age.
@@ -561,24 +513,15 @@ func resources(r *musterv1.ResourceList) string {
 
 // probeText formats the handler and the timing of a probe as one line.
 func probeText(p *musterv1.Probe) string {
-	port := func(r *musterv1.PortReference) string {
-		if r.GetName() != "" {
-			return r.GetName()
-		}
-		return fmt.Sprint(r.GetNumber())
-	}
 	handler := ""
 	switch h := p.GetHandler().(type) {
 	case *musterv1.Probe_Exec:
 		handler = "exec " + quoteArgs(h.Exec.GetCommand())
 	case *musterv1.Probe_HttpGet:
-		scheme := h.HttpGet.GetScheme()
-		if scheme == "" {
-			scheme = "HTTP"
-		}
-		handler = fmt.Sprintf("%s GET %s:%s%s", scheme, h.HttpGet.GetHost(), port(h.HttpGet.GetPort()), h.HttpGet.GetPath())
+		scheme := cmp.Or(h.HttpGet.GetScheme(), "HTTP")
+		handler = fmt.Sprintf("%s GET %s:%v%s", scheme, h.HttpGet.GetHost(), portValue(h.HttpGet.GetPort()), h.HttpGet.GetPath())
 	case *musterv1.Probe_TcpSocket:
-		handler = fmt.Sprintf("TCP %s:%s", h.TcpSocket.GetHost(), port(h.TcpSocket.GetPort()))
+		handler = fmt.Sprintf("TCP %s:%v", h.TcpSocket.GetHost(), portValue(h.TcpSocket.GetPort()))
 	case *musterv1.Probe_Grpc:
 		handler = fmt.Sprintf("gRPC :%d %s", h.Grpc.GetPort(), h.Grpc.GetService())
 	}

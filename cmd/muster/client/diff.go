@@ -27,13 +27,8 @@ const (
 	exitDiffFailed = 2
 )
 
-type diffFlags struct {
-	files                      []string
-	replace, ignoreUnsupported bool
-}
-
 func diffCommand(o *options) *cobra.Command {
-	var d diffFlags
+	var d applyFlags
 	cmd := &cobra.Command{
 		Use: "diff -f FILE|DIR|URL|-", Short: "Show what apply would change",
 		Long: `Compare the live objects with the result of applying the manifests.
@@ -59,9 +54,9 @@ of the live and the applied objects as arguments, and determines the exit status
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&d.files, "filename", "f", nil, "a file, a directory, an https:// URL, or - for stdin (required; may be repeated)")
+	filenameFlag(cmd, &d.files)
 	f.BoolVar(&d.replace, "replace", false, "if an immutable field has changed, show what apply --replace would do")
-	f.BoolVar(&d.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
+	ignoreUnsupportedFlag(cmd, &d.ignoreUnsupported)
 	o.connectFlags(cmd)
 	o.namespaceFlag(cmd)
 	return cmd
@@ -74,7 +69,7 @@ type comparison struct {
 	live, applied []byte
 }
 
-func runDiff(ctx context.Context, o *options, d diffFlags) error {
+func runDiff(ctx context.Context, o *options, d applyFlags) error {
 	return o.withClient(ctx, func(ctx context.Context, c *client) error {
 		objects, failed, err := o.readManifests(ctx, d.files, manifest.Options{IgnoreUnsupported: d.ignoreUnsupported, KeepServerFields: true})
 		if err != nil {
@@ -82,13 +77,7 @@ func runDiff(ctx context.Context, o *options, d diffFlags) error {
 		}
 		all := make([]comparison, len(objects))
 		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome { return objects[i].compare(ctx, c, d.replace, &all[i]) }, func(i int, r outcome) bool {
-			for _, w := range r.warnings {
-				fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", objects[i].source, objects[i].ref(), w)
-			}
-			if r.err != nil {
-				o.report(objects[i], r.err)
-				failed = true
-			}
+			failed = o.printProblems(&objects[i], r) || failed
 			return ctx.Err() == nil
 		})
 		if ctx.Err() != nil {
@@ -204,10 +193,8 @@ func (o *options) externalDiff(ctx context.Context, program []string, all []comp
 	}
 	defer os.RemoveAll(dir)
 	live, applied := filepath.Join(dir, "live"), filepath.Join(dir, "applied")
-	for _, d := range []string{live, applied} {
-		if err := os.Mkdir(d, 0o700); err != nil {
-			return err
-		}
+	if err := errors.Join(os.Mkdir(live, 0o700), os.Mkdir(applied, 0o700)); err != nil {
+		return err
 	}
 	for _, x := range all {
 		if string(x.live) == string(x.applied) {

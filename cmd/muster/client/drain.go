@@ -17,17 +17,17 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // drainInterval is the time between eviction rounds. Tests shorten it.
 var drainInterval = time.Second
 
 type drainFlags struct {
-	dryRun           string
-	emptyDir         bool
-	grace            int64
-	selector         string
-	force, daemonset bool
+	dryRun   string
+	emptyDir bool
+	grace    int64
+	selector string
 }
 
 func drainCommand(o *options) *cobra.Command {
@@ -56,13 +56,11 @@ and exits with status 1.`,
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
 	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
-	fl.BoolVar(&f.force, "force", false, "ignored; accepted for compatibility with kubectl")
-	fl.BoolVar(&f.daemonset, "ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
+	fl.Bool("force", false, "ignored; accepted for compatibility with kubectl")
+	fl.Bool("ignore-daemonsets", false, "ignored; accepted for compatibility with kubectl")
 	o.connectFlags(cmd)
 	fl.Lookup("timeout").Usage = "maximum time to wait; 0 means no limit"
-	cmd.ValidArgsFunction = func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
-	}
+	cmd.ValidArgsFunction = completeNodes(o)
 	return cmd
 }
 
@@ -138,14 +136,11 @@ func (d *drain) run(ctx context.Context) error {
 	var last remaining
 	for {
 		now, err := d.evictAll(ctx)
-		if err != nil {
-			if ctx.Err() == nil && retryable(err) {
-				now = last // the coordinator is temporarily unavailable
-			} else {
-				return d.timedOut(ctx, last, err)
-			}
+		if err == nil {
+			last = now
+		} else if ctx.Err() != nil || !retryable(err) {
+			return d.timedOut(ctx, last, err)
 		}
-		last = now
 		switch {
 		case d.flags.dryRun != "none":
 			if n := len(last.refused) + len(last.stuck); n > 0 {
@@ -159,10 +154,8 @@ func (d *drain) run(ctx context.Context) error {
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
 			return d.report(last, "and cannot be evicted")
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, drainInterval) {
 			return d.timedOut(ctx, last, ctx.Err())
-		case <-time.After(drainInterval):
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"errors"
 	"io"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/internal/reason"
 )
 
@@ -40,4 +42,22 @@ func isImmutableError(err error) bool {
 // retryable reports whether err is a temporary failure of a read or watch.
 func retryable(err error) bool {
 	return errors.Is(err, io.EOF) || isCode(err, codes.Unavailable) || slices.Contains([]string{"WATCH_TOO_SLOW", "REVISION_COMPACTED"}, reason.Of(err))
+}
+
+// reportedIf returns [cli.ErrReported] if failed is true, and otherwise nil.
+func reportedIf(failed bool) error {
+	if failed {
+		return cli.ErrReported
+	}
+	return nil
+}
+
+// wrapPodNotFound is wrapNotFound for calls that also return NotFound for a missing container. It checks which one is missing.
+func wrapPodNotFound(ctx context.Context, c *client, namespace, name string, err error) error {
+	if reason.Of(err) == reason.NotFound {
+		if _, podErr := podKind.get(ctx, c, namespace, name); podErr != nil {
+			return podKind.notFound(namespace, name)
+		}
+	}
+	return err
 }

@@ -30,7 +30,7 @@ func execCommand(o *options) *cobra.Command {
 		Example: `  muster exec web -- ls /tmp
   muster exec web -c sidecar -it -- sh             # an interactive shell
   muster exec web -i -- sh -c 'cat > /tmp/x' < x   # copy a file into the container`,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		Args: func(cmd *cobra.Command, args []string) error {
 			dash := cmd.ArgsLenAtDash()
 			switch {
 			case dash < 0:
@@ -40,24 +40,19 @@ func execCommand(o *options) *cobra.Command {
 			case len(args) == 1:
 				return cli.Usagef("a command is missing after --")
 			}
-			name, err := podName(args[0])
-			if err != nil {
-				return err
-			}
-			start.Name, start.Command = name, args[1:]
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				start.Namespace = o.namespace
-				return o.exec(ctx, c, start)
-			})
+			start.Command = args[1:]
+			return nil
 		},
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			start.Namespace, start.Name = o.namespace, name
+			return o.exec(ctx, c, start)
+		}),
 	}
 	f := cmd.Flags()
 	f.StringVarP(&start.Container, "container", "c", "", "container name (default: the pod's first container)")
 	f.BoolVarP(&start.Stdin, "stdin", "i", false, "pass stdin to the command")
 	f.BoolVarP(&start.Tty, "tty", "t", false, "allocate a terminal for the command")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completePod(o)
+	o.objectFlags(cmd, completePod(o))
 	return cmd
 }
 
@@ -90,13 +85,12 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 		}
 	}
 	if start.GetTty() {
-		back, err := raw(terminal)
+		state, err := term.MakeRaw(int(terminal.Fd()))
 		if err != nil {
 			return fmt.Errorf("make the terminal raw: %w", err)
 		}
-		defer back()
-		stop := in.forwardResizes(terminal)
-		defer stop()
+		defer func() { _ = term.Restore(int(terminal.Fd()), state) }()
+		in.forwardResizes(ctx, terminal)
 	}
 	if start.GetStdin() {
 		go in.copy(o.env.Stdin) // a read from stdin cannot be canceled, so this may block until the process exits
@@ -133,16 +127,11 @@ func (o *options) copyExecOutput(stream musterv1.PodService_ExecPodClient) error
 
 // execError improves the message for a missing pod, and maps a failed start to exitCannotStart.
 func (o *options) execError(ctx context.Context, c *client, start *musterv1.ExecStart, err error) error {
-	switch reason.Of(err) {
-	case reason.NotFound:
-		if _, perr := podKind.get(ctx, c, start.GetNamespace(), start.GetName()); perr != nil {
-			return objectRef{podKind, start.GetNamespace(), start.GetName()}.wrapNotFound(err)
-		}
-	case reason.CannotStart:
+	if reason.Of(err) == reason.CannotStart {
 		fmt.Fprintln(o.env.Stderr, cli.Explain(err))
 		return cli.ExitCode(exitCannotStart)
 	}
-	return err
+	return wrapPodNotFound(ctx, c, start.GetNamespace(), start.GetName(), err)
 }
 
 // execInput sends input to a running command. It is safe for concurrent use.
@@ -173,26 +162,22 @@ func (t *execInput) copy(from io.Reader) {
 }
 
 // forwardResizes sends each change of the terminal size until ctx is canceled.
-func (t *execInput) forwardResizes(terminal *os.File) (stop func()) {
+func (t *execInput) forwardResizes(ctx context.Context, terminal *os.File) {
 	changed := make(chan os.Signal, 1)
 	signal.Notify(changed, syscall.SIGWINCH)
-	done := make(chan struct{})
 	go func() {
+		defer signal.Stop(changed)
 		for {
 			select {
 			case <-changed:
 				if size := terminalSize(terminal); size != nil {
 					_ = t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Size{Size: size}})
 				}
-			case <-done:
+			case <-ctx.Done():
 				return
 			}
 		}
 	}()
-	return func() {
-		signal.Stop(changed)
-		close(done)
-	}
 }
 
 // terminalSize returns nil if the size is unavailable.
@@ -202,14 +187,4 @@ func terminalSize(terminal *os.File) *musterv1.TerminalSize {
 		return nil
 	}
 	return &musterv1.TerminalSize{Columns: uint32(columns), Rows: uint32(rows)}
-}
-
-// raw hands the terminal's keys on as they are, until back is called.
-func raw(terminal *os.File) (back func(), err error) {
-	fd := int(terminal.Fd())
-	was, err := term.MakeRaw(fd)
-	if err != nil {
-		return nil, err
-	}
-	return func() { _ = term.Restore(fd, was) }, nil
 }

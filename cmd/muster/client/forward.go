@@ -42,9 +42,12 @@ func forwardCommand(o *options) *cobra.Command {
 			"  muster port-forward pod/web 8080 9090 --address 0.0.0.0",
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			target, err := forwardTarget(args[0])
+			target, err := parsePodOrObject(args[0])
 			if err != nil {
 				return err
+			}
+			if k := target.kind; k != podKind && k != deploymentKind && k != serviceKind {
+				return cli.Usagef("%s: want a pod, a deployment or a service", args[0])
 			}
 			ports, err := parseForwards(args[1:])
 			if err != nil {
@@ -58,26 +61,9 @@ func forwardCommand(o *options) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringSliceVar(&addresses, "address", addresses, "local addresses to listen on: localhost or IP addresses")
-	o.connectFlags(cmd)
+	o.objectFlags(cmd, completePod(o))
 	cmd.Flags().Lookup("timeout").Usage = "stop after this time; 0 runs until Ctrl-C"
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
-}
-
-// forwardTarget parses POD, pod/NAME, deployment/NAME or service/NAME.
-func forwardTarget(word string) (objectName, error) {
-	if !strings.Contains(word, "/") {
-		return objectName{podKind, word}, nil
-	}
-	objects, err := parseObjects([]string{word})
-	if err != nil {
-		return objectName{}, err
-	}
-	if k := objects[0].kind; k != podKind && k != deploymentKind && k != serviceKind {
-		return objectName{}, cli.Usagef("%s: want a pod, a deployment or a service", word)
-	}
-	return objects[0], nil
 }
 
 // portPair is a parsed [LOCAL:]REMOTE argument. remote is a number or a name. same is true if "LOCAL:" was omitted.
@@ -142,35 +128,27 @@ func parseAddresses(words []string) (hosts []string, err error) {
 
 // resolveForward returns a running pod of the target t. For a Service, it also translates the ports into target ports.
 func (o *options) resolveForward(ctx context.Context, c *client, t objectName, ports []portPair) (*musterv1.Pod, []portPair, error) {
-	switch t.kind {
-	case deploymentKind:
-		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: t.name})
-		if err != nil {
-			return nil, nil, objectRef{deploymentKind, o.namespace, t.name}.wrapNotFound(err)
-		}
-		uid := r.GetDeployment().GetMeta().GetUid()
-		pod, err := o.pickPod(ctx, c, t, selectorOf(r.GetDeployment()), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == uid })
+	i, err := t.kind.find(ctx, c, o.namespace, t.name)
+	if err != nil {
+		return nil, nil, err
+	}
+	switch object := i.object.(type) {
+	case *musterv1.Deployment:
+		pod, err := o.pickPod(ctx, c, t, selectorOf(object), func(p *musterv1.Pod) bool { return p.GetMeta().GetOwner().GetUid() == i.uid })
 		return pod, ports, err
-	case serviceKind:
-		r, err := c.services.GetService(ctx, &musterv1.GetServiceRequest{Namespace: o.namespace, Name: t.name})
-		if err != nil {
-			return nil, nil, objectRef{serviceKind, o.namespace, t.name}.wrapNotFound(err)
-		}
-		selector := r.GetService().GetSpec().GetSelector()
+	case *musterv1.Service:
+		selector := object.GetSpec().GetSelector()
 		if len(selector) == 0 {
 			return nil, nil, fmt.Errorf("service/%s has no selector: specify a pod instead", t.name)
 		}
-		if ports, err = targetPorts(r.GetService(), ports); err != nil {
+		if ports, err = targetPorts(object, ports); err != nil {
 			return nil, nil, err
 		}
 		pod, err := o.pickPod(ctx, c, t, strings.Join(display.Labels(selector), ","), func(*musterv1.Pod) bool { return true })
 		return pod, ports, err
 	}
-	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: o.namespace, Name: t.name})
-	if err != nil {
-		return nil, nil, objectRef{podKind, o.namespace, t.name}.wrapNotFound(err)
-	}
-	return r.GetPod(), ports, checkRunning(r.GetPod())
+	pod := i.object.(*musterv1.Pod)
+	return pod, ports, checkRunning(pod)
 }
 
 // pickPod returns a running pod of a Deployment or Service. It prefers a ready pod.

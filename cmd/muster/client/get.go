@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/manifest"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 func getCommand(o *options) *cobra.Command {
@@ -45,15 +47,11 @@ members, probes or failovers. "all" means pods, services and deployments. For pr
 	f.StringVar(&g.fields, "field-selector", "", "comma-separated field selector: FIELD=VALUE or FIELD!=VALUE")
 	f.BoolVar(&g.ignoreMissing, "ignore-not-found", false, "succeed if the object does not exist")
 	f.BoolVar(&g.failing, "failing", false, "show only failing probes")
-	f.StringVarP(&g.container, "container", "c", "", "only this container's probes")
-	f.StringVar(&g.kind, "kind", "", "only probes of this kind: liveness, readiness or startup")
+	probeFilterFlags(cmd, &g.container, &g.kind)
 	f.StringVar(&g.involved, "for", "", "show only events of this object (TYPE/NAME)")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
+	o.objectFlags(cmd, completeObjects(o))
+	o.listFlags(cmd)
 	o.outputFlag(cmd, formats...)
-	cmd.ValidArgsFunction = completeObjects(o)
 	return cmd
 }
 
@@ -113,10 +111,7 @@ func runGet(ctx context.Context, o *options, g getFlags, args []string) error {
 	if err != nil {
 		return err
 	}
-	p, err := newPrinter(o.env.Stdout, o.output)
-	if err != nil {
-		return err
-	}
+	p := o.printer
 	if err := g.parse(p); err != nil {
 		return err
 	}
@@ -239,13 +234,7 @@ func listObjects(ctx context.Context, o *options, g getFlags, c *client, p *prin
 	if len(items) == 0 && single { // do not print an empty list for a missing object
 		return nil
 	}
-	if err := p.list(items, revision, single); err != nil {
-		return err
-	}
-	if missing {
-		return cli.ErrReported
-	}
-	return nil
+	return cmp.Or(p.list(items, revision, single), reportedIf(missing))
 }
 
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.
@@ -419,10 +408,8 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 		if reason.Of(err) == "REVISION_COMPACTED" {
 			revision = 0
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, pause/2+rand.N(pause/2)) {
 			return ctx.Err()
-		case <-time.After(pause/2 + rand.N(pause/2)):
 		}
 		pause = min(2*pause, maxBackoff)
 	}
@@ -452,11 +439,7 @@ func followOnce(ctx context.Context, c *client, k *objectType, q query, revision
 func completeObjects(o *options) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
 		if len(args) == 0 {
-			var names []string
-			for _, k := range kinds {
-				names = append(names, k.plural)
-			}
-			return names, cobra.ShellCompDirectiveNoFileComp
+			return typeNames(), cobra.ShellCompDirectiveNoFileComp
 		}
 		k, err := kindOf(args[0])
 		if err != nil {
@@ -470,19 +453,20 @@ func completeObjects(o *options) cobra.CompletionFunc {
 func (o *options) completeNames(ctx context.Context, k *objectType) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	var names []string
-	if err := o.withClient(ctx, func(ctx context.Context, c *client) error {
-		q, err := o.query(k, getFlags{})
-		if err != nil {
-			return err
-		}
-		items, _, err := k.list(ctx, c, q)
-		for _, i := range items {
-			names = append(names, i.name)
-		}
+	var items []item
+	_ = o.withClient(ctx, func(ctx context.Context, c *client) (err error) { // a completion cannot show errors
+		items, err = o.list(ctx, c, k)
 		return err
-	}); err != nil {
-		return nil
+	})
+	return each(items, func(i item) string { return i.name })
+}
+
+// list returns the objects of a kind that match -n, -A and -l.
+func (o *options) list(ctx context.Context, c *client, k *objectType) ([]item, error) {
+	q, err := o.query(k, getFlags{})
+	if err != nil {
+		return nil, err
 	}
-	return names
+	items, _, err := k.list(ctx, c, q)
+	return items, err
 }

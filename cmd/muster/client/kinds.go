@@ -184,12 +184,10 @@ func kindOf(word string) (*objectType, error) {
 	if plural, ok := unbuiltKinds[name]; ok {
 		return nil, cli.NotBuilt("type " + plural)
 	}
-	var names []string
-	for _, k := range kinds {
-		names = append(names, k.plural)
-	}
-	return nil, cli.Usagef("unknown type %q: want one of %s", word, strings.Join(names, ", "))
+	return nil, cli.Usagef("unknown type %q: want one of %s", word, strings.Join(typeNames(), ", "))
 }
+
+func typeNames() []string { return each(kinds, func(k *objectType) string { return k.plural }) }
 
 // objectName is a parsed TYPE or TYPE/NAME argument. An empty name means all objects of the type.
 type objectName struct {
@@ -246,21 +244,8 @@ func parseObjects(args []string) ([]objectName, error) {
 
 // find is like get, but returns a [notFoundError] for a missing object.
 func (k *objectType) find(ctx context.Context, c *client, namespace, name string) (item, error) {
-	if k.supports(kind.Get) {
-		i, err := k.get(ctx, c, namespace, name)
-		if isCode(err, codes.NotFound) {
-			return i, k.notFound(namespace, name)
-		}
-		return i, err
-	}
-	items, _, err := k.list(ctx, c, query{namespace: namespace, name: name})
-	if err != nil {
-		return item{}, err
-	}
-	if len(items) == 0 {
-		return item{}, k.notFound(namespace, name)
-	}
-	return items[0], nil
+	i, err := k.get(ctx, c, namespace, name)
+	return i, objectRef{k, namespace, name}.wrapNotFound(err)
 }
 
 // notFoundError is the error for a missing object. Its message suggests how to list the existing ones.

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // metaField describes the metadata map that a command edits: the labels or the annotations.
@@ -75,15 +75,12 @@ func metaCommand(o *options, m *metaField) *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error { return runMeta(cmd.Context(), o, m, f, args) },
 	}
 	flags := cmd.Flags()
-	flags.StringSliceVarP(&f.files, "filename", "f", nil, "the objects of these manifests: a file, a directory, or - for stdin")
+	filenameFlag(cmd, &f.files)
 	flags.BoolVar(&f.overwrite, "overwrite", false, "allow changing existing values")
 	flags.BoolVar(&f.all, "all", false, "select all objects of the type in the namespace")
 	flags.BoolVar(&f.list, "list", false, "show the "+m.plural+" after the change")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
+	o.objectFlags(cmd, completeObjects(o))
+	o.listFlags(cmd)
 	return cmd
 }
 
@@ -165,10 +162,7 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 				}
 			}
 		}
-		if bad {
-			return cli.ErrReported
-		}
-		return nil
+		return reportedIf(bad)
 	})
 }
 
@@ -200,11 +194,7 @@ func (o *options) targets(
 			targets = append(targets, objectRef{obj.kind, o.namespace, obj.name})
 			continue
 		}
-		q, err := o.query(obj.kind, getFlags{})
-		if err != nil {
-			return nil, false, err
-		}
-		items, _, err := obj.kind.list(ctx, c, q)
+		items, err := o.list(ctx, c, obj.kind)
 		if err != nil {
 			return nil, false, err
 		}
@@ -220,15 +210,6 @@ func (o *options) targets(
 	return targets, false, nil
 }
 
-// hasOtherError says that a key has another value, and --overwrite is not given.
-type hasOtherError struct {
-	ref, noun, key, value string
-}
-
-func (e *hasOtherError) Error() string {
-	return fmt.Sprintf("%s: %s %s already has a value (%s): pass --overwrite to change it", e.ref, e.noun, e.key, e.value)
-}
-
 // errUnchanged aborts an edit that would change nothing.
 var errUnchanged = errors.New("nothing to change")
 
@@ -238,50 +219,48 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 	var after map[string]string
 	var missing []string
 	set := false
-	change := func(meta *musterv1.ObjectMeta) error {
-		have := m.of(meta)
+	r, err := edit(ctx, c, t, func(object kind.Message) error {
+		have := m.of(object.GetMeta())
 		missing, set = nil, false
-		now := maps.Clone(*have)
+		after = map[string]string{}
+		maps.Copy(after, *have)
 		for _, ch := range changes {
-			old, ok := now[ch.key]
+			old, ok := after[ch.key]
 			switch {
 			case ch.remove && !ok:
 				missing = append(missing, ch.key)
 			case ch.remove:
-				delete(now, ch.key)
+				delete(after, ch.key)
 			case ok && old != ch.value && !f.overwrite:
-				return &hasOtherError{ref, m.noun, ch.key, old}
+				return fmt.Errorf("%s: %s %s already has a value (%s): pass --overwrite to change it", ref, m.noun, ch.key, old)
 			case !ok || old != ch.value:
-				if now == nil {
-					now = map[string]string{}
-				}
-				now[ch.key], set = ch.value, true
+				after[ch.key], set = ch.value, true
 			}
 		}
-		after = now
-		if maps.Equal(now, *have) {
+		if maps.Equal(after, *have) {
 			return errUnchanged
 		}
-		*have = now
-		return nil
-	}
-	err := edit(ctx, c, t, change, func(stored *musterv1.ObjectMeta) error {
-		for _, ch := range changes {
-			v, ok := (*m.of(stored))[ch.key]
-			if ok == !ch.remove && v == ch.value {
-				continue
-			}
-			whose := "its owner sets it"
-			if t.kind == nodeKind {
-				whose = "change the agent's --labels"
-			}
-			return fmt.Errorf("%s: %s %s stays %q: %s", ref, m.noun, ch.key, v, whose)
-		}
+		*have = after
 		return nil
 	})
 	same := errors.Is(err, errUnchanged)
 	if err != nil && !same {
 		return err
+	}
+	stored := after
+	if !same {
+		stored = *m.of(r.Object.GetMeta())
+	}
+	for _, ch := range changes { // the coordinator keeps keys that an agent or controller owns
+		v, ok := stored[ch.key]
+		if ok == !ch.remove && v == ch.value {
+			continue
+		}
+		hint := "its owner sets it"
+		if t.kind == nodeKind {
+			hint = "change the agent's --labels"
+		}
+		return fmt.Errorf("%s: %s %s stays %q: %s", ref, m.noun, ch.key, v, hint)
 	}
 	for _, key := range missing {
 		fmt.Fprintf(o.env.Stdout, "%s %q not found.\n", m.noun, key)
@@ -313,37 +292,19 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 // maxEdits limits the attempts of an edit that conflicts with concurrent writes.
 const maxEdits = 10
 
-// edit reads an object, calls change on its metadata, writes it, and passes the stored metadata to stored. It retries after a
-// revision conflict. An error from change aborts the edit.
-func edit(ctx context.Context, c *client, t objectRef, change, stored func(*musterv1.ObjectMeta) error) error {
+// edit reads an object, calls change on it and writes it. It retries after a revision conflict. An error from change aborts it.
+func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (kind.Response, error) {
 	for try := 1; ; try++ {
-		m, err := editOnce(ctx, c, t, change)
-		switch {
-		case err == nil:
-			return stored(m)
-		case try == maxEdits || !isCode(err, codes.Aborted) || reason.Of(err) != "REVISION_CONFLICT":
-			return err
+		i, err := t.kind.find(ctx, c, t.namespace, t.name)
+		if err == nil {
+			err = change(i.object.(M))
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(rand.N(time.Duration(try) * 20 * time.Millisecond)):
+		if err != nil {
+			return kind.Response{}, err
+		}
+		r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
+		if try == maxEdits || reason.Of(err) != "REVISION_CONFLICT" || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
+			return r, err
 		}
 	}
-}
-
-// editOnce is one attempt of edit. It fails with REVISION_CONFLICT if the object changes between the read and the write.
-func editOnce(ctx context.Context, c *client, t objectRef, change func(*musterv1.ObjectMeta) error) (*musterv1.ObjectMeta, error) {
-	i, err := t.kind.get(ctx, c, t.namespace, t.name)
-	if err != nil {
-		return nil, err
-	}
-	if err := change(i.object.GetMeta()); err != nil {
-		return nil, err
-	}
-	r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
-	if err != nil {
-		return nil, err
-	}
-	return r.Object.GetMeta(), nil
 }

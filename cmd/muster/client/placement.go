@@ -22,25 +22,14 @@ func placementOf(s *musterv1.PodSpec) *spec.PodSpec {
 // placement summarizes a pod's scheduling constraints.
 func (d *description) placement(pb *musterv1.PodSpec) {
 	s := placementOf(pb)
-	var tolerations, spread []string
-	for _, t := range s.Tolerations {
-		tolerations = append(tolerations, tolerationText(&t))
-	}
-	for _, c := range s.TopologySpreadConstraints {
-		spread = append(spread, fmt.Sprintf("%s by at most %d, %s", c.TopologyKey, c.MaxSkew, c.WhenUnsatisfiable))
-	}
-	if len(tolerations) > 0 {
-		d.line(0, "Tolerations", tolerations...)
-	}
-	if len(spread) > 0 {
-		d.line(0, "Spread Over", spread...)
-	}
-	if affinity := affinityTexts(&s.Affinity); len(affinity) > 0 {
-		d.line(0, "Affinity", affinity...)
-	}
+	d.optional(0, "Tolerations", each(s.Tolerations, tolerationText)...)
+	d.optional(0, "Spread Over", each(s.TopologySpreadConstraints, func(c spec.SpreadConstraint) string {
+		return fmt.Sprintf("%s by at most %d, %s", c.TopologyKey, c.MaxSkew, c.WhenUnsatisfiable)
+	})...)
+	d.optional(0, "Affinity", affinityTexts(&s.Affinity)...)
 }
 
-func tolerationText(t *spec.Toleration) string {
+func tolerationText(t spec.Toleration) string {
 	text := t.Key
 	switch {
 	case t.Key == "":

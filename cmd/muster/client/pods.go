@@ -2,9 +2,7 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -12,7 +10,6 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/reason"
 )
 
 func logsCommand(o *options) *cobra.Command {
@@ -21,11 +18,7 @@ func logsCommand(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "logs POD", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
 		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			var err error
-			if req.Name, err = podName(args[0]); err != nil {
-				return err
-			}
+		PreRunE: func(*cobra.Command, []string) error {
 			switch {
 			case tail < -1:
 				return cli.Usagef("--tail %d: must be at least 0, or -1 for all lines", tail)
@@ -40,11 +33,16 @@ func logsCommand(o *options) *cobra.Command {
 			if since > 0 {
 				req.Since = durationpb.New(since)
 			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				req.Namespace = o.namespace
-				return copyLogs(ctx, o, c, req)
-			})
+			return nil
 		},
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			req.Namespace, req.Name = o.namespace, name
+			stream, err := c.pods.ReadPodLogs(ctx, req)
+			if err == nil {
+				err = copyData(o.env.Stdout, stream)
+			}
+			return wrapPodNotFound(ctx, c, o.namespace, name, err)
+		}),
 	}
 	f := cmd.Flags()
 	f.StringVarP(&req.Container, "container", "c", "", "container name; required if the pod has several containers")
@@ -53,88 +51,39 @@ func logsCommand(o *options) *cobra.Command {
 	f.Int32Var(&tail, "tail", tail, "number of recent lines to show; -1 shows all")
 	f.DurationVar(&since, "since", since, "show only lines newer than this duration, such as 5m")
 	f.BoolVar(&req.Timestamps, "timestamps", false, "prefix each line with its timestamp")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completePod(o)
+	o.objectFlags(cmd, completePod(o))
 	return cmd
 }
 
-func copyLogs(ctx context.Context, o *options, c *client, req *musterv1.ReadPodLogsRequest) error {
-	stream, err := c.pods.ReadPodLogs(ctx, req)
-	if err != nil {
-		return err
-	}
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			// A container that is not there is NotFound too.
-			if reason.Of(err) == reason.NotFound {
-				if _, perr := podKind.get(ctx, c, req.GetNamespace(), req.GetName()); perr != nil {
-					return objectRef{podKind, req.GetNamespace(), req.GetName()}.wrapNotFound(err)
-				}
-			}
-			return err
-		}
-		if _, err := o.env.Stdout.Write(r.GetData()); err != nil {
-			return err
-		}
-	}
-}
-
 func probeCommand(o *options) *cobra.Command {
-	container, kindWord, limit := "", "", int32(0)
+	req, kindWord := &musterv1.ListProbeResultsRequest{}, ""
 	history := &cobra.Command{
 		Use: "history POD", Args: cobra.ExactArgs(1), Short: "Show the recent probe attempts of a pod",
 		Example: "  muster probe history web\n  muster probe history web -c main --kind liveness -o json",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := podName(args[0])
-			if err != nil {
-				return err
+		PreRunE: func(*cobra.Command, []string) (err error) {
+			if req.Limit < 0 || req.Limit > 10000 {
+				return cli.Usagef("--limit %d: want 0 (the default of 100) to 10000", req.Limit)
 			}
-			probe, err := parseProbeKind(kindWord)
-			if err != nil {
-				return err
-			}
-			if limit < 0 || limit > 10000 {
-				return cli.Usagef("--limit %d: want 0 (the default of 100) to 10000", limit)
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				r, err := c.probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Namespace: o.namespace, Pod: name, Container: container, Kind: probe, Limit: limit})
-				if err != nil {
-					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
-				}
-				return printHistory(o.env.Stdout, o.output, r.GetResults())
-			})
+			req.Kind, err = parseProbeKind(kindWord)
+			return err
 		},
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			req.Namespace, req.Pod = o.namespace, name
+			r, err := c.probes.ListProbeResults(ctx, req)
+			if err != nil {
+				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
+			}
+			if o.output == "json" {
+				return attemptLines(o.env.Stdout, o.output)(r.GetResults())
+			}
+			return table(o.env.Stdout, attemptHeader, each(r.GetResults(), attemptCells))
+		}),
 	}
-	f := history.Flags()
-	f.StringVarP(&container, "container", "c", "", "only this container's probes")
-	f.StringVar(&kindWord, "kind", "", "only probes of this kind: liveness, readiness or startup")
-	f.Int32Var(&limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
-	o.connectFlags(history)
-	o.namespaceFlag(history)
+	probeFilterFlags(history, &req.Container, &kindWord)
+	history.Flags().Int32Var(&req.Limit, "limit", 0, "number of recent attempts to show, at most 10000 (default 100)")
+	o.objectFlags(history, completePod(o))
 	o.outputFlag(history, "table", "json")
-	history.ValidArgsFunction = completePod(o)
-	return cli.Parent("probe", "Inspect, test and lint probes",
-		history,
-		probeTailCommand(o),
-		probeRunCommand(o),
-		probeLintCommand(o),
-	)
-}
-
-func printHistory(out io.Writer, format string, results []*musterv1.ProbeAttempt) error {
-	if format == "json" {
-		return attemptLines(out, format)(results)
-	}
-	rows := [][]string{}
-	for _, a := range results {
-		rows = append(rows, attemptCells(a))
-	}
-	return table(out, attemptHeader, rows)
+	return cli.Parent("probe", "Inspect, test and lint probes", history, probeTailCommand(o), probeRunCommand(o), probeLintCommand(o))
 }
 
 var attemptHeader = []string{"TIME", "CONTAINER", "KIND", "OUTCOME", "RESULT", "DURATION", "CPU", "LAG", "OUTPUT"}

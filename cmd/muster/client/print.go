@@ -102,11 +102,7 @@ func (p *printer) list(items []item, revision int64, bare bool) error {
 	case bare && len(items) == 1:
 		return p.value(items[0].value())
 	}
-	values := make([]any, len(items))
-	for i := range items {
-		values[i] = items[i].value()
-	}
-	return p.value(listValue(values, revision))
+	return p.value(listValue(valuesOf(items, func(i item) any { return i.value() }), revision))
 }
 
 // listValue wraps values in a Kubernetes List.
@@ -238,4 +234,14 @@ func align(lines [][]string, widths []int) string {
 		b.WriteByte('\n')
 	}
 	return b.String()
+}
+
+// printFields prints "key: value" lines, with the values starting at the given column.
+func printFields(out io.Writer, column int, fields [][2]string) error {
+	for _, f := range fields {
+		if _, err := fmt.Fprintf(out, "%-*s%s\n", column, f[0]+":", oneLine(f[1])); err != nil {
+			return err
+		}
+	}
+	return nil
 }

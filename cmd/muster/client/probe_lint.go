@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -47,13 +48,10 @@ docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return o.lintPods(ctx, c, names) })
 		},
 	}
-	f := cmd.Flags()
-	f.StringSliceVarP(&files, "filename", "f", nil, "a file, a directory, or - for stdin (may be repeated)")
-	f.BoolVar(&ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	filenameFlag(cmd, &files)
+	ignoreUnsupportedFlag(cmd, &ignoreUnsupported)
+	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json")
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
@@ -101,10 +99,7 @@ func (o *options) lintFiles(ctx context.Context, files []string, opts manifest.O
 		}
 		all = append(all, lintWarnings(x.ref(), x.lint())...)
 	}
-	if err := o.printLint(all); err != nil || !bad {
-		return err
-	}
-	return cli.ErrReported
+	return cmp.Or(o.printLint(all), reportedIf(bad))
 }
 
 func (o *options) lintPods(ctx context.Context, c *client, names []string) error {
@@ -123,24 +118,20 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 		if err != nil {
 			return err
 		}
-		usages, err := pages(func(token string) ([]*musterv1.ProbeUsage, string, error) {
-			r, err := c.usages.ListProbeUsages(ctx, &musterv1.ListProbeUsagesRequest{Filter: &musterv1.ProbeFilter{Namespace: o.namespace, Pod: name}, PageSize: pageSize, PageToken: token})
-			return r.GetProbes(), r.GetNextPageToken(), err
-		})
+		usages, err := listProbeUsages(ctx, c, &musterv1.ProbeFilter{Namespace: o.namespace, Pod: name})
 		if err != nil {
 			return err
 		}
-		all = append(all, lintWarnings("pod/"+name, probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
-			m := probelint.Measured{LimitShare: -1}
-			state := states[container+"/"+kind.String()]
-			m.Output = state.GetLast().GetOutput()
-			if i := slices.IndexFunc(usages, func(u *musterv1.ProbeUsage) bool {
-				return u.GetContainer() == container && probeKindName(u.GetKind()) == kind.String()
-			}); i >= 0 && usages[i].LimitShare != nil {
-				m.LimitShare = usages[i].GetLimitShare()
+		warnings := probelint.Pod("spec", &p.Spec, func(container string, kind spec.ProbeKind) (probelint.Measured, bool) {
+			m := probelint.Measured{LimitShare: -1, Output: states[container+"/"+kind.String()].GetLast().GetOutput()}
+			for _, u := range usages {
+				if u.GetContainer() == container && probeKindName(u.GetKind()) == kind.String() && u.LimitShare != nil {
+					m.LimitShare = u.GetLimitShare()
+				}
 			}
 			return m, true
-		}))...)
+		})
+		all = append(all, lintWarnings("pod/"+name, warnings)...)
 	}
 	return o.printLint(all)
 }
@@ -148,15 +139,11 @@ func (o *options) lintPods(ctx context.Context, c *client, names []string) error
 // printLint prints the warnings and returns an error if there are any.
 func (o *options) printLint(all []lintWarning) error {
 	for _, u := range all {
-		if o.output == "json" {
-			text, err := json.Marshal(u)
-			if err != nil {
-				return err
-			}
-			fmt.Fprintf(o.env.Stdout, "%s\n", text)
-			continue
+		if o.output != "json" {
+			fmt.Fprintf(o.env.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
+		} else if err := json.NewEncoder(o.env.Stdout).Encode(u); err != nil {
+			return err
 		}
-		fmt.Fprintf(o.env.Stdout, "%s %s: %s\n  %s.\n  Fix: %s.\n", u.Object, u.Path, u.Rule, u.Message, u.Fix)
 	}
 	switch len(all) {
 	case 0:

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,11 +39,10 @@ a loopback address. The exit status is 1 if a probe fails.`,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runProbes(cmd.Context(), o, r) },
 	}
 	f := cmd.Flags()
-	f.StringSliceVarP(&r.files, "filename", "f", nil, "a file, a directory, or - for stdin (required; may be repeated)")
+	filenameFlag(cmd, &r.files)
 	f.StringVar(&r.address, "address", "127.0.0.1", "host name or IP address to probe")
-	f.StringVarP(&r.container, "container", "c", "", "only this container's probes")
-	f.StringVar(&r.kind, "kind", "", "only probes of this kind: liveness, readiness or startup")
-	f.BoolVar(&r.ignoreUnsupported, "ignore-unsupported", false, "fields that Kubernetes knows and muster does not only warn")
+	probeFilterFlags(cmd, &r.container, &r.kind)
+	ignoreUnsupportedFlag(cmd, &r.ignoreUnsupported)
 	o.outputFlag(cmd, "table", "json")
 	return cmd
 }
@@ -125,30 +125,30 @@ var anyHost = spec.Options{AllowProbeHosts: []netip.Prefix{netip.MustParsePrefix
 // podWithDefaults returns the validated pod or Deployment template with defaults. For other kinds, it returns an empty pod.
 func (x object) podWithDefaults() (*spec.Pod, error) {
 	var pod *spec.Pod
-	var findings []spec.FieldError
+	var fieldErrs []spec.FieldError
 	switch value := x.value.(type) {
 	case *musterv1.Pod:
 		p, err := wire.PodFromProto(value)
 		if err != nil {
 			return nil, err
 		}
-		findings = append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)
+		fieldErrs = append(spec.DefaultPod(p), spec.ValidatePod(p, anyHost)...)
 		pod = p
 	case *musterv1.Deployment:
 		d, err := wire.DeploymentFromProto(value)
 		if err != nil {
 			return nil, err
 		}
-		findings = append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, anyHost)...)
+		fieldErrs = append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, anyHost)...)
 		t := &d.Spec.Template
 		pod = &spec.Pod{Meta: spec.Meta{Namespace: d.Namespace, Name: d.Name, Labels: t.Labels, Annotations: t.Annotations}, Spec: t.Spec}
 	default:
 		return &spec.Pod{}, nil
 	}
 	var wrong []string
-	for i := range findings {
-		if !findings[i].Warning {
-			wrong = append(wrong, oneLine(findings[i].String()))
+	for i := range fieldErrs {
+		if !fieldErrs[i].Warning {
+			wrong = append(wrong, oneLine(fieldErrs[i].String()))
 		}
 	}
 	if len(wrong) > 0 {
@@ -160,7 +160,7 @@ func (x object) podWithDefaults() (*spec.Pod, error) {
 // runTrials runs each probe once, in sequence, and prints the results.
 func (o *options) runTrials(ctx context.Context, trials []trial, host string, here bool) (tried, failed int, err error) {
 	show := o.trialLines(trials)
-	told := false
+	warned := false
 	for _, t := range trials {
 		if t.probe.Exec != nil && !here {
 			fmt.Fprintf(o.env.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
@@ -168,8 +168,8 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, he
 		}
 		local := probe.Local{Dir: "/"}
 		if t.probe.Exec != nil {
-			if !told {
-				told = true
+			if !warned {
+				warned = true
 				fmt.Fprintln(o.env.Stderr, "exec probes run on this machine, as you, not in their containers")
 			}
 			local = o.local(t, host)
@@ -206,10 +206,7 @@ func (o *options) local(t trial, host string) probe.Local {
 	for _, name := range missing {
 		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object, t.container.Name, t.kind, name)
 	}
-	dir := t.container.WorkingDir
-	if dir == "" {
-		dir = "/"
-	}
+	dir := cmp.Or(t.container.WorkingDir, "/")
 	return probe.Local{Env: env, Dir: dir}
 }
 

@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 
@@ -19,27 +18,18 @@ func probeTailCommand(o *options) *cobra.Command {
 		Long: `Print each new probe attempt of a pod until Ctrl-C, or until the pod stops or moves. Container restarts do not end
 the stream. If the output is read too slowly, attempts are dropped and their number is printed to stderr.`,
 		Example: "  muster probe tail web\n  muster probe tail web -c main --kind liveness",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			var err error
-			if req.Pod, err = podName(args[0]); err != nil {
-				return err
-			}
-			if req.Kind, err = parseProbeKind(kindWord); err != nil {
-				return err
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				req.Namespace = o.namespace
-				return tailProbes(ctx, o, c, req)
-			})
+		PreRunE: func(*cobra.Command, []string) (err error) {
+			req.Kind, err = parseProbeKind(kindWord)
+			return err
 		},
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			req.Namespace, req.Pod = o.namespace, name
+			return objectRef{podKind, o.namespace, name}.wrapNotFound(tailProbes(ctx, o, c, req))
+		}),
 	}
-	f := cmd.Flags()
-	f.StringVarP(&req.Container, "container", "c", "", "only this container's probes")
-	f.StringVar(&kindWord, "kind", "", "only probes of this kind: liveness, readiness or startup")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	probeFilterFlags(cmd, &req.Container, &kindWord)
+	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json")
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
@@ -49,24 +39,16 @@ func tailProbes(ctx context.Context, o *options, c *client, req *musterv1.WatchP
 		return err
 	}
 	show := attemptLines(o.env.Stdout, o.output)
-	for {
-		m, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return objectRef{podKind, req.GetNamespace(), req.GetPod()}.wrapNotFound(err)
-		}
+	return receiveAll(stream, func(m *musterv1.WatchProbeResultsResponse) error {
 		if n := m.GetDropped(); n > 0 {
 			fmt.Fprintf(o.env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)
 		}
-		if err := show(m.GetResults()); err != nil {
-			return err
-		}
+		err := show(m.GetResults())
 		if m.GetEnded() != "" {
 			fmt.Fprintln(o.env.Stderr, m.GetEnded())
 		}
-	}
+		return err
+	})
 }
 
 // attemptWidths are fixed column widths for typical values, because a stream cannot be measured in advance.
@@ -86,17 +68,10 @@ func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) e
 			return nil
 		}
 	}
-	header := true
+	header := [][]string{attemptHeader}
 	return func(attempts []*musterv1.ProbeAttempt) error {
-		var lines [][]string
-		if header {
-			header = false
-			lines = append(lines, attemptHeader)
-		}
-		for _, a := range attempts {
-			lines = append(lines, attemptCells(a))
-		}
-		_, err := io.WriteString(out, align(lines, attemptWidths))
+		_, err := io.WriteString(out, align(append(header, each(attempts, attemptCells)...), attemptWidths))
+		header = nil
 		return err
 	}
 }

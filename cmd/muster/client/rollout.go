@@ -18,7 +18,7 @@ import (
 )
 
 func rolloutCommand(o *options) *cobra.Command {
-	verb := func(use, short string, run func(cmd *cobra.Command, name string) error) *cobra.Command {
+	verb := func(use, short string, run func(ctx context.Context, c *client, name string) error) *cobra.Command {
 		cmd := &cobra.Command{
 			Use: use + " deployment/NAME", Short: short,
 			Example: "  muster rollout " + use + " deployment/site",
@@ -28,46 +28,42 @@ func rolloutCommand(o *options) *cobra.Command {
 					return err
 				}
 				for _, name := range names {
-					if err := run(cmd, name); err != nil {
+					if err := o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return run(ctx, c, name) }); err != nil {
 						return err
 					}
 				}
 				return nil
 			},
 		}
-		o.connectFlags(cmd)
-		o.namespaceFlag(cmd)
-		cmd.ValidArgsFunction = completeObjects(o)
+		o.objectFlags(cmd, completeObjects(o))
 		return cmd
 	}
 	// simple returns a subcommand that applies one change to a Deployment.
 	simple := func(use, short, done string, change func(*musterv1.Deployment) error) *cobra.Command {
-		return verb(use, short, func(cmd *cobra.Command, name string) error {
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				changed, err := changeDeployment(ctx, o, c, name, change)
-				if err != nil {
-					return err
-				}
-				if !changed {
-					return fmt.Errorf("deployment/%s already had this change within the last second: wait before trying again", name)
-				}
-				fmt.Fprintf(o.env.Stdout, "deployment/%s %s\n", name, done)
-				return nil
-			})
+		return verb(use, short, func(ctx context.Context, c *client, name string) error {
+			changed, err := changeDeployment(ctx, o, c, name, change)
+			if err != nil {
+				return err
+			}
+			if !changed {
+				return fmt.Errorf("deployment/%s already had this change within the last second: wait before trying again", name)
+			}
+			fmt.Fprintf(o.env.Stdout, "deployment/%s %s\n", name, done)
+			return nil
 		})
 	}
 	watch, pinned, shown, to := true, int64(0), int64(0), int64(0)
-	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline", func(cmd *cobra.Command, name string) error {
-		return rolloutStatus(cmd.Context(), o, name, watch, pinned)
+	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline", func(ctx context.Context, c *client, name string) error {
+		return rolloutStatus(ctx, o, c, name, watch, pinned)
 	})
 	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
 	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
-	history := verb("history", "List the revisions of a Deployment's template", func(cmd *cobra.Command, name string) error {
-		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutHistory(ctx, o, c, name, shown) })
+	history := verb("history", "List the revisions of a Deployment's template", func(ctx context.Context, c *client, name string) error {
+		return rolloutHistory(ctx, o, c, name, shown)
 	})
 	history.Flags().Int64Var(&shown, "revision", 0, "show the template of this revision")
-	undo := verb("undo", "Roll back to an earlier revision", func(cmd *cobra.Command, name string) error {
-		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return rolloutUndo(ctx, o, c, name, to) })
+	undo := verb("undo", "Roll back to an earlier revision", func(ctx context.Context, c *client, name string) error {
+		return rolloutUndo(ctx, o, c, name, to)
 	})
 	undo.Flags().Int64Var(&to, "to-revision", 0, "revision to roll back to; 0 means the previous revision")
 	return cli.Parent("rollout", "Manage the rollout of a Deployment",
@@ -126,39 +122,37 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 }
 
 // rolloutStatus prints the status of a rollout. With watch, it prints each change until the rollout finishes.
-func rolloutStatus(ctx context.Context, o *options, name string, watch bool, pinned int64) error {
+func rolloutStatus(ctx context.Context, o *options, c *client, name string, watch bool, pinned int64) error {
 	var latest *musterv1.Deployment
 	printed := ""
-	return o.withClient(ctx, func(ctx context.Context, c *client) error {
-		err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
-			switch ch.what {
-			case musterv1.ChangeType_CHANGE_TYPE_DELETED:
-				return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
-			case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
-				if latest == nil {
-					return false, deploymentKind.notFound(o.namespace, name)
-				}
-				return false, nil
+	err := follow(ctx, c, deploymentKind, query{namespace: o.namespace, name: name}, func(ch change) (bool, error) {
+		switch ch.what {
+		case musterv1.ChangeType_CHANGE_TYPE_DELETED:
+			return false, fmt.Errorf("deployment/%s was deleted during the rollout", name)
+		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
+			if latest == nil {
+				return false, deploymentKind.notFound(o.namespace, name)
 			}
-			latest = ch.item.object.(*musterv1.Deployment)
-			if is := latest.GetStatus().GetRevision(); pinned > 0 && is != pinned {
-				return false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, is)
-			}
-			text, done, err := rolloutProgress(latest)
-			if err != nil {
-				return false, err
-			}
-			if text != printed {
-				printed = text
-				fmt.Fprintln(o.env.Stdout, text)
-			}
-			return done || !watch, nil
-		})
-		if errors.Is(err, context.DeadlineExceeded) && o.timeout > 0 {
-			return fmt.Errorf("timed out after %v waiting for deployment %q; its rollout continues", o.timeout, name)
+			return false, nil
 		}
-		return err
+		latest = ch.item.object.(*musterv1.Deployment)
+		if is := latest.GetStatus().GetRevision(); pinned > 0 && is != pinned {
+			return false, fmt.Errorf("desired revision (%d) is different from the running revision (%d)", pinned, is)
+		}
+		text, done, err := rolloutProgress(latest)
+		if err != nil {
+			return false, err
+		}
+		if text != printed {
+			printed = text
+			fmt.Fprintln(o.env.Stdout, text)
+		}
+		return done || !watch, nil
 	})
+	if errors.Is(err, context.DeadlineExceeded) && o.timeout > 0 {
+		return fmt.Errorf("timed out after %v waiting for deployment %q; its rollout continues", o.timeout, name)
+	}
+	return err
 }
 
 func revisionsOf(ctx context.Context, o *options, c *client, name string) ([]*musterv1.DeploymentRevision, error) {

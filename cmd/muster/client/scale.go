@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -10,7 +11,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/display"
-	"github.com/musterhq/muster/internal/reason"
 )
 
 func scaleCommand(o *options) *cobra.Command {
@@ -51,9 +51,7 @@ func scaleCommand(o *options) *cobra.Command {
 	}
 	cmd.Flags().Int32Var(&wanted, "replicas", 0, "desired number of pods, 0 to 10000 (required)")
 	cmd.Flags().Int32Var(&current, "current-replicas", -1, "scale only if the current number matches; -1 skips the check")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
+	o.objectFlags(cmd, completeObjects(o))
 	return cmd
 }
 
@@ -73,29 +71,18 @@ func deploymentNames(verb string, args []string) ([]string, error) {
 	return names, nil
 }
 
-// changeTries limits the attempts of a change that conflicts with concurrent writes.
-const changeTries = 5
-
 // changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
 // if the stored Deployment stays the same.
 func changeDeployment(ctx context.Context, o *options, c *client, name string, change func(*musterv1.Deployment) error) (changed bool, err error) {
-	for tries := 1; ; tries++ {
-		r, err := c.deployments.GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: o.namespace, Name: name})
-		if err != nil {
-			return false, objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
-		}
-		d := r.GetDeployment()
+	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
 		before := proto.CloneOf(d)
-		if err := change(d); err != nil {
-			return false, err
+		if err := change(d); err != nil || !proto.Equal(before, d) {
+			return err
 		}
-		if proto.Equal(before, d) {
-			return false, nil
-		}
-		u, err := c.deployments.UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{Deployment: d})
-		if err != nil && reason.Of(err) == "REVISION_CONFLICT" && tries < changeTries {
-			continue
-		}
-		return u.GetResult() == musterv1.WriteResult_WRITE_RESULT_CONFIGURED, err
+		return errUnchanged
+	})
+	if errors.Is(err, errUnchanged) {
+		return false, nil
 	}
+	return r.Result == musterv1.WriteResult_WRITE_RESULT_CONFIGURED, err
 }

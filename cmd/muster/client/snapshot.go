@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"slices"
 	"time"
@@ -35,16 +36,14 @@ Protect the file (mode 0600): it contains the CA key, which can issue certificat
 Secrets are encrypted with the coordinator's DIR/secrets.key, which you must back up separately.`,
 		Example: `  muster snapshot save muster-$(date +%F).snapshot
   muster snapshot save --force latest.snapshot`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				s, err := saveSnapshot(ctx, c, args[0], force)
-				if err != nil {
-					return err
-				}
-				fmt.Fprintf(o.env.Stdout, "%s saved: %d records of revision %d\n", args[0], s.Records, s.Revision)
-				return nil
-			})
-		},
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			s, err := saveSnapshot(ctx, c, args[0], force)
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(o.env.Stdout, "%s saved: %d records of revision %d\n", args[0], s.Records, s.Revision)
+			return nil
+		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "overwrite the file if it exists")
 	o.connectFlags(cmd)
@@ -74,18 +73,7 @@ func receiveSnapshot(ctx context.Context, c *client, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	for {
-		piece, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if _, err := out.Write(piece.GetData()); err != nil {
-			return err
-		}
-	}
+	return copyData(out, stream)
 }
 
 func snapshotVerifyCommand(o *options) *cobra.Command {
@@ -95,16 +83,12 @@ func snapshotVerifyCommand(o *options) *cobra.Command {
 or incomplete. The checksum is not a signature, so it does not detect deliberate tampering.`,
 		Example: "  muster snapshot verify muster-2026-11-27.snapshot\n  muster snapshot verify latest.snapshot -o json",
 		RunE: func(_ *cobra.Command, args []string) error {
-			p, err := newPrinter(o.env.Stdout, o.output)
-			if err != nil {
-				return err
-			}
 			s, err := snapshot.Read(args[0], nil)
 			if err != nil {
 				return err
 			}
-			if p.format != "table" {
-				return p.value(snapshotValue(s))
+			if o.printer.format != "table" {
+				return o.printer.value(snapshotValue(s))
 			}
 			return printSnapshot(o.env.Stdout, s)
 		},
@@ -166,18 +150,8 @@ func printSnapshot(out io.Writer, s *snapshot.Summary) error {
 		{"records", fmt.Sprintf("%d, %d bytes", s.Records, s.Bytes)},
 		{"sha256", hex.EncodeToString(s.SHA256[:])},
 	}
-	var families []string
-	for f := range s.Families {
-		families = append(families, f)
-	}
-	slices.Sort(families)
-	for _, f := range families {
+	for _, f := range slices.Sorted(maps.Keys(s.Families)) {
 		rows = append(rows, [2]string{"  " + f, fmt.Sprint(s.Families[f])})
 	}
-	for _, r := range rows {
-		if _, err := fmt.Fprintf(out, "%-18s%s\n", r[0]+":", oneLine(r[1])); err != nil {
-			return err
-		}
-	}
-	return nil
+	return printFields(out, 18, rows)
 }

@@ -165,13 +165,10 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 }
 
 // taintTexts formats taints as KEY=VALUE:EFFECT.
-func taintTexts(pb []*musterv1.Taint) (texts []string) {
+func taintTexts(pb []*musterv1.Taint) []string {
 	taints, err := wire.TaintsFromProto(pb)
 	if err != nil {
 		return []string{"<unknown>"}
 	}
-	for _, t := range taints {
-		texts = append(texts, t.String())
-	}
-	return texts
+	return each(taints, spec.Taint.String)
 }

@@ -27,13 +27,6 @@ func (t *topFlags) sortFlag(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&t.sortBy, "sort-by", "", "sort by highest cpu or memory usage (default: by name)")
 }
 
-func (t *topFlags) check() error {
-	if t.sortBy != "" && t.sortBy != "cpu" && t.sortBy != "memory" {
-		return cli.Usagef("--sort-by %s: want cpu or memory", t.sortBy)
-	}
-	return nil
-}
-
 // sortUsages applies --sort-by: highest usage first, unknown usage last.
 func sortUsages[T any](t *topFlags, all []T, usage func(T) *musterv1.Usage) {
 	figure := microCPU
@@ -61,24 +54,36 @@ func known(v int64, ok bool) int64 {
 	return v
 }
 
-// topArgs parses the optional NAME argument of a top subcommand.
-func (o *options) topArgs(args []string, namespaced bool) (name string, err error) {
-	if len(args) == 0 {
-		return "", nil
-	}
-	name = args[0]
-	if namespaced {
-		if name, err = podName(name); err != nil {
-			return "", err
+// topFunc prints the output of a top subcommand for the named object, or for all objects if name is empty.
+type topFunc func(ctx context.Context, o *options, c *client, t *topFlags, name string) error
+
+// run returns a cobra RunE function that validates the flags and the optional NAME, and calls show. isPod allows pod/NAME.
+func (t *topFlags) run(o *options, isPod bool, show topFunc) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) (err error) {
+		name := cmp.Or(args...)
+		if isPod {
+			name, err = podName(name)
 		}
+		switch {
+		case err != nil:
+			return err
+		case name != "" && o.selector != "":
+			return cli.Usagef("a name and -l cannot be used together")
+		case name != "" && o.allNamespaces:
+			return cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
+		case t.sortBy != "" && t.sortBy != "cpu" && t.sortBy != "memory":
+			return cli.Usagef("--sort-by %s: want cpu or memory", t.sortBy)
+		}
+		return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return show(ctx, o, c, t, name) })
 	}
-	switch {
-	case o.selector != "":
-		return "", cli.Usagef("a name and -l cannot be used together")
-	case o.allNamespaces:
-		return "", cli.Usagef("a name and -A cannot be used together: pass -n NAMESPACE")
+}
+
+// namespacedRow returns the cells of a table row. With -A, it adds namespace as the first cell.
+func (o *options) namespacedRow(namespace string, cells ...string) []string {
+	if o.allNamespaces {
+		return append([]string{namespace}, cells...)
 	}
-	return name, nil
+	return cells
 }
 
 // topNamespace returns the selected namespace, or "" with -A.
@@ -96,25 +101,13 @@ func topPodsCommand(o *options) *cobra.Command {
 		Long: `Show the average CPU usage of pods over the last 15 seconds, and their working set (memory without inactive file cache).
 <unknown> means that there is no recent measurement.`,
 		Example: "  muster top pods\n  muster top pods -A -l app=web",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := o.topArgs(args, true)
-			if err == nil {
-				err = t.check()
-			}
-			if err != nil {
-				return err
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topPods(ctx, o, c, t, name) })
-		},
+		RunE:    t.run(o, true, topPods),
 	}
 	cmd.Flags().BoolVar(&t.containers, "containers", false, "show each container")
 	t.sortFlag(cmd)
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
+	o.objectFlags(cmd, completePod(o))
+	o.listFlags(cmd)
 	o.outputFlag(cmd, "table", "json")
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
@@ -134,46 +127,33 @@ func topPods(ctx context.Context, o *options, c *client, t *topFlags, name strin
 	}
 	sortUsages(t, pods, (*musterv1.PodUsage).GetUsage)
 	if o.output == "json" {
-		return o.topList(valuesOf(pods, podUsageValue))
+		return o.printer.value(listValue(valuesOf(pods, podUsageValue), 0))
 	}
 	if len(pods) == 0 {
 		return o.printNoObjects([]objectName{{kind: podKind}}, getFlags{})
 	}
-	header := []string{"NAME", "CPU(cores)", "MEMORY(bytes)"}
-	if t.containers {
-		header = append([]string{"POD"}, header...)
-	}
-	if o.allNamespaces {
-		header = append([]string{"NAMESPACE"}, header...)
-	}
-	rows := [][]string{}
-	add := func(p *musterv1.PodUsage, cells ...string) {
-		if o.allNamespaces {
-			cells = append([]string{p.GetPod().GetNamespace()}, cells...)
-		}
-		rows = append(rows, cells)
-	}
-	if !t.containers {
-		for _, p := range pods {
-			add(p, p.GetPod().GetName(), cores(p.GetUsage()), mebibytes(p.GetUsage()))
-		}
-		return table(o.env.Stdout, header, rows)
-	}
 	type row struct {
-		pod       *musterv1.PodUsage
-		container *musterv1.ContainerUsage
+		names []string
+		usage *musterv1.Usage
 	}
-	var each []row
+	var rows []row
 	for _, p := range pods {
+		namespace, name := p.GetPod().GetNamespace(), p.GetPod().GetName()
+		if !t.containers {
+			rows = append(rows, row{o.namespacedRow(namespace, name), p.GetUsage()})
+			continue
+		}
 		for _, u := range p.GetContainers() {
-			each = append(each, row{p, u})
+			rows = append(rows, row{o.namespacedRow(namespace, name, u.GetName()), u.GetUsage()})
 		}
 	}
-	sortUsages(t, each, func(r row) *musterv1.Usage { return r.container.GetUsage() })
-	for _, r := range each {
-		add(r.pod, r.pod.GetPod().GetName(), r.container.GetName(), cores(r.container.GetUsage()), mebibytes(r.container.GetUsage()))
+	sortUsages(t, rows, func(r row) *musterv1.Usage { return r.usage })
+	header := []string{"POD", "NAME", "CPU(cores)", "MEMORY(bytes)"}
+	if !t.containers {
+		header = header[1:]
 	}
-	return table(o.env.Stdout, header, rows)
+	cells := each(rows, func(r row) []string { return append(r.names, cores(r.usage), mebibytes(r.usage)) })
+	return table(o.env.Stdout, o.namespacedRow("NAMESPACE", header...), cells)
 }
 
 func topNodesCommand(o *options) *cobra.Command {
@@ -184,16 +164,7 @@ func topNodesCommand(o *options) *cobra.Command {
 SUPERVISORS are muster's share. PROBES counts the attempts of the last 15 seconds that started late by more than
 500ms and a tenth of their period. <unknown> means that there is no recent measurement.`,
 		Example: "  muster top nodes\n  muster top nodes node-1 -o json",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := o.topArgs(args, false)
-			if err == nil {
-				err = t.check()
-			}
-			if err != nil {
-				return err
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topNodes(ctx, o, c, t, name) })
-		},
+		RunE:    t.run(o, false, topNodes),
 	}
 	t.sortFlag(cmd)
 	o.connectFlags(cmd)
@@ -215,7 +186,7 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 	}
 	sortUsages(t, nodes, (*musterv1.NodeUsage).GetMachine)
 	if o.output == "json" {
-		return o.topList(valuesOf(nodes, nodeUsageValue))
+		return o.printer.value(listValue(valuesOf(nodes, nodeUsageValue), 0))
 	}
 	if len(nodes) == 0 {
 		return o.printNoObjects([]objectName{{kind: nodeKind}}, getFlags{})
@@ -251,29 +222,23 @@ func topProbesCommand(o *options) *cobra.Command {
 		Long: `Show the rate and CPU time of recent probe attempts, and their share of the container's CPU limit. exec probes are
 charged to their container. Network probes run in the agent and are not measured individually, so they show <unknown>.`,
 		Example: "  muster top probes -A\n  muster top probes web",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := o.topArgs(args, true)
-			if err != nil {
-				return err
-			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error { return topProbes(ctx, o, c, name) })
-		},
+		RunE:    new(topFlags).run(o, true, topProbes),
 	}
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
+	o.objectFlags(cmd, completePod(o))
+	o.listFlags(cmd)
 	o.outputFlag(cmd, "table", "json")
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
-func topProbes(ctx context.Context, o *options, c *client, name string) error {
-	filter := &musterv1.ProbeFilter{Namespace: o.topNamespace(), Pod: name, LabelSelector: o.selector}
-	probes, err := pages(func(token string) ([]*musterv1.ProbeUsage, string, error) {
+func listProbeUsages(ctx context.Context, c *client, filter *musterv1.ProbeFilter) ([]*musterv1.ProbeUsage, error) {
+	return pages(func(token string) ([]*musterv1.ProbeUsage, string, error) {
 		r, err := c.usages.ListProbeUsages(ctx, &musterv1.ListProbeUsagesRequest{Filter: filter, PageSize: pageSize, PageToken: token})
 		return r.GetProbes(), r.GetNextPageToken(), err
 	})
+}
+
+func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name string) error {
+	probes, err := listProbeUsages(ctx, c, &musterv1.ProbeFilter{Namespace: o.topNamespace(), Pod: name, LabelSelector: o.selector})
 	if err != nil {
 		return err
 	}
@@ -287,15 +252,12 @@ func topProbes(ctx context.Context, o *options, c *client, name string) error {
 	}
 	slices.SortStableFunc(probes, func(a, b *musterv1.ProbeUsage) int { return cmp.Compare(price(b), price(a)) })
 	if o.output == "json" {
-		return o.topList(valuesOf(probes, probeUsageValue))
+		return o.printer.value(listValue(valuesOf(probes, probeUsageValue), 0))
 	}
 	if len(probes) == 0 {
 		return o.printNoObjects([]objectName{{kind: probeKind}}, getFlags{})
 	}
-	header := []string{"POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)"}
-	if o.allNamespaces {
-		header = append([]string{"NAMESPACE"}, header...)
-	}
+	header := o.namespacedRow("NAMESPACE", "POD", "CONTAINER", "KIND", "HANDLER", "ATTEMPTS/MIN", "CPU/ATTEMPT", "CPU/MIN", "LIMIT(%)")
 	rows := [][]string{}
 	for _, p := range probes {
 		attempts, attempt, minute, share := unknown, unknown, unknown, unknown
@@ -314,18 +276,10 @@ func topProbes(ctx context.Context, o *options, c *client, name string) error {
 		case p.LimitShare != nil:
 			share = fmt.Sprintf("%.1f%%", p.GetLimitShare()*100)
 		}
-		row := []string{p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), attempts, attempt, minute, share}
-		if o.allNamespaces {
-			row = append([]string{p.GetPod().GetNamespace()}, row...)
-		}
+		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), attempts, attempt, minute, share)
 		rows = append(rows, row)
 	}
 	return table(o.env.Stdout, header, rows)
-}
-
-// topList prints values as a JSON List. The list has no revision, because usage is not stored.
-func (o *options) topList(values []any) error {
-	return (&printer{out: o.env.Stdout, format: "json"}).value(listValue(values, 0))
 }
 
 func valuesOf[T, V any](all []T, value func(T) V) []any {
@@ -372,8 +326,7 @@ type usageJSON struct {
 func usageValue(u *musterv1.Usage) usageJSON {
 	var v usageJSON
 	if u != nil && u.MicroCpu != nil {
-		c := float64(u.GetMicroCpu()) / 1e6
-		v.CPUCores = &c
+		v.CPUCores = new(float64(u.GetMicroCpu()) / 1e6)
 	}
 	if u != nil {
 		v.MemoryBytes = u.MemoryBytes
@@ -397,7 +350,7 @@ type podUsageJSON struct {
 
 func podUsageValue(p *musterv1.PodUsage) podUsageJSON {
 	v := podUsageJSON{
-		Pod: podRefJSON{p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetPod().GetUid()}, Node: p.GetNode(),
+		Pod: podRefValue(p.GetPod()), Node: p.GetNode(),
 		Time: timeText(p.GetTime()), WindowMS: millis(p.GetWindow()), usageJSON: usageValue(p.GetUsage()), Containers: []containerUsageJSON{},
 	}
 	for _, c := range p.GetContainers() {
@@ -458,14 +411,13 @@ type probeUsageJSON struct {
 
 func probeUsageValue(p *musterv1.ProbeUsage) probeUsageJSON {
 	v := probeUsageJSON{
-		Pod:  podRefJSON{p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetPod().GetUid()},
+		Pod:  podRefValue(p.GetPod()),
 		Node: p.GetNode(), Container: p.GetContainer(), Kind: probeKindName(p.GetKind()), Handler: p.GetHandler(),
 		AttemptsPerMinute: p.AttemptsPerMinute, CPUPerAttemptUS: micros(p.GetCpuPerAttempt()), CPUPerMinuteMS: millis(p.GetCpuPerMinute()),
 		LimitShare: p.LimitShare,
 	}
 	if l := p.GetLimitMilliCpu(); l > 0 {
-		c := float64(l) / 1000
-		v.LimitCPUCores = &c
+		v.LimitCPUCores = new(float64(l) / 1000)
 	}
 	return v
 }

@@ -17,8 +17,7 @@ func timeText(t *timestamppb.Timestamp) *string {
 	if t == nil {
 		return nil
 	}
-	s := t.AsTime().UTC().Format(time.RFC3339Nano)
-	return &s
+	return new(t.AsTime().UTC().Format(time.RFC3339Nano))
 }
 
 // micros converts d to microseconds. It returns nil if d is nil, so that a missing measurement is null and not 0.
@@ -26,16 +25,14 @@ func micros(d *durationpb.Duration) *float64 {
 	if d == nil {
 		return nil
 	}
-	us := float64(d.AsDuration()) / float64(time.Microsecond)
-	return &us
+	return new(float64(d.AsDuration()) / float64(time.Microsecond))
 }
 
 func millis(d *durationpb.Duration) *float64 {
 	if d == nil {
 		return nil
 	}
-	ms := float64(d.AsDuration()) / float64(time.Millisecond)
-	return &ms
+	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }
 
 // attemptJSON is one line of "probe history -o json".
@@ -69,6 +66,10 @@ type podRefJSON struct {
 	UID       string `json:"uid"`
 }
 
+func podRefValue(r *musterv1.ObjectReference) podRefJSON {
+	return podRefJSON{r.GetNamespace(), r.GetName(), r.GetUid()}
+}
+
 type probeJSON struct {
 	Pod           podRefJSON   `json:"pod"`
 	Node          string       `json:"node"`
@@ -84,13 +85,12 @@ type probeJSON struct {
 }
 
 func probeValue(p *musterv1.ProbeState) probeJSON {
-	v := probeJSON{
-		Pod:  podRefJSON{p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetPod().GetUid()},
+	return probeJSON{
+		Pod:  podRefValue(p.GetPod()),
 		Node: p.GetNode(), Container: p.GetContainer(), Kind: probeKindName(p.GetKind()), Handler: p.GetHandler(),
 		Verdict: probeResult(p.GetVerdict()), Since: timeText(p.GetSince()), RunLength: p.GetRunLength(),
 		Last: attemptValue(p.GetLast()), PeriodMS: millis(p.GetPeriod()), ErroredReason: p.GetErroredReason(),
 	}
-	return v
 }
 
 // phase is one phase of a failover. took is nil if the phase was not reached.

@@ -23,7 +23,7 @@ import (
 const week = 7 * 24 * time.Hour
 
 func waitCommand(o *options) *cobra.Command {
-	forWhat, all := "", false
+	w, all := waitSpec{}, false
 	cmd := &cobra.Command{
 		Use:   "wait --for=condition=C[=V]|delete|create|jsonpath=PATH[=V] TYPE/NAME… | TYPE -l SELECTOR | TYPE --all",
 		Short: "Wait for a condition on objects",
@@ -33,7 +33,6 @@ value V, default any). -l and --all select the objects that exist at the start. 
 			"  muster wait --for=jsonpath='{.status.phase}'=Succeeded pod/job\n  muster wait --for=condition=Ready=Unknown node/n1 --timeout=-1s\n" +
 			"  muster wait --for=create pod/web",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			w := waitSpec{forWhat: forWhat}
 			switch {
 			case !cmd.Flags().Changed("timeout"):
 				o.timeout = 30 * time.Second
@@ -45,14 +44,11 @@ value V, default any). -l and --all select the objects that exist at the start. 
 			return runWait(cmd.Context(), o, &w, all, args)
 		},
 	}
-	cmd.Flags().StringVar(&forWhat, "for", "", "condition to wait for (required)")
+	cmd.Flags().StringVar(&w.forWhat, "for", "", "condition to wait for (required)")
 	cmd.Flags().BoolVar(&all, "all", false, "select all objects of the type in the namespace")
-	o.connectFlags(cmd)
+	o.objectFlags(cmd, completeObjects(o))
 	cmd.Flags().Lookup("timeout").Usage = "maximum time to wait; 0 checks once, negative waits a week (default 30s)"
-	o.namespaceFlag(cmd)
-	o.allNamespacesFlag(cmd)
-	o.selectorFlag(cmd)
-	cmd.ValidArgsFunction = completeObjects(o)
+	o.listFlags(cmd)
 	return cmd
 }
 
@@ -98,10 +94,7 @@ func (w *waitSpec) parse() error {
 		}
 		w.met = func(object any) (bool, error) {
 			values, err := path.Find(object)
-			if err != nil {
-				return false, err
-			}
-			return slices.ContainsFunc(values, func(v any) bool { return anyValue || scalarText(v) == want }), nil
+			return slices.ContainsFunc(values, func(v any) bool { return anyValue || scalarText(v) == want }), err
 		}
 		return nil
 	}
@@ -127,14 +120,11 @@ func cutJSONPath(s string) (expr, want string, anyValue bool) {
 // hasCondition reports whether status.conditions has the named condition with the wanted status, ignoring case. It returns false
 // if the status is from an older generation.
 func hasCondition(object any, name, want string) bool {
-	top, _ := object.(map[string]any)
-	st, _ := top["status"].(map[string]any)
-	meta, _ := top["metadata"].(map[string]any)
-	generation, _ := meta["generation"].(float64)
-	if seen, ok := st["observedGeneration"].(float64); ok && seen < generation {
+	generation, _ := manifest.Lookup(object, "metadata.generation").(float64)
+	if seen, ok := manifest.Lookup(object, "status.observedGeneration").(float64); ok && seen < generation {
 		return false
 	}
-	list, _ := st["conditions"].([]any)
+	list, _ := manifest.Lookup(object, "status.conditions").([]any)
 	for _, entry := range list {
 		c, _ := entry.(map[string]any)
 		typ, _ := c["type"].(string)
@@ -187,10 +177,7 @@ func runWait(ctx context.Context, o *options, w *waitSpec, all bool, args []stri
 				fmt.Fprintln(o.env.Stderr, problem)
 			}
 		}
-		if failed {
-			return cli.ErrReported
-		}
-		return nil
+		return reportedIf(failed)
 	})
 }
 
@@ -262,7 +249,7 @@ func (o *options) waitGroups(ctx context.Context, c *client, w *waitSpec, object
 
 // run watches until no object is pending. It returns nil after a timeout, which problems reports.
 func (g *waitGroup) run(ctx context.Context, c *client, w *waitSpec, out *orderedOutput) error {
-	if len(g.pending) == 0 && !g.any {
+	if g.over() {
 		return nil
 	}
 	err := follow(ctx, c, g.kind, g.query, func(ch change) (bool, error) {

@@ -24,25 +24,17 @@ func whyCommand(o *options) *cobra.Command {
 		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
 pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.`,
 		Example: "  muster why web\n  muster why web -c main -o json",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := podName(args[0])
+		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
+			r, err := c.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
 			if err != nil {
-				return err
+				return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
 			}
-			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
-				r, err := c.pods.GetPodStory(ctx, &musterv1.GetPodStoryRequest{Namespace: o.namespace, Name: name, Container: container})
-				if err != nil {
-					return objectRef{podKind, o.namespace, name}.wrapNotFound(err)
-				}
-				return printDiagnosis(o.env.Stdout, o.output, r.GetStory())
-			})
-		},
+			return printDiagnosis(o.env.Stdout, o.output, r.GetStory())
+		}),
 	}
 	cmd.Flags().StringVarP(&container, "container", "c", "", "limit the diagnosis to this container")
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
+	o.objectFlags(cmd, completePod(o))
 	o.outputFlag(cmd, "table", "json", "yaml")
-	cmd.ValidArgsFunction = completePod(o)
 	return cmd
 }
 
@@ -112,7 +104,7 @@ func diagnosisValue(s *musterv1.PodStory) any {
 		steps = append(steps, f)
 	}
 	return manifest.JSON{
-		"pod":  podRefJSON{s.GetPod().GetNamespace(), s.GetPod().GetName(), s.GetPod().GetUid()},
+		"pod":  podRefValue(s.GetPod()),
 		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": timeText(s.GetSince()),
 		"time": timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}
