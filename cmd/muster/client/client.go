@@ -31,16 +31,3 @@ func Commands(env cli.Env) []*cobra.Command {
 func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
 	return runApply(ctx, &options{env: env, config: cli.ConfigFlags{File: configFile}}, applyFlags{files: files, dryRun: "none"})
 }
-
-func versionCommand(o *options) *cobra.Command {
-	clientOnly := false
-	cmd := &cobra.Command{
-		Use: "version", Args: cobra.NoArgs, Short: "Show the client and server versions",
-		Example: "  muster version\n  muster version --client -o json",
-		RunE:    func(cmd *cobra.Command, _ []string) error { return runVersion(cmd.Context(), o, clientOnly) },
-	}
-	cmd.Flags().BoolVar(&clientOnly, "client", false, "show only the client version, without contacting a cluster")
-	o.connectFlags(cmd)
-	o.outputFlag(cmd, "json", "yaml")
-	return cmd
-}

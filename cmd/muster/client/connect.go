@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,84 +19,6 @@ import (
 
 // callTimeout limits each unary call, regardless of --timeout.
 const callTimeout = 30 * time.Second
-
-// options are the environment and the flag values that most commands share.
-type options struct {
-	env cli.Env
-
-	config    cli.ConfigFlags
-	namespace string
-	// namespaceGiven is true if the user passed -n. connect sets it when it fills in the default namespace.
-	namespaceGiven bool
-	allNamespaces  bool
-	selector       string
-	output         string
-	timeout        time.Duration
-	// printer prints in the format of -o. It is set before a command with that flag runs.
-	printer *printer
-}
-
-// configFlags adds --config and --context.
-func (o *options) configFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.config.File, "config", "", "client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)")
-	cmd.Flags().StringVar(&o.config.Context, "context", "", "context to use (default: $MUSTER_CONTEXT or the file's current context)")
-}
-
-// connectFlags adds --config, --context and --timeout.
-func (o *options) connectFlags(cmd *cobra.Command) {
-	o.configFlags(cmd)
-	cmd.Flags().DurationVar(&o.timeout, "timeout", 0, "maximum duration of the command; 0 limits only individual requests")
-}
-
-func (o *options) namespaceFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.namespace, "namespace", "n", "", `namespace to use (default: the context's namespace or "default")`)
-}
-
-// objectFlags adds the connection flags, -n and the shell completion for a command whose arguments are objects.
-func (o *options) objectFlags(cmd *cobra.Command, complete cobra.CompletionFunc) {
-	o.connectFlags(cmd)
-	o.namespaceFlag(cmd)
-	cmd.ValidArgsFunction = complete
-}
-
-func filenameFlag(cmd *cobra.Command, files *[]string) {
-	cmd.Flags().StringSliceVarP(files, "filename", "f", nil, "manifest file, directory, https:// URL, or - for stdin (may be repeated)")
-}
-
-func ignoreUnsupportedFlag(cmd *cobra.Command, ignore *bool) {
-	cmd.Flags().BoolVar(ignore, "ignore-unsupported", false, "only warn about Kubernetes fields that muster does not support")
-}
-
-func probeFilterFlags(cmd *cobra.Command, container, kind *string) {
-	cmd.Flags().StringVarP(container, "container", "c", "", "select only the probes of this container")
-	cmd.Flags().StringVar(kind, "kind", "", "select only probes of this kind: liveness, readiness or startup")
-}
-
-// listFlags adds -l and -A.
-func (o *options) listFlags(cmd *cobra.Command) {
-	o.selectorFlag(cmd)
-	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "include objects in all namespaces")
-}
-
-func (o *options) selectorFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&o.selector, "selector", "l", "", "comma-separated label selector: k=v, k!=v, k in (a,b), k notin (a,b), k, !k")
-}
-
-// outputFlag adds -o, and rejects other formats than the given ones before the command runs.
-func (o *options) outputFlag(cmd *cobra.Command, formats ...string) {
-	cmd.Flags().StringVarP(&o.output, "output", "o", "", "output format: "+strings.Join(formats, "|"))
-	check := cmd.PreRunE
-	cmd.PreRunE = func(c *cobra.Command, args []string) (err error) {
-		name, _, _ := strings.Cut(o.output, "=")
-		if name != "" && !slices.Contains(formats, name) && !slices.Contains(formats, name+"=…") {
-			return cli.Usagef("-o %s: unknown format; want one of %s", o.output, strings.Join(formats, ", "))
-		}
-		if o.printer, err = newPrinter(o.env.Stdout, o.output); err != nil || check == nil {
-			return err
-		}
-		return check(c, args)
-	}
-}
 
 // client is a connection to a coordinator's API.
 type client struct {

@@ -57,12 +57,6 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 	return cmd
 }
 
-// objectRef identifies an object by kind, namespace and name.
-type objectRef struct {
-	kind            *objectType
-	namespace, name string
-}
-
 func runDelete(ctx context.Context, o *options, d deleteFlags, args []string) error {
 	switch {
 	case d.graceSet && d.now:
@@ -144,14 +138,6 @@ func deleteAll(ctx context.Context, o *options, c *client, d deleteFlags, target
 		fmt.Fprintf(o.env.Stdout, "%s/%s deleted\n", w.kind.singular, w.name)
 	}
 	return reportedIf(failed)
-}
-
-// wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
-func (t objectRef) wrapNotFound(err error) error {
-	if isCode(err, codes.NotFound) {
-		return t.kind.notFound(t.namespace, t.name)
-	}
-	return err
 }
 
 func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t objectRef) (uid string, err error) {

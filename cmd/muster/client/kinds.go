@@ -300,3 +300,38 @@ func listAll[M kind.Message](ctx context.Context, c *client, k *kind.Kind, req k
 func listPods(ctx context.Context, c *client, req kind.Request) ([]*musterv1.Pod, int64, error) {
 	return listAll[*musterv1.Pod](ctx, c, kind.Pod, req)
 }
+
+// podName parses NAME or pod/NAME.
+func podName(word string) (string, error) {
+	obj, err := parsePodOrObject(word)
+	if err == nil && obj.kind != podKind {
+		err = cli.Usagef("%s: want a pod", word)
+	}
+	return obj.name, err
+}
+
+// parsePodOrObject parses TYPE/NAME, or NAME for a pod.
+func parsePodOrObject(word string) (objectName, error) {
+	if !strings.Contains(word, "/") {
+		return objectName{podKind, word}, nil
+	}
+	objects, err := parseObjects([]string{word})
+	if err != nil {
+		return objectName{}, err
+	}
+	return objects[0], nil
+}
+
+// objectRef identifies an object by kind, namespace and name.
+type objectRef struct {
+	kind            *objectType
+	namespace, name string
+}
+
+// wrapNotFound replaces a NotFound error with one that names the object and suggests a command. Other errors are unchanged.
+func (t objectRef) wrapNotFound(err error) error {
+	if isCode(err, codes.NotFound) {
+		return t.kind.notFound(t.namespace, t.name)
+	}
+	return err
+}

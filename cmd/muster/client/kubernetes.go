@@ -1,6 +1,7 @@
 package client
 
 import (
+	"encoding/json"
 	"fmt"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -53,12 +54,13 @@ func portValue(p *musterv1.PortReference) any {
 	return p.GetNumber()
 }
 
-func strategyType(t musterv1.DeploymentStrategy_Type) string {
-	if t == musterv1.DeploymentStrategy_TYPE_RECREATE {
-		return "Recreate"
+// genericJSON converts v to maps, slices and scalars by encoding and decoding it as JSON.
+func genericJSON(v any) (any, error) {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
 	}
-	return "RollingUpdate"
+	var out any
+	err = json.Unmarshal(b, &out)
+	return out, err
 }
-
-// diskPressure is Kubernetes' name for the condition of a node whose disk keeps pods from starting.
-const diskPressure = "DiskPressure"

@@ -5,19 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 // metaField describes the metadata map that a command edits: the labels or the annotations.
@@ -166,53 +162,6 @@ func runMeta(ctx context.Context, o *options, m *metaField, f metaFlags, args []
 	})
 }
 
-// checkSelection checks that objects are selected in exactly one way: by name, by -l or by --all.
-func (o *options) checkSelection(verb string, objects []objectName, all bool) error {
-	if all && o.selector != "" {
-		return cli.Usagef("--all and -l cannot be used together")
-	}
-	for _, obj := range objects {
-		switch {
-		case obj.name == "" && o.selector == "" && !all:
-			return cli.Usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.kind.plural)
-		case obj.name != "" && (o.selector != "" || all || o.allNamespaces && obj.kind.namespaced):
-			return cli.Usagef("a name cannot be used together with -l, --all or -A")
-		}
-	}
-	return nil
-}
-
-// targets returns the objects selected by name, selector or manifest. bad is true if it has printed an error about a manifest.
-func (o *options) targets(
-	ctx context.Context, c *client, objects []objectName, files []string, ignoreMissing bool,
-) (targets []objectRef, bad bool, err error) {
-	if len(files) > 0 {
-		return o.readNames(ctx, files, ignoreMissing)
-	}
-	for _, obj := range objects {
-		if obj.name != "" {
-			targets = append(targets, objectRef{obj.kind, o.namespace, obj.name})
-			continue
-		}
-		items, err := o.list(ctx, c, obj.kind)
-		if err != nil {
-			return nil, false, err
-		}
-		if len(items) == 0 {
-			if err := o.printNoObjects([]objectName{obj}, getFlags{}); err != nil {
-				return nil, false, err
-			}
-		}
-		for _, i := range items {
-			targets = append(targets, objectRef{obj.kind, i.namespace, i.name})
-		}
-	}
-	return targets, false, nil
-}
-
-// errUnchanged aborts an edit that would change nothing.
-var errUnchanged = errors.New("nothing to change")
-
 // editMeta applies the changes to one object and prints the result.
 func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaFlags, changes []metaChange, t objectRef) error {
 	ref := t.kind.singular + "/" + t.name
@@ -287,24 +236,4 @@ func (o *options) editMeta(ctx context.Context, c *client, m *metaField, f metaF
 		}
 	}
 	return nil
-}
-
-// maxEdits limits the attempts of an edit that conflicts with concurrent writes.
-const maxEdits = 10
-
-// edit reads an object, calls change on it and writes it. It retries after a revision conflict. An error from change aborts it.
-func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (kind.Response, error) {
-	for try := 1; ; try++ {
-		i, err := t.kind.find(ctx, c, t.namespace, t.name)
-		if err == nil {
-			err = change(i.object.(M))
-		}
-		if err != nil {
-			return kind.Response{}, err
-		}
-		r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
-		if try == maxEdits || reason.Of(err) != "REVISION_CONFLICT" || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
-			return r, err
-		}
-	}
 }

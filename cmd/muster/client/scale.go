@@ -2,11 +2,9 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -69,20 +67,4 @@ func deploymentNames(verb string, args []string) ([]string, error) {
 		names = append(names, obj.name)
 	}
 	return names, nil
-}
-
-// changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
-// if the stored Deployment stays the same.
-func changeDeployment(ctx context.Context, o *options, c *client, name string, change func(*musterv1.Deployment) error) (changed bool, err error) {
-	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
-		before := proto.CloneOf(d)
-		if err := change(d); err != nil || !proto.Equal(before, d) {
-			return err
-		}
-		return errUnchanged
-	})
-	if errors.Is(err, errUnchanged) {
-		return false, nil
-	}
-	return r.Result == musterv1.WriteResult_WRITE_RESULT_CONFIGURED, err
 }

@@ -32,7 +32,10 @@ func memberItem(m *musterv1.Member) item {
 
 var probeKind = &objectType{
 	title: "Probe", singular: "probe", plural: "probes", namespaced: true,
-	columns: []kind.Column{{Name: "POD"}, {Name: "CONTAINER"}, {Name: "KIND"}, {Name: "HANDLER"}, {Name: "VERDICT"}, {Name: "SINCE"}, {Name: "RUN", Wide: true}, {Name: "PERIOD", Wide: true}, {Name: "NODE", Wide: true}, {Name: "LAST"}},
+	columns: []kind.Column{
+		{Name: "POD"}, {Name: "CONTAINER"}, {Name: "KIND"}, {Name: "HANDLER"}, {Name: "VERDICT"}, {Name: "SINCE"},
+		{Name: "RUN", Wide: true}, {Name: "PERIOD", Wide: true}, {Name: "NODE", Wide: true}, {Name: "LAST"},
+	},
 	listFunc: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
 			r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: probeFilter(q), PageSize: pageSize, PageToken: token})

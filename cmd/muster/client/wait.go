@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -393,15 +392,4 @@ func (l *orderedOutput) flush() {
 		fmt.Fprint(l.o.env.Stdout, l.lines[t])
 	}
 	l.order = nil
-}
-
-// genericJSON converts v to maps, slices and scalars by encoding and decoding it as JSON.
-func genericJSON(v any) (any, error) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	var out any
-	err = json.Unmarshal(b, &out)
-	return out, err
 }

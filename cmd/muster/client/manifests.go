@@ -2,12 +2,98 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/manifest"
 )
+
+// source is the content of one manifest file.
+type source struct {
+	name string
+	text []byte
+}
+
+// readSources reads the arguments of -f: files, directories, URLs, and "-" for stdin.
+func (o *options) readSources(ctx context.Context, files []string) ([]source, error) {
+	var sources []source
+	for _, f := range files {
+		names, err := expandDirectory(f)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			s := source{name: name}
+			switch {
+			case name == "-":
+				s.name = "stdin"
+				s.text, err = readAll(s.name, o.env.Stdin)
+			case isURL(name):
+				s, err = download(ctx, http.DefaultTransport, name)
+			default:
+				s.text, err = readFile(name)
+			}
+			if err != nil {
+				return nil, err
+			}
+			sources = append(sources, s)
+		}
+	}
+	return sources, nil
+}
+
+func isURL(name string) bool {
+	return strings.HasPrefix(name, "https://") || strings.HasPrefix(name, "http://")
+}
+
+// expandDirectory returns the manifests in the directory f, sorted by name. Any other argument of -f is returned unchanged.
+func expandDirectory(f string) (names []string, err error) {
+	if f == "-" || isURL(f) {
+		return []string{f}, nil
+	}
+	if fi, err := os.Stat(f); err != nil {
+		return nil, fmt.Errorf("-f %s: %w: want a file, a directory, or - for stdin", f, errors.Unwrap(err))
+	} else if !fi.IsDir() {
+		return []string{f}, nil
+	}
+	entries, err := os.ReadDir(f)
+	for _, e := range entries {
+		if !e.IsDir() && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(e.Name())) {
+			names = append(names, filepath.Join(f, e.Name()))
+		}
+	}
+	if err == nil && len(names) == 0 {
+		err = fmt.Errorf("%s: the directory has no *.yaml, *.yml or *.json files", f)
+	}
+	return names, err
+}
+
+func readFile(name string) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readAll(name, f)
+}
+
+func readAll(name string, r io.Reader) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, manifest.MaxFile+1))
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", name, err)
+	}
+	if len(text) > manifest.MaxFile {
+		return nil, fmt.Errorf("%s: more than %d bytes: split it into smaller files", name, manifest.MaxFile)
+	}
+	return text, nil
+}
 
 // decodeFiles decodes the manifests in order. If a file cannot be parsed, it prints the error, sets bad and continues.
 func (o *options) decodeFiles(ctx context.Context, files []string, opts manifest.Options) (found []manifest.Object, bad bool, err error) {
@@ -99,4 +185,15 @@ func (o *options) readNames(ctx context.Context, files []string, ignoreMissing b
 		}
 	}
 	return targets, bad, nil
+}
+
+// inNamespace returns the namespace for an object whose manifest specifies own. It fails if own conflicts with -n.
+func (o *options) inNamespace(own string) (string, error) {
+	switch {
+	case own == "":
+		return o.namespace, nil
+	case o.namespaceGiven && own != o.namespace:
+		return "", fmt.Errorf("metadata.namespace: %q does not match -n %q: omit one of them", own, o.namespace)
+	}
+	return own, nil
 }

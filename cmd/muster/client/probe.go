@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -11,49 +10,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
-
-func logsCommand(o *options) *cobra.Command {
-	req := &musterv1.ReadPodLogsRequest{}
-	tail, since := int32(-1), time.Duration(0)
-	cmd := &cobra.Command{
-		Use: "logs POD", Args: cobra.ExactArgs(1), Short: "Show the logs of a container",
-		Example: "  muster logs web\n  muster logs web -c sidecar -f --since 5m\n  muster logs web --previous --tail 100",
-		PreRunE: func(*cobra.Command, []string) error {
-			switch {
-			case tail < -1:
-				return cli.Usagef("--tail %d: must be at least 0, or -1 for all lines", tail)
-			case since < 0:
-				return cli.Usagef("--since %v: must not be negative", since)
-			case req.Follow && req.Previous:
-				return cli.Usagef("--previous and -f cannot be used together")
-			}
-			if tail >= 0 {
-				req.Tail = &tail
-			}
-			if since > 0 {
-				req.Since = durationpb.New(since)
-			}
-			return nil
-		},
-		RunE: o.runOnPod(func(ctx context.Context, c *client, name string) error {
-			req.Namespace, req.Name = o.namespace, name
-			stream, err := c.pods.ReadPodLogs(ctx, req)
-			if err == nil {
-				err = copyData(o.env.Stdout, stream)
-			}
-			return wrapPodNotFound(ctx, c, o.namespace, name, err)
-		}),
-	}
-	f := cmd.Flags()
-	f.StringVarP(&req.Container, "container", "c", "", "container name; required if the pod has several containers")
-	f.BoolVarP(&req.Follow, "follow", "f", false, "stream new log lines")
-	f.BoolVarP(&req.Previous, "previous", "p", false, "show the logs of the previous container instance")
-	f.Int32Var(&tail, "tail", tail, "number of recent lines to show; -1 shows all")
-	f.DurationVar(&since, "since", since, "show only lines newer than this duration, such as 5m")
-	f.BoolVar(&req.Timestamps, "timestamps", false, "prefix each line with its timestamp")
-	o.objectFlags(cmd, completePod(o))
-	return cmd
-}
 
 func probeCommand(o *options) *cobra.Command {
 	req, kindWord := &musterv1.ListProbeResultsRequest{}, ""

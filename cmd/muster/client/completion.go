@@ -1,0 +1,49 @@
+package client
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// completeObjects returns a shell completion for a type followed by object names.
+func completeObjects(o *options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
+		if len(args) == 0 {
+			return typeNames(), cobra.ShellCompDirectiveNoFileComp
+		}
+		k, err := kindOf(args[0])
+		if err != nil {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return o.completeNames(cmd.Context(), k), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// completeNames returns the object names of a kind for shell completion, or nil after an error or two seconds.
+func (o *options) completeNames(ctx context.Context, k *objectType) []string {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var items []item
+	_ = o.withClient(ctx, func(ctx context.Context, c *client) (err error) { // a completion cannot show errors
+		items, err = o.list(ctx, c, k)
+		return err
+	})
+	return each(items, func(i item) string { return i.name })
+}
+
+func completePod(o *options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+		if len(args) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return o.completeNames(cmd.Context(), podKind), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+func completeNodes(o *options) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+		return o.completeNames(cmd.Context(), nodeKind), cobra.ShellCompDirectiveNoFileComp
+	}
+}

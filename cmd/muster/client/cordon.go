@@ -1,0 +1,53 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+// cordonCommand returns "muster cordon" or, if unschedulable is false, "muster uncordon".
+func cordonCommand(o *options, unschedulable bool) *cobra.Command {
+	verb, short := "uncordon", "Mark nodes as schedulable"
+	if unschedulable {
+		verb, short = "cordon", "Mark nodes as unschedulable"
+	}
+	cmd := &cobra.Command{
+		Use: verb + " NODE…", Short: short, Args: cobra.MinimumNArgs(1),
+		Example: "  muster " + verb + " node-1",
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			for _, arg := range args {
+				if err := setCordon(ctx, o, c, strings.TrimPrefix(arg, "node/"), verb, unschedulable); err != nil {
+					return err
+				}
+			}
+			return nil
+		}),
+	}
+	o.connectFlags(cmd)
+	cmd.ValidArgsFunction = completeNodes(o)
+	return cmd
+}
+
+func setCordon(ctx context.Context, o *options, c *client, name, verb string, unschedulable bool) error {
+	r, err := c.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
+	if err != nil {
+		return objectRef{nodeKind, "", name}.wrapNotFound(err)
+	}
+	n := r.GetNode()
+	if n.GetUnschedulable() == unschedulable {
+		fmt.Fprintf(o.env.Stdout, "node/%s already %sed\n", name, verb)
+		return nil
+	}
+	// The update carries the node's revision, so it fails if the node was modified concurrently.
+	n.Unschedulable = unschedulable
+	if _, err := c.nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: n}); err != nil {
+		return err
+	}
+	fmt.Fprintf(o.env.Stdout, "node/%s %sed\n", name, verb)
+	return nil
+}

@@ -1,0 +1,216 @@
+package client
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+)
+
+func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv1.ProbeLateness) {
+	f, s, l := n.GetFacts(), n.GetStatus(), n.GetLease()
+	d.meta(n.GetMeta())
+	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
+	d.optional(0, "Cause", s.GetCause())
+	if f.GetCannotStart() != "" {
+		d.line(0, diskPressure, "can't start pods: "+f.GetCannotStart())
+	}
+	d.line(0, "Unschedulable", fmt.Sprint(n.GetUnschedulable()))
+	d.line(0, "Taints", taintTexts(n.GetTaints())...)
+	session := "down"
+	if n.GetSessionUp() {
+		session = "up"
+	}
+	d.line(0, "Session", session)
+	d.line(0, "Member", display.OrNone(s.GetMember()))
+	d.line(0, "Lease", fmt.Sprintf("%s, %v, session %d", display.LeaseState(l.GetState()), l.GetTtl().AsDuration(), l.GetSession()))
+	probes := "late " + lateProbes(late)
+	if late.GetBegun() > 0 {
+		probes += fmt.Sprintf(", by at most %v", late.GetMost().AsDuration().Round(time.Millisecond))
+	}
+	d.line(0, "Probes", probes)
+	d.line(0, "Address", display.OrNone(f.GetAddress()))
+	d.line(0, "Guard", display.OrNone(f.GetGuardAddress()))
+	d.line(0, "Gossip", display.OrNone(f.GetGossipAddress()))
+	d.line(0, "HTTP", display.OrNone(f.GetHttpAddress()))
+	d.line(0, "Pod Network", display.OrNone(cmp.Or(n.GetPodCidr(), f.GetPodNet())))
+	d.line(0, "Runtimes", display.OrNone(strings.Join(f.GetRuntimes(), ",")))
+	d.line(0, "Isolation", display.OrNone(f.GetIsolation()))
+	switch {
+	case f.GetNoImages() != "":
+		d.line(0, "Images", f.GetImages()+": "+f.GetNoImages())
+	case len(f.GetNoSpaceFor()) > 0:
+		d.line(0, "Images", f.GetImages()+"; no space left for "+strings.Join(f.GetNoSpaceFor(), ", "))
+	default:
+		d.line(0, "Images", display.OrNone(f.GetImages()))
+	}
+	d.line(0, "Allocatable", fmt.Sprintf("%s, %d pods", resources(f.GetAllocatable()), f.GetMaxPods()))
+	d.line(0, "Requested", requestedText(pods))
+	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
+	d.line(0, "Boot ID", display.OrNone(f.GetBootId()))
+	d.table("Pods", []string{"NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "FAILOVER"}, each(pods, func(p *musterv1.Pod) []string {
+		return []string{p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p), display.FailoverClass(p.GetFailoverClass())}
+	}))
+}
+
+func (d *description) deployment(x *musterv1.Deployment) {
+	s := x.GetStatus()
+	d.meta(x.GetMeta())
+	d.line(0, "Selector", display.Selector(x.GetSpec().GetSelector()))
+	d.line(0, "Replicas", fmt.Sprintf("%d desired, %d total, %d updated, %d ready, %d available",
+		display.Replicas(x), s.GetReplicas(), s.GetUpdatedReplicas(), s.GetReadyReplicas(), s.GetAvailableReplicas()))
+	d.rollout(x)
+	d.template(x.GetSpec().GetTemplate())
+	d.conditions(s.GetConditions())
+}
+
+// rollout writes a Deployment's update strategy, revision and restart limit.
+func (d *description) rollout(x *musterv1.Deployment) {
+	s := x.GetSpec()
+	strategy := strategyType(s.GetStrategy().GetType())
+	if s.GetStrategy().GetType() != musterv1.DeploymentStrategy_TYPE_RECREATE {
+		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", display.IntOrPercent(s.GetStrategy().GetMaxUnavailable()), display.IntOrPercent(s.GetStrategy().GetMaxSurge()))
+	}
+	d.line(0, "Strategy", strategy)
+	if t := s.GetMinReady().AsDuration(); t > 0 {
+		d.line(0, "Min Ready", t.String())
+	}
+	if s.GetPaused() {
+		d.line(0, "Paused", "true")
+	}
+	if n := x.GetStatus().GetRevision(); n > 0 {
+		d.line(0, "Revision", fmt.Sprint(n))
+	}
+	guard := display.RestartLimiter(x)
+	if g, on := display.RestartLimit(x); on {
+		guard += fmt.Sprintf(": no more than %d%% of the pods are restarted by liveness within %v; held for at most %v", g.Share, g.Window, g.ReleaseAfter)
+	}
+	d.line(0, "Restart Guard", guard)
+}
+
+func (d *description) template(t *musterv1.PodTemplate) {
+	d.head(0, "Pod Template")
+	d.line(1, "Labels", display.Labels(t.GetLabels())...)
+	d.optional(1, "Annotations", display.Labels(t.GetAnnotations())...)
+	for _, c := range t.GetSpec().GetInitContainers() {
+		d.line(1, "Init Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+	}
+	for _, c := range t.GetSpec().GetContainers() {
+		d.line(1, "Container", c.GetName()+": "+quoteArgs(slices.Concat(c.GetCommand(), c.GetArgs())))
+		for _, k := range probesOf(c) {
+			d.line(2, k.name, probeText(k.probe))
+		}
+	}
+}
+
+// service describes a Service and its endpoints. e may be nil.
+func (d *description) service(s *musterv1.Service, e *musterv1.Endpoints) {
+	d.meta(s.GetMeta())
+	d.line(0, "Selector", display.Labels(s.GetSpec().GetSelector())...)
+	m := s.GetMeta()
+	d.line(0, "DNS name", fmt.Sprintf("%s.%s.svc.cluster.local", m.GetName(), m.GetNamespace()))
+	in := s.GetSpec()
+	d.optional(0, "Type", in.GetType())
+	d.optional(0, "IP", in.GetClusterIp())
+	d.optional(0, "External Name", in.GetExternalName())
+	for _, p := range in.GetPorts() {
+		name := cmp.Or(p.GetName(), "<unset>")
+		d.line(0, "Port", fmt.Sprintf("%s  %d/%s", name, p.GetPort(), p.GetProtocol()))
+		d.line(0, "TargetPort", fmt.Sprintf("%v/%s", portValue(p.GetTargetPort()), p.GetProtocol()))
+		if p.GetNodePort() != 0 {
+			d.line(0, "NodePort", fmt.Sprintf("%s  %d/%s", name, p.GetNodePort(), p.GetProtocol()))
+		}
+	}
+	d.endpoints(e)
+	d.optional(0, "Session Affinity", in.GetSessionAffinity())
+	d.optional(0, "External Traffic Policy", in.GetExternalTrafficPolicy())
+	d.optional(0, "Internal Traffic Policy", in.GetInternalTrafficPolicy())
+}
+
+func (d *description) endpoints(e *musterv1.Endpoints) {
+	var ready, unready []string
+	for _, x := range e.GetEndpoints() {
+		text := strings.Join(display.EndpointAddresses(x), ",")
+		if x.GetPod() != "" {
+			text += fmt.Sprintf(" (pod %s on %s)", x.GetPod(), x.GetNode())
+		}
+		if x.GetReady() {
+			ready = append(ready, text)
+		} else {
+			unready = append(unready, text)
+		}
+	}
+	d.line(0, "Endpoints", ready...)
+	d.optional(0, "Not Ready", unready...)
+}
+
+// config describes a ConfigMap or Secret. It prints texts in full, and only the sizes of binary or secret values.
+func (d *description) config(m *musterv1.ObjectMeta, texts map[string]string, sizes map[string]int) {
+	d.meta(m)
+	d.head(0, "Data")
+	if len(texts)+len(sizes) == 0 {
+		d.b.WriteString("  <none>\n")
+	}
+	for _, k := range slices.Sorted(maps.Keys(texts)) {
+		fmt.Fprintf(&d.b, "  %s:\n", oneLine(k))
+		for line := range strings.SplitSeq(strings.TrimRight(texts[k], "\n"), "\n") {
+			fmt.Fprintf(&d.b, "    %s\n", oneLine(line))
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(sizes)) {
+		fmt.Fprintf(&d.b, "  %s: %d bytes\n", oneLine(k), sizes[k])
+	}
+}
+
+func sizesOf(values map[string][]byte) map[string]int {
+	sizes := map[string]int{}
+	for k, v := range values {
+		sizes[k] = len(v)
+	}
+	return sizes
+}
+
+func (d *description) budget(b *musterv1.PodDisruptionBudget) {
+	s, st := b.GetSpec(), b.GetStatus()
+	d.meta(b.GetMeta())
+	d.line(0, "Min Available", display.IntOrPercent(s.GetMinAvailable()))
+	d.line(0, "Max Unavailable", display.IntOrPercent(s.GetMaxUnavailable()))
+	selector := "<none> (matches no pods)"
+	if s.GetSelector() != nil {
+		if selector = display.Selector(s.GetSelector()); selector == "<none>" {
+			selector = "<none> (matches all pods)"
+		}
+	}
+	d.line(0, "Selector", selector)
+	d.line(0, "Unhealthy Pods", unhealthyPolicy(s.GetUnhealthyPodEvictionPolicy()))
+	d.head(0, "Status")
+	d.line(1, "Allowed disruptions", fmt.Sprint(st.GetDisruptionsAllowed()))
+	d.line(1, "Current", fmt.Sprint(st.GetCurrentHealthy()))
+	d.line(1, "Desired", fmt.Sprint(st.GetDesiredHealthy()))
+	d.line(1, "Total", fmt.Sprint(st.GetExpectedPods()))
+}
+
+func unhealthyPolicy(p musterv1.UnhealthyPodEvictionPolicy) string {
+	switch p {
+	case musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_ALWAYS_ALLOW:
+		return "AlwaysAllow"
+	case musterv1.UnhealthyPodEvictionPolicy_UNHEALTHY_POD_EVICTION_POLICY_IF_HEALTHY_BUDGET:
+		return "IfHealthyBudget"
+	}
+	return ""
+}
+
+func strategyType(t musterv1.DeploymentStrategy_Type) string {
+	if t == musterv1.DeploymentStrategy_TYPE_RECREATE {
+		return "Recreate"
+	}
+	return "RollingUpdate"
+}
+
+// diskPressure is Kubernetes' name for the condition of a node whose disk keeps pods from starting.
+const diskPressure = "DiskPressure"

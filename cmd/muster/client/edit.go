@@ -1,0 +1,54 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// errUnchanged aborts an edit that would change nothing.
+var errUnchanged = errors.New("nothing to change")
+
+// maxEdits limits the attempts of an edit that conflicts with concurrent writes.
+const maxEdits = 10
+
+// edit reads an object, calls change on it and writes it. It retries after a revision conflict. An error from change aborts it.
+func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change func(M) error) (kind.Response, error) {
+	for try := 1; ; try++ {
+		i, err := t.kind.find(ctx, c, t.namespace, t.name)
+		if err == nil {
+			err = change(i.object.(M))
+		}
+		if err != nil {
+			return kind.Response{}, err
+		}
+		r, err := t.kind.call(ctx, c, kind.Update, kind.Request{Object: i.object})
+		if try == maxEdits || reason.Of(err) != "REVISION_CONFLICT" || !wake.Sleep(ctx, rand.N(time.Duration(try)*20*time.Millisecond)) {
+			return r, err
+		}
+	}
+}
+
+// changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
+// if the stored Deployment stays the same.
+func changeDeployment(ctx context.Context, o *options, c *client, name string, change func(*musterv1.Deployment) error) (changed bool, err error) {
+	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
+		before := proto.CloneOf(d)
+		if err := change(d); err != nil || !proto.Equal(before, d) {
+			return err
+		}
+		return errUnchanged
+	})
+	if errors.Is(err, errUnchanged) {
+		return false, nil
+	}
+	return r.Result == musterv1.WriteResult_WRITE_RESULT_CONFIGURED, err
+}

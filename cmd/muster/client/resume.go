@@ -1,0 +1,53 @@
+package client
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+func resumeCommand(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "resume [deployment/NAME]", Args: cobra.MaximumNArgs(1), Short: "Resume frozen failover or held restarts",
+		Long: `Without an argument, resume failover after it was frozen. "muster status" shows why it is frozen.
+
+With a Deployment, release the restarts that are held because too many of its pods fail liveness. The pods restart
+one at a time, each after the previous one is live or the restart window has passed.`,
+		Example: `  muster resume
+  muster resume deployment/site`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return resumeRestarts(cmd.Context(), o, args)
+			}
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+				if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{}); err != nil {
+					return err
+				}
+				fmt.Fprintln(o.env.Stdout, "failover resumed")
+				return nil
+			})
+		},
+	}
+	o.objectFlags(cmd, completeObjects(o))
+	return cmd
+}
+
+// resumeRestarts releases the deferred restarts of the named Deployments.
+func resumeRestarts(ctx context.Context, o *options, args []string) error {
+	names, err := deploymentNames("resume", args)
+	if err != nil {
+		return err
+	}
+	return o.withClient(ctx, func(ctx context.Context, c *client) error {
+		for _, name := range names {
+			if _, err := c.cluster.Resume(ctx, &musterv1.ResumeRequest{Target: "deployment/" + name, Namespace: o.namespace}); err != nil {
+				return objectRef{deploymentKind, o.namespace, name}.wrapNotFound(err)
+			}
+			fmt.Fprintf(o.env.Stdout, "deployment/%s: restarts resumed, one at a time\n", name)
+		}
+		return nil
+	})
+}

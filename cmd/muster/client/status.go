@@ -1,0 +1,76 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+)
+
+func statusCommand(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Args: cobra.NoArgs, Short: "Show the health of the cluster",
+		Example: "  muster status\n  muster status -o jsonpath='{.nodes}'",
+		RunE: o.run(func(ctx context.Context, c *client, _ []string) error {
+			s, err := c.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+			if err != nil {
+				return err
+			}
+			if o.printer.format != "table" {
+				return o.printer.value(statusValue(s))
+			}
+			return printStatus(o.env.Stdout, c.target.Server, s)
+		}),
+	}
+	o.connectFlags(cmd)
+	o.outputFlag(cmd, "json", "yaml", "jsonpath=…")
+	return cmd
+}
+
+func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse) error {
+	leader := cmp.Or(s.GetLeader(), "none: pods are not scheduled or moved until a leader is elected")
+	store := fmt.Sprintf("writable, revision %d", s.GetRevision())
+	if !s.GetWritable() {
+		store = fmt.Sprintf("READ-ONLY, revision %d", s.GetRevision())
+	}
+	failover := "on"
+	if s.GetFrozen() {
+		failover = fmt.Sprintf(`FROZEN: %s (run "muster resume" to continue)`, s.GetFrozenReason())
+	}
+	pods := s.GetPodStates()
+	if len(pods) == 0 {
+		pods = s.GetPods() // older coordinators report only phases
+	}
+	rows := [][2]string{
+		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},
+		{"leader", leader},
+		{"nodes", counts(s.GetNodes())},
+		{"pods", counts(pods)},
+		{"probes", counts(s.GetProbes())},
+		{"failover", failover},
+		{"lease", s.GetLeaseTtl().AsDuration().String()},
+		{"store", store},
+	}
+	for _, w := range s.GetWarnings() {
+		rows = append(rows, [2]string{"warning", w})
+	}
+	return printFields(out, 10, rows)
+}
+
+// counts formats the non-zero counts, such as "2 Lost, 3 Ready".
+func counts(by map[string]int32) string {
+	var parts []string
+	for _, name := range slices.Sorted(maps.Keys(by)) {
+		if by[name] > 0 {
+			parts = append(parts, fmt.Sprintf("%d %s", by[name], name))
+		}
+	}
+	return cmp.Or(strings.Join(parts, ", "), "none")
+}

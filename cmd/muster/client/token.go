@@ -1,0 +1,88 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/musterhq/muster/cmd/muster/cli"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/display"
+	"github.com/musterhq/muster/internal/reason"
+)
+
+func tokenCommand(o *options) *cobra.Command {
+	role, ttl, uses := "node", time.Hour, int32(1)
+	create := &cobra.Command{
+		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
+		Example: `  muster token create   # lets one agent join within an hour
+  muster token create --role viewer --ttl 24h`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			n, ok := musterv1.Role_value["ROLE_"+strings.ToUpper(role)]
+			if !ok || n == 0 {
+				return cli.Usagef("--role %s: want node, viewer, editor or admin", role)
+			}
+			if uses < 1 || uses > 1000 {
+				return cli.Usagef("--uses %d: want 1 to 1000", uses)
+			}
+			return o.withClient(cmd.Context(), func(ctx context.Context, c *client) error {
+				r, err := c.cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role(n), Ttl: durationpb.New(ttl), Uses: uses})
+				if err != nil {
+					return err
+				}
+				fmt.Fprintln(o.env.Stdout, r.GetToken())
+				return nil
+			})
+		},
+	}
+	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, viewer, editor or admin")
+	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h")
+	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
+	list := &cobra.Command{
+		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
+		Example: "  muster token list",
+		RunE:    o.run(o.listTokens),
+	}
+	o.outputFlag(list, "table", "json", "yaml", "jsonpath=…")
+	revoke := &cobra.Command{
+		Use: "revoke ID", Args: cobra.ExactArgs(1), Short: "Revoke a token",
+		Example: "  muster token revoke ID     # \"muster token list\" shows the ids",
+		RunE: o.run(func(ctx context.Context, c *client, args []string) error {
+			_, err := c.cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
+			if reason.Of(err) == reason.NotFound {
+				return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
+			}
+			if err == nil {
+				fmt.Fprintf(o.env.Stdout, "token %s revoked\n", args[0])
+			}
+			return err
+		}),
+	}
+	for _, c := range []*cobra.Command{create, list, revoke} {
+		o.connectFlags(c)
+	}
+	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
+}
+
+func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
+	r, err := c.cluster.ListTokens(ctx, &musterv1.ListTokensRequest{})
+	if err != nil {
+		return err
+	}
+	if o.printer.format != "table" {
+		return o.printer.value(listValue(valuesOf(r.GetTokens(), tokenValue), 0))
+	}
+	rows := [][]string{}
+	for _, t := range r.GetTokens() {
+		left := "expired"
+		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
+			left = display.Duration(d)
+		}
+		rows = append(rows, []string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
+	}
+	return table(o.printer.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
+}
