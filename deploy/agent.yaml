@@ -1,87 +1,85 @@
-# Settings of "muster agent", for --config-file: each under its flag's name. What is commented out
-# is at its default.
-# A variable (MUSTER_AGENT_NODE for node) is stronger than this file, a flag stronger than both; a
-# name that is misspelt is refused. "muster agent --config-file FILE --print-config" shows what is
-# in force, and from where.
-# The join token belongs into /etc/muster/agent.env, as MUSTER_AGENT_TOKEN=…, and only until the
+# Settings for "muster agent --config-file". The keys are flag names. Commented-out lines show the
+# defaults.
+# Environment variables (MUSTER_AGENT_NODE for node) override this file, and flags override both.
+# Unknown keys are errors. Add --print-config to see the effective settings and their sources.
+# Put the join token in /etc/muster/agent.env as MUSTER_AGENT_TOKEN=…, and remove it after the
 # node has joined.
 
-# this server's directory (required)
+# directory for the server's state (required)
 data-dir: /var/lib/muster/agent
 
-# the node's name, a DNS-1123 subdomain (required)
+# name of the node, a DNS-1123 subdomain (required)
 node: node-1
 
 # API addresses of coordinators, HOST:PORT (required)
 join: ["10.0.0.1:7700"]
 
-# a fixed address that others reach this node at (default: that of the connection to the
-# coordinator, also after it has changed)
+# fixed address at which other nodes reach this node (default: the current local address of the
+# coordinator connection)
 #advertise: ""
 
-# pods may ask for user and group 0, for capabilities besides NET_BIND_SERVICE, for the host's
-# namespaces, and for any hostPath; their set-user-ID programs work
+# allow user and group 0, capabilities beyond NET_BIND_SERVICE, host namespaces, any hostPath and
+# setuid programs in pods
 #allow-privileged-pods: false
 
-# where the gossip is, TCP and UDP, HOST:PORT; port 0: any free one
+# HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
 #gossip-listen: ":7702"
 
-# where the guard answers, TCP, HOST:PORT; port 0: any free one
+# HOST:PORT of the node's guard process (TCP); port 0 picks a free port
 #guard-listen: ":7704"
 
-# directories that every pod's hostPath may be in
+# host directories that any pod may mount as a hostPath, with their subdirectories
 #host-path-allow: []
 
-# where HTTPS is served (metrics, health), HOST:PORT; port 0: any free one
+# HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port
 #http-listen: ":7703"
 
-# what to do with a container's image: run it, ignore it and run the command on the host, or refuse
-# the pod (default: run where that works, else refuse)
+# how to treat container images: run, ignore (run the command on the host) or refuse (default: run
+# if the node supports it, otherwise refuse)
 #images: ""
 
-# registries, HOST or HOST:PORT, that may be reached by plain HTTP
+# registries (HOST or HOST:PORT) that may be reached over plain HTTP
 #insecure-registry: []
 
-# the node's labels, k=v, besides kubernetes.io/hostname, os and arch
+# node labels (KEY=VALUE) in addition to kubernetes.io/hostname, os and arch
 #labels: []
 
-# how to log on stderr: text or json
+# format of the log on stderr: text or json
 #log-format: "text"
 
-# what to log: debug, info, warn or error, and what is worse
+# minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# required: metrics and health need a client certificate; none: they are open
+# whether metrics and health checks need a client certificate: required or none
 #metrics-auth: "required"
 
-# host-gw: pods have addresses in the cluster's flat network; none: they share the node's, each with
-# an address of its own where that can be (default: host-gw as root where the node's address is not
-# loopback)
+# pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate
+# addresses if possible) (default: host-gw if the agent runs as root on a non-loopback address)
 #network: ""
 
-# processes and threads that a pod may have, where the agent may make control groups; 0: no limit
+# maximum processes and threads per pod (needs cgroups); 0 means no limit
 #pod-pids-limit: 8192
 
-# percent of its CPU limit that a container's probes may take over a minute before a warning event
-# says so, 0 to 100; 0: no event
+# emit a warning event if probes use more than this percentage of a container's CPU limit over a
+# minute, up to 100; 0 disables it
 #probe-cpu-warning: 10
 
-# MiB on disk for results of probes, of which the oldest are overwritten, 4 to 4096; 0: they are
-# kept in memory only
+# disk space for probe history in MiB, 4 to 4096; the oldest results are overwritten; 0 keeps the
+# history in memory only
 #probe-history-mib: 64
 
-# file with registry credentials for all pods of the node, as Docker's config.json
+# Docker config.json file with registry credentials for all pods of the node
 #registry-auth: ""
 
-# directory with mirrors and CAs of registries, as containerd's HOST/hosts.toml
+# directory with registry mirrors and CAs, in containerd's HOST/hosts.toml format
 #registry-config: ""
 
-# the user that containers without an image run as unless they say otherwise (default: nobody as
-# root, else the agent's own)
+# default user for containers without an image (default: "nobody" if the agent runs as root,
+# otherwise the agent's user)
 #run-as: ""
 
-# the node's runtimes: process (cri is not built yet)
+# container runtimes of the node; only process is supported
 #runtime: ["process"]
 
-# a join token; needed the first time only
+# join token from "muster token create"; needed only for the first start
 #token: ""

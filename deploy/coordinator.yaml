@@ -1,70 +1,76 @@
-# Settings of "muster coordinator", for --config-file: each under its flag's name. What is commented
-# out is at its default.
-# A variable (MUSTER_COORDINATOR_LISTEN for listen) is stronger than this file, a flag stronger than
-# both; a name that is misspelt is refused. "muster coordinator --config-file FILE --print-config"
-# shows what is in force, and from where.
+# Settings for "muster coordinator --config-file". The keys are flag names. Commented-out lines show
+# the defaults.
+# Environment variables (MUSTER_COORDINATOR_LISTEN for listen) override this file, and flags
+# override both. Unknown keys are errors. Add --print-config to see the effective settings and their
+# sources.
 
-# this server's directory (required)
+# directory for the server's state (required)
 data-dir: /var/lib/muster/coordinator
 
-# the host that agents reach this coordinator at (default: the listen host, else the default route's
-# address, else the machine's only one)
+# host at which agents reach the coordinator (default: the host of --listen, the default route's
+# address, or the only address)
 #advertise: ""
 
-# how long a dead agent's pods stay where they run while their machine lives, 0 to 1h
+# time before pods move off a node whose agent is down but whose machine is up, 0 to 1h
 #agent-grace: 10s
 
-# networks, as CIDR, that probes may reach besides the pod's own address
+# CIDR ranges that probes may reach in addition to the pod's address
 #allow-probe-host: []
 
-# PEM file of who has signed the certificates of --etcd-endpoints (default: whom this machine
-# trusts)
+# PEM file with the CA certificates that verify --etcd-endpoints (default: the system's CAs)
 #etcd-ca: ""
 
-# PEM file of the certificate to show to --etcd-endpoints; needs --etcd-key
+# PEM file with the client certificate for --etcd-endpoints; requires --etcd-key
 #etcd-cert: ""
 
-# URLs of an etcd of your own, https://HOST:PORT or http://HOST:PORT (default: one inside the
-# coordinator)
+# URLs of an external etcd, http[s]://HOST:PORT (default: embedded etcd)
 #etcd-endpoints: []
 
-# PEM file of the key of --etcd-cert
+# PEM file with the private key of --etcd-cert
 #etcd-key: ""
 
 # file with the password of --etcd-user
 #etcd-password-file: ""
 
-# the user of --etcd-endpoints, where they ask for one; needs --etcd-password-file
+# user name for --etcd-endpoints; requires --etcd-password-file
 #etcd-user: ""
 
-# where the gossip is, TCP and UDP, HOST:PORT; port 0: any free one
+# HOST:PORT for gossip (TCP and UDP); port 0 picks a free port
 #gossip-listen: ":7702"
 
-# where HTTPS is served (metrics, health), HOST:PORT; port 0: any free one
+# HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port
 #http-listen: ":7701"
 
-# how long a node's acknowledged renewal lasts, 3s to 10m
+# time for which a node's lease is valid after each renewal, 3s to 10m
 #lease-ttl: 10s
 
-# where the API and the agents' sessions are served, HOST:PORT; port 0: any free one
+# HOST:PORT of the API for clients and agents; port 0 picks a free port
 #listen: ":7700"
 
-# how to log on stderr: text or json
+# format of the log on stderr: text or json
 #log-format: "text"
 
-# what to log: debug, info, warn or error, and what is worse
+# minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# required: metrics and health need a client certificate; none: they are open
+# whether metrics and health checks need a client certificate: required or none
 #metrics-auth: "required"
 
-# this coordinator's name in the gossip (default: coordinator-HOSTNAME)
+# name of this coordinator among the gossip members (default: coordinator-HOSTNAME)
 #name: ""
 
-# the IPv4 network, /8 to /24, that pods have addresses of: a /24 for each node; nodes keep what
-# they have
+# IPv4 range for pod addresses, /8 to /24; each node gets a /24, and existing nodes keep theirs
 #pod-cidr: "10.77.0.0/16"
 
-# the IPv4 network, /12 to /30, of the Services' virtual addresses; it can grow later (default:
+# IPv4 range for the virtual addresses of Services, /12 to /30; can be enlarged later (default:
 # 10.96.0.0/16; on loopback a /19 in 127.128.0.0/9)
 #service-cidr: ""
+
+# directory for automatic snapshots (default: snapshots in the data directory)
+#snapshot-dir: ""
+
+# interval between automatic snapshots of the store, at least 1s; 0 disables them
+#snapshot-every: 0s
+
+# number of automatic snapshots to keep, at least 1
+#snapshot-keep: 24

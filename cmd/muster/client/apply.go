@@ -237,7 +237,8 @@ func (x object) checkReplaceable(ctx context.Context, c *client) error {
 	}
 	r, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: x.namespace, Name: x.name})
 	if o := r.GetPod().GetMeta().GetOwner(); err == nil && o != nil {
-		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead", strings.ToLower(o.GetKind()), o.GetName())
+		return fmt.Errorf("it belongs to %s/%s, which would create another pod: change the owner instead",
+			strings.ToLower(o.GetKind()), o.GetName())
 	}
 	return nil
 }

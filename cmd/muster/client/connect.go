@@ -43,7 +43,8 @@ func (o *options) connect() (*client, error) {
 		return nil, err
 	}
 	o.namespaceGiven, o.namespace = o.namespace != "", cmp.Or(o.namespace, target.Namespace, "default")
-	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(unaryInterceptor(target)), grpc.WithChainStreamInterceptor(streamInterceptor(target)))
+	conn, err := target.Dial(grpc.WithChainUnaryInterceptor(unaryInterceptor(target)),
+		grpc.WithChainStreamInterceptor(streamInterceptor(target)))
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +125,8 @@ func copyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ 
 
 // unaryInterceptor applies callTimeout and adds the server's address to errors.
 func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
-	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+		opts ...grpc.CallOption) error {
 		if method != musterv1.ImageService_PullImage_FullMethodName { // pulls can take long, and the agent cancels stalled ones
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, callTimeout)
@@ -138,7 +140,8 @@ func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 }
 
 func streamInterceptor(target clientconfig.Context) grpc.StreamClientInterceptor {
-	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+		opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {
 			return nil, &cli.ServerError{Target: target, Err: err}

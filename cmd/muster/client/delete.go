@@ -148,9 +148,12 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 	switch t.kind {
 	case podKind:
 		if d.secondCopy {
-			fmt.Fprintf(o.env.Stderr, "--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n", t.namespace, t.name)
+			fmt.Fprintf(o.env.Stderr,
+				"--allow-second-copy: if the old instance of %s/%s still runs, it and its replacement may write to the same data\n",
+				t.namespace, t.name)
 		}
-		r, err := c.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
+		r, err := c.pods.DeletePod(ctx,
+			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: t.name, Grace: grace, AllowSecondCopy: d.secondCopy})
 		return r.GetPod().GetMeta().GetUid(), err
 	case nodeKind:
 		_, err := c.nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: t.name, Force: d.force})
@@ -173,7 +176,8 @@ func deleteOne(ctx context.Context, o *options, c *client, d deleteFlags, t obje
 		if p.GetMeta().GetOwner().GetUid() != uid {
 			continue
 		}
-		_, err := c.pods.DeletePod(ctx, &musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
+		_, err := c.pods.DeletePod(ctx,
+			&musterv1.DeletePodRequest{Namespace: t.namespace, Name: p.GetMeta().GetName(), Uid: p.GetMeta().GetUid(), Grace: grace})
 		if err != nil && !isCode(err, codes.NotFound) {
 			return uid, err
 		}

@@ -124,7 +124,8 @@ func describe(ctx context.Context, c *client, t objectRef) (string, error) {
 // probeStates returns the states of a pod's probes, keyed by "CONTAINER/KIND".
 func probeStates(ctx context.Context, c *client, t objectRef) (map[string]*musterv1.ProbeState, error) {
 	all, err := pages(func(token string) ([]*musterv1.ProbeState, string, error) {
-		r, err := c.probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize, PageToken: token})
+		r, err := c.probes.ListProbes(ctx,
+			&musterv1.ListProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: t.namespace, Pod: t.name}, PageSize: pageSize, PageToken: token})
 		return r.GetProbes(), r.GetNextPageToken(), err
 	})
 	by := map[string]*musterv1.ProbeState{}

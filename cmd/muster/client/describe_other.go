@@ -54,7 +54,8 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.line(0, "System", fmt.Sprintf("%s/%s, kernel %s, muster %s", f.GetOs(), f.GetArch(), f.GetKernel(), f.GetVersion()))
 	d.line(0, "Boot ID", display.OrNone(f.GetBootId()))
 	d.table("Pods", []string{"NAMESPACE", "NAME", "READY", "STATUS", "RESTARTS", "FAILOVER"}, each(pods, func(p *musterv1.Pod) []string {
-		return []string{p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p), display.FailoverClass(p.GetFailoverClass())}
+		return []string{p.GetMeta().GetNamespace(), p.GetMeta().GetName(), display.PodReady(p), display.PodStatus(p), display.PodRestarts(p),
+			display.FailoverClass(p.GetFailoverClass())}
 	}))
 }
 
@@ -74,7 +75,8 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	s := x.GetSpec()
 	strategy := strategyType(s.GetStrategy().GetType())
 	if s.GetStrategy().GetType() != musterv1.DeploymentStrategy_TYPE_RECREATE {
-		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", display.IntOrPercent(s.GetStrategy().GetMaxUnavailable()), display.IntOrPercent(s.GetStrategy().GetMaxSurge()))
+		strategy += fmt.Sprintf(", %s max unavailable, %s max surge", display.IntOrPercent(s.GetStrategy().GetMaxUnavailable()),
+			display.IntOrPercent(s.GetStrategy().GetMaxSurge()))
 	}
 	d.line(0, "Strategy", strategy)
 	if t := s.GetMinReady().AsDuration(); t > 0 {
@@ -88,7 +90,8 @@ func (d *description) rollout(x *musterv1.Deployment) {
 	}
 	guard := display.RestartLimiter(x)
 	if g, on := display.RestartLimit(x); on {
-		guard += fmt.Sprintf(": no more than %d%% of the pods are restarted by liveness within %v; held for at most %v", g.Share, g.Window, g.ReleaseAfter)
+		guard += fmt.Sprintf(": no more than %d%% of the pods are restarted by liveness within %v; held for at most %v", g.Share,
+			g.Window, g.ReleaseAfter)
 	}
 	d.line(0, "Restart Guard", guard)
 }

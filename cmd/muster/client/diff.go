@@ -76,7 +76,9 @@ func runDiff(ctx context.Context, o *options, d applyFlags) error {
 			return err
 		}
 		all := make([]comparison, len(objects))
-		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome { return objects[i].compare(ctx, c, d.replace, &all[i]) }, func(i int, r outcome) bool {
+		inOrder(len(objects), maxConcurrentWrites, func(i int) outcome {
+			return objects[i].compare(ctx, c, d.replace, &all[i])
+		}, func(i int, r outcome) bool {
 			failed = o.printProblems(&objects[i], r) || failed
 			return ctx.Err() == nil
 		})

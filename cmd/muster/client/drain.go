@@ -221,7 +221,8 @@ func (d *drain) checkEmptyDirs(ctx context.Context) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return fmt.Errorf("node/%s is not drained: cannot evict pods with local storage (use --delete-emptydir-data to override): %s", d.node, strings.Join(names, ", "))
+	return fmt.Errorf("node/%s is not drained: cannot evict pods with local storage (use --delete-emptydir-data to override): %s", d.node,
+		strings.Join(names, ", "))
 }
 
 // evictAll runs one round. It prints the pods that have left since the last round and tries to evict the others.
@@ -264,7 +265,8 @@ func (d *drain) markGone(uid string) {
 
 func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	m, name := p.GetMeta(), fullName(p)
-	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node, ValidateOnly: d.flags.dryRun != "none"}
+	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node,
+		ValidateOnly: d.flags.dryRun != "none"}
 	if d.flags.grace >= 0 {
 		req.Grace = durationpb.New(time.Duration(d.flags.grace) * time.Second)
 	}

@@ -39,7 +39,8 @@ func edit[M kind.Message](ctx context.Context, c *client, t objectRef, change fu
 
 // changeDeployment reads a Deployment, calls change on it and writes it. It retries after a revision conflict. changed is false
 // if the stored Deployment stays the same.
-func changeDeployment(ctx context.Context, o *options, c *client, name string, change func(*musterv1.Deployment) error) (changed bool, err error) {
+func changeDeployment(ctx context.Context, o *options, c *client, name string,
+	change func(*musterv1.Deployment) error) (changed bool, err error) {
 	r, err := edit(ctx, c, objectRef{deploymentKind, o.namespace, name}, func(d *musterv1.Deployment) error {
 		before := proto.CloneOf(d)
 		if err := change(d); err != nil || !proto.Equal(before, d) {

@@ -41,7 +41,8 @@ func isImmutableError(err error) bool {
 
 // retryable reports whether err is a temporary failure of a read or watch.
 func retryable(err error) bool {
-	return errors.Is(err, io.EOF) || isCode(err, codes.Unavailable) || slices.Contains([]string{"WATCH_TOO_SLOW", "REVISION_COMPACTED"}, reason.Of(err))
+	return errors.Is(err, io.EOF) || isCode(err, codes.Unavailable) ||
+		slices.Contains([]string{"WATCH_TOO_SLOW", "REVISION_COMPACTED"}, reason.Of(err))
 }
 
 // reportedIf returns [cli.ErrReported] if failed is true, and otherwise nil.

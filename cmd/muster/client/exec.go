@@ -80,7 +80,8 @@ func (o *options) exec(ctx context.Context, c *client, start *musterv1.ExecStart
 		return o.execError(ctx, c, start, err)
 	}
 	if start.GetContainer() == "" {
-		if p, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()}); err == nil && len(p.GetPod().GetSpec().GetContainers()) > 1 {
+		p, err := c.pods.GetPod(ctx, &musterv1.GetPodRequest{Namespace: start.GetNamespace(), Name: start.GetName()})
+		if err == nil && len(p.GetPod().GetSpec().GetContainers()) > 1 {
 			fmt.Fprintf(o.env.Stderr, "using container %s; select another with -c\n", first.GetContainer())
 		}
 	}

@@ -170,7 +170,8 @@ type tokenJSON struct {
 }
 
 func tokenValue(t *musterv1.Token) tokenJSON {
-	return tokenJSON{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), timeText(t.GetExpireTime()), timeText(t.GetCreateTime()), t.GetUsesLeft()}
+	return tokenJSON{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), timeText(t.GetExpireTime()),
+		timeText(t.GetCreateTime()), t.GetUsesLeft()}
 }
 
 type statusJSON struct {

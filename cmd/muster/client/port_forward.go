@@ -152,7 +152,8 @@ func (o *options) resolveForward(ctx context.Context, c *client, t objectName, p
 }
 
 // pickPod returns a running pod of a Deployment or Service. It prefers a ready pod.
-func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string, selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
+func (o *options) pickPod(ctx context.Context, c *client, t objectName, selector string,
+	selected func(*musterv1.Pod) bool) (best *musterv1.Pod, err error) {
 	pods, _, err := listPods(ctx, c, kind.Request{Namespace: o.namespace, LabelSelector: selector})
 	if err != nil {
 		return nil, err
@@ -198,7 +199,9 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 }
 
 func isReady(p *musterv1.Pod) bool {
-	return slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool { return c.GetType() == "Ready" && c.GetStatus() == "True" })
+	return slices.ContainsFunc(p.GetStatus().GetConditions(), func(c *musterv1.Condition) bool {
+		return c.GetType() == "Ready" && c.GetStatus() == "True"
+	})
 }
 
 // checkRunning returns an error unless the pod's phase is Running.
@@ -228,7 +231,8 @@ func remotePort(p *musterv1.Pod, remote string) (int, error) {
 			}
 		}
 	}
-	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; you can also use a number", p.GetMeta().GetName(), remote, display.OrNone(strings.Join(names, ", ")))
+	return 0, fmt.Errorf("pod/%s has no port named %q: it has %s; you can also use a number", p.GetMeta().GetName(), remote,
+		display.OrNone(strings.Join(names, ", ")))
 }
 
 // forward serves the local ports. It returns nil when ctx is canceled, and an error when it finds that the pod is gone.
@@ -361,7 +365,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 		return err
 	}
 	start := &musterv1.PortForwardStart{Namespace: f.namespace, Name: f.pod, Port: int32(port)}
-	if err := stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
+	err = stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Start{Start: start}})
+	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	if _, err := stream.Recv(); err != nil { // fails if the agent cannot connect to the pod

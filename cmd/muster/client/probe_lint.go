@@ -162,7 +162,8 @@ func (o *options) warnOfProbes(x *object) {
 	found := slices.DeleteFunc(x.lint(), func(f probelint.Warning) bool { return f.Rule == "no-liveness" })
 	for i, f := range found {
 		if i == maxProbeWarnings {
-			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i, strings.SplitN(x.source, ":document", 2)[0])
+			fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %d more: muster probe lint -f %s\n", x.source, x.ref(), len(found)-i,
+				strings.SplitN(x.source, ":document", 2)[0])
 			break
 		}
 		fmt.Fprintf(o.env.Stderr, "%s: %s: warning: %s\n", x.source, x.ref(), oneLine(f.String()))

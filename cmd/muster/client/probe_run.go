@@ -99,7 +99,8 @@ func runProbes(ctx context.Context, o *options, r probeRunFlags) error {
 		}
 		for _, c := range pod.Spec.AllContainers() {
 			for _, kind := range spec.ProbeKinds {
-				if p := runner.ExpandProbe(c, kind); p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || r.kind == kind.String()) {
+				p := runner.ExpandProbe(c, kind)
+				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || r.kind == kind.String()) {
 					trials = append(trials, trial{x.ref(), pod, c, kind, p})
 				}
 			}
@@ -163,7 +164,8 @@ func (o *options) runTrials(ctx context.Context, trials []trial, host string, he
 	warned := false
 	for _, t := range trials {
 		if t.probe.Exec != nil && !here {
-			fmt.Fprintf(o.env.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object, t.container.Name, t.kind, host)
+			fmt.Fprintf(o.env.Stderr, "%s %s %s: skipped: exec probes run locally, and %s is another machine\n", t.object,
+				t.container.Name, t.kind, host)
 			continue
 		}
 		local := probe.Local{Dir: "/"}
@@ -204,7 +206,8 @@ func (o *options) local(t trial, host string) probe.Local {
 		return value, ok
 	})
 	for _, name := range missing {
-		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object, t.container.Name, t.kind, name)
+		fmt.Fprintf(o.env.Stderr, "%s %s %s: variable %s is not set: its value is known on a node only\n", t.object,
+			t.container.Name, t.kind, name)
 	}
 	dir := cmp.Or(t.container.WorkingDir, "/")
 	return probe.Local{Env: env, Dir: dir}

@@ -53,9 +53,10 @@ func rolloutCommand(o *options) *cobra.Command {
 		})
 	}
 	watch, pinned, shown, to := true, int64(0), int64(0), int64(0)
-	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline", func(ctx context.Context, c *client, name string) error {
-		return rolloutStatus(ctx, o, c, name, watch, pinned)
-	})
+	status := verb("status", "Wait for a rollout to finish; fail if it exceeds its deadline",
+		func(ctx context.Context, c *client, name string) error {
+			return rolloutStatus(ctx, o, c, name, watch, pinned)
+		})
 	status.Flags().BoolVarP(&watch, "watch", "w", true, "wait until the rollout finishes; if false, print the current status")
 	status.Flags().Int64Var(&pinned, "revision", 0, "fail if another revision is rolling out; 0 follows the latest revision")
 	history := verb("history", "List the revisions of a Deployment's template", func(ctx context.Context, c *client, name string) error {
@@ -106,7 +107,8 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 	}
 	for _, c := range s.GetConditions() {
 		if c.GetType() == "Progressing" && c.GetReason() == "ProgressDeadlineExceeded" {
-			return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: see "muster describe deployment %s" and its pods`, name, name)
+			return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: see "muster describe deployment %s" and its pods`,
+				name, name)
 		}
 	}
 	const waiting = "Waiting for deployment %q rollout to finish: "
@@ -116,7 +118,8 @@ func rolloutProgress(d *musterv1.Deployment) (text string, done bool, err error)
 	case s.GetReplicas() > s.GetUpdatedReplicas():
 		return fmt.Sprintf(waiting+"%d old replicas are pending termination...", name, s.GetReplicas()-s.GetUpdatedReplicas()), false, nil
 	case s.GetAvailableReplicas() < s.GetUpdatedReplicas():
-		return fmt.Sprintf(waiting+"%d of %d updated replicas are available...", name, s.GetAvailableReplicas(), s.GetUpdatedReplicas()), false, nil
+		return fmt.Sprintf(waiting+"%d of %d updated replicas are available...", name, s.GetAvailableReplicas(), s.GetUpdatedReplicas()),
+			false, nil
 	}
 	return fmt.Sprintf("deployment %q successfully rolled out", name), true, nil
 }

@@ -122,8 +122,8 @@ Pods that are not in the snapshot are stopped.`,
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(o.env.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0], s.Records, s.Revision,
-				s.Time.Format(time.RFC3339), state.Generation)
+			fmt.Fprintf(o.env.Stdout, "%s restored from %s: %d records of revision %d, taken %s; generation %d\n", dir, args[0],
+				s.Records, s.Revision, s.Time.Format(time.RFC3339), state.Generation)
 			fmt.Fprintf(o.env.Stderr, "next: stop the old coordinator, then run \"muster coordinator --data-dir %s\" with the same --listen\n", dir)
 			return nil
 		},
@@ -137,7 +137,8 @@ Pods that are not in the snapshot are stopped.`,
 func snapshotValue(s *snapshot.Summary) any {
 	return map[string]any{
 		"format": s.Format, "muster": s.Muster, "cluster": s.Cluster, "generation": s.Generation, "revision": s.Revision,
-		"time": s.Time.Format(time.RFC3339Nano), "records": s.Records, "bytes": s.Bytes, "kinds": s.Families, "sha256": hex.EncodeToString(s.SHA256[:]),
+		"time": s.Time.Format(time.RFC3339Nano), "records": s.Records, "bytes": s.Bytes, "kinds": s.Families,
+		"sha256": hex.EncodeToString(s.SHA256[:]),
 	}
 }
 

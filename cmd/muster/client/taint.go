@@ -74,7 +74,8 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 			return nil, nil, err
 		}
 		for _, other := range changes {
-			if other.Key == change.Key && (other.Effect == change.Effect || other.remove && other.Effect == "" || change.remove && change.Effect == "") {
+			if other.Key == change.Key &&
+				(other.Effect == change.Effect || other.remove && other.Effect == "" || change.remove && change.Effect == "") {
 				return nil, nil, cli.Usagef("%s: conflicts with another argument for the same taint", a)
 			}
 		}

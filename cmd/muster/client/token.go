@@ -82,7 +82,8 @@ func (o *options) listTokens(ctx context.Context, c *client, _ []string) error {
 		if d := time.Until(t.GetExpireTime().AsTime()); d > 0 {
 			left = display.Duration(d)
 		}
-		rows = append(rows, []string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
+		rows = append(rows,
+			[]string{t.GetId(), display.EnumWord(t.GetRole().String(), "ROLE_"), fmt.Sprint(t.GetUsesLeft()), left, display.Age(t.GetCreateTime())})
 	}
 	return table(o.printer.out, []string{"ID", "ROLE", "USES LEFT", "EXPIRES IN", "AGE"}, rows)
 }

@@ -175,7 +175,8 @@ SUPERVISORS are muster's share. PROBES counts the attempts of the last 15 second
 
 func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name string) error {
 	nodes, err := pages(func(token string) ([]*musterv1.NodeUsage, string, error) {
-		r, err := c.usages.ListNodeUsages(ctx, &musterv1.ListNodeUsagesRequest{LabelSelector: o.selector, Name: name, PageSize: pageSize, PageToken: token})
+		r, err := c.usages.ListNodeUsages(ctx,
+			&musterv1.ListNodeUsagesRequest{LabelSelector: o.selector, Name: name, PageSize: pageSize, PageToken: token})
 		return r.GetNodes(), r.GetNextPageToken(), err
 	})
 	if err != nil {
@@ -201,7 +202,8 @@ func topNodes(ctx context.Context, o *options, c *client, t *topFlags, name stri
 		})
 	}
 	return table(o.env.Stdout, []string{
-		"NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)", "PODS", "AGENT(cores)", "AGENT(bytes)", "SUPERVISORS(cores)", "PROBES(late)",
+		"NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)", "PODS", "AGENT(cores)", "AGENT(bytes)",
+		"SUPERVISORS(cores)", "PROBES(late)",
 	}, rows)
 }
 
@@ -276,7 +278,8 @@ func topProbes(ctx context.Context, o *options, c *client, _ *topFlags, name str
 		case p.LimitShare != nil:
 			share = fmt.Sprintf("%.1f%%", p.GetLimitShare()*100)
 		}
-		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), attempts, attempt, minute, share)
+		row := o.namespacedRow(p.GetPod().GetNamespace(), p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(),
+			attempts, attempt, minute, share)
 		rows = append(rows, row)
 	}
 	return table(o.env.Stdout, header, rows)

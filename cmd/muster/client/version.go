@@ -38,7 +38,8 @@ func runVersion(ctx context.Context, o *options, clientOnly bool) (err error) {
 		})
 	}
 	if o.printer.format != "table" {
-		v := map[string]any{"client": map[string]string{"version": version.Version, "go": runtime.Version(), "platform": runtime.GOOS + "/" + runtime.GOARCH}}
+		v := map[string]any{"client": map[string]string{"version": version.Version, "go": runtime.Version(),
+			"platform": runtime.GOOS + "/" + runtime.GOARCH}}
 		if server != "" {
 			v["server"] = map[string]string{"version": server}
 		}

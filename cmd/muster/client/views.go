@@ -24,8 +24,9 @@ var memberKind = &objectType{
 
 func memberItem(m *musterv1.Member) item {
 	return item{
-		name:  m.GetName(),
-		cells: []string{m.GetName(), m.GetState(), m.GetRole(), display.OrNone(m.GetAddress()), display.Age(m.GetSince()), display.OrNone(m.GetBootId())},
+		name: m.GetName(),
+		cells: []string{m.GetName(), m.GetState(), m.GetRole(), display.OrNone(m.GetAddress()), display.Age(m.GetSince()),
+			display.OrNone(m.GetBootId())},
 		value: func() any { return memberValue(m) },
 	}
 }
@@ -64,8 +65,8 @@ func probeItem(p *musterv1.ProbeState) item {
 	return item{
 		namespace: p.GetPod().GetNamespace(), name: p.GetPod().GetName(), uid: p.GetPod().GetUid(),
 		cells: []string{
-			p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), probeResult(p.GetVerdict()), display.Age(p.GetSince()),
-			fmt.Sprint(p.GetRunLength()), p.GetPeriod().AsDuration().String(), display.OrNone(p.GetNode()), probeLast(p),
+			p.GetPod().GetName(), p.GetContainer(), probeKindName(p.GetKind()), p.GetHandler(), probeResult(p.GetVerdict()),
+			display.Age(p.GetSince()), fmt.Sprint(p.GetRunLength()), p.GetPeriod().AsDuration().String(), display.OrNone(p.GetNode()), probeLast(p),
 		},
 		value: func() any { return probeValue(p) },
 	}
@@ -90,8 +91,9 @@ func probeLast(p *musterv1.ProbeState) string {
 var failoverKind = &objectType{
 	title: "Failover", singular: "failover", plural: "failovers", short: []string{"fo"}, namespaced: true,
 	columns: []kind.Column{
-		{Name: "POD"}, {Name: "CLASS"}, {Name: "FROM"}, {Name: "TO"}, {Name: "CAUSE"}, {Name: "DETECT"}, {Name: "CONFIRM"}, {Name: "FENCE"}, {Name: "PLACE"},
-		{Name: "DELIVER"}, {Name: "START"}, {Name: "READY"}, {Name: "TOTAL"}, {Name: "AGE"}, {Name: "ID", Wide: true},
+		{Name: "POD"}, {Name: "CLASS"}, {Name: "FROM"}, {Name: "TO"}, {Name: "CAUSE"}, {Name: "DETECT"}, {Name: "CONFIRM"},
+		{Name: "FENCE"}, {Name: "PLACE"}, {Name: "DELIVER"}, {Name: "START"}, {Name: "READY"}, {Name: "TOTAL"}, {Name: "AGE"},
+		{Name: "ID", Wide: true},
 	},
 	listFunc: func(ctx context.Context, c *client, q query) ([]item, int64, error) {
 		r, err := c.cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{Namespace: q.namespace, Pod: q.name})

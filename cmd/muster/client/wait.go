@@ -194,7 +194,9 @@ type waitGroup struct {
 }
 
 // waitGroups resolves the arguments into one group per kind. order lists the objects in argument order.
-func (o *options) waitGroups(ctx context.Context, c *client, w *waitSpec, objects []objectName) (groups []*waitGroup, order []objectRef, err error) {
+func (o *options) waitGroups(
+	ctx context.Context, c *client, w *waitSpec, objects []objectName,
+) (groups []*waitGroup, order []objectRef, err error) {
 	byKind := map[*objectType]*waitGroup{}
 	for _, obj := range objects {
 		q, err := o.query(obj.kind, getFlags{})

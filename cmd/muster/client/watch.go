@@ -177,7 +177,8 @@ func follow(ctx context.Context, c *client, k *objectType, q query, handle func(
 }
 
 // followOnce runs one watch call and returns how long it was open. The error is nil if handle returned true.
-func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64, handle func(change) (bool, error)) (open time.Duration, err error) {
+func followOnce(ctx context.Context, c *client, k *objectType, q query, revision int64,
+	handle func(change) (bool, error)) (open time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	next, err := k.watch(ctx, c, q, revision)

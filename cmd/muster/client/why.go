@@ -93,7 +93,8 @@ func diagnosisValue(s *musterv1.PodStory) any {
 	steps := []manifest.JSON{}
 	for _, step := range s.GetSteps() {
 		f := manifest.WithOptional(
-			manifest.JSON{"time": timeText(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"), "text": step.GetText()},
+			manifest.JSON{"time": timeText(step.GetTime()), "kind": display.EnumWord(step.GetKind().String(), "STORY_STEP_KIND_"),
+				"text": step.GetText()},
 			manifest.JSON{"container": step.GetContainer(), "phase": step.GetPhase(), "attempt": attemptValue(step.GetAttempt())})
 		if t := step.GetTerminated(); t != nil {
 			f["terminated"] = terminatedValue(t)
@@ -105,7 +106,8 @@ func diagnosisValue(s *musterv1.PodStory) any {
 	}
 	return manifest.JSON{
 		"pod":  podRefValue(s.GetPod()),
-		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(), "since": timeText(s.GetSince()),
-		"time": timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
+		"node": s.GetNode(), "kind": display.EnumWord(s.GetKind().String(), "STORY_KIND_"), "summary": s.GetSummary(),
+		"since": timeText(s.GetSince()),
+		"time":  timeText(s.GetTime()), "from_agent": s.GetFromAgent(), "steps": steps, "notes": append([]string{}, s.GetNotes()...),
 	}
 }
