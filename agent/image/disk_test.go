@@ -39,7 +39,7 @@ func sizedImage(t *testing.T, name string, percent int) v1.Image {
 	return imageOf(t, name+strings.Repeat("x", percent*smallDiskPercent))
 }
 
-// fillTo fills the small disk with a file that is no image.
+// fillTo fills the small disk with a file outside the store.
 func fillTo(s *Store, percent float64) {
 	filler := filepath.Join(s.cfg.Dir, "filler")
 	os.Remove(filler)
@@ -159,7 +159,7 @@ func TestKillAtAnyMomentLeavesNoPartialImage(t *testing.T) {
 		eventually(t, "the child process ends", func() bool { return !hasProcessIn(s.layersDir) })
 
 		s = must(New(s.cfg))
-		equal(t, "files", treeOf(t, s, pullImage(t, s, ref).ID), want) // the pull reuses all that the store trusts
+		equal(t, "files", treeOf(t, s, pullImage(t, s, ref).ID), want) // the pull reuses existing layers, so a partial layer would show here
 		check(t, s.Remove(t.Context(), ref))
 		wantEmpty(t, s)
 	}

@@ -106,7 +106,7 @@ func TestImportDirectoryLoadsEachVersionOnce(t *testing.T) {
 
 	data := imagetest.Archive(t, "app:1", imageOf(t, "app"))
 	write("app.tar", data[:600])
-	scan(2) // a short pause of the copy
+	scan(2) // simulate a copy that pauses briefly
 	write("app.tar", data[:1200])
 	scan(2*retryScans, "ImageImportFailed")
 	write("app.tar", data)

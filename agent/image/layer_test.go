@@ -23,7 +23,7 @@ import (
 
 func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(data, nil) }
 
-// The expected trees follow from layer.md of the OCI image specification. Where it is silent, they follow docs/images.md.
+// The expected trees follow layer.md of the OCI image specification, and docs/images.md for cases that it does not specify.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 	t.Parallel()
 	const gone = ""
@@ -126,7 +126,7 @@ func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 	wantEmpty(t, s)
 }
 
-func TestOrdinaryUserGetsTheSameFiles(t *testing.T) {
+func TestNonRootUserGetsTheSameFiles(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("all tests run as an ordinary user already")
 	}

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// roleVariable selects the job of a copy of the test binary.
+// roleVariable is the environment variable that selects what a re-executed test binary does.
 const roleVariable = "IMAGE_TEST_ROLE"
 
 func TestMain(m *testing.M) {

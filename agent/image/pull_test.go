@@ -50,7 +50,7 @@ func answer(reg *imagetest.Registry, suffix string, body []byte) {
 	})
 }
 
-// mislabelled is a layer that claims another's diff ID.
+// mislabelled is a layer that reports the diff ID of another layer.
 type mislabelled struct {
 	v1.Layer
 	other v1.Layer
@@ -126,7 +126,7 @@ func TestEveryDigestIsVerified(t *testing.T) {
 	s, reg, img := newStore(t), imagetest.NewRegistry(t), imageOf(t, "base", "top")
 	reg.Push(t, "app:1", img)
 	layer := must(io.ReadAll(must(must(img.Layers())[1].Compressed())))
-	layer[4]++ // the time in the gzip header, so the diff ID still matches
+	layer[4]++ // change the time in the gzip header, so that the diff ID still matches
 	for digest, body := range map[string][]byte{
 		must(img.Digest()).String():     append(must(img.RawManifest()), ' '),
 		must(img.ConfigName()).String(): append(must(img.RawConfigFile()), ' '),

@@ -231,7 +231,7 @@ func TestMirrorsAreTriedInOrderBeforeTheRegistry(t *testing.T) {
 		"[host.'GOOD']\ncapabilities = ['pull']":           "served /v2/app/manifests/" + digest,
 		"[host.'GOOD'.header]\nx-key = ['k']":              `key="k"`,
 		"[host.'EMPTY']\n[host.'http://127.0.0.1:1']":      "origin",
-		"[host.'LOCKED']":                   "origin", // the registry's password is not for a mirror
+		"[host.'LOCKED']":                   "origin", // the registry's password must not be sent to a mirror
 		"server = 'EMPTY'\n[host.'LOCKED']": "(404 Not Found); mirror " + locked + ": unauthorized",
 	} {
 		expect(t, Config{HostsDir: writeFiles(t, host+"/hosts.toml", hosts.Replace(text))}, host, want, secret(host, "right"))
