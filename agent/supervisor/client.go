@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -51,13 +52,13 @@ func (c *Client) call(ctx context.Context, kind byte, req []byte) (frame, error)
 
 // roundTrip sends a request and reads the response. If ctx is cancelled, the connection becomes unusable.
 func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req []byte) (frame, error) {
+	if len(req) > MaxFrame {
+		return frame{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
+	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := writeFrame(conn, kind, req); err != nil {
-		if ctx.Err() != nil {
-			return frame{}, ctx.Err()
-		}
-		return frame{}, err
+		return frame{}, cmp.Or(ctx.Err(), err)
 	}
 	return readResponse(ctx, conn, in)
 }
@@ -68,10 +69,7 @@ func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, erro
 	defer stop()
 	f, err := readFrame(in)
 	if err != nil {
-		if ctx.Err() != nil {
-			return frame{}, ctx.Err()
-		}
-		return frame{}, err
+		return frame{}, cmp.Or(ctx.Err(), err)
 	}
 	if f.version < OldestVersion || f.version > Version+2 {
 		return frame{}, ErrVersion
@@ -92,37 +90,24 @@ func (c *Client) State(ctx context.Context) (State, error) {
 		return State{}, err
 	}
 	st := State{Version: int(f.version)}
-	return st, st.decode(f.body)
+	return st, unmarshal(f.body, &st)
 }
 
 // Start starts a new instance of a container and waits until its command is running. It fails with CodeCannotStart if the command
 // cannot be executed.
 func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, error) {
-	var w body
-	cfg.encode(&w)
-	if len(w.b) > MaxFrame {
-		return ContainerRecord{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
-	}
-	f, err := c.call(ctx, reqStart, w.b)
+	f, err := c.call(ctx, reqStart, marshal(&cfg))
 	if err != nil {
 		return ContainerRecord{}, err
 	}
 	var rec ContainerRecord
-	return rec, rec.decode(f.body)
-}
-
-func encodeTarget(name, instance string, grace time.Duration) []byte {
-	var w body
-	w.str(1, name)
-	w.str(2, instance)
-	w.int(3, int64(grace))
-	return w.b
+	return rec, unmarshal(f.body, &rec)
 }
 
 // Stop sends the stop signal, kills the instance after grace, and waits until all its processes have exited. If ctx is cancelled,
 // the supervisor still completes the stop.
 func (c *Client) Stop(ctx context.Context, name, instance string, grace time.Duration) error {
-	_, err := c.call(ctx, reqStop, encodeTarget(name, instance, grace))
+	_, err := c.call(ctx, reqStop, marshal(&instanceRequest{name, instance, grace}))
 	return err
 }
 
@@ -154,7 +139,7 @@ func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 			return errFrame
 		}
 		st := State{Version: int(f.version)}
-		if err := st.decode(f.body); err != nil {
+		if err := unmarshal(f.body, &st); err != nil {
 			return err
 		}
 		changed(st)
@@ -173,7 +158,7 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 	if err != nil {
 		return nil, err
 	}
-	if _, err := roundTrip(ctx, conn, conn, reqAttach, encodeTarget(name, instance, 0)); err != nil {
+	if _, err := roundTrip(ctx, conn, conn, reqAttach, marshal(&instanceRequest{name: name, instance: instance})); err != nil {
 		conn.Close()
 		return nil, err
 	}
@@ -182,17 +167,12 @@ func (c *Client) Attach(ctx context.Context, name, instance string) (*ExecConn, 
 
 // Exec runs a command and waits for it to exit. After any error other than an *Error, the caller must close the connection.
 func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error) {
-	var w body
-	req.encode(&w)
-	if len(w.b) > MaxFrame {
-		return ExecReply{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
-	}
-	f, err := roundTrip(ctx, e.conn, e.in, reqExec, w.b)
+	f, err := roundTrip(ctx, e.conn, e.in, reqExec, marshal(&req))
 	if err != nil {
 		return ExecReply{}, err
 	}
 	var r ExecReply
-	return r, r.decode(f.body)
+	return r, unmarshal(f.body, &r)
 }
 
 // Close closes the connection, which kills the command if it is still running.

@@ -45,16 +45,11 @@ type initConfig struct {
 	slack int
 }
 
-func (c *initConfig) encode() []byte {
-	var w body
-	w.nested(1, c.StartConfig.encode)
-	w.str(2, string(c.isolation))
-	w.str(3, c.hostname)
-	w.str(4, c.workDir)
-	w.str(5, c.temp)
-	w.int(6, int64(c.slack))
-	w.int(7, int64(c.pids))
-	return w.b
+func (c *initConfig) fields() []any {
+	return []any{
+		1: &c.StartConfig, 2: (*string)(&c.isolation), 3: &c.hostname, 4: &c.workDir, 5: &c.temp,
+		6: &c.slack, 7: (*int)(&c.pids),
+	}
 }
 
 // read decodes the file at initConfFD.
@@ -67,32 +62,7 @@ func (c *initConfig) read() error {
 	if _, err := unix.Pread(initConfFD, b, 0); err != nil {
 		return os.NewSyscallError("read config", err)
 	}
-	return c.decode(b)
-}
-
-func (c *initConfig) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			if err := c.StartConfig.decode(f.val); err != nil {
-				return err
-			}
-		case 2:
-			c.isolation = Isolation(f.str())
-		case 3:
-			c.hostname = f.str()
-		case 4:
-			c.workDir = f.str()
-		case 5:
-			c.temp = f.str()
-		case 6:
-			c.slack = int(f.int())
-		case 7:
-			c.pids = pidNamespace(f.int())
-		}
-	}
-	return f.err
+	return unmarshal(b, c)
 }
 
 type exitStatus struct {

@@ -159,7 +159,7 @@ func (p *execServer) serve(fd int) {
 			return
 		}
 		var req ExecRequest
-		if err = req.decode(f.body); err == nil {
+		if err = unmarshal(f.body, &req); err == nil {
 			var reply ExecReply
 			switch f.kind {
 			case reqExec:
@@ -170,9 +170,7 @@ func (p *execServer) serve(fd int) {
 				err = newError(CodeUnsupported, "unknown request "+strconv.Itoa(int(f.kind)))
 			}
 			if err == nil {
-				var w body
-				reply.encode(&w)
-				if writeFrame(conn, msgOK, w.b) != nil {
+				if writeFrame(conn, msgOK, marshal(&reply)) != nil {
 					return
 				}
 				continue
@@ -348,7 +346,7 @@ func (c *capture) open(limit int) error {
 	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
 		return os.NewSyscallError("pipe", err)
 	}
-	c.r, c.w, c.limit = fds[0], fds[1], limit
+	c.r, c.w, c.limit = fds[0], fds[1], min(limit, MaxOutput)
 	unix.SetNonblock(c.r, true) // the write end stays blocking
 	return nil
 }

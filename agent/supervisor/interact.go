@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"os"
@@ -26,20 +25,13 @@ func (p *execServer) interact(req *ExecRequest, conn *os.File, connFD int) (Exec
 	if err != nil {
 		return ExecReply{}, err
 	}
-	held := files[:]
-	defer func() {
-		for _, fd := range held {
-			unix.Close(fd)
-		}
-	}()
 	run := execProcess{marker: p.newMarker(), pidfd: -1, conn: connFD, timeout: req.Timeout}
 	sys := &syscall.SysProcAttr{Setsid: true, Setctty: req.TTY, PidFD: &run.pidfd}
 	env := mergeEnv(p.conf.Env, append(slices.Clip(req.Env), run.marker))
 	run.pid, err = p.fork(req.Argv, env, [3]uintptr{uintptr(files[0]), uintptr(files[1]), uintptr(files[2])}, sys)
-	for _, fd := range held {
+	for _, fd := range files {
 		unix.Close(fd) // so that the client sees EOF when the command exits
 	}
-	held = nil
 	if err != nil {
 		return ExecReply{}, newError(CodeCannotStart, err.Error())
 	}
@@ -84,12 +76,7 @@ func receiveStreams(conn *os.File) (files [numStreams]int, err error) {
 // Interact runs a command with files as its standard streams and waits for it to exit. It calls started after sending the
 // descriptors. The caller must close files and the connection, which cannot be reused.
 func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStreams]*os.File, started func()) (ExecReply, error) {
-	var w body
-	req.encode(&w)
-	if len(w.b) > MaxFrame {
-		return ExecReply{}, newError(CodeCannotStart, "command and environment take more than "+strconv.Itoa(MaxFrame)+" bytes")
-	}
-	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, w.b); err != nil {
+	if _, err := roundTrip(ctx, e.conn, e.in, reqInteract, marshal(&req)); err != nil {
 		var refused *Error
 		if errors.As(err, &refused) && refused.Code == CodeUnsupported {
 			return ExecReply{}, newError(CodeUnsupported, "the pod was started by an older version of muster: recreate the pod and try again")
@@ -109,5 +96,5 @@ func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStre
 		return ExecReply{}, err
 	}
 	var r ExecReply
-	return r, r.decode(bytes.Clone(f.body))
+	return r, unmarshal(f.body, &r)
 }

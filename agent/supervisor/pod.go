@@ -307,17 +307,16 @@ func (p *pod) serve(c *net.UnixConn) {
 		if err != nil {
 			return
 		}
-		var w body
+		var reply []byte
 		switch f.kind {
 		case reqState:
-			st := p.state()
-			st.encode(&w)
+			reply = marshal(p.state())
 		case reqStart:
 			var cfg StartConfig
-			if err = cfg.decode(f.body); err == nil {
+			if err = unmarshal(f.body, &cfg); err == nil {
 				var rec ContainerRecord
 				if rec, err = p.start(cfg); err == nil {
-					rec.encode(&w)
+					reply = marshal(&rec)
 				}
 			}
 		case reqStop:
@@ -339,7 +338,7 @@ func (p *pod) serve(c *net.UnixConn) {
 		if err != nil {
 			err = writeFrame(c, msgError, errorBody(err))
 		} else {
-			err = writeFrame(c, msgOK, w.b)
+			err = writeFrame(c, msgOK, reply)
 		}
 		if err != nil {
 			return
@@ -347,10 +346,10 @@ func (p *pod) serve(c *net.UnixConn) {
 	}
 }
 
-func (p *pod) state() State {
+func (p *pod) state() *State {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	st := State{Fenced: p.fenced, Changes: p.changes}
+	st := &State{Fenced: p.fenced, Changes: p.changes}
 	if p.fence != nil {
 		st.Fence = p.rec.fenceKind()
 	}
@@ -392,10 +391,7 @@ func (p *pod) watch(c *net.UnixConn) {
 	for {
 		select {
 		case <-w:
-			var b body
-			st := p.state()
-			st.encode(&b)
-			if writeFrame(c, msgChanged, b.b) != nil {
+			if writeFrame(c, msgChanged, marshal(p.state())) != nil {
 				return
 			}
 		case <-gone:
@@ -543,7 +539,7 @@ func (in *instance) launch(cfg StartConfig) error {
 		return os.NewSyscallError("memfd_create", err)
 	}
 	opened = append(opened, conffd)
-	if err := writeAll(conffd, conf.encode()); err != nil {
+	if err := writeAll(conffd, marshal(conf)); err != nil {
 		return err
 	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
@@ -836,38 +832,22 @@ func (in *instance) killLocked() {
 	}
 }
 
-func (p *pod) find(name, inst string) (*instance, error) {
+// find decodes an instanceRequest and returns the instance that it names.
+func (p *pod) find(body []byte) (in *instance, req instanceRequest, err error) {
+	if err := unmarshal(body, &req); err != nil {
+		return nil, req, err
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	in := p.newest[name]
-	if in == nil || in.rec.Instance != inst {
-		return nil, newError(CodeNotFound, "no instance "+inst+" of container "+name)
+	if in = p.newest[req.name]; in == nil || in.rec.Instance != req.instance {
+		return nil, req, newError(CodeNotFound, "no instance "+req.instance+" of container "+req.name)
 	}
-	return in, nil
-}
-
-func decodeTarget(b []byte) (name, inst string, grace time.Duration, err error) {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			name = f.str()
-		case 2:
-			inst = f.str()
-		case 3:
-			grace = time.Duration(f.int())
-		}
-	}
-	return name, inst, grace, f.err
+	return in, req, nil
 }
 
 // stop handles reqStop. Each concurrent call has a separate timer, so the earliest deadline wins.
 func (p *pod) stop(b []byte) error {
-	name, inst, grace, err := decodeTarget(b)
-	if err != nil {
-		return err
-	}
-	in, err := p.find(name, inst)
+	in, req, err := p.find(b)
 	if err != nil {
 		return err
 	}
@@ -876,9 +856,9 @@ func (p *pod) stop(b []byte) error {
 		return nil
 	default:
 	}
-	if grace > 0 {
+	if req.grace > 0 {
 		in.term()
-		timer := time.NewTimer(grace)
+		timer := time.NewTimer(req.grace)
 		defer timer.Stop()
 		select {
 		case <-in.done:
@@ -917,11 +897,7 @@ func (p *pod) remove() {
 
 // attach passes the connection to the instance's exec server. If the instance is still starting, attach waits for it.
 func (p *pod) attach(b []byte, c *net.UnixConn) error {
-	name, inst, _, err := decodeTarget(b)
-	if err != nil {
-		return err
-	}
-	in, err := p.find(name, inst)
+	in, req, err := p.find(b)
 	if err != nil {
 		return err
 	}
@@ -931,11 +907,11 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 	}
 	select {
 	case <-in.done:
-		return newError(CodeNotRunning, "container "+name+" has ended")
+		return newError(CodeNotRunning, "container "+req.name+" has ended")
 	default:
 	}
 	if in.startErr != nil { // in.ctl may be nil
-		return newError(CodeNotRunning, "container "+name+" did not start")
+		return newError(CodeNotRunning, "container "+req.name+" did not start")
 	}
 	rc, err := c.SyscallConn()
 	if err != nil {
@@ -958,7 +934,7 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 		return newError(CodeTimeout, "the container's exec server does not answer")
 	}
 	if serr != nil {
-		return newError(CodeNotRunning, "container "+name+" has ended")
+		return newError(CodeNotRunning, "container "+req.name+" has ended")
 	}
 	return nil
 }

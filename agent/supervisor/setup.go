@@ -1,6 +1,7 @@
 package supervisor
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"os"
@@ -208,7 +209,8 @@ func (c *initConfig) installSeccomp(child *syscallList) error {
 	case c.isolation == IsolationNone && os.Geteuid() != 0 && !c.NoNewPrivileges:
 		return errors.New("seccomp: an agent without mount namespaces can set a filter only with allowPrivilegeEscalation: false")
 	}
-	filter := &unix.SockFprog{Len: uint16(len(c.Seccomp) / size), Filter: (*unix.SockFilter)(unsafe.Pointer(&c.Seccomp[0]))}
+	program := bytes.Clone(c.Seccomp) // the decoded slice is not aligned
+	filter := &unix.SockFprog{Len: uint16(len(c.Seccomp) / size), Filter: (*unix.SockFilter)(unsafe.Pointer(&program[0]))}
 	child.add("set seccomp filter", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, unsafe.Pointer(filter))
 	return nil
 }

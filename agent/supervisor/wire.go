@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -25,8 +24,8 @@ const OldestVersion = max(1, Version-2)
 // closes the connection.
 const MaxFrame = 4 << 20
 
-// A frame header consists of the body's length (4 bytes, little endian), the sender's version, and the message type. The body is
-// a sequence of fields, each with a tag byte, a uvarint length, and the value.
+// headerSize is the size of a frame's header: the body's length (4 bytes, little endian), the sender's version, and the message
+// type. codec.go describes the body.
 const headerSize = 6
 
 // The message types. Never reuse a number.
@@ -65,102 +64,12 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
+func (e *Error) fields() []any { return []any{1: &e.Code, 2: &e.Text} }
+
 func newError(code int, text string) *Error { return &Error{Code: code, Text: text} }
 
 // errFrame means that a frame is too large or cannot be decoded.
 var errFrame = errors.New("malformed message")
-
-// body builds the fields of a message. Zero values are left out.
-type body struct{ b []byte }
-
-func (w *body) raw(tag byte, v []byte) {
-	w.b = append(w.b, tag)
-	w.b = binary.AppendUvarint(w.b, uint64(len(v)))
-	w.b = append(w.b, v...)
-}
-
-func (w *body) bytes(tag byte, v []byte) {
-	if len(v) > 0 {
-		w.raw(tag, v)
-	}
-}
-
-func (w *body) str(tag byte, v string) {
-	if v != "" {
-		w.b = append(w.b, tag)
-		w.b = binary.AppendUvarint(w.b, uint64(len(v)))
-		w.b = append(w.b, v...)
-	}
-}
-
-// strs keeps empty elements: an argument may be empty.
-func (w *body) strs(tag byte, vs []string) {
-	for _, v := range vs {
-		w.raw(tag, []byte(v))
-	}
-}
-
-func (w *body) int(tag byte, v int64) {
-	if v != 0 {
-		var buf [binary.MaxVarintLen64]byte
-		w.raw(tag, binary.AppendVarint(buf[:0], v))
-	}
-}
-
-func (w *body) bool(tag byte, v bool) {
-	if v {
-		w.int(tag, 1)
-	}
-}
-
-func (w *body) time(tag byte, t time.Time) {
-	if !t.IsZero() {
-		w.int(tag, t.UnixNano())
-	}
-}
-
-func (w *body) nested(tag byte, fill func(*body)) {
-	in := body{b: make([]byte, 0, 192)} // room for a container's record or a mount
-	fill(&in)
-	w.raw(tag, in.b)
-}
-
-// fields reads a body: for f.next() { switch f.tag … }.
-type fields struct {
-	rest []byte
-	tag  byte
-	val  []byte
-	err  error
-}
-
-func (f *fields) next() bool {
-	if f.err != nil || len(f.rest) == 0 {
-		return false
-	}
-	n, k := binary.Uvarint(f.rest[1:])
-	if k <= 0 || n > uint64(len(f.rest)-1-k) {
-		f.err = errFrame
-		return false
-	}
-	f.tag = f.rest[0]
-	f.val = f.rest[1+k : 1+k+int(n)]
-	f.rest = f.rest[1+k+int(n):]
-	return true
-}
-
-func (f *fields) str() string { return string(f.val) }
-
-func (f *fields) int() int64 {
-	v, k := binary.Varint(f.val)
-	if k != len(f.val) || k == 0 {
-		f.err = errFrame
-	}
-	return v
-}
-
-func (f *fields) bool() bool { return f.int() != 0 }
-
-func (f *fields) time() time.Time { return time.Unix(0, f.int()) }
 
 // frame is a received message.
 type frame struct {
@@ -168,7 +77,7 @@ type frame struct {
 	body          []byte
 }
 
-// appendFrame puts header and body behind b.
+// appendFrame appends a frame with the given message type and body to b.
 func appendFrame(b []byte, kind byte, body []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(body)))
 	b = append(b, Version, kind)
@@ -205,25 +114,13 @@ func errorBody(err error) []byte {
 	if !errors.As(err, &e) {
 		e = newError(CodeOther, err.Error())
 	}
-	var w body
-	w.int(1, int64(e.Code))
-	w.str(2, e.Text)
-	return w.b
+	return marshal(e)
 }
 
 func decodeError(b []byte) error {
 	e := &Error{Code: CodeOther}
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			e.Code = int(f.int())
-		case 2:
-			e.Text = f.str()
-		}
-	}
-	if f.err != nil {
-		return f.err
+	if err := unmarshal(b, e); err != nil {
+		return err
 	}
 	return e
 }
@@ -265,6 +162,16 @@ type StartConfig struct {
 	FallbackToLogs bool
 }
 
+func (c *StartConfig) fields() []any {
+	return []any{
+		1: &c.Name, 2: &c.Instance, 3: &c.Attempt, 4: &c.Argv, 5: &c.Env,
+		6: &c.WorkingDir, 7: (*optionalID)(&c.UID), 8: (*optionalID)(&c.GID), 9: &c.Mounts, 10: &c.Groups,
+		11: &c.ReadOnlyRoot, 12: &c.NoNewPrivileges, 13: &c.Cgroups, 14: &c.OOMCount, 15: &c.DropCapabilities,
+		16: &c.AmbientCapabilities, 17: &c.Seccomp, 18: &c.Hidden, 19: &c.Image, 20: &c.StopSignal,
+		21: &c.TerminationLog, 22: &c.FallbackToLogs,
+	}
+}
+
 // Image describes how to mount an unpacked image as a container's root.
 type Image struct {
 	// ID is copied to ContainerRecord.Image.
@@ -281,37 +188,8 @@ type Image struct {
 	Users IDRange
 }
 
-func (i *Image) encode(w *body) {
-	w.str(1, i.ID)
-	w.str(2, i.LayerDir)
-	w.strs(3, i.Layers)
-	w.strs(4, i.Volumes)
-	w.str(5, i.PodDir)
-	w.int(6, int64(i.Users.First))
-	w.int(7, int64(i.Users.Size))
-}
-
-func (i *Image) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			i.ID = f.str()
-		case 2:
-			i.LayerDir = f.str()
-		case 3:
-			i.Layers = append(i.Layers, f.str())
-		case 4:
-			i.Volumes = append(i.Volumes, f.str())
-		case 5:
-			i.PodDir = f.str()
-		case 6:
-			i.Users.First = int(f.int())
-		case 7:
-			i.Users.Size = int(f.int())
-		}
-	}
-	return f.err
+func (i *Image) fields() []any {
+	return []any{1: &i.ID, 2: &i.LayerDir, 3: &i.Layers, 4: &i.Volumes, 5: &i.PodDir, 6: &i.Users.First, 7: &i.Users.Size}
 }
 
 // Mount is a bind mount of a host file or directory.
@@ -326,119 +204,17 @@ type Mount struct {
 	HostPath bool
 }
 
-func (c *StartConfig) encode(w *body) {
-	w.str(1, c.Name)
-	w.str(2, c.Instance)
-	w.int(3, int64(c.Attempt))
-	w.strs(4, c.Argv)
-	w.strs(5, c.Env)
-	w.str(6, c.WorkingDir)
-	w.int(7, int64(c.UID)+1)
-	w.int(8, int64(c.GID)+1)
-	for _, m := range c.Mounts {
-		w.nested(9, func(w *body) {
-			w.str(1, m.Source)
-			w.str(2, m.Target)
-			w.bool(3, m.ReadOnly)
-			w.str(4, m.SubPath)
-			w.str(5, m.Within)
-			w.bool(6, m.HostPath)
-		})
-	}
-	for _, g := range c.Groups {
-		w.raw(10, binary.AppendVarint(nil, g))
-	}
-	w.bool(11, c.ReadOnlyRoot)
-	w.bool(12, c.NoNewPrivileges)
-	w.strs(13, c.Cgroups)
-	w.str(14, c.OOMCount)
-	w.int(15, int64(c.DropCapabilities))
-	w.int(16, int64(c.AmbientCapabilities))
-	w.bytes(17, c.Seccomp)
-	w.strs(18, c.Hidden)
-	if c.Image != nil {
-		w.nested(19, c.Image.encode)
-	}
-	w.int(20, int64(c.StopSignal))
-	w.str(21, c.TerminationLog)
-	w.bool(22, c.FallbackToLogs)
+func (m *Mount) fields() []any {
+	return []any{1: &m.Source, 2: &m.Target, 3: &m.ReadOnly, 4: &m.SubPath, 5: &m.Within, 6: &m.HostPath}
 }
 
-func (c *StartConfig) decode(b []byte) error {
-	c.UID, c.GID = -1, -1
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			c.Name = f.str()
-		case 2:
-			c.Instance = f.str()
-		case 3:
-			c.Attempt = int32(f.int())
-		case 4:
-			c.Argv = append(c.Argv, f.str())
-		case 5:
-			c.Env = append(c.Env, f.str())
-		case 6:
-			c.WorkingDir = f.str()
-		case 7:
-			c.UID = int(f.int()) - 1
-		case 8:
-			c.GID = int(f.int()) - 1
-		case 9:
-			var m Mount
-			in := fields{rest: f.val}
-			for in.next() {
-				switch in.tag {
-				case 1:
-					m.Source = in.str()
-				case 2:
-					m.Target = in.str()
-				case 3:
-					m.ReadOnly = in.bool()
-				case 4:
-					m.SubPath = in.str()
-				case 5:
-					m.Within = in.str()
-				case 6:
-					m.HostPath = in.bool()
-				}
-			}
-			if in.err != nil {
-				return in.err
-			}
-			c.Mounts = append(c.Mounts, m)
-		case 10:
-			c.Groups = append(c.Groups, f.int())
-		case 11:
-			c.ReadOnlyRoot = f.bool()
-		case 12:
-			c.NoNewPrivileges = f.bool()
-		case 13:
-			c.Cgroups = append(c.Cgroups, f.str())
-		case 14:
-			c.OOMCount = f.str()
-		case 15:
-			c.DropCapabilities = uint64(f.int())
-		case 16:
-			c.AmbientCapabilities = uint64(f.int())
-		case 17:
-			c.Seccomp = bytes.Clone(f.val)
-		case 18:
-			c.Hidden = append(c.Hidden, f.str())
-		case 19:
-			c.Image = &Image{}
-			f.err = c.Image.decode(f.val)
-		case 20:
-			c.StopSignal = int(f.int())
-		case 21:
-			c.TerminationLog = f.str()
-		case 22:
-			c.FallbackToLogs = f.bool()
-		}
-	}
-	return f.err
+// instanceRequest is the body of reqStop and reqAttach. Only reqStop uses grace.
+type instanceRequest struct {
+	name, instance string
+	grace          time.Duration
 }
+
+func (r *instanceRequest) fields() []any { return []any{1: &r.name, 2: &r.instance, 3: &r.grace} }
 
 // ExecRequest is a command to run in a container.
 type ExecRequest struct {
@@ -449,6 +225,10 @@ type ExecRequest struct {
 	OutputLimit int
 	// TTY makes the terminal passed to Interact the command's controlling terminal.
 	TTY bool
+}
+
+func (r *ExecRequest) fields() []any {
+	return []any{1: &r.Argv, 2: &r.Env, 3: &r.Timeout, 4: &r.OutputLimit, 5: &r.TTY}
 }
 
 // MaxOutput is the largest effective OutputLimit.
@@ -462,59 +242,8 @@ type ExecReply struct {
 	Duration, CPU  time.Duration
 }
 
-func (r *ExecRequest) encode(w *body) {
-	w.strs(1, r.Argv)
-	w.strs(2, r.Env)
-	w.int(3, int64(r.Timeout))
-	w.int(4, int64(r.OutputLimit))
-	w.bool(5, r.TTY)
-}
-
-func (r *ExecRequest) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			r.Argv = append(r.Argv, f.str())
-		case 2:
-			r.Env = append(r.Env, f.str())
-		case 3:
-			r.Timeout = time.Duration(f.int())
-		case 4:
-			r.OutputLimit = int(f.int())
-		case 5:
-			r.TTY = f.int() != 0
-		}
-	}
-	r.OutputLimit = min(max(r.OutputLimit, 0), MaxOutput)
-	return f.err
-}
-
-func (r *ExecReply) encode(w *body) {
-	w.int(1, int64(r.ExitCode))
-	w.bytes(2, r.Stdout)
-	w.bytes(3, r.Stderr)
-	w.int(4, int64(r.Duration))
-	w.int(5, int64(r.CPU))
-}
-
-func (r *ExecReply) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			r.ExitCode = int32(f.int())
-		case 2:
-			r.Stdout = f.val
-		case 3:
-			r.Stderr = f.val
-		case 4:
-			r.Duration = time.Duration(f.int())
-		case 5:
-			r.CPU = time.Duration(f.int())
-		}
-	}
-	return f.err
+func (r *ExecReply) fields() []any {
+	return []any{1: &r.ExitCode, 2: &r.Stdout, 3: &r.Stderr, 4: &r.Duration, 5: &r.CPU}
 }
 
 // State is a pod's state as reported by its supervisor.
@@ -531,86 +260,14 @@ type State struct {
 	Changes int64
 }
 
-func (s *State) encode(w *body) {
-	w.str(1, s.Fence)
-	w.bool(2, s.Fenced)
-	for i := range s.Containers {
-		w.nested(3, s.Containers[i].encode)
-	}
-	w.int(4, s.Changes)
+func (s *State) fields() []any {
+	return []any{1: &s.Fence, 2: &s.Fenced, 3: &s.Containers, 4: &s.Changes}
 }
 
-func (s *State) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			s.Fence = f.str()
-		case 2:
-			s.Fenced = f.bool()
-		case 3:
-			var c ContainerRecord
-			if err := c.decode(f.val); err != nil {
-				return err
-			}
-			s.Containers = append(s.Containers, c)
-		case 4:
-			s.Changes = f.int()
-		}
+func (c *ContainerRecord) fields() []any {
+	return []any{
+		1: &c.Name, 2: &c.Instance, 3: &c.Attempt, 4: &c.Running, 5: &c.Started,
+		6: &c.Finished, 7: &c.ExitCode, 8: &c.Signal, 9: &c.Reason, 10: &c.DroppedLines,
+		11: &c.PID, 12: &c.Change, 13: &c.Image, 14: &c.FallbackToLogs,
 	}
-	return f.err
-}
-
-func (c *ContainerRecord) encode(w *body) {
-	w.str(1, c.Name)
-	w.str(2, c.Instance)
-	w.int(3, int64(c.Attempt))
-	w.bool(4, c.Running)
-	w.time(5, c.Started)
-	w.time(6, c.Finished)
-	w.int(7, int64(c.ExitCode))
-	w.int(8, int64(c.Signal))
-	w.str(9, c.Reason)
-	w.int(10, c.DroppedLines)
-	w.int(11, int64(c.PID))
-	w.int(12, c.Change)
-	w.str(13, c.Image)
-	w.bool(14, c.FallbackToLogs)
-}
-
-func (c *ContainerRecord) decode(b []byte) error {
-	f := fields{rest: b}
-	for f.next() {
-		switch f.tag {
-		case 1:
-			c.Name = f.str()
-		case 2:
-			c.Instance = f.str()
-		case 3:
-			c.Attempt = int32(f.int())
-		case 4:
-			c.Running = f.bool()
-		case 5:
-			c.Started = f.time()
-		case 6:
-			c.Finished = f.time()
-		case 7:
-			c.ExitCode = int32(f.int())
-		case 8:
-			c.Signal = int32(f.int())
-		case 9:
-			c.Reason = f.str()
-		case 10:
-			c.DroppedLines = f.int()
-		case 11:
-			c.PID = int(f.int())
-		case 12:
-			c.Change = f.int()
-		case 13:
-			c.Image = f.str()
-		case 14:
-			c.FallbackToLogs = f.bool()
-		}
-	}
-	return f.err
 }

@@ -3,42 +3,63 @@ package supervisor
 import (
 	"bytes"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"io"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 )
 
-func TestMessagesRoundTrip(t *testing.T) {
+// Supervisors keep running across upgrades, so the encoding of existing fields must never change.
+func TestMessagesKeepTheirEncoding(t *testing.T) {
 	start := StartConfig{
-		Name: "main", Instance: "3-abcd", Attempt: 3, Argv: []string{"/bin/sh", "", "-c"}, Env: []string{"A=1", "B="}, WorkingDir: "/w",
-		UID: 0, GID: -1, Mounts: []Mount{{Source: "/a", Target: "/b", ReadOnly: true}, {Source: "/c", Target: "/c"}},
+		Name: "main", Instance: "3-abcd", Attempt: 3, Argv: []string{"sh", "", "-c"}, Env: []string{"A=1"}, WorkingDir: "/w", UID: 0, GID: 7,
+		Mounts: []Mount{{Source: "/a/s", Target: "/t", Within: "/a", SubPath: "p", ReadOnly: true}, {HostPath: true}, {}},
+		Groups: []int64{0, 9}, ReadOnlyRoot: true, DropCapabilities: ^uint64(4), AmbientCapabilities: 4, Seccomp: []byte{1, 2},
+		Cgroups: []string{"/c"}, OOMCount: "/o", Hidden: []string{"/h"}, StopSignal: 3, TerminationLog: "/l",
+		Image: &Image{ID: "id", LayerDir: "/d", Layers: []string{"2", "1"}, Volumes: []string{"/v"}, PodDir: "/p", Users: IDRange{100, 10}},
+	}
+	init := initConfig{
+		StartConfig: StartConfig{UID: -1, GID: -1, NoNewPrivileges: true, FallbackToLogs: true},
+		isolation:   IsolationFull, pids: pidsOfNode, hostname: "h", workDir: "/w", temp: "/t", slack: 50,
 	}
 	state := State{Fence: "kernel", Fenced: true, Changes: 5, Containers: []ContainerRecord{
-		{Name: "a", Instance: "0-1", Running: true, Started: time.Unix(5, 7), PID: 4711, Change: 3},
-		{Name: "b", Instance: "9-2", Attempt: 9, Started: time.Unix(5, 7), Finished: time.Unix(9, 1), ExitCode: 137, Signal: 9, Reason: "Error", DroppedLines: 4},
+		{Name: "a", Instance: "0-1", Running: true, Started: time.Unix(5, 7), PID: 4711, Change: 3, Image: "id"},
+		{Attempt: 8, Finished: time.Unix(9, 1), ExitCode: 137, Signal: 9, Reason: "Error", DroppedLines: 4, FallbackToLogs: true},
 	}}
-	request := ExecRequest{Argv: []string{"x", ""}, Env: []string{"A=b"}, Timeout: time.Second, OutputLimit: 7}
+	request := ExecRequest{Argv: []string{"x", ""}, Env: []string{"A=b"}, Timeout: time.Second, OutputLimit: 7, TTY: true}
 	reply := ExecReply{ExitCode: -1, Stdout: []byte("o"), Stderr: []byte{0, 1}, Duration: 3, CPU: 4}
 	for _, tc := range []struct {
-		in  interface{ encode(*body) }
-		out interface{ decode([]byte) error }
-	}{{&start, &StartConfig{}}, {&state, &State{}}, {&request, &ExecRequest{}}, {&reply, &ExecReply{}}} {
-		var w body
-		tc.in.encode(&w)
-		if err := tc.out.decode(w.b); err != nil || !reflect.DeepEqual(tc.in, tc.out) {
+		in, out message
+		hex     string
+	}{
+		{&start, &StartConfig{}, "01046d61696e0206332d6162636403010604027368040004022d630503413d3106022f77070102080110091401042f612f73" +
+			"02022f7403010204017005022f61090306010209000a01000a01120b01020d022f630e022f6f0f0109100108110201021202" +
+			"2f68131d0102696402022f6403013203013104022f7605022f700602c80107011414010615022f6c"},
+		{&state, &State{}, "01066b65726e656c020102031d0101610203302d3104010205058ec8afa0250b02ce490c01060d026964031e030110060582" +
+			"e88887430702920208011209054572726f720a01080e010204010a"},
+		{&request, &ExecRequest{}, "01017801000203413d62030580a8d6b90704010e050102"},
+		{&reply, &ExecReply{}, "01010102016f03020001040106050108"},
+		{&init, &initConfig{}, "01060c0102160102020466756c6c03016804022f7705022f74060164070104"},
+		{&instanceRequest{"main", "3-a", time.Second}, &instanceRequest{}, "01046d61696e0203332d61030580a8d6b907"},
+		{newError(CodeFenced, "late"), &Error{}, "01010c02046c617465"},
+	} {
+		b := marshal(tc.in)
+		if got := hex.EncodeToString(b); got != tc.hex {
+			t.Errorf("%T is encoded as %s, want %s", tc.in, got, tc.hex)
+		}
+		if err := unmarshal(b, tc.out); err != nil || !reflect.DeepEqual(tc.in, tc.out) {
 			t.Errorf("got %+v, %v; want %+v", tc.out, err, tc.in)
 		}
 	}
 }
 
 func TestUnknownFieldsAreSkipped(t *testing.T) {
-	w := body{}
-	w.str(200, "from a later version")
-	(&ExecReply{ExitCode: 7}).encode(&w)
+	b := slices.Concat(appendBytes(nil, 200, "from a later version"), appendInt(nil, 0, 1), marshal(&ExecReply{ExitCode: 7}))
 	var r ExecReply
-	if err := r.decode(w.b); err != nil || r.ExitCode != 7 {
+	if err := unmarshal(b, &r); err != nil || r.ExitCode != 7 {
 		t.Errorf("got %+v, %v", r, err)
 	}
 }
@@ -79,16 +100,13 @@ func TestErrorsKeepTheirCode(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	var w body
-	(&StartConfig{Name: "a", Argv: []string{"b"}, Mounts: []Mount{{Source: "c"}}}).encode(&w)
-	f.Add(w.b)
+	f.Add(marshal(&StartConfig{Name: "a", Argv: []string{"b"}, Mounts: []Mount{{Source: "c"}}}))
 	f.Add([]byte{3, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, m := range []interface{ decode([]byte) error }{&StartConfig{}, &State{}, &ExecRequest{}, &ExecReply{}, &initConfig{}} {
-			m.decode(b)
+		for _, m := range []message{&instanceRequest{}, &StartConfig{}, &State{}, &ExecRequest{}, &ExecReply{}, &initConfig{}} {
+			unmarshal(b, m)
 		}
 		decodeError(b)
-		decodeTarget(b)
 		readFrame(bytes.NewReader(b))
 	})
 }
