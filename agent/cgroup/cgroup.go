@@ -7,6 +7,7 @@
 package cgroup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -76,16 +77,11 @@ func New(cfg Config) (*Manager, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q of cgroups is not an absolute path", cfg.DataDir)
 	}
-	if cfg.Parent == "" {
-		cfg.Parent = DefaultParent
-	}
+	cfg.Parent = cmp.Or(cfg.Parent, DefaultParent)
 	if !filepath.IsAbs(cfg.Parent) || filepath.Clean(cfg.Parent) != cfg.Parent || cfg.Parent == "/" {
 		return nil, fmt.Errorf("parent %q of cgroups is not a clean absolute path below /", cfg.Parent)
 	}
-	if cfg.Mountinfo == "" {
-		cfg.Mountinfo = "/proc/self/mountinfo"
-	}
-	text, err := os.ReadFile(cfg.Mountinfo)
+	text, err := os.ReadFile(cmp.Or(cfg.Mountinfo, "/proc/self/mountinfo"))
 	if err != nil {
 		return nil, fmt.Errorf("read mount table: %w", err)
 	}

@@ -138,8 +138,8 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 			t.Errorf("%+v, want version 2", c)
 		}
 	}
-	if got, want := pod.Entry(), (Entry{Unified: filepath.Join(tr.mount, root, "u1-7")}); !cmp.Equal(got, want) {
-		t.Errorf("entry %+v, want %+v", got, want)
+	if got, want := pod.ProcsFiles(), []string{filepath.Join(tr.mount, root, "u1-7/cgroup.procs")}; !cmp.Equal(got, want) {
+		t.Errorf("ProcsFiles %+v, want %+v", got, want)
 	}
 	for _, dir := range []string{tr.mount, filepath.Dir(filepath.Dir(pod.Unified)), filepath.Dir(pod.Unified), pod.Unified} {
 		if got := tr.text(dir, "cgroup.subtree_control"); !slices.Contains([]string{"+cpu", "+memory", "+pids"}, got) {
@@ -174,12 +174,10 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 
 func TestVersion2UsageMatchesKubelet(t *testing.T) {
 	_, _, container := newTree(t, "cpuset cpu io memory hugetlb pids").pod()
-	got, err := container.Usage()
-	want := Usage{CPU: 1234567000, Throttled: 250000000, MemoryBytes: 10485760 - 4194304, PIDs: 12}
-	if err != nil || got != want {
-		t.Errorf("usage %+v, %v; want %+v", got, err, want)
+	if cpu, memory, err := container.Usage(); err != nil || cpu != 1234567000 || memory != 10485760-4194304 {
+		t.Errorf("usage %v, %d bytes, %v", cpu, memory, err)
 	}
-	if kills, err := container.OOMKills(); err != nil || kills != 3 {
+	if kills, err := oomKills(container); err != nil || kills != 3 {
 		t.Errorf("OOM kills %d, %v; want 3", kills, err)
 	}
 }
@@ -187,11 +185,11 @@ func TestVersion2UsageMatchesKubelet(t *testing.T) {
 func TestMalformedUsageFileIsAnError(t *testing.T) {
 	tr := newTree(t, "cpuset cpu io memory hugetlb pids")
 	_, _, container := tr.pod()
-	for name, text := range map[string]string{"cpu.stat": "user_usec 1\n", "memory.current": "many", "pids.current": ""} {
+	for name, text := range map[string]string{"cpu.stat": "user_usec 1\n", "memory.current": "many", "memory.stat": ""} {
 		before := tr.text(container.Unified, name)
 		tr.file(container.Unified, name, text)
-		if u, err := container.Usage(); err == nil || !strings.Contains(err.Error(), name) || u.CPU != -1 {
-			t.Errorf("%s of %q gives %+v, %v", name, text, u, err)
+		if cpu, _, err := container.Usage(); err == nil || !strings.Contains(err.Error(), name) || cpu != -1 {
+			t.Errorf("%s of %q gives %+v, %v", name, text, cpu, err)
 		}
 		tr.file(container.Unified, name, before)
 	}
@@ -225,11 +223,11 @@ func TestErrorNamesMissingController(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if u, err := g.Usage(); err != nil || u.PIDs != 12 || u.MemoryBytes != -1 || u.CPU < 0 || u.Throttled != -1 {
-		t.Errorf("usage %+v, %v; want only CPU and processes known", u, err)
+	if cpu, memory, err := g.Usage(); err != nil || memory != -1 || cpu < 0 {
+		t.Errorf("usage %v, %d bytes, %v; want only CPU time", cpu, memory, err)
 	}
-	if kills, err := g.OOMKills(); kills != -1 || err != nil {
-		t.Errorf("OOM kills %d, %v; want -1", kills, err)
+	if file := g.OOMFile(); file != "" {
+		t.Errorf("OOMFile %q, want none", file)
 	}
 }
 
@@ -261,8 +259,8 @@ func TestHierarchiesParsesMountinfo(t *testing.T) {
 		t.Errorf("version 2 at %q, version 1 -want +got:\n%s", v2, diff)
 	}
 	both := Group{Dirs: map[string]string{CPU: "/a", CPUAcct: "/a", Memory: "/b"}, Unified: "/c"}
-	if diff := cmp.Diff(Entry{Tasks: []string{"/a/tasks", "/b/tasks"}, Unified: "/c"}, both.Entry()); diff != "" {
-		t.Errorf("entry of a hybrid -want +got:\n%s", diff)
+	if diff := cmp.Diff([]string{"/a/cgroup.procs", "/b/cgroup.procs", "/c/cgroup.procs"}, both.ProcsFiles()); diff != "" {
+		t.Errorf("ProcsFiles of a hybrid -want +got:\n%s", diff)
 	}
 }
 
@@ -313,4 +311,8 @@ func TestAvailableReportsMissingMount(t *testing.T) {
 	if err := m.Available(CPU); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "no such file") {
 		t.Errorf("a mount that is hidden: %v", err)
 	}
+}
+
+func oomKills(g Group) (int64, error) {
+	return readInt(filepath.Dir(g.OOMFile()), filepath.Base(g.OOMFile()), "oom_kill")
 }

@@ -2,6 +2,7 @@ package cgroup
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -33,18 +34,6 @@ type Limits struct {
 	// MemoryBytes is the memory limit. Setting it also disables swap.
 	MemoryBytes int64
 	// PIDs limits the number of processes and threads.
-	PIDs int64
-}
-
-// Usage is what a group with all below it uses; -1 for what the machine does not tell.
-type Usage struct {
-	// CPU is user and system time since the group was made.
-	CPU time.Duration
-	// Throttled is how long it was kept from running by its quota, added up over the cores.
-	Throttled time.Duration
-	// MemoryBytes is the working set: all memory charged to it but the file cache not lately used.
-	MemoryBytes int64
-	// PIDs is a number of processes and threads.
 	PIDs int64
 }
 
@@ -131,11 +120,11 @@ func (g Group) limit(l Limits, isNew bool) error {
 			return fmt.Errorf("%s needs the cgroup controller %s: %w", wanted.text, wanted.controller, ErrUnavailable)
 		}
 	}
-	request := l.CPURequest
-	if request == 0 {
-		request = l.MilliCPU
+	shares := Shares(cmp.Or(l.CPURequest, l.MilliCPU))
+	var cpuQuota int64
+	if l.MilliCPU > 0 {
+		cpuQuota = quota(l.MilliCPU)
 	}
-	shares := Shares(request)
 	number := func(v int64, none string) string {
 		if v == 0 {
 			return none
@@ -155,25 +144,15 @@ func (g Group) limit(l Limits, isNew bool) error {
 	case dir == "":
 	case dir == g.Unified:
 		set(CPU, "cpu.weight", strconv.FormatInt(Weight(shares), 10))
-		if !matters(l.MilliCPU) {
-			break
+		if matters(cpuQuota) {
+			set(CPU, "cpu.max", fmt.Sprintf("%s %d", number(cpuQuota, "max"), periodMicros))
 		}
-		most := "max"
-		if l.MilliCPU > 0 {
-			most = strconv.FormatInt(quota(l.MilliCPU), 10)
-		}
-		set(CPU, "cpu.max", fmt.Sprintf("%s %d", most, periodMicros))
 	default:
 		set(CPU, "cpu.shares", strconv.FormatInt(shares, 10))
-		if !matters(l.MilliCPU) {
-			break
+		if matters(cpuQuota) {
+			set(CPU, "cpu.cfs_period_us", strconv.Itoa(periodMicros))
+			set(CPU, "cpu.cfs_quota_us", number(cpuQuota, "-1"))
 		}
-		most := "-1"
-		if l.MilliCPU > 0 {
-			most = strconv.FormatInt(quota(l.MilliCPU), 10)
-		}
-		set(CPU, "cpu.cfs_period_us", strconv.Itoa(periodMicros))
-		set(CPU, "cpu.cfs_quota_us", most)
 	}
 	switch dir := g.Dirs[Memory]; {
 	case dir == "" || !matters(l.MemoryBytes):
@@ -221,36 +200,9 @@ func (g Group) Unlimit(children ...string) error {
 	return err
 }
 
-// Usage reads what the group uses.
-func (g Group) Usage() (Usage, error) {
-	u := Usage{CPU: -1, Throttled: -1, MemoryBytes: -1, PIDs: -1}
-	var errs []error
-	number := func(dir, file, key string) int64 {
-		v, err := readInt(dir, file, key)
-		errs = append(errs, err)
-		return v
-	}
-	var err error
-	u.CPU, u.MemoryBytes, err = g.Used()
-	errs = append(errs, err)
-	switch dir := g.Dirs[CPU]; {
-	case dir == "":
-	case dir == g.Unified:
-		u.Throttled = time.Duration(number(dir, "cpu.stat", "throttled_usec")) * time.Microsecond
-	default:
-		u.Throttled = time.Duration(number(dir, "cpu.stat", "throttled_time"))
-	}
-	if dir := g.Dirs[PIDs]; dir != "" {
-		u.PIDs = number(dir, "pids.current", "")
-	}
-	if err := errors.Join(errs...); err != nil {
-		return Usage{CPU: -1, Throttled: -1, MemoryBytes: -1, PIDs: -1}, fmt.Errorf("read usage of cgroup: %w", err)
-	}
-	return u, nil
-}
-
-// Used is the processor time and the memory of Usage, for a third less of work; -1 where it is unknown.
-func (g Group) Used() (cpu time.Duration, memoryBytes int64, err error) {
+// Usage returns the cumulative CPU time and the working set of the group and its descendants. The working set is all memory
+// except inactive file cache. A value is -1 if its controller is unavailable, and both are -1 after an error.
+func (g Group) Usage() (cpu time.Duration, memoryBytes int64, err error) {
 	cpu, memoryBytes = -1, -1
 	var errs []error
 	number := func(dir, file, key string) int64 {
@@ -278,17 +230,25 @@ func (g Group) Used() (cpu time.Duration, memoryBytes int64, err error) {
 	return cpu, memoryBytes, nil
 }
 
-// OOMKills is how many processes the kernel has killed here for want of memory; -1 without the controller memory. In
-// version 1 those of groups below are not counted: ask the container's own.
-func (g Group) OOMKills() (int64, error) {
-	dir, file := g.Dirs[Memory], "memory.oom_control"
-	if dir == "" {
-		return -1, nil
+// OOMFile returns the path of the file with the group's oom_kill counter, or "" if the memory controller is unavailable.
+// With cgroup v1 the counter excludes the group's children.
+func (g Group) OOMFile() string {
+	switch dir := g.Dirs[Memory]; dir {
+	case "":
+		return ""
+	case g.Unified:
+		return filepath.Join(dir, "memory.events")
+	default:
+		return filepath.Join(dir, "memory.oom_control")
 	}
-	if dir == g.Unified {
-		file = "memory.events"
+}
+
+// ProcsFiles returns the group's cgroup.procs file in each hierarchy. A process joins the group by writing "0" to all of them.
+func (g Group) ProcsFiles() (files []string) {
+	for _, dir := range g.uniqueDirs() {
+		files = append(files, filepath.Join(dir, "cgroup.procs"))
 	}
-	return readInt(dir, file, "oom_kill")
+	return files
 }
 
 // readInt reads the integer that follows key in a cgroup file. If key is empty, the whole file is the integer.

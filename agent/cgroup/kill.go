@@ -3,6 +3,7 @@ package cgroup
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,40 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Entry is what it takes to start a process inside a group from its first instruction on, so that nothing of it is ever
-// outside: on a locked thread call Join, start the process from that thread with Unified as its SysProcAttr.CgroupFD,
-// and let no other work have the thread, which stays in the groups of version 1.
-type Entry struct {
-	// Tasks are the files of version 1 that move the thread whose id is written; its children start where it is.
-	Tasks []string
-	// Unified is the directory of version 2 to open for CgroupFD (CLONE_INTO_CGROUP); empty without version 2.
-	Unified string
-}
-
-// Entry is the way into the group.
-func (g Group) Entry() Entry {
-	e := Entry{Unified: g.Unified}
-	for _, dir := range g.uniqueDirs() {
-		if dir != g.Unified {
-			e.Tasks = append(e.Tasks, filepath.Join(dir, "tasks"))
-		}
-	}
-	return e
-}
-
-// Join moves the calling thread, which must be locked, into the groups of version 1.
-func (e Entry) Join() error {
-	tid := strconv.Itoa(unix.Gettid())
-	for _, path := range e.Tasks {
-		if err := write(filepath.Dir(path), filepath.Base(path), tid); err != nil {
-			return fmt.Errorf("join cgroup: %w", err)
-		}
-	}
-	return nil
-}
-
-// Processes are the ids of the processes in the group and below, sorted. Zombies are none, nor is a process that only
-// has a thread here (Entry.Join). 0 stands for all that this PID namespace does not show.
+// Processes returns the sorted PIDs of the live processes in the group and its descendants. Processes outside this PID
+// namespace appear as 0.
 func (g Group) Processes() ([]int, error) {
 	seen := map[int]bool{}
 	for _, dir := range g.uniqueDirs() {
@@ -54,12 +23,7 @@ func (g Group) Processes() ([]int, error) {
 			return nil, fmt.Errorf("read processes of cgroup: %w", err)
 		}
 	}
-	pids := make([]int, 0, len(seen))
-	for pid := range seen {
-		pids = append(pids, pid)
-	}
-	slices.Sort(pids)
-	return pids, nil
+	return slices.Sorted(maps.Keys(seen)), nil
 }
 
 func processes(dir string, into map[int]bool) error {
@@ -75,31 +39,13 @@ func processes(dir string, into map[int]bool) error {
 		if err != nil {
 			return err
 		}
-		if !visits(dir, pid) {
-			into[pid] = true
-		}
+		into[pid] = true
 	}
 	children, err := childNames(dir)
 	for _, name := range children {
 		err = errors.Join(err, processes(filepath.Join(dir, name), into))
 	}
 	return err
-}
-
-// visits says that a process only has a thread in a group of version 1, lent to start others there: cgroup.procs names
-// it, but it is not to be killed. One whose first thread has ended while others run is no visitor.
-func visits(dir string, pid int) bool {
-	tasks, err := os.ReadFile(filepath.Join(dir, "tasks"))
-	if err != nil || slices.Contains(strings.Fields(string(tasks)), strconv.Itoa(pid)) {
-		return false
-	}
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return false
-	}
-	// The state follows the name, which is in brackets and may hold any character.
-	_, state, found := strings.Cut(string(stat[max(strings.LastIndex(string(stat), ")"), 0):]), " ")
-	return found && state[0] != 'Z' && state[0] != 'X'
 }
 
 // Kill kills all processes in the group and its descendants, including those that fork during the call. It fails with ErrBusy

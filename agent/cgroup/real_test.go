@@ -7,15 +7,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 )
-
-// The main thread never ends, so it must not be one that joins a group.
-func init() { runtime.LockOSThread() }
 
 // real returns a manager for this machine's cgroups. Its root is removed when the test ends.
 func real(t *testing.T) *Manager {
@@ -92,31 +87,13 @@ func makeBoth(t *testing.T, m *Manager, limits Limits) (pod, container Group) {
 // start starts a shell script inside a group.
 func start(t *testing.T, g Group, script string) (cmd *exec.Cmd, output io.Reader) {
 	t.Helper()
-	cmd = exec.Command("sh", "-c", script)
+	const join = `for f; do echo 0 > "$f" || exit; done; echo; `
+	cmd = exec.Command("sh", append([]string{"-c", join + script, "sh"}, g.ProcsFiles()...)...)
 	output, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread() // Never unlocked: the thread ends with the goroutine.
-		e := g.Entry()
-		if err := e.Join(); err != nil {
-			started <- err
-			return
-		}
-		if e.Unified != "" {
-			dir, err := os.Open(e.Unified)
-			if err != nil {
-				started <- err
-				return
-			}
-			defer dir.Close()
-			cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(dir.Fd())}
-		}
-		started <- cmd.Start()
-	}()
-	if err := <-started; err != nil {
+	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -125,6 +102,9 @@ func start(t *testing.T, g Group, script string) (cmd *exec.Cmd, output io.Reade
 			cmd.Wait()
 		}
 	})
+	if _, err := io.ReadFull(output, make([]byte, 1)); err != nil {
+		t.Fatalf("join the group: %v", err)
+	}
 	return cmd, output
 }
 
@@ -153,8 +133,8 @@ func TestAProcessStartsInsideEveryHierarchy(t *testing.T) {
 	if got := strings.Count(string(text), "/uid-7/main\n"); got < want {
 		t.Errorf("it is in the container's group of %d hierarchies, want %d:\n%s", got, want, text)
 	}
-	if u, err := m.Pod("uid-7").Usage(); err != nil || u.CPU <= 0 {
-		t.Errorf("the pod's usage is %+v, %v; want its container's CPU in it", u, err)
+	if cpu, _, err := m.Pod("uid-7").Usage(); err != nil || cpu <= 0 {
+		t.Errorf("the pod's usage is %+v, %v; want its container's CPU in it", cpu, err)
 	}
 }
 
@@ -165,7 +145,7 @@ func TestAProcessOverItsMemoryIsKilledAndCounted(t *testing.T) {
 	timer := time.AfterFunc(10*time.Second, func() { container.Kill(time.Second) })
 	defer timer.Stop()
 	cmd.Wait()
-	if n, err := container.OOMKills(); err != nil || n != 1 {
+	if n, err := oomKills(container); err != nil || n != 1 {
 		t.Errorf("OOM kills %d, %v; want 1", n, err)
 	}
 }
@@ -176,12 +156,9 @@ func TestTheWorkingSetLeavesOutTheFileCache(t *testing.T) {
 	cmd, output := start(t, container, fmt.Sprintf("head -c 40000000 /dev/zero > %s; sync %[1]s; echo; exec sleep 60", path))
 	io.ReadFull(output, make([]byte, 1))
 	defer cmd.Process.Kill()
-	u, err := container.Usage()
-	if err != nil || u.MemoryBytes < 4096 || u.MemoryBytes > 20<<20 {
-		t.Errorf("a sleep that wrote 40 MB uses %d bytes, %v; want less than 20 MiB", u.MemoryBytes, err)
-	}
-	if u.PIDs != 1 {
-		t.Errorf("it has %d processes, want 1", u.PIDs)
+	_, memory, err := container.Usage()
+	if err != nil || memory < 4096 || memory > 20<<20 {
+		t.Errorf("a sleep that wrote 40 MB uses %d bytes, %v; want less than 20 MiB", memory, err)
 	}
 }
 
@@ -189,19 +166,19 @@ func TestAQuotaThrottles(t *testing.T) {
 	_, container := makeBoth(t, real(t), Limits{MilliCPU: 100})
 	begin := time.Now()
 	start(t, container, "while :; do :; done")
-	until(t, "it is throttled for 500 ms", func() bool {
-		u, err := container.Usage()
+	until(t, "six throttled periods", func() bool {
+		periods, err := readInt(container.Dirs[CPU], "cpu.stat", "nr_throttled")
 		if err != nil {
 			t.Fatal(err)
 		}
-		return u.Throttled > 500*time.Millisecond
+		return periods >= 6
 	})
-	u, err := container.Usage()
+	cpu, _, err := container.Usage()
 	took := time.Since(begin)
-	t.Logf("CPU %v in %v, throttled for %v", u.CPU, took, u.Throttled)
+	t.Logf("CPU %v in %v", cpu, took)
 	// Allow extra time for an incomplete period and for scheduler granularity.
-	if most := took/10 + 100*time.Millisecond; err != nil || u.CPU > most {
-		t.Errorf("used %v in %v, %v; want at most %v", u.CPU, took, err, most)
+	if most := took/10 + 100*time.Millisecond; err != nil || cpu > most {
+		t.Errorf("used %v in %v, %v; want at most %v", cpu, took, err, most)
 	}
 }
 
@@ -212,8 +189,8 @@ func TestPIDLimitFailsFork(t *testing.T) {
 	if err != nil || !strings.Contains(strings.ToLower(string(text)), "fork") {
 		t.Errorf("six children under a limit of four: %q, %v; want a refused fork", text, err)
 	}
-	if u, err := container.Usage(); err != nil || u.PIDs > 4 {
-		t.Errorf("usage %+v, %v; want at most 4 processes", u, err)
+	if n, err := readInt(container.Dirs[PIDs], "pids.current", ""); err != nil || n > 4 {
+		t.Errorf("%d processes, %v; want at most 4", n, err)
 	}
 }
 
@@ -248,29 +225,6 @@ func TestKillReachesDaemons(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestKillSparesAProcessThatOnlyLentAThread(t *testing.T) {
-	pod, container := makeBoth(t, real1(t), Limits{})
-	joined, leave := make(chan error), make(chan struct{})
-	go func() {
-		runtime.LockOSThread()
-		joined <- container.Entry().Join()
-		<-leave
-	}()
-	defer close(leave)
-	if err := <-joined; err != nil {
-		t.Fatal(err)
-	}
-	text, err := os.ReadFile(filepath.Join(container.Dirs[Freezer], "cgroup.procs"))
-	if err != nil || strings.TrimSpace(string(text)) != fmt.Sprint(os.Getpid()) {
-		t.Fatalf("cgroup.procs has %q, %v; want this process", text, err)
-	}
-	cmd, _ := start(t, container, "exec sleep 600")
-	if err := pod.Kill(10 * time.Second); err != nil {
-		t.Fatal(err)
-	}
-	cmd.Wait()
 }
 
 func TestKillStopsForkingProcesses(t *testing.T) {
@@ -379,7 +333,7 @@ func TestMakePodIsIdempotentAndLimitsCanChange(t *testing.T) {
 	if err := pod.Limit(Limits{MilliCPU: 1000, MemoryBytes: 128 << 20, PIDs: 5}); err != nil {
 		t.Errorf("lower the limits: %v", err)
 	}
-	if len(pod.Entry().Tasks) > 0 {
+	if pod.Dirs[Memory] != pod.Unified {
 		for path, want := range map[string]string{filepath.Join(pod.Dirs[Memory], "memory.limit_in_bytes"): "134217728",
 			filepath.Join(pod.Dirs[CPU], "cpu.cfs_quota_us"): "100000", filepath.Join(pod.Dirs[CPU], "cpu.shares"): "1024"} {
 			if text, err := os.ReadFile(path); err != nil || strings.TrimSpace(string(text)) != want {
@@ -408,7 +362,7 @@ func BenchmarkPod(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		if _, err := c.Usage(); err != nil {
+		if _, _, err := c.Usage(); err != nil {
 			b.Fatal(err)
 		}
 		if err := pod.Remove(10 * time.Second); err != nil {

@@ -86,11 +86,11 @@ func inContainers(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids map[
 	pids = map[int]bool{}
 	for _, name := range pods {
 		g := m.Pod(name)
-		u, err := g.Usage()
+		cpu, _, err := g.Usage()
 		if err != nil {
 			t.Fatal(err)
 		}
-		sum += u.CPU
+		sum += cpu
 		all, err := g.Processes()
 		if err != nil {
 			t.Fatal(err)

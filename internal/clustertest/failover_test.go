@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -182,11 +183,12 @@ func (c *Cluster) crowd(node, pod string, milliCPU, threads int64) {
 	}
 	limit(cgroup.Limits{CPURequest: 8000})
 	c.Eventually(time.Minute, fmt.Sprintf("the pod has %d threads", threads), func() bool {
-		used, err := groups.Pod(pod).Usage()
+		current, err := os.ReadFile(filepath.Join(groups.Pod(pod).Dirs[cgroup.PIDs], "pids.current"))
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		return used.PIDs >= threads
+		n, _ := strconv.ParseInt(strings.TrimSpace(string(current)), 10, 64)
+		return n >= threads
 	})
 	limit(cgroup.Limits{MilliCPU: milliCPU})
 }

@@ -109,31 +109,30 @@ func TestVersion1UsageMatchesContainerd(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Retry until the usage is stable, so that both libraries read the same values.
-	var ours cgroup.Usage
+	var cpu time.Duration
+	var workingSet int64
 	var they *stats1.Metrics
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		before, err := group.Usage()
+		cpuBefore, workingSetBefore, err := group.Usage()
 		if err != nil {
 			t.Fatal(err)
 		}
 		if they, err = theirs.Stat(cgroup1.IgnoreNotExist); err != nil {
 			t.Fatal(err)
 		}
-		if ours, err = group.Usage(); err != nil {
+		if cpu, workingSet, err = group.Usage(); err != nil {
 			t.Fatal(err)
 		}
-		if ours.CPU == before.CPU && ours.CPU > 10*time.Millisecond && ours.MemoryBytes == before.MemoryBytes {
+		if cpu == cpuBefore && cpu > 10*time.Millisecond && workingSet == workingSetBefore {
 			break
 		}
 		if time.Now().After(end) {
-			t.Fatalf("it never stands still: %+v", ours)
+			t.Fatalf("the usage keeps changing: %v, %d bytes", cpu, workingSet)
 		}
 	}
-	same(t, "CPU time in ns", uint64(ours.CPU), they.CPU.Usage.Total)
-	same(t, "throttled time in ns", uint64(ours.Throttled), they.CPU.Throttling.ThrottledTime)
-	same(t, "working set", uint64(ours.MemoryBytes), they.Memory.Usage.Usage-they.Memory.TotalInactiveFile)
+	same(t, "CPU time in ns", uint64(cpu), they.CPU.Usage.Total)
+	same(t, "working set", uint64(workingSet), they.Memory.Usage.Usage-they.Memory.TotalInactiveFile)
 	same(t, "memory limit", uint64(limits.MemoryBytes), they.Memory.Usage.Limit)
-	same(t, "processes", uint64(ours.PIDs), they.Pids.Current)
 	same(t, "limit of processes", uint64(limits.PIDs), they.Pids.Limit)
 }
 
@@ -197,21 +196,18 @@ func TestVersion2FilesMatchContainerd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	usage, err := group.Usage()
+	cpu, workingSet, err := group.Usage()
 	if err != nil {
 		t.Fatal(err)
 	}
-	same(t, "CPU time in µs", uint64(usage.CPU/time.Microsecond), they.CPU.UsageUsec)
-	same(t, "throttled time in µs", uint64(usage.Throttled/time.Microsecond), they.CPU.ThrottledUsec)
-	same(t, "working set", uint64(usage.MemoryBytes), they.Memory.Usage-they.Memory.InactiveFile)
+	same(t, "CPU time in µs", uint64(cpu/time.Microsecond), they.CPU.UsageUsec)
+	same(t, "working set", uint64(workingSet), they.Memory.Usage-they.Memory.InactiveFile)
 	same(t, "memory limit", uint64(limits.MemoryBytes), they.Memory.UsageLimit)
-	same(t, "processes", uint64(usage.PIDs), they.Pids.Current)
 	same(t, "limit of processes", uint64(limits.PIDs), they.Pids.Limit)
-	kills, err := group.OOMKills()
-	if err != nil {
-		t.Fatal(err)
+	events, err := os.ReadFile(group.OOMFile())
+	if want := fmt.Sprintln("oom_kill", they.MemoryEvents.OomKill); err != nil || !strings.Contains(string(events), want) {
+		t.Errorf("the OOM file has %q, %v; want %q", events, err, want)
 	}
-	same(t, "OOM kills", uint64(kills), they.MemoryEvents.OomKill)
 
 	// containerd must write the same values for the same limits.
 	wrote := map[string]string{}

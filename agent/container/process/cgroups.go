@@ -51,25 +51,9 @@ func (r *Runtime) createContainerCgroup(p *pod, c *container.ContainerConfig, cf
 	if err != nil {
 		return err
 	}
-	seen := map[string]bool{}
-	add := func(dir string) {
-		if dir != "" && !seen[dir] {
-			seen[dir] = true
-			cfg.Cgroups = append(cfg.Cgroups, filepath.Join(dir, "cgroup.procs"))
-		}
-	}
-	for _, dir := range g.Dirs {
-		add(dir)
-	}
-	add(g.Unified)
+	cfg.Cgroups, cfg.OOMCount = g.ProcsFiles(), g.OOMFile()
 	if c.Image != "" {
 		cfg.Mounts = append(cgroupMounts(g), cfg.Mounts...)
-	}
-	if memory := g.Dirs[cgroup.Memory]; memory != "" {
-		cfg.OOMCount = filepath.Join(memory, "memory.oom_control")
-		if memory == g.Unified {
-			cfg.OOMCount = filepath.Join(memory, "memory.events")
-		}
 	}
 	return nil
 }

@@ -67,22 +67,22 @@ func TestExecIsChargedToContainerCgroup(t *testing.T) {
 	b.needs("full")
 	c := b.sh("exec sleep 1000")
 	group := groups(b.dir).Pod(b.ref.UID + "-7").Child("main")
-	before, err := group.Usage()
+	before, _, err := group.Usage()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if before.CPU < 0 {
+	if before < 0 {
 		t.Skip("this machine has no cgroup CPU accounting")
 	}
 	res, err := b.Exec(b.ctx, c.ID, container.ExecConfig{Argv: []string{"/bin/sh", "-c", burn}})
 	if err != nil || res.CPU < 100*time.Millisecond {
 		t.Fatalf("exec %+v, %v", res, err)
 	}
-	after, err := group.Usage()
-	if err != nil || after.CPU-before.CPU < res.CPU {
-		t.Errorf("the group had %v and has %v (%v); the command took %v", before.CPU, after.CPU, err, res.CPU)
+	after, _, err := group.Usage()
+	if err != nil || after-before < res.CPU {
+		t.Errorf("the group had %v and has %v (%v); the command took %v", before, after, err, res.CPU)
 	}
-	if u := b.usage(c.ID); u.CPU < after.CPU || u.CPU > after.CPU+time.Second {
-		t.Errorf("usage says %v, the group %v", u.CPU, after.CPU)
+	if u := b.usage(c.ID); u.CPU < after || u.CPU > after+time.Second {
+		t.Errorf("usage says %v, the group %v", u.CPU, after)
 	}
 }

@@ -111,7 +111,7 @@ func (b *bench) report(row string, value float64) { b.samples = append(b.samples
 
 // cost calls f n times, and returns the mean CPU time and elapsed time in milliseconds.
 func (b *bench) cost(n int, f func() error) (cpu, elapsed float64, err error) {
-	before, _, err := b.group.Used()
+	before, _, err := b.group.Usage()
 	if err != nil {
 		return 0, 0, err
 	}
@@ -123,7 +123,7 @@ func (b *bench) cost(n int, f func() error) (cpu, elapsed float64, err error) {
 	}
 	took := time.Since(start)
 	time.Sleep(settle)
-	after, _, err := b.group.Used()
+	after, _, err := b.group.Usage()
 	return (after - before).Seconds() * 1000 / float64(n), took.Seconds() * 1000 / float64(n), err
 }
 
