@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/supervisor/embedded"
+	"github.com/musterhq/muster/internal/atomicfile"
 )
 
 // launch starts the pod's supervisor in a new session, and waits until it is ready and has armed the fence.
@@ -70,10 +71,7 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	cmd.Process.Kill()
 	cmd.Process.Wait()
 	if err != nil {
-		if ctx.Err() != nil {
-			err = ctx.Err()
-		}
-		return fmt.Errorf("wait for supervisor: %w", err)
+		return fmt.Errorf("wait for supervisor: %w", cmp.Or(ctx.Err(), err))
 	}
 	code, text, ok := strings.Cut(string(reply), " ")
 	n, cerr := strconv.Atoi(code)
@@ -161,27 +159,12 @@ func install(bin string, binary []byte) (string, error) {
 	sum := sha256.Sum256(binary)
 	path := filepath.Join(bin, "supervisor-"+hex.EncodeToString(sum[:]))
 	if have, err := os.ReadFile(path); err != nil || !bytes.Equal(have, binary) {
-		f, err := os.CreateTemp(bin, "new-")
-		if err != nil {
+		if err := atomicfile.WriteDurable(path, binary, 0o755); err != nil {
 			return "", err
 		}
-		_, err = f.Write(binary)
-		if err == nil {
-			err = f.Chmod(0o755)
-		}
-		if err == nil {
-			err = f.Sync()
-		}
-		if cerr := f.Close(); err == nil {
-			err = cerr
-		}
-		if err == nil {
-			err = os.Rename(f.Name(), path)
-		}
-		if err != nil {
-			os.Remove(f.Name())
-			return "", err
-		}
+	}
+	if err := os.Chmod(path, 0o755); err != nil { // override the umask, because containers of any user execute it
+		return "", err
 	}
 	return path, removeUnusedBinaries(bin, path)
 }

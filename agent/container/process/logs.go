@@ -13,6 +13,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // followInterval is how often a followed log is polled.
@@ -39,13 +40,8 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
 		}
-		if !running {
+		if !running || !wake.Sleep(ctx, followInterval) {
 			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(followInterval):
 		}
 	}
 }
@@ -125,22 +121,16 @@ func (l *logReader) countLines(name string) (int, error) {
 	n := 0
 	in := bufio.NewReader(f)
 	for {
+		// If an entry is longer than the buffer, its first part still contains the time and the tag.
 		line, err := in.ReadSlice('\n')
-		if err == nil {
-			if e, ok := supervisor.ParseLogEntry(line); ok && e.Full && l.wanted(e) {
-				n++
-			}
-			continue
-		}
-		if !errors.Is(err, bufio.ErrBufferFull) {
-			return n, nil
-		}
-		// The entry is longer than the buffer, but its prefix already contains the time and the tag.
 		e, ok := supervisor.ParseLogEntry(line)
 		for errors.Is(err, bufio.ErrBufferFull) {
 			_, err = in.ReadSlice('\n')
 		}
-		if err == nil && ok && e.Full && l.wanted(e) {
+		if err != nil {
+			return n, nil
+		}
+		if ok && e.Full && l.wanted(e) {
 			n++
 		}
 	}

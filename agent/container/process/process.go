@@ -8,6 +8,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -15,8 +16,10 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -29,6 +32,7 @@ import (
 	"github.com/musterhq/muster/agent/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -121,10 +125,12 @@ type pod struct {
 
 	mu sync.Mutex
 	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
-	cached                     []supervisor.ContainerRecord
-	cachedChange, latestChange int64
-	invalidations, refreshed   uint64
-	watched                    bool
+	cached        []supervisor.ContainerRecord
+	cachedChange  int64  // State.Changes of the cached state
+	latestChange  int64  // the highest change known to have happened
+	invalidations uint64 // counts how often the cache was invalidated
+	refreshed     uint64 // the value of invalidations when the last refresh started
+	watched       bool
 	// seenRunning is when the supervisor was last checked and was not suspended.
 	seenRunning time.Time
 
@@ -225,22 +231,13 @@ func (r *Runtime) Info(context.Context) (container.Info, error) {
 	info.Limits = r.usesCgroups() && r.cfg.Cgroups.Available(cgroup.CPU) == nil && r.cfg.Cgroups.Available(cgroup.Memory) == nil
 	if r.isolation == supervisor.IsolationNone {
 		info.Fence = supervisor.FenceBestEffort
-		if info.Note == "" {
-			info.Note = "the kernel refuses user namespaces, so containers are plain processes and the fence is best-effort"
-		}
+		info.Note = cmp.Or(info.Note, "the kernel refuses user namespaces, so containers are plain processes and the fence is best-effort")
 	}
 	return info, nil
 }
 
 // Changes implements container.Runtime.
 func (r *Runtime) Changes() <-chan struct{} { return r.changes }
-
-func (r *Runtime) notify() {
-	select {
-	case r.changes <- struct{}{}:
-	default:
-	}
-}
 
 // Dirs implements container.Runtime.
 func (r *Runtime) Dirs(ref container.PodRef) container.Dirs {
@@ -250,6 +247,42 @@ func (r *Runtime) Dirs(ref container.PodRef) container.Dirs {
 
 func (r *Runtime) podDir(ref container.PodRef) string {
 	return filepath.Join(r.cfg.DataDir, "pods", ref.UID+"-"+strconv.FormatInt(ref.Epoch, 10))
+}
+
+// lookup returns the pod with the given UID, or nil. The pod may still be being created.
+func (r *Runtime) lookup(uid string) *pod {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.pods[uid]
+}
+
+func (r *Runtime) allPods() []*pod {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.AppendSeq(make([]*pod, 0, len(r.pods)), maps.Values(r.pods))
+}
+
+// waitForPod returns a pod once it has been created. It fails with ErrNotFound if the pod is unknown or its creation failed.
+func (r *Runtime) waitForPod(ctx context.Context, ref container.PodRef) (*pod, error) {
+	if p := r.lookup(ref.UID); p != nil && p.ref == ref {
+		if !wake.Wait(ctx, p.ready) {
+			return nil, ctx.Err()
+		}
+		if p.err == nil {
+			return p, nil
+		}
+	}
+	return nil, fmt.Errorf("pod %s epoch %d: %w", ref.UID, ref.Epoch, container.ErrNotFound)
+}
+
+// isReady reports whether the pod's creation has finished, successfully or not.
+func (p *pod) isReady() bool {
+	select {
+	case <-p.ready:
+		return true
+	default:
+		return false
+	}
 }
 
 func checkRef(ref container.PodRef) error {
@@ -291,12 +324,10 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		if p.ref != cfg.PodRef {
 			return nil, fmt.Errorf("a sandbox for epoch %d still exists", p.ref.Epoch)
 		}
-		select {
-		case <-p.ready:
-			return p, p.err
-		case <-ctx.Done():
+		if !wake.Wait(ctx, p.ready) {
 			return nil, ctx.Err()
 		}
+		return p, p.err
 	}
 	if len(r.pods) >= container.MaxPods {
 		r.mu.Unlock()
@@ -314,7 +345,7 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 	} else {
 		p.watched = true // the empty cache is valid, since there are no containers yet
 		r.watch(p)
-		r.notify()
+		wake.Notify(r.changes)
 	}
 	close(p.ready)
 	return p, p.err
@@ -478,7 +509,7 @@ func (r *Runtime) watch(p *pod) {
 		for r.ctx.Err() == nil && p.sup.Alive() {
 			err := p.client.Watch(r.ctx, func(st supervisor.State) {
 				p.changed(st)
-				r.notify()
+				wake.Notify(r.changes)
 			})
 			p.unwatched()
 			if r.ctx.Err() != nil {
@@ -486,10 +517,7 @@ func (r *Runtime) watch(p *pod) {
 			}
 			if p.sup.Alive() {
 				r.cfg.Log.Debug("supervisor watch failed", "pod", p.rec.Name, "err", err)
-				select {
-				case <-time.After(pause):
-				case <-r.ctx.Done():
-				}
+				wake.Sleep(r.ctx, pause)
 				pause = min(2*pause, time.Second)
 			}
 		}
@@ -621,7 +649,7 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 	p.mu.Lock()
 	p.dead, p.deadReason = true, reason
 	p.mu.Unlock()
-	r.notify()
+	wake.Notify(r.changes)
 	return nil
 }
 
@@ -632,19 +660,12 @@ func exists(path string) bool {
 
 // RemovePod implements container.Runtime.
 func (r *Runtime) RemovePod(ctx context.Context, ref container.PodRef) error {
-	r.mu.Lock()
-	p := r.pods[ref.UID]
-	r.mu.Unlock()
-	if p == nil || p.ref != ref {
+	p, err := r.waitForPod(ctx, ref)
+	if errors.Is(err, container.ErrNotFound) {
 		return nil
 	}
-	select {
-	case <-p.ready:
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if p.err != nil {
-		return nil
+	if err != nil {
+		return err
 	}
 	if err := r.remove(ctx, p); err != nil {
 		return fmt.Errorf("remove pod %s/%s: %w", p.rec.Namespace, p.rec.Name, err)
@@ -678,10 +699,8 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 			}
 		}
 		for p.sup.Alive() {
-			select {
-			case <-ctx.Done():
+			if !wake.Sleep(ctx, time.Millisecond) {
 				return ctx.Err()
-			case <-time.After(time.Millisecond):
 			}
 		}
 	}
@@ -708,10 +727,8 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		if !errors.Is(err, errLocked) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(time.Millisecond):
 		}
 	}
 	p.releaseImages()
@@ -720,28 +737,21 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 		delete(r.pods, p.ref.UID)
 	}
 	r.mu.Unlock()
-	r.notify()
+	wake.Notify(r.changes)
 	return nil
 }
 
 // List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List uses the records
 // on disk and marks the result incomplete.
 func (r *Runtime) List(ctx context.Context) (container.List, error) {
-	r.mu.Lock()
-	all := make([]*pod, 0, len(r.pods))
-	for _, p := range r.pods {
-		all = append(all, p)
-	}
-	r.mu.Unlock()
+	all := r.allPods()
 	out := make([]container.Pod, len(all))
 	silent := make([]bool, len(all))
 	exist := make([]bool, len(all))
 	sem := make(chan struct{}, 64)
 	var wg sync.WaitGroup
 	for i, p := range all {
-		select {
-		case <-p.ready:
-		default:
+		if !p.isReady() {
 			silent[i] = true // still being created
 			continue
 		}
@@ -771,11 +781,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 	if err := ctx.Err(); err != nil {
 		return container.List{}, fmt.Errorf("list pods: %w", err)
 	}
-	l := container.List{Complete: true}
+	l := container.List{Complete: !slices.Contains(silent, true)}
 	for i := range all {
-		if silent[i] {
-			l.Complete = false
-		}
 		if exist[i] {
 			l.Pods = append(l.Pods, out[i])
 		}
@@ -853,17 +860,8 @@ func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance stri
 	if !ok || len(parts) != 3 {
 		return nil, "", "", fmt.Errorf("container id %q: %w", id, container.ErrNotFound)
 	}
-	r.mu.Lock()
-	p = r.pods[parts[0]]
-	r.mu.Unlock()
-	if p != nil {
-		select {
-		case <-p.ready:
-			if p.err == nil {
-				return p, parts[1], parts[2], nil
-			}
-		default:
-		}
+	if p = r.lookup(parts[0]); p != nil && p.isReady() && p.err == nil {
+		return p, parts[1], parts[2], nil
 	}
 	return nil, "", "", fmt.Errorf("pod of container %s: %w", id, container.ErrNotFound)
 }
@@ -878,19 +876,9 @@ func (r *Runtime) StartContainer(ctx context.Context, ref container.PodRef, c co
 }
 
 func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.ContainerConfig) (container.Container, error) {
-	r.mu.Lock()
-	p := r.pods[ref.UID]
-	r.mu.Unlock()
-	if p == nil || p.ref != ref {
-		return container.Container{}, fmt.Errorf("pod %s epoch %d: %w", ref.UID, ref.Epoch, container.ErrNotFound)
-	}
-	select {
-	case <-p.ready:
-		if p.err != nil {
-			return container.Container{}, fmt.Errorf("pod %s: %w", ref.UID, container.ErrNotFound)
-		}
-	case <-ctx.Done():
-		return container.Container{}, ctx.Err()
+	p, err := r.waitForPod(ctx, ref)
+	if err != nil {
+		return container.Container{}, err
 	}
 	cfg, err := r.startConfig(p, &c)
 	if err != nil {
@@ -995,10 +983,7 @@ func (p *pod) translate(err error) error {
 		dead, reason := p.dead, p.deadReason
 		p.mu.Unlock()
 		if dead || !p.sup.Alive() {
-			if reason == "" {
-				reason = supervisor.ReasonSupervisorDied
-			}
-			return fmt.Errorf("pod is dead (%s): %w", reason, container.ErrNotRunning)
+			return fmt.Errorf("pod is dead (%s): %w", cmp.Or(reason, supervisor.ReasonSupervisorDied), container.ErrNotRunning)
 		}
 		return err
 	}

@@ -28,16 +28,9 @@ const (
 
 // WriteFiles implements container.Runtime.
 func (r *Runtime) WriteFiles(_ context.Context, ref container.PodRef, volume string, files []container.File) error {
-	r.mu.Lock()
-	p := r.pods[ref.UID]
-	r.mu.Unlock()
+	p := r.lookup(ref.UID)
 	notFound := func() error { return fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound) }
-	if p == nil || p.ref != ref || !validVolume(volume) {
-		return notFound()
-	}
-	select {
-	case <-p.ready:
-	default:
+	if p == nil || p.ref != ref || !validVolume(volume) || !p.isReady() {
 		return notFound()
 	}
 	for i := range files {
@@ -142,12 +135,7 @@ func hasExactly(root *os.Root, dir string, files []container.File) bool {
 			return false
 		}
 	}
-	sub, err := root.OpenRoot(dir)
-	if err != nil {
-		return false
-	}
-	defer sub.Close()
-	err = fs.WalkDir(sub.FS(), ".", func(_ string, d fs.DirEntry, err error) error {
+	err := fs.WalkDir(root.FS(), dir, func(_ string, d fs.DirEntry, err error) error {
 		if err == nil && !d.IsDir() {
 			left--
 		}
@@ -170,12 +158,7 @@ func updateLinks(root *os.Root, data string, files []container.File) error {
 			return err
 		}
 	}
-	top, err := root.Open(".")
-	if err != nil {
-		return err
-	}
-	defer top.Close()
-	entries, err := top.ReadDir(-1)
+	entries, err := fs.ReadDir(root.FS(), ".")
 	if err != nil {
 		return err
 	}

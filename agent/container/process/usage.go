@@ -183,21 +183,14 @@ type overhead struct {
 
 // Overhead implements container.Runtime.
 func (r *Runtime) Overhead(context.Context) (time.Duration, error) {
-	r.mu.Lock()
-	all := make([]*pod, 0, len(r.pods))
-	for _, p := range r.pods {
-		all = append(all, p)
-	}
-	r.mu.Unlock()
+	all := r.allPods()
 	o := &r.supervisors
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	now := make(map[*pod]time.Duration, len(all))
 	for _, p := range all {
-		select {
-		case <-p.ready:
-		default:
-			continue // still being created
+		if !p.isReady() {
+			continue
 		}
 		spent := o.spent[p]
 		if s, err := supervisor.ReadStat(p.sup.PID); p.err == nil && err == nil && s.StartTime == p.sup.StartTime {

@@ -20,9 +20,7 @@ const maxDepth = 256
 
 // VolumeUsage implements container.Runtime. Files more than 256 directories deep are not counted.
 func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
-	r.mu.Lock()
-	p := r.pods[ref.UID]
-	r.mu.Unlock()
+	p := r.lookup(ref.UID)
 	if p == nil || p.ref != ref || !validVolume(volume) {
 		return 0, fmt.Errorf("volume %s of pod %s: %w", volume, ref.UID, container.ErrNotFound)
 	}

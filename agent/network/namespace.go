@@ -1,0 +1,33 @@
+package network
+
+import (
+	"fmt"
+	"runtime"
+
+	"github.com/vishvananda/netns"
+)
+
+// InNamespace runs f on a thread that has temporarily entered the network namespace ns. Sockets that f creates stay
+// in that namespace. Goroutines that f starts run outside it.
+func InNamespace(ns netns.NsHandle, f func() error) error {
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		was, err := netns.Get()
+		if err == nil {
+			defer was.Close()
+			err = netns.Set(ns)
+		}
+		if err != nil {
+			runtime.UnlockOSThread()
+			done <- fmt.Errorf("enter network namespace: %w", err)
+			return
+		}
+		err = f()
+		if back := netns.Set(was); back == nil {
+			runtime.UnlockOSThread() // a thread that stays locked is terminated with its goroutine
+		}
+		done <- err
+	}()
+	return <-done
+}
