@@ -91,6 +91,8 @@ linters:
             - golang.org/x/sys
             - github.com/musterhq/muster/internal/fence
             - github.com/musterhq/muster/internal/atomicfile
+            - github.com/musterhq/muster/internal/dirtree
+            - github.com/musterhq/muster/internal/wake
             - github.com/musterhq/muster/agent/supervisor
             - github.com/musterhq/muster/agent/guard
           deny:

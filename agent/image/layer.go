@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/agent/image/unpack"
-	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 // layer is a directory of layers/. Its content depends on the layers below it, so the chain ID identifies it. Store.mu guards the fields.
@@ -129,7 +129,7 @@ func (s *Store) tempFile() (*os.File, error) {
 // deleteFiles deletes entries of layers/. After a failure the next start tries again.
 func (s *Store) deleteFiles(names ...string) {
 	for _, name := range names {
-		if err := supervisor.RemoveAll(s.path(name)); err != nil {
+		if err := dirtree.RemoveAll(s.path(name)); err != nil {
 			s.cfg.Log.Warn("cannot delete image files", "err", err)
 		}
 	}

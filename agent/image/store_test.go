@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
-	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 type file = imagetest.File
@@ -54,7 +54,7 @@ func wantIs(t testing.TB, err, want error) {
 
 func newStore(t testing.TB) *Store {
 	s := must(New(Config{Dir: t.TempDir()}))
-	t.Cleanup(func() { supervisor.RemoveAll(s.cfg.Dir) })
+	t.Cleanup(func() { dirtree.RemoveAll(s.cfg.Dir) })
 	return s
 }
 

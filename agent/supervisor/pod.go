@@ -18,6 +18,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 const (
@@ -471,7 +473,7 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if in.startErr != nil {
 		in.kill()
 		<-in.done
-		RemoveAll(dir)
+		dirtree.RemoveAll(dir)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -754,8 +756,8 @@ func (in *instance) watch() {
 	case p.forks <- func() {}: // wake the main loop, which retries if the record could not be written
 	case <-time.After(time.Second):
 	}
-	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
-	RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), upperDir))
+	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
+	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), upperDir))
 }
 
 func (in *instance) finishStart(err error) {
@@ -947,7 +949,7 @@ func (in *instance) prune() error {
 	old, err := filepath.Glob(InstanceDir(in.rec.Name, "*"))
 	for _, dir := range old {
 		if dir != InstanceDir(in.rec.Name, in.previous.rec.Instance) {
-			err = errors.Join(err, RemoveAll(dir))
+			err = errors.Join(err, dirtree.RemoveAll(dir))
 		}
 	}
 	return err

@@ -155,21 +155,6 @@ func InstanceDir(name, instance string) string {
 	return filepath.Join(ContainersDir, name+"_"+instance)
 }
 
-// RemoveAll is like os.RemoveAll, but also removes directories whose mode denies access to their owner. Containers and overlayfs
-// create such directories.
-func RemoveAll(dir string) error {
-	if err := os.RemoveAll(dir); !errors.Is(err, fs.ErrPermission) {
-		return err
-	}
-	filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() {
-			os.Chmod(path, 0o700)
-		}
-		return nil
-	})
-	return os.RemoveAll(dir)
-}
-
 // record is a parsed record file. The file has one NAME=VALUE line per field, in any order. Readers ignore unknown names.
 type record map[string]string
 

@@ -46,8 +46,8 @@ func TestBinarySizeAndImportsAreLimited(t *testing.T) {
 		"github.com/musterhq/muster/cmd/muster-supervisor": true, "github.com/musterhq/muster/agent/supervisor": true,
 		"github.com/musterhq/muster/agent/guard": true, "github.com/musterhq/muster/internal/fence": true,
 		"github.com/musterhq/muster/internal/spec": true, "github.com/musterhq/muster/internal/atomicfile": true,
-		"github.com/musterhq/muster/internal/connlimit": true,
-		"golang.org/x/sys/unix":                         true,
+		"github.com/musterhq/muster/internal/connlimit": true, "github.com/musterhq/muster/internal/dirtree": true,
+		"github.com/musterhq/muster/internal/wake": true, "golang.org/x/sys/unix": true,
 	}
 	for line := range strings.Lines(string(out)) {
 		line = strings.TrimSpace(line)

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/image/imagetest"
-	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 // root returns the directory that contains the project's README and docs.
@@ -67,7 +67,7 @@ func newShell(t *testing.T, port string) *shell {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := supervisor.RemoveAll(dir); err != nil {
+		if err := dirtree.RemoveAll(dir); err != nil {
 			t.Error(err)
 		}
 	})

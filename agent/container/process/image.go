@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 )
 
 // ImageStore is an image store whose layers the runtime can mount.
@@ -51,10 +52,10 @@ func (r *Runtime) tryImages(ctx context.Context) (string, error) {
 		remedy = "use Linux 5.19 or later with user namespaces, and a data directory on ext4, xfs or btrfs"
 	}
 	dir := filepath.Join(r.cfg.DataDir, "image-test")
-	if err := supervisor.RemoveAll(dir); err != nil {
+	if err := dirtree.RemoveAll(dir); err != nil {
 		return "", err
 	}
-	defer supervisor.RemoveAll(dir)
+	defer dirtree.RemoveAll(dir)
 	args, attr := r.isolation.TryImageCommand(dir, ids)
 	reason, err := supervisorOutput(ctx, r.cfg.SupervisorArgv, args, attr)
 	if reason != "" {

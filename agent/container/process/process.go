@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -453,7 +454,7 @@ func (r *Runtime) removePodDir(dir string) error {
 	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return supervisor.RemoveAll(dir)
+	return dirtree.RemoveAll(dir)
 }
 
 // adopt loads a pod that an earlier agent created, or removes its directory if the creation did not finish.

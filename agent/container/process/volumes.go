@@ -4,19 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"syscall"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
 )
-
-// maxDepth limits the directory depth for disk usage, because each level needs an open file descriptor.
-const maxDepth = 256
 
 // VolumeUsage implements container.Runtime. Files more than 256 directories deep are not counted.
 func (r *Runtime) VolumeUsage(ctx context.Context, ref container.PodRef, volume string, limit int64) (int64, error) {
@@ -56,87 +52,5 @@ func diskUsage(ctx context.Context, dir string, limit int64) (int64, error) {
 		return 0, err
 	}
 	defer root.Close()
-	u := diskCounter{ctx: ctx, limit: limit, linked: map[inode]bool{}}
-	if err := u.directory(root, 0); err != nil && !errors.Is(err, errOverLimit) {
-		return 0, err
-	}
-	return u.bytes, nil
-}
-
-// diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not follow symlinks.
-type diskCounter struct {
-	ctx    context.Context
-	bytes  int64
-	limit  int64
-	linked map[inode]bool // hard-linked files that were already counted
-}
-
-type inode struct{ device, number uint64 }
-
-var errOverLimit = errors.New("limit exceeded")
-
-// readDirBatch is the number of directory entries to read at a time.
-const readDirBatch = 256
-
-func (u *diskCounter) directory(root *os.Root, depth int) error {
-	dir, err := root.Open(".")
-	if err != nil {
-		return nil //nolint:nilerr // skip deleted and unreadable directories
-	}
-	defer dir.Close()
-	if info, err := dir.Stat(); err == nil {
-		if err := u.add(info); err != nil {
-			return err
-		}
-	}
-	for {
-		entries, err := dir.ReadDir(readDirBatch)
-		for _, e := range entries {
-			info, err := root.Lstat(e.Name())
-			if err != nil {
-				continue // deleted since ReadDir
-			}
-			if !info.IsDir() {
-				err = u.add(info)
-			} else if depth < maxDepth {
-				err = u.subdirectory(root, e.Name(), depth)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		if errors.Is(err, io.EOF) || err == nil && len(entries) == 0 {
-			return u.ctx.Err()
-		}
-		if err != nil {
-			return nil //nolint:nilerr // skip deleted and unreadable directories
-		}
-	}
-}
-
-func (u *diskCounter) subdirectory(root *os.Root, name string, depth int) error {
-	sub, err := root.OpenRoot(name)
-	if err != nil {
-		return nil //nolint:nilerr // skip deleted and unreadable directories
-	}
-	defer sub.Close()
-	return u.directory(sub, depth+1)
-}
-
-func (u *diskCounter) add(info fs.FileInfo) error {
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return nil
-	}
-	if st.Nlink > 1 && !info.IsDir() {
-		id := inode{st.Dev, st.Ino}
-		if u.linked[id] {
-			return nil
-		}
-		u.linked[id] = true
-	}
-	if u.bytes += st.Blocks * 512; u.bytes > u.limit {
-		return errOverLimit
-	}
-	return u.ctx.Err()
+	return dirtree.DiskUsage(ctx, root, limit)
 }

@@ -28,10 +28,10 @@ import (
 
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/agent/cgroup"
-	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/internal/hosts"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -646,7 +646,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 		return processes, err
 	}
 	for _, name := range append(servers, "client.yaml", "muster.json", "pid", "addresses.json", "lock") {
-		if err := supervisor.RemoveAll(filepath.Join(dir, name)); err != nil {
+		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
-	"github.com/musterhq/muster/agent/supervisor"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/dirtree"
 	"github.com/musterhq/muster/internal/hosts"
 )
 
@@ -258,5 +258,5 @@ func Discard(ctx context.Context, dir string) error {
 	if err := cleanKernel(dir); err != nil {
 		return err
 	}
-	return supervisor.RemoveAll(dir)
+	return dirtree.RemoveAll(dir)
 }
