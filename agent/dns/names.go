@@ -170,7 +170,8 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	if !ok {
 		return lookupResult{}, false
 	}
-	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName, virtual: n.virtual && route.ClusterIP.IsValid()}
+	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName}
+	f.virtual = n.virtual && route.ClusterIP.IsValid()
 	endpoints := route.Endpoints
 	if f.virtual {
 		endpoints = []spec.Endpoint{{IP: route.ClusterIP.String()}}

@@ -33,7 +33,8 @@ func ResolvConf(p *spec.Pod, server, node string) string {
 			own = &dns.ClientConfig{}
 		}
 		if cluster {
-			searches = []string{p.Namespace + ".svc." + strings.TrimSuffix(Domain, "."), "svc." + strings.TrimSuffix(Domain, "."), strings.TrimSuffix(Domain, ".")}
+			domain := strings.TrimSuffix(Domain, ".")
+			searches = []string{p.Namespace + ".svc." + domain, "svc." + domain, domain}
 			servers, options = []string{server}, []spec.DNSOption{{Name: "ndots", Value: "5"}}
 		} else {
 			servers = own.Servers

@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -73,12 +75,10 @@ type Address struct {
 
 // New returns a server. It starts serving once both Run and Listen have been called.
 func New(cfg Config, names *Names, log *slog.Logger) *Server {
-	if cfg.Resolv == "" {
-		cfg.Resolv = "/etc/resolv.conf"
-	}
+	cfg.Resolv = cmp.Or(cfg.Resolv, "/etc/resolv.conf")
 	return &Server{
-		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, inFlight: make(chan struct{}, maxInFlight), changed: make(chan struct{}, 1),
-		tried: make(chan struct{}),
+		cfg: cfg, names: names, forward: newForwarder(cfg.Resolv), log: log, inFlight: make(chan struct{}, maxInFlight),
+		changed: make(chan struct{}, 1), tried: make(chan struct{}),
 	}
 }
 
@@ -90,10 +90,7 @@ func (s *Server) Listen(a Address) {
 		return
 	}
 	s.wanted = a
-	select {
-	case s.changed <- struct{}{}:
-	default:
-	}
+	wake.Notify(s.changed)
 }
 
 func (s *Server) isWanted(a Address) bool {
@@ -127,10 +124,7 @@ func (s *Server) Run(ctx context.Context) error {
 		at := s.wanted
 		s.mu.Unlock()
 		if !at.IP.IsValid() {
-			select {
-			case <-ctx.Done():
-			case <-s.changed:
-			}
+			wake.Wait(ctx, s.changed)
 			continue
 		}
 		err := s.serve(ctx, at)
@@ -142,11 +136,7 @@ func (s *Server) Run(ctx context.Context) error {
 			lastErr = text
 			s.log.Warn("cannot serve DNS", "address", at.IP.String(), "err", err)
 		}
-		select {
-		case <-ctx.Done():
-		case <-s.changed:
-		case <-time.After(rebindInterval):
-		}
+		wake.WaitAtMost(ctx, s.changed, rebindInterval)
 	}
 	return nil
 }
@@ -173,7 +163,10 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, question *dns.Msg) { s.answer(serving, w, question) })
 	for _, server := range []*dns.Server{
 		{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize},
-		{Listener: &listener{(&connlimit.Limit{Total: maxConns, Each: 1}).Listener(conns), serving}, Handler: handler, IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries},
+		{
+			Listener: &listener{(&connlimit.Limit{Total: maxConns, Each: 1}).Listener(conns), serving}, Handler: handler,
+			IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,
+		},
 	} {
 		g.Go(func() error {
 			// Shutdown works only after the server has started.
@@ -186,10 +179,7 @@ func (s *Server) serve(ctx context.Context, at Address) error {
 	}
 	g.Go(func() error {
 		for serving.Err() == nil && s.isWanted(at) {
-			select {
-			case <-serving.Done():
-			case <-s.changed:
-			}
+			wake.Wait(serving, s.changed)
 		}
 		stop()
 		return nil

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -84,8 +84,7 @@ func (c *Client) ensure(ctx context.Context) error {
 	defer cancel()
 	for {
 		err := c.connect(ctx)
-		var reply *refusedError
-		if err == nil || errors.As(err, &reply) {
+		if _, refused := errors.AsType[*refusedError](err); err == nil || refused {
 			return err
 		}
 		// Either no guard is running, or a stuck guard still owns the lock and must be killed.
@@ -97,10 +96,8 @@ func (c *Client) ensure(ctx context.Context) error {
 		if lerr := c.launch(ctx); lerr != nil && !errors.Is(lerr, errBusy) {
 			return lerr
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, 5*time.Millisecond) {
 			return fmt.Errorf("%w; last: %w", ctx.Err(), err)
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
@@ -273,10 +270,8 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 			pause = 100 * time.Millisecond
 			continue
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 		pause = min(2*pause, 5*time.Second)
 	}
@@ -357,34 +352,9 @@ func Stop(ctx context.Context, dataDir string) error {
 		return os.NewSyscallError("kill guard", err)
 	}
 	for rec.Alive() {
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, 2*time.Millisecond) {
 			return rec.Kill()
-		case <-time.After(2 * time.Millisecond):
 		}
 	}
 	return nil
-}
-
-// Query returns the status of the guard at addr. It times out after one second.
-func Query(ctx context.Context, addr string) (fence.GuardStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", addr)
-	if err != nil {
-		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
-	}
-	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
-	defer stop()
-	line, err := io.ReadAll(io.LimitReader(conn, fence.MaxGuardStatusBytes+1))
-	if err != nil {
-		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
-	}
-	a, err := fence.ParseGuardStatus(string(line))
-	if err != nil {
-		return fence.GuardStatus{}, fmt.Errorf("ask guard %s: %w", addr, err)
-	}
-	return a, nil
 }

@@ -67,6 +67,21 @@ func until(t *testing.T, what string, cond func() bool) {
 	}
 }
 
+// query returns the status of the guard at addr.
+func query(addr string) (fence.GuardStatus, error) {
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		return fence.GuardStatus{}, err
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(10 * time.Second))
+	line, err := io.ReadAll(conn)
+	if err != nil {
+		return fence.GuardStatus{}, err
+	}
+	return fence.ParseGuardStatus(string(line))
+}
+
 func identity(t *testing.T, dir string) supervisor.SupervisorRecord {
 	t.Helper()
 	rec, err := supervisor.ReadIdentity(filepath.Join(dir, "guard"))
@@ -106,7 +121,7 @@ func TestStatusReportsAgentAndSupervisors(t *testing.T) {
 	dir := t.TempDir()
 	c := ensure(t, dir)
 	reqCtx := func() fence.GuardStatus {
-		a, err := guard.Query(t.Context(), c.Info().Addr)
+		a, err := query(c.Info().Addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -293,7 +308,7 @@ func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 	if !c.Page().Same(page) || c.Page() != page {
 		t.Error("another page, although a supervisor held the old one")
 	}
-	if _, err := guard.Query(ctx, c.Info().Addr); err != nil {
+	if _, err := query(c.Info().Addr); err != nil {
 		t.Error(err)
 	}
 }
@@ -415,10 +430,10 @@ func TestRunningGuardMovesToAnotherPort(t *testing.T) {
 	if b.Info().Addr != addr || b.Info().PID != a.Info().PID {
 		t.Errorf("got %+v, want address %s", b.Info(), addr)
 	}
-	if _, err := guard.Query(t.Context(), addr); err != nil {
+	if _, err := query(addr); err != nil {
 		t.Error(err)
 	}
-	if _, err := guard.Query(t.Context(), a.Info().Addr); err == nil {
+	if _, err := query(a.Info().Addr); err == nil {
 		t.Error("the old port answers")
 	}
 }
@@ -432,13 +447,13 @@ func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 	first := ensure(t, dir, listen("0.0.0.0"))
 	for _, host := range []string{"", "127.0.0.1", "localhost", "0.0.0.0"} {
 		c := ensure(t, dir, listen(host))
-		if _, err := guard.Query(t.Context(), net.JoinHostPort("127.0.0.1", port)); err != nil || c.Info().PID != first.Info().PID {
+		if _, err := query(net.JoinHostPort("127.0.0.1", port)); err != nil || c.Info().PID != first.Info().PID {
 			t.Errorf("on %q: %+v, %v", host, c.Info(), err)
 		}
 	}
 	ensure(t, dir, listen("127.0.0.1"))
 	ensure(t, dir, listen(""))
-	if _, err := guard.Query(t.Context(), net.JoinHostPort("127.0.0.2", port)); err != nil {
+	if _, err := query(net.JoinHostPort("127.0.0.2", port)); err != nil {
 		t.Errorf("on one address it stayed where it was, asked for all: %v", err)
 	}
 	ensure(t, dir, listen("127.0.0.1"))
@@ -452,7 +467,7 @@ func TestRunningGuardChangesHostOnSamePort(t *testing.T) {
 	if _, err := guard.Ensure(t.Context(), cfg); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with a conflicting listener: %v", err)
 	}
-	if _, err := guard.Query(t.Context(), net.JoinHostPort("127.0.0.1", port)); err != nil {
+	if _, err := query(net.JoinHostPort("127.0.0.1", port)); err != nil {
 		t.Errorf("it has not kept what it had: %v", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
 	"github.com/musterhq/muster/agent/image/unpack"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // naming is the name that a pull or an import gives to an image.
@@ -68,7 +69,7 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 			}
 			maps.Copy(next.Names, changed)
 		})
-		s.notify()
+		wake.Notify(s.changes)
 	}
 	if rec != nil && (err != nil || !isNew) {
 		s.deleteFiles(rec.ConfigFile)

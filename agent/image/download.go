@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/image/registry"
 	"github.com/musterhq/muster/agent/image/unpack"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -82,10 +83,7 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 			if d.err = d.fetch(ctx, s.layersDir, blob); !registry.IsTemporary(d.err) || attempt == downloadAttempts {
 				return
 			}
-			select {
-			case <-time.After(retryDelay):
-			case <-ctx.Done():
-			}
+			wake.Sleep(ctx, retryDelay)
 		}
 	})
 	return d
@@ -144,10 +142,7 @@ func (q *downloadQueue) add(ctx context.Context, run func()) {
 	previous, started := q.lastStarted, make(chan struct{})
 	q.lastStarted = started
 	go func() {
-		select {
-		case <-previous:
-		case <-ctx.Done():
-		}
+		wake.Wait(ctx, previous)
 		select {
 		case q.slots <- struct{}{}:
 			defer func() { <-q.slots }()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -38,14 +39,9 @@ type importFile struct {
 }
 
 func (s *Store) watchImports(ctx context.Context) {
-	var files map[string]importFile
-	for {
+	files := s.scanImports(ctx, nil)
+	for wake.Sleep(ctx, scanInterval) {
 		files = s.scanImports(ctx, files)
-		select {
-		case <-time.After(scanInterval):
-		case <-ctx.Done():
-			return
-		}
 	}
 }
 

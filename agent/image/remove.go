@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -33,7 +34,7 @@ func (s *Store) Remove(_ context.Context, name string) error {
 	if err != nil {
 		return fmt.Errorf("remove image %s: %w", name, err)
 	}
-	s.notify()
+	wake.Notify(s.changes)
 	if rec != nil {
 		_, err = s.deleteImage(rec)
 	}
@@ -122,7 +123,7 @@ func (s *Store) collect(targetPercent float64) bool {
 		if rec == nil {
 			break
 		}
-		s.notify()
+		wake.Notify(s.changes)
 		freed, err := s.deleteImage(rec)
 		if err != nil {
 			s.cfg.Log.Warn("cannot delete unused image", "err", err)

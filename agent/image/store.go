@@ -8,7 +8,8 @@
 //	layers/N.json   an image's configuration
 //	import/         archives to load
 //
-// The index is written only after the files that it lists are on disk. Other entries of layers/ are never used, and the next start deletes them.
+// The index is written only after the files that it lists are on disk. Other entries of layers/ are never used, and the next
+// start deletes them.
 package image
 
 import (
@@ -208,13 +209,6 @@ func (s *Store) Acquire(id string) (layers container.Layers, release func(), err
 
 // Changes implements container.Images.
 func (s *Store) Changes() <-chan struct{} { return s.changes }
-
-func (s *Store) notify() {
-	select {
-	case s.changes <- struct{}{}:
-	default:
-	}
-}
 
 // path returns the path of an entry of layers/.
 func (s *Store) path(name string) string { return filepath.Join(s.layersDir, name) }

@@ -57,7 +57,8 @@ func Mode(setting string, permitted bool, address netip.Addr) (string, error) {
 	case !permitted:
 		return "", errors.New("network host-gw: only root with the capability NET_ADMIN can set it up (otherwise use --network none)")
 	case address.IsLoopback():
-		return "", fmt.Errorf("network host-gw: other nodes can't reach this one at its address %s, which is loopback (give --advertise, or --network none)", address)
+		return "", fmt.Errorf("network host-gw: other nodes can't reach this one at its address %s, which is loopback "+
+			"(give --advertise, or --network none)", address)
 	case !address.Is4():
 		return "", fmt.Errorf("network host-gw: this node's address %s is not IPv4: not built yet", address)
 	}

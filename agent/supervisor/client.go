@@ -90,7 +90,8 @@ func (c *Client) State(ctx context.Context) (State, error) {
 		return State{}, err
 	}
 	st := State{Version: int(f.version)}
-	return st, unmarshal(f.body, &st)
+	err = unmarshal(f.body, &st)
+	return st, err
 }
 
 // Start starts a new instance of a container and waits until its command is running. It fails with CodeCannotStart if the command
@@ -101,7 +102,8 @@ func (c *Client) Start(ctx context.Context, cfg StartConfig) (ContainerRecord, e
 		return ContainerRecord{}, err
 	}
 	var rec ContainerRecord
-	return rec, unmarshal(f.body, &rec)
+	err = unmarshal(f.body, &rec)
+	return rec, err
 }
 
 // Stop sends the stop signal, kills the instance after grace, and waits until all its processes have exited. If ctx is cancelled,
@@ -172,7 +174,8 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 		return ExecReply{}, err
 	}
 	var r ExecReply
-	return r, unmarshal(f.body, &r)
+	err = unmarshal(f.body, &r)
+	return r, err
 }
 
 // Close closes the connection, which kills the command if it is still running.

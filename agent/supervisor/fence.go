@@ -3,7 +3,9 @@ package supervisor
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -101,10 +103,7 @@ func (f *podFence) run() {
 	p := f.pod
 	p.mu.Lock()
 	p.fenced = true
-	all := make([]*instance, 0, len(p.newest))
-	for _, in := range p.newest {
-		all = append(all, in)
-	}
+	all := slices.Collect(maps.Values(p.newest))
 	p.changedLocked()
 	p.mu.Unlock()
 	for _, in := range all {

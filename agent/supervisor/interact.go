@@ -96,5 +96,6 @@ func (e *ExecConn) Interact(ctx context.Context, req ExecRequest, files [numStre
 		return ExecReply{}, err
 	}
 	var r ExecReply
-	return r, unmarshal(f.body, &r)
+	err = unmarshal(f.body, &r)
+	return r, err
 }

@@ -125,7 +125,8 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 func (c *initConfig) arrange(mounts []openMount) error {
 	for i := range mounts {
 		m := &mounts[i]
-		m.resolved, m.parentResolved = resolveTarget(m.Target, c.Mounts), filepath.Join(resolveTarget(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
+		m.resolved = resolveTarget(m.Target, c.Mounts)
+		m.parentResolved = filepath.Join(resolveTarget(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
 	}
 	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.resolved) - depth(b.resolved) })
 	for i := range mounts {
@@ -240,7 +241,8 @@ func openSource(m *Mount) (int, error) {
 
 // attachTree mounts a detached tree at the given path.
 func attachTree(tree int, at string) error {
-	return os.NewSyscallError("move_mount", unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS))
+	err := unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_SYMLINKS)
+	return os.NewSyscallError("move_mount", err)
 }
 
 // makeNestedMountPoint creates the mount point of m inside the earlier mount that contains it, if any. It writes to the pod's

@@ -83,9 +83,6 @@ func CheckPage(fd int) error {
 	return unix.Munmap(p.mem)
 }
 
-// FD returns the page's file descriptor.
-func (p *MappedPage) FD() int { return p.fd }
-
 // Same reports whether p and q map the same page.
 func (p *MappedPage) Same(q *MappedPage) bool { return p.ino == q.ino }
 

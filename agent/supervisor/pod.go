@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"iter"
+	"maps"
 	"net"
 	"os"
 	"os/signal"
@@ -20,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -275,10 +277,7 @@ func (in *instance) storeLocked() bool {
 func (p *pod) changedLocked() {
 	p.changes++
 	for w := range p.watchers {
-		select {
-		case w <- struct{}{}:
-		default:
-		}
+		wake.Notify(w)
 	}
 }
 
@@ -877,10 +876,7 @@ func (p *pod) stop(b []byte) error {
 func (p *pod) remove() {
 	p.mu.Lock()
 	p.removing = true
-	all := make([]*instance, 0, len(p.newest))
-	for _, in := range p.newest {
-		all = append(all, in)
-	}
+	all := slices.Collect(maps.Values(p.newest))
 	p.mu.Unlock()
 	var wg sync.WaitGroup
 	for _, in := range all {

@@ -2,6 +2,7 @@ package supervisor
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -164,23 +165,15 @@ func readRecord(path string) (record, error) {
 		return nil, err
 	}
 	defer f.Close()
-	b := make([]byte, 2048) // enough for most records
-	n := 0
-	for {
-		k, err := f.Read(b[n:])
-		n += k
-		if err != nil || n > maxRecord {
-			break
-		}
-		if n == len(b) {
-			b = append(b, make([]byte, n)...)
-		}
+	b, err := io.ReadAll(io.LimitReader(f, maxRecord+1))
+	if err != nil {
+		return nil, err
 	}
-	if n > maxRecord {
+	if len(b) > maxRecord {
 		return nil, errors.New(path + ": record is too large")
 	}
 	r := record{}
-	for line := range strings.Lines(string(b[:n])) {
+	for line := range strings.Lines(string(b)) {
 		if k, v, ok := strings.Cut(strings.TrimSuffix(line, "\n"), "="); ok {
 			r[k] = v
 		}
@@ -265,8 +258,8 @@ func ReadPodRecord(dir string) (PodRecord, error) {
 	}
 	p := PodRecord{
 		UID: r["uid"], Epoch: r.int("epoch"), Namespace: r["namespace"], Name: r["name"], Hostname: r["hostname"], IP: r["ip"],
-		FenceSlot: int(r.int("slot")), Grace: time.Duration(r.int("grace")), Created: r.time("created"), Isolation: Isolation(r["isolation"]), WorkDir: r["workdir"],
-		OwnNetwork: r.int("ownnetwork") != 0, HostIPC: r.int("hostipc") != 0,
+		FenceSlot: int(r.int("slot")), Grace: time.Duration(r.int("grace")), Created: r.time("created"),
+		Isolation: Isolation(r["isolation"]), WorkDir: r["workdir"], OwnNetwork: r.int("ownnetwork") != 0, HostIPC: r.int("hostipc") != 0,
 		HostPID: r.int("hostpid") != 0, SharePID: r.int("sharepid") != 0, UserNamespace: r.int("usernamespace") != 0,
 	}
 	for i := 0; ; i++ {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Behaviour scripts a fake container. With the zero value, the container runs until it is stopped and then exits immediately with
@@ -135,7 +136,7 @@ func (f *Fake) Silence(on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.incomplete = on
-	f.notifyLocked()
+	wake.Notify(f.changes)
 }
 
 // Calls returns the recorded calls, such as "StartContainer UID/web 0". Read-only methods are not recorded.
@@ -166,14 +167,7 @@ func (f *Fake) Die(uid, reason string) {
 		f.endLocked(c, 137, 9, reason)
 	}
 	p.Dead, p.DeadReason = true, reason
-	f.notifyLocked()
-}
-
-func (f *Fake) notifyLocked() {
-	select {
-	case f.changes <- struct{}{}:
-	default:
-	}
+	wake.Notify(f.changes)
 }
 
 // enterLocked records a call and returns the error that FailNext queued for it, if any.
@@ -201,7 +195,7 @@ func (f *Fake) endLocked(c *fakeContainer, code, signal int32, reason string) {
 		}
 	}
 	close(c.ended)
-	f.notifyLocked()
+	wake.Notify(f.changes)
 }
 
 // Info implements container.Runtime.
@@ -239,7 +233,7 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 			p.Fence = f.Facts.Fence
 		}
 		f.pods[cfg.UID] = p
-		f.notifyLocked()
+		wake.Notify(f.changes)
 	}
 	return p.view(), nil
 }
@@ -265,12 +259,8 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 	if err == nil {
 		err = does.StartErr
 	}
-	if err == nil && does.StartTakes > 0 {
-		select {
-		case <-time.After(does.StartTakes):
-		case <-ctx.Done():
-			err = ctx.Err()
-		}
+	if err == nil && does.StartTakes > 0 && !wake.Sleep(ctx, does.StartTakes) {
+		err = ctx.Err()
 	}
 	if err != nil {
 		return container.Container{}, err
@@ -302,7 +292,7 @@ func (f *Fake) StartContainer(ctx context.Context, ref container.PodRef, cfg con
 		c.log = append(c.log, fakeLine{time.Now(), text})
 	}
 	p.newest[cfg.Name], f.ids[id] = c, c
-	f.notifyLocked()
+	wake.Notify(f.changes)
 	running := c.Container
 	limit := cfg.Limits.MemoryBytes
 	switch {
@@ -404,7 +394,7 @@ func (f *Fake) RemovePod(_ context.Context, ref container.PodRef) error {
 		}
 	}
 	delete(f.pods, ref.UID)
-	f.notifyLocked()
+	wake.Notify(f.changes)
 	return nil
 }
 
@@ -590,10 +580,7 @@ func (f *Fake) Logs(ctx context.Context, id container.ContainerID, opts containe
 		return err
 	}
 	if opts.Follow {
-		select {
-		case <-c.ended:
-		case <-ctx.Done():
-		}
+		wake.Wait(ctx, c.ended)
 	}
 	return nil
 }

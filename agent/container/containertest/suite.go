@@ -54,7 +54,8 @@ var Shell = Programs{
 	Lines:     []string{"/bin/sh", "-c", "echo one; echo two; echo three"},
 	ExecOut:   []string{"/bin/sh", "-c", "printf out; printf err >&2; exit 7"},
 	Echo:      []string{"/bin/sh", "-c", "cat; printf end >&2"},
-	TTY:       []string{"/bin/sh", "-c", `test -t 0 -a -t 1 -a -t 2 && test "$(stty size | cut -d' ' -f2)" = 100 && tty >/dev/null && echo yes || echo no`},
+	TTY: []string{"/bin/sh", "-c", `test -t 0 -a -t 1 -a -t 2 && test "$(stty size | cut -d' ' -f2)" = 100 && ` +
+		`tty >/dev/null && echo yes || echo no`},
 	ExecFlood: []string{"/bin/sh", "-c", "head -c 200000 /dev/zero | tr '\\0' x"},
 	ExecHang:  []string{"/bin/sh", "-c", "sleep 3600"},
 	Burn:      []string{"/bin/sh", "-c", "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do :; done"},
@@ -232,7 +233,8 @@ func ensureTwice(t *testing.T, s *suite) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if a.PodRef != ref || b.PodRef != ref || !a.CreatedAt.Equal(b.CreatedAt) || b.Namespace != "default" || b.Name != "web" || b.IP != "127.0.0.1" {
+	if a.PodRef != ref || b.PodRef != ref || !a.CreatedAt.Equal(b.CreatedAt) ||
+		b.Namespace != "default" || b.Name != "web" || b.IP != "127.0.0.1" {
 		t.Errorf("got %+v and %+v, want the same pod", a, b)
 	}
 	if len(b.Containers) != 1 || b.Containers[0].ID != c.ID || !b.Containers[0].Running {
@@ -381,7 +383,8 @@ func stopEnded(t *testing.T, s *suite) {
 	if got := s.list(t).Containers[0]; got.ExitCode != 3 {
 		t.Errorf("exit code became %d", got.ExitCode)
 	}
-	if err := s.StopContainer(s.ctx, "process://"+container.ContainerID(ref.UID)+"/main/9-ffffffff", 0); !errors.Is(err, container.ErrNotFound) {
+	err := s.StopContainer(s.ctx, "process://"+container.ContainerID(ref.UID)+"/main/9-ffffffff", 0)
+	if !errors.Is(err, container.ErrNotFound) {
 		t.Errorf("unknown instance: got %v, want ErrNotFound", err)
 	}
 }
@@ -445,7 +448,8 @@ func execTimeout(t *testing.T, s *suite) {
 	s.pod(t)
 	c := s.run(t, "main", 0, s.Forever)
 	start := time.Now()
-	if _, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecHang, Timeout: 200 * time.Millisecond}); !errors.Is(err, container.ErrTimeout) {
+	_, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecHang, Timeout: 200 * time.Millisecond})
+	if !errors.Is(err, container.ErrTimeout) {
 		t.Errorf("got %v, want ErrTimeout", err)
 	}
 	if took := time.Since(start); took < 200*time.Millisecond || took > 10*time.Second {
@@ -476,7 +480,8 @@ func execNotRunning(t *testing.T, s *suite) {
 	if _, err := s.Exec(s.ctx, c.ID, container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %v, want ErrNotRunning", err)
 	}
-	if _, err := s.Exec(s.ctx, "process://unknown/main/0-00000000", container.ExecConfig{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotFound) {
+	_, err := s.Exec(s.ctx, "process://unknown/main/0-00000000", container.ExecConfig{Argv: s.ExecOut})
+	if !errors.Is(err, container.ErrNotFound) {
 		t.Errorf("unknown pod: got %v, want ErrNotFound", err)
 	}
 }
@@ -611,7 +616,12 @@ func volumes(t *testing.T, s *suite) {
 	for _, x := range []struct {
 		ref    container.PodRef
 		volume string
-	}{{ref, "other"}, {container.PodRef{UID: "other", Epoch: 1}, "v"}, {container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}, "v"}, {ref, "../volumes/v"}} {
+	}{
+		{ref, "other"},
+		{container.PodRef{UID: "other", Epoch: 1}, "v"},
+		{container.PodRef{UID: ref.UID, Epoch: ref.Epoch + 1}, "v"},
+		{ref, "../volumes/v"},
+	} {
 		if _, err := s.VolumeUsage(s.ctx, x.ref, x.volume, limit); !errors.Is(err, container.ErrNotFound) {
 			t.Errorf("volume %s of %v: %v", x.volume, x.ref, err)
 		}

@@ -13,7 +13,9 @@ import (
 
 // This file contains the conformance tests for Interact.
 
-func (s *suite) interact(ctx context.Context, id container.ContainerID, cmd container.Interaction) (code int32, stdout, stderr string, err error) {
+func (s *suite) interact(
+	ctx context.Context, id container.ContainerID, cmd container.Interaction,
+) (code int32, stdout, stderr string, err error) {
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr, cmd.Env = &out, &errs, []string{"PATH=/usr/local/bin:/usr/bin:/bin"}
 	code, err = s.Interact(ctx, id, cmd)
@@ -52,7 +54,8 @@ func interactTTY(t *testing.T, s *suite) {
 	if err != nil || code != 0 || strings.TrimSpace(out) != "yes" || errs != "" {
 		t.Errorf("%d, %q, %q, %v; want a terminal of 100 columns", code, out, errs, err)
 	}
-	if code, out, _, err := s.interact(s.ctx, c.ID, container.Interaction{Argv: s.TTY}); err != nil || code != 0 || strings.TrimSpace(out) != "no" {
+	code, out, _, err = s.interact(s.ctx, c.ID, container.Interaction{Argv: s.TTY})
+	if err != nil || code != 0 || strings.TrimSpace(out) != "no" {
 		t.Errorf("without one: %d, %q, %v", code, out, err)
 	}
 }
@@ -86,7 +89,8 @@ func interactNotRunning(t *testing.T, s *suite) {
 	if _, _, _, err := s.interact(s.ctx, c.ID, container.Interaction{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotRunning) {
 		t.Errorf("got %v, want ErrNotRunning", err)
 	}
-	if _, _, _, err := s.interact(s.ctx, "process://other/main/0-1", container.Interaction{Argv: s.ExecOut}); !errors.Is(err, container.ErrNotFound) {
+	_, _, _, err := s.interact(s.ctx, "process://other/main/0-1", container.Interaction{Argv: s.ExecOut})
+	if !errors.Is(err, container.ErrNotFound) {
 		t.Errorf("got %v, want ErrNotFound", err)
 	}
 }

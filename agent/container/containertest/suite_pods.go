@@ -40,7 +40,9 @@ func (s *suite) mustEnsure(t *testing.T, f func(*container.PodConfig)) {
 }
 
 // runToExit runs a container and returns its exit code and output.
-func (s *suite) runToExit(t *testing.T, pod container.PodRef, name string, argv []string, change func(*container.ContainerConfig)) (int32, string) {
+func (s *suite) runToExit(
+	t *testing.T, pod container.PodRef, name string, argv []string, change func(*container.ContainerConfig),
+) (int32, string) {
 	t.Helper()
 	cfg := config(name, 0, argv)
 	if change != nil {

@@ -169,7 +169,8 @@ func install(bin string, binary []byte) (string, error) {
 	return path, removeUnusedBinaries(bin, path)
 }
 
-// removeUnusedBinaries removes all supervisor binaries except current and those that are still running.
+// removeUnusedBinaries removes all supervisor binaries except current and those that are still running. Files named "new-*" are
+// incomplete copies from older agents.
 func removeUnusedBinaries(bin, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {

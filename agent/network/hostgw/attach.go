@@ -123,16 +123,17 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 
 // connect creates and configures a veth pair between the bridge and the pod. It fails with EEXIST if either end exists.
 func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Prefix, to bridge) error {
+	mtu := uint32Attr(unix.IFLA_MTU, uint32(to.mtu))
 	// By default the kernel allocates one queue per possible CPU at each end. That costs time and memory, and a veth does not use them.
-	mtu, transmit, receive := uint32Attr(unix.IFLA_MTU, uint32(to.mtu)), uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
+	transmit, receive := uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
 	// Derive the MAC address from the IP address, so that ARP caches stay valid when the IP address is reused.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
 	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), stringAttr(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
 		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), uint32Attr(unix.IFLA_NET_NS_FD, uint32(pod)))
 	nameAttr := stringAttr(unix.IFLA_IFNAME, name)
 	err := k.socket.do(
-		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr, mtu, transmit, receive,
-			uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
+		newRequest("add link "+name, unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,
+			mtu, transmit, receive, uint32Attr(unix.IFLA_MASTER, uint32(to.index)),
 			nested(unix.IFLA_LINKINFO, stringAttr(nl.IFLA_INFO_KIND, "veth"), nested(nl.IFLA_INFO_DATA, peer))),
 		// This optimization fails harmlessly if the kernel has no IPv6.
 		newRequest("disable IPv6 addresses on link "+name, unix.RTM_SETLINK, 0, nl.NewIfInfomsg(unix.AF_UNSPEC), nameAttr,

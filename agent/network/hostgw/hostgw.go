@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -132,13 +133,9 @@ func build(cfg Config, addresses Addresses, log *slog.Logger) (*Network, error) 
 	if cfg.ID == "" || cfg.Path == "" || !cfg.Address.Is4() {
 		return nil, fmt.Errorf("id, path and an IPv4 address of the node are required, not %q, %q and %s", cfg.ID, cfg.Path, cfg.Address)
 	}
-	if cfg.NetNS == "" {
-		cfg.NetNS = "/proc/self/ns/net"
-	}
 	n := &Network{
-		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(), now: time.Now,
-		self:      cfg.Address,
-		unclaimed: map[string]time.Time{}, stale: true,
+		cfg: cfg, names: namesOf(cfg.ID), addresses: addresses, log: log, wake: make(chan struct{}, 1), changes: newChangeTracker(),
+		now: time.Now, self: cfg.Address, unclaimed: map[string]time.Time{}, stale: true,
 	}
 	var err error
 	if n.state, err = load(cfg.Path); err != nil {
@@ -191,7 +188,8 @@ func (c *Cluster) check() error {
 	}
 	for _, node := range c.Nodes {
 		if !ok(node.Pods) || !node.Address.Is4() || c.Own.IsValid() && c.Own.Overlaps(node.Pods) {
-			return fmt.Errorf("node %s: pod cidr %s behind %s: must be an IPv4 network of /8 to /24 that is not this node's, behind an IPv4 address", node.Name, node.Pods, node.Address)
+			return fmt.Errorf("node %s: pod cidr %s behind %s: must be an IPv4 network of /8 to /24 "+
+				"that is not this node's, behind an IPv4 address", node.Name, node.Pods, node.Address)
 		}
 	}
 	return nil
@@ -207,7 +205,7 @@ func (n *Network) storeLocked(s state) error {
 		return fmt.Errorf("store the pod network: %w", err)
 	}
 	n.state, n.unsaved = s, false
-	n.notify()
+	wake.Notify(n.wake)
 	return nil
 }
 
@@ -219,13 +217,6 @@ func (n *Network) save() error {
 		return nil
 	}
 	return n.storeLocked(n.state)
-}
-
-func (n *Network) notify() {
-	select {
-	case n.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Set replaces the cluster's layout with the latest one from the coordinator.
@@ -246,7 +237,7 @@ func (n *Network) SetAddress(ip netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.self = ip
-	n.notify()
+	wake.Notify(n.wake)
 }
 
 func (n *Network) replace(c Cluster) error {
@@ -259,7 +250,7 @@ func (n *Network) replace(c Cluster) error {
 	case !reflect.DeepEqual(n.state.Cluster, c):
 		// Let Run save the state later, because thousands of joining nodes would otherwise cause one write each.
 		n.state, n.unsaved = s, true
-		n.notify()
+		wake.Notify(n.wake)
 	}
 	return nil
 }
@@ -360,10 +351,7 @@ func (n *Network) Run(ctx context.Context) error {
 		case <-n.changes.urgent:
 		}
 		tick.Stop()
-		select {
-		case <-ctx.Done():
-		case <-time.After(minPause - n.now().Sub(lastSync)):
-		}
+		wake.Sleep(ctx, minPause-n.now().Sub(lastSync))
 	}
 	return n.save()
 }
@@ -593,9 +581,6 @@ func (n *Network) Leave() {
 func Clean(cfg Config) error {
 	if _, err := os.Stat(cfg.Path); errors.Is(err, fs.ErrNotExist) {
 		return nil
-	}
-	if cfg.NetNS == "" {
-		cfg.NetNS = "/proc/self/ns/net"
 	}
 	k, err := openKernel(cfg.NetNS)
 	if err != nil {

@@ -1,6 +1,7 @@
 package hostgw
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -24,8 +25,9 @@ type kernel struct {
 	rules  *tableClient
 }
 
-// openKernel opens netlink sockets in the network namespace at path.
+// openKernel opens netlink sockets in the network namespace at path, or in the process's namespace if path is empty.
 func openKernel(path string) (*kernel, error) {
+	path = cmp.Or(path, "/proc/self/ns/net")
 	ns, err := netns.GetFromPath(path)
 	if err != nil {
 		return nil, fmt.Errorf("open network namespace %s: %w", path, err)
@@ -180,7 +182,8 @@ func (k *kernel) apply(w *desired, st step) error {
 	}
 	l, err := k.handle.LinkByName(st.link)
 	if err != nil {
-		if missing := (netlink.LinkNotFoundError{}); errors.As(err, &missing) && (st.do == cleanOldAgent || st.do == deleteLink || st.do == deleteRoute) {
+		_, missing := errors.AsType[netlink.LinkNotFoundError](err)
+		if missing && (st.do == cleanOldAgent || st.do == deleteLink || st.do == deleteRoute) {
 			return nil
 		}
 		return fmt.Errorf("link %s: %w", st.link, err)

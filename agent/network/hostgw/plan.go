@@ -353,7 +353,8 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 			continue // another agent on this machine, whose bridge needs no route
 		}
 		if at, ok := s.overlap(n.Pods, ""); ok {
-			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s", n.Name, n.Pods, at.net, at.link))
+			problems = append(problems, fmt.Sprintf("pods of node %s are out of reach: their network %s overlaps %s of %s",
+				n.Name, n.Pods, at.net, at.link))
 			continue
 		}
 		through, ok := s.routeTo(n.Address, w.bridge)
@@ -371,7 +372,8 @@ func planRoutes(w *desired, s *observed) (steps []step, problems []string) {
 		if more := len(behind) - maxListed; more > 0 {
 			text += fmt.Sprintf(", and %d more nodes", more)
 		}
-		problems = append(problems, fmt.Sprintf("%s, not on a network segment of this node (%s): their pods are out of reach, for --network host-gw needs one segment", text, w.self))
+		problems = append(problems, fmt.Sprintf("%s, not on a network segment of this node (%s): "+
+			"their pods are out of reach, because --network host-gw needs one segment", text, w.self))
 	}
 	for _, r := range s.routes {
 		if !r.ours {

@@ -148,5 +148,7 @@ func address4(index int32, p netip.Prefix) []nl.NetlinkRequestData {
 	m.Index, m.Prefixlen = uint32(index), uint8(p.Bits())
 	ip, last := p.Addr().AsSlice(), p.Addr().As4()
 	binary.BigEndian.PutUint32(last[:], binary.BigEndian.Uint32(last[:])|^uint32(0)>>p.Bits())
-	return []nl.NetlinkRequestData{m, nl.NewRtAttr(unix.IFA_LOCAL, ip), nl.NewRtAttr(unix.IFA_ADDRESS, ip), nl.NewRtAttr(unix.IFA_BROADCAST, last[:])}
+	return []nl.NetlinkRequestData{
+		m, nl.NewRtAttr(unix.IFA_LOCAL, ip), nl.NewRtAttr(unix.IFA_ADDRESS, ip), nl.NewRtAttr(unix.IFA_BROADCAST, last[:]),
+	}
 }

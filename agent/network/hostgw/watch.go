@@ -11,6 +11,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // changeTracker records whether netlink events have arrived since the last reconcile.
@@ -30,12 +32,8 @@ func (s *changeTracker) mark(urgent bool) {
 	s.mu.Lock()
 	s.changed = true
 	s.mu.Unlock()
-	if !urgent {
-		return
-	}
-	select {
-	case s.urgent <- struct{}{}:
-	default:
+	if urgent {
+		wake.Notify(s.urgent)
 	}
 }
 

@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -90,10 +91,7 @@ func (p *Proxy) Update(u spec.ServiceUpdate) {
 		p.pending = spec.ServiceUpdate{Full: u.Full, CIDR: u.CIDR, Services: map[spec.ObjectName]*spec.ServiceRoute{}}
 	}
 	maps.Copy(p.pending.Services, u.Services)
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	wake.Notify(p.wake)
 }
 
 // Run applies updates and repairs the rules until ctx is done. It leaves the rules in place.
