@@ -1,0 +1,308 @@
+package process
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/seccomp"
+	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const idScheme = "process://"
+
+func containerID(uid, name, instance string) container.ContainerID {
+	return container.ContainerID(idScheme + uid + "/" + name + "/" + instance)
+}
+
+// resolve splits a container ID into its pod, container name and instance.
+func (r *Runtime) resolve(id container.ContainerID) (p *pod, name, instance string, err error) {
+	rest, ok := strings.CutPrefix(string(id), idScheme)
+	parts := strings.Split(rest, "/")
+	if !ok || len(parts) != 3 {
+		return nil, "", "", fmt.Errorf("container id %q: %w", id, container.ErrNotFound)
+	}
+	if p = r.lookup(parts[0]); p != nil && p.isReady() && p.err == nil {
+		return p, parts[1], parts[2], nil
+	}
+	return nil, "", "", fmt.Errorf("pod of container %s: %w", id, container.ErrNotFound)
+}
+
+// StartContainer implements container.Runtime.
+func (r *Runtime) StartContainer(ctx context.Context, ref container.PodRef, c container.ContainerConfig) (container.Container, error) {
+	out, err := r.start(ctx, ref, c)
+	if err != nil {
+		return container.Container{}, fmt.Errorf("start container %s: %w", c.Name, err)
+	}
+	return out, nil
+}
+
+func (r *Runtime) start(ctx context.Context, ref container.PodRef, c container.ContainerConfig) (container.Container, error) {
+	p, err := r.waitForPod(ctx, ref)
+	if err != nil {
+		return container.Container{}, err
+	}
+	cfg, err := r.startConfig(p, &c)
+	if err != nil {
+		return container.Container{}, err
+	}
+	rec, err := p.client.Start(ctx, cfg)
+	if err != nil {
+		p.invalidate()
+		return container.Container{}, p.translate(err)
+	}
+	p.expectChange(rec.Change)
+	return p.container(rec), nil
+}
+
+// startConfig converts c to a supervisor request. It also acquires the image and creates the container's cgroup.
+func (r *Runtime) startConfig(p *pod, c *container.ContainerConfig) (supervisor.StartConfig, error) {
+	cfg := supervisor.StartConfig{
+		Name: c.Name, Instance: strconv.Itoa(int(c.Attempt)) + "-" + randomID(), Attempt: c.Attempt, Argv: c.Argv, Env: c.Env,
+		WorkingDir: c.WorkingDir, UID: c.UID, GID: c.GID, ReadOnlyRoot: c.ReadOnlyRoot, NoNewPrivileges: c.NoNewPrivileges,
+		Hidden: c.Hidden, StopSignal: c.StopSignal, FallbackToLogs: c.FallbackToLogs,
+	}
+	var err error
+	if cfg.Image, err = r.image(p, c); err != nil {
+		return cfg, err
+	}
+	if r.isolation != supervisor.IsolationNone {
+		cfg.Mounts = append(r.etcMounts(p, c.Image != ""), r.shmMount(p, c.Image != "")...)
+		cfg.TerminationLog = c.TerminationMessagePath
+	}
+	for _, m := range c.Mounts {
+		source := m.Source
+		if m.Volume != "" {
+			if source = r.volumeDir(p, m.Volume); !exists(source) {
+				return cfg, fmt.Errorf("mount %s: the pod has no volume %q", m.Target, m.Volume)
+			}
+		}
+		cfg.Mounts = append(cfg.Mounts, supervisor.Mount{
+			Source: source, Within: m.Within, SubPath: m.SubPath, Target: m.Target, ReadOnly: m.ReadOnly, HostPath: m.Volume == "",
+		})
+	}
+	for _, g := range c.Groups {
+		cfg.Groups = append(cfg.Groups, int64(g))
+		if p.rec.UserNamespace && c.Image == "" && g < container.MappedIDs { // the pod's volumes are owned by the mapped fsGroup
+			cfg.Groups = append(cfg.Groups, int64(container.FirstMappedID+g))
+		}
+	}
+	if err := r.setCapabilities(c, &cfg); err != nil {
+		return cfg, err
+	}
+	if c.SeccompDefault {
+		if cfg.Seccomp, err = seccomp.RuntimeDefault(r.boundingSet(c)); err != nil {
+			return cfg, err
+		}
+	}
+	if err := r.createContainerCgroup(p, c, &cfg); err != nil {
+		return cfg, err
+	}
+	return cfg, nil
+}
+
+// setCapabilities fills in the dropped and ambient capabilities of cfg.
+func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.StartConfig) error {
+	if !r.givesCapabilities(c) {
+		if len(c.AddCapabilities) > 0 {
+			return fmt.Errorf("capabilities.add: this agent is not root: %w", container.ErrUnsupported)
+		}
+		return nil // there are none to drop
+	}
+	bounding := r.boundingSet(c)
+	cfg.DropCapabilities = ^uint64(bounding)
+	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
+		cfg.AmbientCapabilities = uint64(bounding & spec.EffectiveCapabilities(c.AddCapabilities, []string{"ALL"}))
+	}
+	return nil
+}
+
+// givesCapabilities reports whether the container can have capabilities. Under a non-root agent this is true only for images,
+// whose root user has capabilities inside its user namespace.
+func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
+	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
+}
+
+// boundingSet returns the container's capability bounding set.
+func (r *Runtime) boundingSet(c *container.ContainerConfig) spec.CapabilitySet {
+	if !r.givesCapabilities(c) {
+		return 0
+	}
+	return spec.EffectiveCapabilities(c.AddCapabilities, c.DropCapabilities)
+}
+
+func randomID() string {
+	var b [4]byte
+	rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
+
+// translate converts an error from a supervisor request to the matching error of package container.
+func (p *pod) translate(err error) error {
+	var e *supervisor.Error
+	if !errors.As(err, &e) {
+		p.mu.Lock()
+		dead, reason := p.dead, p.deadReason
+		p.mu.Unlock()
+		if dead || !p.sup.Alive() {
+			return fmt.Errorf("pod is dead (%s): %w", cmp.Or(reason, supervisor.ReasonSupervisorDied), container.ErrNotRunning)
+		}
+		return err
+	}
+	sentinel := map[int]error{
+		supervisor.CodeNotFound: container.ErrNotFound, supervisor.CodeNotRunning: container.ErrNotRunning,
+		supervisor.CodeCannotStart: container.ErrCannotStart, supervisor.CodeTimeout: container.ErrTimeout,
+		supervisor.CodeFenced: container.ErrFenced, supervisor.CodeUnsupported: container.ErrUnsupported,
+	}[e.Code]
+	if sentinel == nil {
+		return e
+	}
+	return fmt.Errorf("%w: %s", sentinel, e.Text)
+}
+
+// StopContainer implements container.Runtime.
+func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, grace time.Duration) error {
+	p, name, instance, err := r.resolve(id)
+	if err != nil {
+		return fmt.Errorf("stop container: %w", err)
+	}
+	defer p.invalidate()
+	lifted := make(chan struct{})
+	killed := time.AfterFunc(grace, func() { // at this point the supervisor sends SIGKILL
+		r.liftCPULimits(p, name)
+		close(lifted)
+	})
+	err = p.client.Stop(ctx, name, instance, max(grace, 0))
+	if !killed.Stop() {
+		<-lifted
+	}
+	if err != nil {
+		err = p.translate(err)
+		if errors.Is(err, container.ErrNotRunning) {
+			return r.cleanUpDeadPod(ctx, p)
+		}
+		return fmt.Errorf("stop container %s: %w", name, err)
+	}
+	return nil
+}
+
+// Exec implements container.Runtime.
+func (r *Runtime) Exec(ctx context.Context, id container.ContainerID, cmd container.ExecConfig) (container.ExecResult, error) {
+	p, name, instance, err := r.resolve(id)
+	if err != nil {
+		return container.ExecResult{}, fmt.Errorf("exec: %w", err)
+	}
+	reply, err := p.exec(ctx, name, instance, cmd)
+	if err != nil {
+		return container.ExecResult{}, fmt.Errorf("exec in container %s: %w", name, err)
+	}
+	return container.ExecResult{
+		ExitCode: reply.ExitCode, Stdout: reply.Stdout, Stderr: reply.Stderr, Duration: reply.Duration, CPU: reply.CPU,
+	}, nil
+}
+
+func (p *pod) exec(ctx context.Context, name, instance string, cmd container.ExecConfig) (supervisor.ExecReply, error) {
+	bounded := ctx
+	if cmd.Timeout > 0 {
+		var cancel context.CancelFunc
+		bounded, cancel = context.WithTimeout(ctx, cmd.Timeout+execGrace)
+		defer cancel()
+	}
+	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, Timeout: cmd.Timeout, OutputLimit: cmd.OutputLimit}
+	if req.OutputLimit <= 0 {
+		req.OutputLimit = 10240
+	}
+	conn, err := p.execConn(bounded, name, instance)
+	if err != nil {
+		return supervisor.ExecReply{}, p.execError(ctx, err)
+	}
+	reply, err := conn.Exec(bounded, req)
+	if errors.Is(err, unix.EPIPE) { // the exec server exited while the connection was idle, and the init will restart it
+		conn.Close()
+		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
+			return supervisor.ExecReply{}, p.execError(ctx, err)
+		}
+		reply, err = conn.Exec(bounded, req)
+	}
+	var e *supervisor.Error
+	if err == nil || errors.As(err, &e) {
+		p.releaseConn(name, instance, conn)
+		if err != nil {
+			err = p.translate(err)
+		}
+		return reply, err
+	}
+	conn.Close()
+	return supervisor.ExecReply{}, p.execError(ctx, err)
+}
+
+// execError converts the error of a failed exec request. A broken connection usually means that the container has exited.
+func (p *pod) execError(ctx context.Context, err error) error {
+	var e *supervisor.Error
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case errors.As(err, &e):
+		return p.translate(err)
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("the container's exec server does not answer: %w", container.ErrTimeout)
+	}
+	return fmt.Errorf("%w: %w", container.ErrNotRunning, err)
+}
+
+func (p *pod) execConn(ctx context.Context, name, instance string) (*supervisor.ExecConn, error) {
+	key := name + "_" + instance
+	p.mu.Lock()
+	if l := p.idle[key]; len(l) > 0 {
+		c := l[len(l)-1]
+		p.idle[key] = l[:len(l)-1]
+		p.mu.Unlock()
+		return c, nil
+	}
+	p.mu.Unlock()
+	return p.client.Attach(ctx, name, instance)
+}
+
+// releaseConn returns a connection to the idle pool. The first connection of a new instance evicts those of older instances.
+func (p *pod) releaseConn(name, instance string, c *supervisor.ExecConn) {
+	key := name + "_" + instance
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.dead || len(p.idle[key]) >= maxIdleExecs {
+		c.Close()
+		return
+	}
+	if _, known := p.idle[key]; !known {
+		for k, l := range p.idle {
+			if strings.HasPrefix(k, name+"_") {
+				for _, c := range l {
+					c.Close()
+				}
+				delete(p.idle, k)
+			}
+		}
+	}
+	p.idle[key] = append(p.idle[key], c)
+}
+
+func (p *pod) closeIdle() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for k, l := range p.idle {
+		for _, c := range l {
+			c.Close()
+		}
+		delete(p.idle, k)
+	}
+}

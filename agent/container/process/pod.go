@@ -1,0 +1,444 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// pod is a sandbox that exists or is being created.
+type pod struct {
+	ref    container.PodRef
+	dir    string
+	client supervisor.Client
+	// ready is closed when creation has finished. After that either err is set, or rec and sup are valid.
+	ready chan struct{}
+	err   error
+	rec   supervisor.PodRecord
+	sup   supervisor.SupervisorRecord
+
+	mu sync.Mutex
+	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
+	cached        []supervisor.ContainerRecord
+	cachedChange  int64  // State.Changes of the cached state
+	latestChange  int64  // the highest change known to have happened
+	invalidations uint64 // counts how often the cache was invalidated
+	refreshed     uint64 // the value of invalidations when the last refresh started
+	watched       bool
+	// seenRunning is when the supervisor was last checked and was not suspended.
+	seenRunning time.Time
+
+	dead       bool
+	deadReason string
+	idle       map[string][]*supervisor.ExecConn // keyed by NAME_INSTANCE
+	releases   map[string]func()                 // releases each container's image
+	messages   map[string]terminationMessage     // by container
+	// removing is a lock that is held while the pod's processes are killed. It is a channel so that waiters can give up, since
+	// killing may never finish.
+	removing chan struct{}
+	writing  sync.Mutex // serializes WriteFiles
+}
+
+func newPod(ref container.PodRef, dir string) *pod {
+	return &pod{
+		ref: ref, dir: dir, client: supervisor.Client{Dir: dir}, ready: make(chan struct{}), idle: map[string][]*supervisor.ExecConn{},
+		removing: make(chan struct{}, 1), releases: map[string]func(){}, messages: map[string]terminationMessage{},
+	}
+}
+
+// isReady reports whether the pod's creation has finished, successfully or not.
+func (p *pod) isReady() bool {
+	select {
+	case <-p.ready:
+		return true
+	default:
+		return false
+	}
+}
+
+func checkRef(ref container.PodRef) error {
+	for _, c := range ref.UID {
+		if !(c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-') {
+			return fmt.Errorf("pod uid %q: want letters, digits and dashes", ref.UID)
+		}
+	}
+	if ref.UID == "" || len(ref.UID) > 64 {
+		return fmt.Errorf("pod uid %q: want 1 to 64 characters", ref.UID)
+	}
+	if ref.Epoch < 0 {
+		return fmt.Errorf("pod epoch %d: want at least 0", ref.Epoch)
+	}
+	return nil
+}
+
+// EnsurePod implements container.Runtime.
+func (r *Runtime) EnsurePod(ctx context.Context, cfg container.PodConfig) (container.Pod, error) {
+	p, err := r.ensure(ctx, cfg)
+	if err != nil {
+		return container.Pod{}, fmt.Errorf("create pod %s/%s: %w", cfg.Namespace, cfg.Name, err)
+	}
+	out, _ := r.describe(ctx, p)
+	return out, nil
+}
+
+func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, error) {
+	if err := checkRef(cfg.PodRef); err != nil {
+		return nil, err
+	}
+	if cfg.FenceSlot > 0 && r.cfg.Fence == nil {
+		return nil, fmt.Errorf("fenced pods need a guard: %w", container.ErrUnsupported)
+	}
+	r.mu.Lock()
+	p := r.pods[cfg.UID]
+	if p != nil {
+		r.mu.Unlock()
+		if p.ref != cfg.PodRef {
+			return nil, fmt.Errorf("a sandbox for epoch %d still exists", p.ref.Epoch)
+		}
+		if !wake.Wait(ctx, p.ready) {
+			return nil, ctx.Err()
+		}
+		return p, p.err
+	}
+	if len(r.pods) >= container.MaxPods {
+		r.mu.Unlock()
+		return nil, fmt.Errorf("node has %d pods already", container.MaxPods)
+	}
+	p = newPod(cfg.PodRef, r.podDir(cfg.PodRef))
+	r.pods[cfg.UID] = p
+	r.mu.Unlock()
+
+	p.err = r.create(ctx, p, cfg)
+	if p.err != nil {
+		r.mu.Lock()
+		delete(r.pods, cfg.UID)
+		r.mu.Unlock()
+	} else {
+		p.watched = true // the empty cache is valid, since there are no containers yet
+		r.watch(p)
+		wake.Notify(r.changes)
+	}
+	close(p.ready)
+	return p, p.err
+}
+
+// create creates the pod's directory and cgroup, starts its supervisor, and attaches it to the network. It cleans up on failure.
+func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) error {
+	p.rec = supervisor.PodRecord{
+		UID: cfg.UID, Epoch: cfg.Epoch, Namespace: cfg.Namespace, Name: cfg.Name, Hostname: cfg.Hostname, IP: cfg.IP,
+		FenceSlot: cfg.FenceSlot, Grace: cfg.Grace, Created: time.Now(), Isolation: r.isolation, WorkDir: r.Dirs(cfg.PodRef).Pod,
+		OwnNetwork: cfg.OwnNetwork, HostIPC: cfg.HostIPC, HostPID: cfg.HostPID, SharePID: cfg.SharePID, UserNamespace: cfg.UserNamespace,
+	}
+	if err := r.checkSupported(&cfg); err != nil {
+		return err
+	}
+	for _, v := range cfg.Volumes {
+		if v.Memory {
+			p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(volumesDir, v.Name), Size: v.SizeLimit})
+		}
+	}
+	if err := r.removePodDir(p.dir); err != nil {
+		return err
+	}
+	err := r.createPodDir(p, &cfg)
+	if err == nil {
+		err = r.createPodCgroup(p, cfg.Limits)
+	}
+	if err == nil {
+		err = r.launch(ctx, p)
+	}
+	if err == nil && cfg.OwnNetwork {
+		err = r.cfg.Network.Attach(ctx, cfg.PodRef, fmt.Sprintf("/proc/%d/ns/net", p.sup.PID), cfg.IP)
+		if err != nil {
+			if kerr := p.sup.Kill(); kerr != nil {
+				return errors.Join(err, kerr)
+			}
+			for end := time.Now().Add(killTimeout); locked(p.dir) && time.Now().Before(end); {
+				time.Sleep(time.Millisecond)
+			}
+		}
+	}
+	if err != nil {
+		if gerr := r.removeCgroup(p); gerr != nil {
+			r.cfg.Log.Warn("cannot remove cgroup", "pod", cfg.Name, "err", gerr)
+		}
+		if derr := r.removePodDir(p.dir); derr != nil {
+			r.cfg.Log.Warn("cannot remove pod directory", "pod", cfg.Name, "path", p.dir, "err", derr)
+		}
+	}
+	return err
+}
+
+// checkSupported returns an error that names the first feature of cfg that is unavailable on this machine.
+func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
+	full := r.isolation == supervisor.IsolationFull
+	for _, x := range []struct {
+		bad  bool
+		what string
+	}{
+		{cfg.OwnNetwork && (!full || r.cfg.Network == nil), "a pod network namespace"},
+		{cfg.SharePID && !full, "a shared PID namespace"},
+		{cfg.UserNamespace && (!full || cfg.HostPID), "a pod user namespace"},
+		{cfg.HostIPC && !full, "hostIPC"},
+	} {
+		if x.bad {
+			return fmt.Errorf("%s: %w with isolation %s", x.what, container.ErrUnsupported, r.isolation)
+		}
+	}
+	for _, v := range cfg.Volumes {
+		switch {
+		case !validVolume(v.Name):
+			return fmt.Errorf("volume %q: want lower-case letters, digits and dashes", v.Name)
+		case r.isolation == supervisor.IsolationNone:
+			return fmt.Errorf("volume %s: %w with isolation none", v.Name, container.ErrUnsupported)
+		case v.Memory && !full:
+			return fmt.Errorf("volume %s in memory: %w with isolation %s", v.Name, container.ErrUnsupported, r.isolation)
+		}
+	}
+	return nil
+}
+
+var errLocked = errors.New("a supervisor has locked")
+
+// removePodDir removes a pod's directory, or fails with errLocked if its supervisor is running. It first deletes the pod record
+// under the lock, so that a supervisor that is just starting exits.
+func (r *Runtime) removePodDir(dir string) error {
+	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return &os.PathError{Op: "open", Path: filepath.Join(dir, supervisor.LockFile), Err: err}
+	}
+	defer unix.Close(lock)
+	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return fmt.Errorf("%w %s", errLocked, dir)
+	}
+	if err := os.Remove(filepath.Join(dir, supervisor.PodFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return dirtree.RemoveAll(dir)
+}
+
+// adopt loads a pod that an earlier agent created, or removes its directory if the creation did not finish.
+func (r *Runtime) adopt(dir string) error {
+	rec, err := supervisor.ReadPodRecord(dir)
+	if err != nil {
+		r.cfg.Log.Warn("removing pod directory without a valid record", "path", dir, "err", err)
+		return r.removePodDir(dir)
+	}
+	p := newPod(container.PodRef{UID: rec.UID, Epoch: rec.Epoch}, dir)
+	if r.podDir(p.ref) != dir || r.pods[rec.UID] != nil {
+		return fmt.Errorf("record of pod %s epoch %d does not belong here", rec.UID, rec.Epoch)
+	}
+	p.rec = rec
+	// If the previous agent had only just started the supervisor, its record may not be written yet.
+	for end := time.Now().Add(2 * time.Second); ; {
+		p.sup, err = supervisor.ReadSupervisorRecord(dir)
+		if err == nil || time.Now().After(end) || !locked(dir) {
+			break
+		}
+		time.Sleep(5 * time.Millisecond)
+	}
+	if err != nil {
+		return r.removePodDir(dir) // no container was ever started
+	}
+	close(p.ready)
+	r.pods[rec.UID] = p
+	r.acquireImages(p)
+	if rec.OwnNetwork && r.cfg.Network != nil && p.sup.Alive() {
+		// The previous agent may have died before it attached the pod.
+		if err := r.cfg.Network.Attach(r.ctx, p.ref, fmt.Sprintf("/proc/%d/ns/net", p.sup.PID), rec.IP); err != nil {
+			r.cfg.Log.Warn("cannot attach pod to the network", "pod", rec.Namespace+"/"+rec.Name, "err", err)
+		}
+	}
+	r.cfg.Log.Info("pod adopted", "pod", rec.Namespace+"/"+rec.Name, "epoch", rec.Epoch, "alive", p.sup.Alive())
+	r.watch(p)
+	return nil
+}
+
+func locked(dir string) bool {
+	fd, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fd)
+	return unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB) != nil
+}
+
+// watch starts a goroutine that keeps the pod's cached state current, and cleans up when the supervisor dies.
+func (r *Runtime) watch(p *pod) {
+	r.wg.Go(func() {
+		pause := 10 * time.Millisecond
+		for r.ctx.Err() == nil && p.sup.Alive() {
+			err := p.client.Watch(r.ctx, func(st supervisor.State) {
+				p.changed(st)
+				wake.Notify(r.changes)
+			})
+			p.unwatched()
+			if r.ctx.Err() != nil {
+				return
+			}
+			if p.sup.Alive() {
+				r.cfg.Log.Debug("supervisor watch failed", "pod", p.rec.Name, "err", err)
+				wake.Sleep(r.ctx, pause)
+				pause = min(2*pause, time.Second)
+			}
+		}
+		if r.ctx.Err() == nil {
+			_ = r.cleanUpDeadPod(r.ctx, p) // fails only if the runtime is closed
+		}
+	})
+}
+
+// beginRemoval acquires p.removing, unless ctx is done first. endRemoval releases it.
+func (p *pod) beginRemoval(ctx context.Context) error {
+	select {
+	case p.removing <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (p *pod) endRemoval() { <-p.removing }
+
+// cleanUpDeadPod kills the processes that a dead supervisor left behind, records the containers' exits, and marks the pod dead.
+// It retries until no process remains or ctx is done.
+func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
+	if err := p.beginRemoval(ctx); err != nil {
+		return err
+	}
+	defer p.endRemoval()
+	p.mu.Lock()
+	done := p.dead
+	p.mu.Unlock()
+	if done {
+		return nil
+	}
+	r.liftCPULimits(p)
+	for !supervisor.KillPod(ctx, p.rec, killTimeout) {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		r.cfg.Log.Error("processes of a dead pod survived SIGKILL", "pod", p.rec.Name)
+	}
+	reason := supervisor.ReasonSupervisorDied
+	if exists(filepath.Join(p.dir, supervisor.FencedFile)) ||
+		p.rec.FenceSlot > 0 && r.cfg.Fence != nil && r.cfg.Fence.Expired(p.rec.FenceSlot, p.ref.Epoch) {
+		reason = supervisor.ReasonLeaseExpired
+	}
+	recs, err := supervisor.ReadContainerRecords(p.dir)
+	if err != nil {
+		r.cfg.Log.Warn("container records of a dead pod are unreadable", "pod", p.rec.Name, "err", err)
+	}
+	for _, c := range recs {
+		if c.Running {
+			c.Running, c.Finished, c.ExitCode, c.Signal, c.Reason = false, time.Now(), 128+int32(unix.SIGKILL), int32(unix.SIGKILL), reason
+			if err := c.Write(p.dir); err != nil {
+				r.cfg.Log.Warn("cannot record container exit", "pod", p.rec.Name, "container", c.Name, "err", err)
+			}
+		}
+	}
+	p.closeIdle()
+	p.mu.Lock()
+	p.dead, p.deadReason = true, reason
+	p.mu.Unlock()
+	wake.Notify(r.changes)
+	return nil
+}
+
+// RemovePod implements container.Runtime.
+func (r *Runtime) RemovePod(ctx context.Context, ref container.PodRef) error {
+	p, err := r.waitForPod(ctx, ref)
+	if errors.Is(err, container.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := r.remove(ctx, p); err != nil {
+		return fmt.Errorf("remove pod %s/%s: %w", p.rec.Namespace, p.rec.Name, err)
+	}
+	return nil
+}
+
+var errStopped = errors.New("supervisor is stopped")
+
+func (r *Runtime) remove(ctx context.Context, p *pod) error {
+	if err := p.beginRemoval(ctx); err != nil {
+		return err
+	}
+	defer p.endRemoval()
+	r.liftCPULimits(p)
+	clean := false
+	if p.sup.Alive() {
+		err := errStopped
+		if !p.sup.Stopped() {
+			reqCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
+			err = p.client.Remove(reqCtx)
+			cancel()
+		}
+		clean = err == nil && p.rec.Contained()
+		if err != nil {
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			if err := p.sup.Kill(); err != nil {
+				return err
+			}
+		}
+		for p.sup.Alive() {
+			if !wake.Sleep(ctx, time.Millisecond) {
+				return ctx.Err()
+			}
+		}
+	}
+	if !clean && !supervisor.KillPod(ctx, p.rec, killTimeout) {
+		return errors.New("some processes survived SIGKILL")
+	}
+	p.closeIdle()
+	p.mu.Lock()
+	p.dead = true
+	p.mu.Unlock()
+	if err := r.removeCgroup(p); err != nil {
+		return err
+	}
+	if p.rec.OwnNetwork && r.cfg.Network != nil {
+		if err := r.cfg.Network.Detach(p.ref); err != nil {
+			return err
+		}
+	}
+	for { // the kernel may release the lock shortly after the supervisor has exited
+		err := r.removePodDir(p.dir)
+		if err == nil {
+			break
+		}
+		if !errors.Is(err, errLocked) {
+			return err
+		}
+		if !wake.Sleep(ctx, time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+	p.releaseImages()
+	r.mu.Lock()
+	if r.pods[p.ref.UID] == p {
+		delete(r.pods, p.ref.UID)
+	}
+	r.mu.Unlock()
+	wake.Notify(r.changes)
+	return nil
+}

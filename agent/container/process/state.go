@@ -1,0 +1,187 @@
+package process
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/supervisor"
+)
+
+// List implements container.Runtime. If a supervisor is suspended or does not respond within stateTimeout, List uses the records
+// on disk and marks the result incomplete.
+func (r *Runtime) List(ctx context.Context) (container.List, error) {
+	all := r.allPods()
+	out := make([]container.Pod, len(all))
+	silent := make([]bool, len(all))
+	exist := make([]bool, len(all))
+	sem := make(chan struct{}, 64)
+	var wg sync.WaitGroup
+	for i, p := range all {
+		if !p.isReady() {
+			silent[i] = true // still being created
+			continue
+		}
+		if p.err != nil {
+			continue
+		}
+		exist[i] = true
+		describe := func() {
+			var answered bool
+			out[i], answered = r.describe(ctx, p)
+			silent[i] = !answered
+		}
+		p.mu.Lock()
+		valid := p.cacheValidLocked() && !p.dead
+		p.mu.Unlock()
+		if valid { // served from the cache, so no goroutine is needed
+			describe()
+			continue
+		}
+		wg.Go(func() {
+			sem <- struct{}{}
+			defer func() { <-sem }()
+			describe()
+		})
+	}
+	wg.Wait()
+	if err := ctx.Err(); err != nil {
+		return container.List{}, fmt.Errorf("list pods: %w", err)
+	}
+	l := container.List{Complete: !slices.Contains(silent, true)}
+	for i := range all {
+		if exist[i] {
+			l.Pods = append(l.Pods, out[i])
+		}
+	}
+	return l, nil
+}
+
+// describe returns the pod's state and whether it is known to be current. It falls back to the records on disk if the supervisor
+// is dead or does not respond.
+func (r *Runtime) describe(ctx context.Context, p *pod) (container.Pod, bool) {
+	out := container.Pod{
+		PodRef: p.ref, Namespace: p.rec.Namespace, Name: p.rec.Name, IP: p.rec.IP, FenceSlot: p.rec.FenceSlot,
+		CreatedAt: p.rec.Created, Fence: p.sup.Fence,
+	}
+	p.mu.Lock()
+	out.Dead, out.DeadReason = p.dead, p.deadReason
+	p.mu.Unlock()
+	answered := out.Dead
+	var recs []supervisor.ContainerRecord
+	if !out.Dead && !p.suspended() {
+		var err error
+		recs, err = p.records(ctx)
+		answered = err == nil
+		if err != nil {
+			r.cfg.Log.Debug("supervisor state request failed", "pod", p.rec.Name, "err", err)
+		}
+	}
+	if !answered || out.Dead {
+		var err error
+		if recs, err = supervisor.ReadContainerRecords(p.dir); err != nil {
+			r.cfg.Log.Warn("container records are unreadable", "pod", p.rec.Name, "err", err)
+		}
+	}
+	for _, c := range recs {
+		out.Containers = append(out.Containers, p.container(c))
+	}
+	return out, answered
+}
+
+// suspended reports whether the supervisor is suspended. A negative result is cached for suspendCheckInterval.
+func (p *pod) suspended() bool {
+	p.mu.Lock()
+	went := p.seenRunning
+	p.mu.Unlock()
+	now := time.Now()
+	if now.Sub(went) < suspendCheckInterval {
+		return false
+	}
+	if p.sup.Stopped() {
+		return true
+	}
+	p.mu.Lock()
+	p.seenRunning = now
+	p.mu.Unlock()
+	return false
+}
+
+func (p *pod) container(c supervisor.ContainerRecord) container.Container {
+	return container.Container{
+		ID: containerID(p.ref.UID, c.Name, c.Instance), Name: c.Name, Attempt: c.Attempt, Running: c.Running,
+		StartedAt: c.Started, FinishedAt: c.Finished, ExitCode: c.ExitCode, Signal: c.Signal, Reason: c.Reason, Message: p.message(&c),
+	}
+}
+
+// records returns the pod's containers from the cache, or from the supervisor if the cache is stale.
+func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error) {
+	p.mu.Lock()
+	last, invalidations, valid := p.cached, p.invalidations, p.cacheValidLocked()
+	p.mu.Unlock()
+	if valid {
+		return last, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
+	defer cancel()
+	st, err := p.client.State(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.cacheLocked(&st)
+	p.refreshed = max(p.refreshed, invalidations)
+	return p.cached, nil
+}
+
+// changed handles a watch event. Older supervisors send no state, so their events only invalidate the cache.
+func (p *pod) changed(st supervisor.State) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.watched = true
+	if st.Changes == 0 {
+		p.invalidations++
+		return
+	}
+	p.cacheLocked(&st)
+}
+
+func (p *pod) unwatched() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.watched = false
+}
+
+// cacheLocked caches st unless a newer state is already cached.
+func (p *pod) cacheLocked(st *supervisor.State) {
+	if st.Changes >= p.cachedChange {
+		p.cached, p.cachedChange, p.latestChange = st.Containers, st.Changes, max(p.latestChange, st.Changes)
+	}
+}
+
+// cacheValidLocked reports whether the cached state is current. This requires an active watch, no known newer change, and a
+// refresh since the last invalidation.
+func (p *pod) cacheValidLocked() bool {
+	return p.watched && p.cachedChange >= p.latestChange && p.refreshed == p.invalidations
+}
+
+// invalidate marks the cache as stale after a request that may have changed the pod. The watch event may not have arrived yet.
+func (p *pod) invalidate() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.invalidations++
+}
+
+// expectChange marks the cache as stale until it includes the given change. Older supervisors report change 0, which forces a refresh.
+func (p *pod) expectChange(change int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if change == 0 {
+		p.invalidations++
+	}
+	p.latestChange = max(p.latestChange, change)
+}

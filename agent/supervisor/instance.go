@@ -1,0 +1,407 @@
+package supervisor
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/dirtree"
+)
+
+// instance is one run of a container.
+type instance struct {
+	pod *pod
+	rec ContainerRecord
+	ctl *net.UnixConn
+	log *logFile
+	// oomFile is the cgroup file that counts OOM kills. oomBefore is the count when this instance started.
+	oomFile   string
+	oomBefore int64
+	// started is closed when the start has succeeded, or has failed with startErr.
+	started  chan struct{}
+	startErr error
+	// done is closed when the instance has exited and rec is final.
+	done chan struct{}
+	// unreaped waits for the setup and the init to be reaped. streams waits for the goroutines that read the pipes.
+	unreaped, streams sync.WaitGroup
+	pipes             [2]*os.File
+	stopSignal        syscall.Signal
+
+	// The remaining fields are guarded by pod.mu.
+	//
+	// starting is set until the command runs. During that time State reports the previous instance, if any.
+	starting       bool
+	previous       *instance
+	setup          int // PID of the setup, which is also the init's session and process group
+	pid            int // PID of the init; 0 before ctlForked and after it is reaped
+	main           int // PID of the command; may have been reused
+	killed         bool
+	status         exitStatus
+	statusReported bool // status is the command's, as reported by the init
+	stopRequested  bool
+	stored         bool
+}
+
+func (in *instance) storeLocked() bool {
+	if !in.stored {
+		in.stored = in.rec.Write(".") == nil
+	}
+	return in.stored
+}
+
+// prepare creates the instance's directory and completes its configuration.
+func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
+	p := in.pod
+	podDir, err := os.Getwd()
+	if err != nil {
+		return nil, err
+	}
+	if err := in.prune(); err != nil {
+		return nil, err
+	}
+	dir := filepath.Join(podDir, InstanceDir(cfg.Name, cfg.Instance))
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	if err := mkdirSticky(filepath.Join(dir, tmpDir)); err != nil {
+		return nil, err
+	}
+	if cfg.TerminationLog != "" {
+		file := filepath.Join(dir, TerminationFile)
+		if err := cmp.Or(makePath(file, false, 0), os.Chmod(file, 0o666)); err != nil {
+			return nil, err
+		}
+		cfg.Mounts = append(cfg.Mounts, Mount{Source: file, Target: cfg.TerminationLog})
+	}
+	cfg.Env = mergeEnv(cfg.Env, p.markerEnv(cfg.Image))
+	return &initConfig{
+		slack: p.slack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
+		workDir: filepath.Join(podDir, WorkDir), temp: filepath.Join(dir, tmpDir),
+	}, in.rec.Write(".")
+}
+
+// launch starts the setup process, and the goroutines that copy the instance's output and wait for its exit.
+func (in *instance) launch(cfg StartConfig) error {
+	p := in.pod
+	conf, err := in.prepare(cfg)
+	if err != nil {
+		return err
+	}
+	var opened []int // descriptors passed to the child
+	closeOpened := func() {
+		for _, fd := range opened {
+			unix.Close(fd)
+		}
+		opened = nil
+	}
+	defer closeOpened()
+	conffd, err := unix.MemfdCreate("muster-init", unix.MFD_CLOEXEC)
+	if err != nil {
+		return os.NewSyscallError("memfd_create", err)
+	}
+	opened = append(opened, conffd)
+	if err := writeAll(conffd, marshal(conf)); err != nil {
+		return err
+	}
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("socketpair", err)
+	}
+	opened = append(opened, pair[1])
+	unix.SetsockoptInt(pair[0], unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
+	f := os.NewFile(uintptr(pair[0]), "control")
+	c, err := net.FileConn(f)
+	f.Close()
+	if err != nil {
+		return err
+	}
+	in.ctl = c.(*net.UnixConn)
+	var writers [2]int
+	for i, name := range [2]string{"stdout", "stderr"} {
+		var fds [2]int
+		if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
+			in.closePipes()
+			in.ctl.Close()
+			return os.NewSyscallError("pipe", err)
+		}
+		unix.SetNonblock(fds[0], true)
+		in.pipes[i], writers[i] = os.NewFile(uintptr(fds[0]), name), fds[1]
+		opened = append(opened, fds[1])
+	}
+
+	in.oomFile, in.oomBefore = cfg.OOMCount, oomKills(cfg.OOMCount)
+	forked := make(chan error)
+	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
+	err = <-forked
+	closeOpened() // so that the pipes and the control socket reach EOF when the container exits
+	if err != nil {
+		in.closePipes()
+		in.ctl.Close()
+		return err
+	}
+	for i, name := range [2]string{"stdout", "stderr"} {
+		in.streams.Go(func() {
+			(&logStream{log: in.log, name: name}).consume(in.pipes[i], &p.read)
+		})
+	}
+	go in.watch()
+	return nil
+}
+
+// fork starts the setup. It runs on the main thread, which becomes the parent of the init too.
+func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error {
+	p := in.pod
+	users, err := p.userNamespaces(cfg)
+	if err != nil {
+		return err
+	}
+	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(null)
+	attr := &syscall.ProcAttr{
+		Files: append([]uintptr{uintptr(null), uintptr(out[0]), uintptr(out[1]), uintptr(ctlfd), uintptr(conffd)}, users...),
+		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
+		Sys:   p.rec.Isolation.namespaces(cfg),
+	}
+	// Go's sysmon thread wakes every 20 µs while the process is busy. A large timer slack halves the CPU time that the exec
+	// server needs per exec. The container's own commands get p.slack instead.
+	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
+	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID, in.rec.Name)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.fenced || p.removing {
+		return newError(CodeFenced, "lease expired")
+	}
+	start := func() (int, error) { return syscall.ForkExec(selfExe, argv, attr) }
+	if p.rec.Isolation == IsolationFull && p.rec.Contained() {
+		in.setup, err = p.holder.fork(p.self, p.rec.SharePID, start)
+	} else {
+		in.setup, err = start()
+	}
+	if err != nil {
+		return errors.New("start the container's setup: " + err.Error())
+	}
+	p.children[in.setup] = in
+	in.unreaped.Add(1)
+	return nil
+}
+
+// admit records the init's PID. It lets the init start the command, unless the lease is about to expire or the instance was killed.
+func (in *instance) admit(pid int) error {
+	p := in.pod
+	var err error
+	if p.fence != nil {
+		err = p.fence.mayStart()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
+		return nil // the init was already reaped, and the setup reports the error
+	}
+	in.pid, p.children[pid] = pid, in
+	in.unreaped.Add(1)
+	if in.killed || err != nil {
+		in.killLocked()
+	} else {
+		in.ctl.Write([]byte{ctlGo})
+	}
+	return err
+}
+
+// listen handles the control packets from the setup and the init.
+func (in *instance) listen() {
+	p := in.pod
+	conn, err := in.ctl.SyscallConn()
+	if err != nil {
+		return
+	}
+	buf := make([]byte, maxCtl)
+	for i := range 4 { // forked, main, started, exited; the limit stops a container from flooding the socket
+		packet, err := readControl(conn, buf)
+		if err != nil {
+			return
+		}
+		switch packet.kind {
+		case ctlForked:
+			if i > 0 {
+				return
+			}
+			if err := in.admit(packet.sender); err != nil {
+				in.finishStart(err)
+			}
+		case ctlMain:
+			p.mu.Lock()
+			in.main = packet.sender
+			p.mu.Unlock()
+		case ctlStarted:
+			in.finishStart(nil)
+		case ctlRefused:
+			in.finishStart(newError(CodeCannotStart, strings.ToValidUTF8(string(packet.body), "?")))
+		case ctlExited:
+			status := binary.NativeEndian.Uint32(buf[unsafe.Offsetof(exitPacket{}.status):])
+			p.mu.Lock()
+			in.status, in.statusReported = statusOf(syscall.WaitStatus(status), &syscall.Rusage{}), true
+			p.mu.Unlock()
+		}
+	}
+}
+
+// watch waits for the instance to exit, records its exit status, and removes its temporary files.
+func (in *instance) watch() {
+	p := in.pod
+	in.listen()
+	in.unreaped.Wait()
+	in.ctl.Close()
+	in.finishStart(newError(CodeOther, "the container's init exited before the command started"))
+	drained := make(chan struct{})
+	go func() {
+		in.streams.Wait()
+		close(drained)
+	}()
+	select {
+	case <-drained:
+	case <-time.After(drainTimeout): // an escaped process keeps the pipes open
+		for _, f := range in.pipes {
+			f.SetReadDeadline(time.Now())
+		}
+		<-drained
+	}
+	in.log.close()
+	p.mu.Lock()
+	r := &in.rec
+	r.Running, r.Finished, r.ExitCode, r.Signal = false, time.Now(), in.status.code, in.status.signal
+	r.DroppedLines = in.log.droppedLines()
+	switch {
+	case p.fenced:
+		r.Reason = ReasonLeaseExpired
+	case r.ExitCode == 0:
+		r.Reason = ReasonCompleted
+	case r.ExitCode == 128+int32(unix.SIGKILL) && oomKills(in.oomFile) > in.oomBefore:
+		r.Reason = ReasonOOMKilled
+	default:
+		r.Reason = ReasonError
+	}
+	in.stored = in.starting // a failed start leaves no record
+	in.storeLocked()
+	p.changedLocked()
+	close(in.done)
+	p.mu.Unlock()
+	select {
+	case p.forks <- func() {}: // wake the main loop, which retries if the record could not be written
+	case <-time.After(time.Second):
+	}
+	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
+	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), upperDir))
+}
+
+func (in *instance) finishStart(err error) {
+	in.pod.mu.Lock()
+	defer in.pod.mu.Unlock()
+	select {
+	case <-in.started:
+	default:
+		in.startErr = err
+		close(in.started)
+		if err == nil {
+			in.starting, in.previous = false, nil
+			in.pod.changedLocked()
+		}
+		if in.stopRequested {
+			in.termLocked()
+		}
+	}
+}
+
+func (in *instance) closePipes() {
+	for _, f := range in.pipes {
+		if f != nil {
+			f.Close()
+		}
+	}
+}
+
+// term sends the stop signal at most once. If the container is still starting, the signal is sent after the start.
+func (in *instance) term() {
+	in.pod.mu.Lock()
+	defer in.pod.mu.Unlock()
+	if in.stopRequested {
+		return
+	}
+	in.stopRequested = true
+	select {
+	case <-in.started:
+		in.termLocked()
+	default:
+	}
+}
+
+// termLocked signals the main process directly. The init may lack permission to forward the signal if the entrypoint has switched
+// to another user.
+func (in *instance) termLocked() {
+	if in.pid == 0 {
+		return
+	}
+	if fd, err := unix.PidfdOpen(in.main, 0); err == nil {
+		defer unix.Close(fd)
+		if st, err := ReadStat(in.main); err == nil && st.PPID == in.pid {
+			unix.PidfdSendSignal(fd, in.stopSignal, nil, 0)
+			return
+		}
+	}
+	unix.Kill(in.pid, in.stopSignal) // the command is PID 1 or has exited
+}
+
+// kill kills the init. The other processes die with its PID namespace, or are killed as orphans by reap.
+func (in *instance) kill() {
+	in.pod.mu.Lock()
+	defer in.pod.mu.Unlock()
+	in.killLocked()
+}
+
+func (in *instance) killLocked() {
+	in.killed = true
+	if in.pod.children[in.setup] == in {
+		unix.Kill(-in.setup, unix.SIGKILL)
+	}
+	if in.pid > 0 {
+		unix.Kill(in.pid, unix.SIGKILL)
+	}
+}
+
+// prune removes the directories of the container's older instances, except for the previous one.
+func (in *instance) prune() error {
+	if in.previous == nil {
+		return nil
+	}
+	old, err := filepath.Glob(InstanceDir(in.rec.Name, "*"))
+	for _, dir := range old {
+		if dir != InstanceDir(in.rec.Name, in.previous.rec.Instance) {
+			err = errors.Join(err, dirtree.RemoveAll(dir))
+		}
+	}
+	return err
+}
+
+func writeAll(fd int, b []byte) error {
+	for off := 0; off < len(b); {
+		n, err := unix.Pwrite(fd, b[off:], int64(off))
+		if err != nil {
+			return os.NewSyscallError("write", err)
+		}
+		off += n
+	}
+	return nil
+}
