@@ -90,7 +90,7 @@ func (r *Runner) applyHost(cfg *container.ContainerConfig, p *spec.Pod, sc *spec
 	return r.applyHostUser(cfg, &p.Spec.Security, &sc.Security)
 }
 
-func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.Hostname, p.Name) }
+func hostname(p *spec.Pod) string { return cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name) }
 
 // variables adds the variables that $(NAME) can refer to. Later ones win: service links, envFrom, muster's own, env.
 func (r *Runner) variables(p *spec.Pod, ref container.PodRef, ip string, sc *spec.Container, env *environment) ([]string, error) {

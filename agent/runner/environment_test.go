@@ -245,3 +245,29 @@ func TestServiceLinksOutliveTheAgent(t *testing.T) {
 		}
 	})
 }
+
+func TestHostnameOverrideIsValidatedAndReplacesHostname(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		hostNetwork, valid bool
+	}{
+		{name: "db.example.org", valid: true},
+		{name: strings.Repeat("a", 64), valid: true},
+		{name: strings.Repeat("a", 65)},
+		{name: "two words"},
+		{name: "db", hostNetwork: true},
+	} {
+		p := pod("u1")
+		p.Spec.Hostname, p.Spec.HostnameOverride, p.Spec.HostNetwork = "other", c.name, c.hostNetwork
+		errs := spec.ValidatePod(p, spec.Options{})
+		if slices.ContainsFunc(errs, func(e spec.FieldError) bool { return e.Path == "spec.hostnameOverride" }) == c.valid {
+			t.Errorf("%+v: got the errors %v", c, errs)
+		}
+		if !c.valid {
+			continue
+		}
+		if cfg, _ := configOf(t, p, nil); !slices.Contains(cfg.Env, "HOSTNAME="+c.name) {
+			t.Errorf("got the environment %q, want HOSTNAME=%s", cfg.Env, c.name)
+		}
+	}
+}

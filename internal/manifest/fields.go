@@ -44,7 +44,6 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 // Each key is a path suffix. For a list field, the values apply to its items. A zero value of a non-pointer field needs no entry.
 var acceptedValues = map[string][]string{
 	"spec.hostUsers":           {`true`},
-	"spec.hostnameOverride":    {`""`},
 	"spec.os":                  {`{"name":"linux"}`},
 	"spec.priority":            {`0`},
 	"spec.resources":           {`{}`},

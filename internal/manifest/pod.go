@@ -10,6 +10,7 @@ func mapPod(m *Mapper, p *spec.Pod) {
 func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("restartPolicy", &s.RestartPolicy)
 	m.Field("hostname", &s.Hostname)
+	m.Field("hostnameOverride", &s.HostnameOverride)
 	m.Field("hostNetwork", &s.HostNetwork)
 	m.Field("hostPID", &s.HostPID)
 	m.Field("hostIPC", &s.HostIPC)

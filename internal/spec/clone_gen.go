@@ -307,6 +307,7 @@ func (c *generatedCopier) podSpec(source PodSpec) PodSpec {
 		}
 	}
 	specPodSpec.Hostname = source.Hostname
+	specPodSpec.HostnameOverride = source.HostnameOverride
 	specPodSpec.ShareProcessNamespace = source.ShareProcessNamespace
 	specPodSpec.HostNetwork = source.HostNetwork
 	specPodSpec.HostPID = source.HostPID

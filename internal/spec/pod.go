@@ -39,6 +39,8 @@ type PodSpec struct {
 	ReadinessGates []string
 	// Hostname defaults to the pod's name.
 	Hostname string
+	// HostnameOverride replaces Hostname inside the pod, but not in DNS records. It may contain dots.
+	HostnameOverride string `json:",omitzero"`
 	// ShareProcessNamespace puts all containers into one PID namespace.
 	ShareProcessNamespace bool `json:",omitzero"`
 	// HostNetwork, HostPID and HostIPC use the node's own namespaces.

@@ -294,6 +294,15 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 	if s.Hostname != "" {
 		c.syntax(at+".hostname", s.Hostname, checkDNSLabel)
 	}
+	if s.HostnameOverride != "" {
+		c.syntax(at+".hostnameOverride", s.HostnameOverride, checkSubdomain)
+		if len(s.HostnameOverride) > 64 { // HOST_NAME_MAX on Linux
+			c.add(at+".hostnameOverride", TooLong, nil, "may not be more than 64 bytes")
+		}
+		if s.HostNetwork {
+			c.add(at+".hostnameOverride", Forbidden, nil, "may not be specified when hostNetwork is true")
+		}
+	}
 	for i, g := range s.ReadinessGates {
 		if why := CheckLabelKey(strings.ToLower(g)); why != "" {
 			c.add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), Invalid, g, why)

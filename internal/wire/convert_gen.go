@@ -1018,6 +1018,7 @@ func (c *generatedDecoder) podSpec(context *parser, source *v1.PodSpec) spec.Pod
 		specPodSpec.NodeSelector = (*source).NodeSelector
 		specPodSpec.ReadinessGates = (*source).ReadinessGates
 		specPodSpec.Hostname = (*source).Hostname
+		specPodSpec.HostnameOverride = (*source).HostnameOverride
 		specPodSpec.ShareProcessNamespace = (*source).ShareProcessNamespace
 		specPodSpec.HostNetwork = (*source).HostNetwork
 		specPodSpec.HostPID = (*source).HostPid
@@ -1914,6 +1915,7 @@ func (c *generatedEncoder) podSpec(source spec.PodSpec) *v1.PodSpec {
 	}
 	musterv1PodSpec.ImagePullSecrets = source.ImagePullSecrets
 	musterv1PodSpec.DisableServiceLinks = source.DisableServiceLinks
+	musterv1PodSpec.HostnameOverride = source.HostnameOverride
 	return &musterv1PodSpec
 }
 func (c *generatedEncoder) podStatus(source spec.PodStatus) *v1.PodStatus {

@@ -578,8 +578,10 @@ type PodSpec struct {
 	ImagePullSecrets []string `protobuf:"bytes,23,rep,name=image_pull_secrets,json=imagePullSecrets,proto3" json:"image_pull_secrets,omitempty"`
 	// Omits the variables NAME_SERVICE_HOST and NAME_SERVICE_PORT of the namespace's Services. Default false.
 	DisableServiceLinks bool `protobuf:"varint,24,opt,name=disable_service_links,json=disableServiceLinks,proto3" json:"disable_service_links,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The hostname inside the pod, a DNS subdomain of at most 64 characters. It overrides hostname but does not affect DNS records.
+	HostnameOverride string `protobuf:"bytes,25,opt,name=hostname_override,json=hostnameOverride,proto3" json:"hostname_override,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PodSpec) Reset() {
@@ -750,6 +752,13 @@ func (x *PodSpec) GetDisableServiceLinks() bool {
 		return x.DisableServiceLinks
 	}
 	return false
+}
+
+func (x *PodSpec) GetHostnameOverride() string {
+	if x != nil {
+		return x.HostnameOverride
+	}
+	return ""
 }
 
 // DnsConfig contains additional entries for a pod's /etc/resolv.conf.
@@ -5205,7 +5214,7 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\v2\x14.muster.v1.PodStatusR\x06status\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\tR\x04node\x12\x14\n" +
 	"\x05epoch\x18\x05 \x01(\x03R\x05epoch\x12?\n" +
-	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xcf\b\n" +
+	"\x0efailover_class\x18\x06 \x01(\x0e2\x18.muster.v1.FailoverClassR\rfailoverClass\"\xfc\b\n" +
 	"\aPodSpec\x124\n" +
 	"\n" +
 	"containers\x18\x01 \x03(\v2\x14.muster.v1.ContainerR\n" +
@@ -5231,7 +5240,8 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\vtolerations\x18\x15 \x03(\v2\x15.muster.v1.TolerationR\vtolerations\x12c\n" +
 	"\x1btopology_spread_constraints\x18\x16 \x03(\v2#.muster.v1.TopologySpreadConstraintR\x19topologySpreadConstraints\x12,\n" +
 	"\x12image_pull_secrets\x18\x17 \x03(\tR\x10imagePullSecrets\x122\n" +
-	"\x15disable_service_links\x18\x18 \x01(\bR\x13disableServiceLinks\x1a?\n" +
+	"\x15disable_service_links\x18\x18 \x01(\bR\x13disableServiceLinks\x12+\n" +
+	"\x11hostname_override\x18\x19 \x01(\tR\x10hostnameOverride\x1a?\n" +
 	"\x11NodeSelectorEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"y\n" +
