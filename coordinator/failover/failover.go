@@ -25,7 +25,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -424,7 +423,16 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	return verdict, cause
 }
 
-const causeLate = "renewals late"
+// The causes of the verdict Unreachable. They are stored and compared as values, so their text must not change.
+const (
+	causeDown = "session down"
+	causeLate = "renewals late"
+	// A node is cut off if its agent is known to be running, but its renewals do not reach the coordinator.
+	causeDownCutOff = "session down, cut off from us"
+	causeLateCutOff = "renewals late, cut off from us"
+)
+
+func isCutOff(cause string) bool { return cause == causeDownCutOff || cause == causeLateCutOff }
 
 // Silent reports whether a node became unreachable without closing its session, which suggests a power or network failure. A
 // restarting agent closes its session.
@@ -435,9 +443,9 @@ func Silent(s *spec.NodeStatus) bool {
 // judgeAbsent returns the verdict for a node whose renewals are missing, based on its guard, its witnesses and its lease. known
 // is false if there is no new information and the previous verdict is kept.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
-	why := "session down"
+	why, whyCutOff := causeDown, causeDownCutOff
 	if s.Connected {
-		why = causeLate
+		why, whyCutOff = causeLate, causeLateCutOff
 	}
 	silent, domains := 0, map[string]bool{}
 	for i := range s.Witnesses {
@@ -466,7 +474,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, why + ", its lease has expired", true
 	case cutOff:
 		n.lastSeenRunning = in.Now
-		return spec.VerdictUnreachable, why + ", cut off from us", true
+		return spec.VerdictUnreachable, whyCutOff, true
 	}
 	switch { // without new information, a verdict never improves
 	case n.graceExpired:
@@ -480,7 +488,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 // causeNeedsWrite reports whether a changed cause must be stored although the verdict is unchanged. Most such changes are not
 // worth a write. The exceptions are the warning on a Ready node, and whether the node is alive but cut off from the coordinator.
 func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
-	return v == spec.VerdictReady && stored != now || strings.Contains(stored, "cut off") != strings.Contains(now, "cut off")
+	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
 }
 
 // setVerdict records a verdict, updates the flapping penalty and reports whether the verdict changed.
