@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // listen opens the API and HTTPS ports. Connections are not accepted before startServing.
@@ -75,12 +76,7 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 	if ip, err := localaddr.Routed(); err == nil && ip == advertised {
 		find = localaddr.Routed // during a network outage, the only address left may belong to a container bridge
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(addressCheckInterval):
-		}
+	for wake.Sleep(ctx, addressCheckInterval) {
 		if present, _ := localaddr.Find(advertised); present && advertised != loopback {
 			continue
 		}
@@ -88,6 +84,7 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 			return fmt.Errorf("%w: %s, not %s", errAddressChanged, now, advertised)
 		}
 	}
+	return nil
 }
 
 // localAddressTTL is how long the list of this machine's addresses is cached.

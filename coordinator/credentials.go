@@ -13,6 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // issueCertificate loads or creates the cluster's CA and issues the coordinator's server certificate.
@@ -32,12 +33,7 @@ func (r *run) serverTLS() *tls.Config { return identity.ServerTLS(r.authority.CA
 
 // rotateCertificate renews the server certificate after two thirds of its lifetime, or if the clock was set back to before its start.
 func rotateCertificate(ctx context.Context, a *trust.Authority, name, host string, h *identity.Holder) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(time.Minute): // poll, because a long timer would miss a clock change or a suspend
-		}
+	for wake.Sleep(ctx, time.Minute) { // poll, because a long timer would miss a clock change or a suspend
 		now, cert := time.Now(), h.Get()
 		if !now.Before(cert.Leaf.NotBefore) && now.Before(identity.RenewAt(cert)) {
 			continue
@@ -48,6 +44,7 @@ func rotateCertificate(ctx context.Context, a *trust.Authority, name, host strin
 		}
 		h.Set(fresh.TLS())
 	}
+	return nil
 }
 
 // writeClientFiles writes the admin's client.yaml and addresses.json to the data directory.

@@ -28,6 +28,7 @@ import (
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -195,10 +196,8 @@ func watchDisk(ctx context.Context, free func() (int64, error), log *slog.Logger
 			limit = left / 2
 			log.Warn("the disk of the data directory is almost full: the coordinator exits when no space is left", "free_mib", left>>20)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, 10*time.Second) {
 			return nil
-		case <-time.After(10 * time.Second):
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // maxRequests limits the concurrent requests to one node. Port-forward connections have the separate limit maxForwards, because
@@ -244,10 +245,7 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 			case nil: // the first message carries only the request ID
 			case *agentv1.InteractRequest_Taken:
 				q.consumed.Add(int64(o.Taken))
-				select {
-				case q.consumedMore <- struct{}{}:
-				default:
-				}
+				wake.Notify(q.consumedMore)
 			default:
 				if err := q.deliver(stream.Context(), responsePart{msg: m}); err != nil {
 					return err

@@ -14,7 +14,7 @@ import (
 )
 
 // sendConfigs sends the changed ConfigMaps and Secrets, or all of them in a full sync. A node receives only those that its pods use.
-func (d *Dispatch) sendConfigs(stream agentv1.AgentService_ConnectServer, s *session, v *store.View, pods []fleet.Pod, full bool) error {
+func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, pods []fleet.Pod, full bool) error {
 	used := map[spec.ConfigKey]bool{}
 	for i := range pods {
 		for _, k := range pods[i].Configs() {

@@ -29,6 +29,7 @@ import (
 	"github.com/musterhq/muster/coordinator/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Config contains the cluster settings that agents receive.
@@ -142,37 +143,29 @@ func New(cfg Config, deps Deps) *Dispatch {
 
 // Run maintains the indexes and writes pod statuses until ctx is canceled. It then closes all sessions.
 func (d *Dispatch) Run(ctx context.Context) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return d.follow(ctx) })
+	var writers sync.WaitGroup
 	for _, q := range d.statuses.queues {
-		g.Go(func() error { return d.writeStatuses(ctx, q) })
+		writers.Go(func() { d.writeStatuses(ctx, q) })
 	}
-	err := g.Wait()
+	d.deps.Cache.Follow(ctx, d.rebuild, d.apply)
+	writers.Wait()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, s := range d.sessions {
 		s.cancel(errStopping)
 	}
-	return err
+	return nil
 }
 
-// follow applies store changes to the indexes and wakes the affected sessions. If it falls behind, it rebuilds the indexes.
-func (d *Dispatch) follow(ctx context.Context) error {
-	for ctx.Err() == nil {
-		view, sub := d.deps.Cache.Subscribe(4096)
-		var known sync.WaitGroup
-		known.Go(func() { d.declareAllProbes(view) })
-		d.index(view)
-		known.Wait()
-		d.mu.Lock()
-		d.indexedLocked(view.Revision())
-		d.mu.Unlock()
-		for changes := range sub.C(ctx) {
-			d.apply(changes)
-		}
-		sub.Close()
-	}
-	return nil
+// rebuild fills the indexes and the probe table from v, in parallel.
+func (d *Dispatch) rebuild(v *store.View) {
+	var declaring sync.WaitGroup
+	declaring.Go(func() { d.declareAllProbes(v) })
+	d.index(v)
+	declaring.Wait()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.indexedLocked(v.Revision())
 }
 
 func (d *Dispatch) index(v *store.View) {
@@ -191,7 +184,7 @@ func (d *Dispatch) index(v *store.View) {
 		d.routeChangedLocked(rec.Key.Name, rec)
 	}
 	for rec := range v.All(store.Bindings) {
-		d.bindLocked(spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}, rec.Value.(*spec.Binding).Node)
+		d.bindLocked(rec.Key.ObjectName(), rec.Value.(*spec.Binding).Node)
 	}
 	for _, s := range d.sessions {
 		s.mark("")
@@ -203,7 +196,7 @@ func (d *Dispatch) index(v *store.View) {
 func (d *Dispatch) declareAllProbes(v *store.View) {
 	names := make([]spec.ObjectName, 0, v.Len(store.Bindings))
 	for rec := range v.All(store.Bindings) {
-		names = append(names, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+		names = append(names, rec.Key.ObjectName())
 	}
 	uids := make([]string, len(names))
 	var g errgroup.Group
@@ -259,10 +252,8 @@ func (d *Dispatch) waitIndexed(ctx context.Context, revision int64) error {
 		if done {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, moved) {
 			return context.Cause(ctx)
-		case <-moved:
 		}
 	}
 }
@@ -286,11 +277,12 @@ func (d *Dispatch) bindLocked(name spec.ObjectName, node string) {
 	d.wakeLocked(node)
 }
 
+// apply updates the indexes and wakes the sessions that the changes affect.
 func (d *Dispatch) apply(changes store.Changes) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, c := range changes.Changes {
-		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
+		name := c.Key.ObjectName()
 		switch c.Key.Family {
 		case store.Bindings:
 			node := ""

@@ -23,7 +23,7 @@ type RestartLimiter interface {
 }
 
 // sendRestartPermits sends the restart permits of all assigned pods, if any of them has changed.
-func (d *Dispatch) sendRestartPermits(stream agentv1.AgentService_ConnectServer, s *session) error {
+func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 	if d.deps.Restarts == nil {
 		return nil
 	}

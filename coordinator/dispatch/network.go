@@ -46,7 +46,7 @@ func (s *session) takeMarked() map[string]bool {
 }
 
 // sendNetwork sends the changed routes of the pod network, or all routes in a full sync. It skips agents outside the pod network.
-func (d *Dispatch) sendNetwork(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
+func (d *Dispatch) sendNetwork(stream connectStream, s *session, full bool) error {
 	names := s.takeMarked()
 	if !s.inNetwork || !full && len(names) == 0 {
 		return nil

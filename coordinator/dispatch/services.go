@@ -38,7 +38,7 @@ func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 }
 
 // sendServices sends the routes of the changed Services, or of all Services in a full sync.
-func (d *Dispatch) sendServices(stream agentv1.AgentService_ConnectServer, s *session, w *endpoints.Watch, full bool) error {
+func (d *Dispatch) sendServices(stream connectStream, s *session, w *endpoints.Watch, full bool) error {
 	names, _ := w.Take()
 	m := &agentv1.Services{Full: full}
 	size := 0

@@ -26,6 +26,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -51,6 +52,8 @@ var (
 	errLocalPods = status.Error(codes.DeadlineExceeded, "the agent did not list its local pods in time")
 	errLease     = fmt.Errorf("the session is over: %w", lease.ErrSealed)
 )
+
+type connectStream = agentv1.AgentService_ConnectServer
 
 // session is the state of one agent's Connect stream.
 type session struct {
@@ -97,12 +100,7 @@ type sentPod struct {
 	drainStart time.Time
 }
 
-func (s *session) wake() {
-	select {
-	case s.woken <- struct{}{}:
-	default:
-	}
-}
+func (s *session) wake() { wake.Notify(s.woken) }
 
 // send queues a message without blocking; a full queue ends the session.
 func (s *session) send(m *agentv1.ConnectResponse) {
@@ -194,13 +192,7 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	if s.old, err = d.oldBindings(s); err != nil {
 		return err
 	}
-	if err := d.sendAssignments(stream, s, true); err != nil {
-		return err
-	}
-	if err := d.sendRestartPermits(stream, s); err != nil {
-		return err
-	}
-	if err := d.sendStandbyImages(stream, s); err != nil {
+	if err := d.sendPods(stream, s, true); err != nil {
 		return err
 	}
 	release()
@@ -211,81 +203,71 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	return err
 }
 
-func (d *Dispatch) receiveHello(stream agentv1.AgentService_ConnectServer) (*agentv1.Hello, error) {
+func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
 		return nil, err
 	}
-	type first struct {
-		m   *agentv1.ConnectRequest
-		err error
+	timeout := status.Errorf(codes.DeadlineExceeded, "no hello within %v", helloTimeout)
+	m, err := receiveWithin(stream.Context(), stream, helloTimeout, timeout)
+	switch h := m.GetHello(); {
+	case err != nil:
+		return nil, err
+	case h == nil:
+		return nil, status.Error(codes.InvalidArgument, "the first message must be hello")
+	case h.GetNode() != node:
+		return nil, status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
+	case h.GetInstance() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
+		return nil, status.Error(codes.InvalidArgument, "hello.instance, hello.boot_id and hello.session are required")
+	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"this coordinator's data is from before a restore of the cluster: generation %d, and the agent has seen %d", d.cfg.Generation, h.GetGeneration())
+	case skewed(h.GetVersion(), d.cfg.Version):
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"agent %s and coordinator %s are more than one minor version apart", h.GetVersion(), d.cfg.Version)
+	default:
+		return h, nil
 	}
-	c := make(chan first, 1)
+}
+
+// receiveWithin reads one message, or returns timeout after d. After an error the gRPC handler must return, which ends the read.
+func receiveWithin(ctx context.Context, stream connectStream, d time.Duration, timeout error) (*agentv1.ConnectRequest, error) {
+	var m *agentv1.ConnectRequest
+	var err error
+	done := make(chan struct{})
 	go func() {
-		m, err := stream.Recv()
-		c <- first{m, err}
+		defer close(done)
+		m, err = stream.Recv()
 	}()
-	select {
-	case <-time.After(helloTimeout):
-		return nil, status.Errorf(codes.DeadlineExceeded, "no hello within %v", helloTimeout)
-	case f := <-c:
-		switch h := f.m.GetHello(); {
-		case f.err != nil:
-			return nil, f.err
-		case h == nil:
-			return nil, status.Error(codes.InvalidArgument, "the first message must be hello")
-		case h.GetNode() != node:
-			return nil, status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
-		case h.GetInstance() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
-			return nil, status.Error(codes.InvalidArgument, "hello.instance, hello.boot_id and hello.session are required")
-		case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
-			return nil, status.Errorf(codes.FailedPrecondition,
-				"this coordinator's data is from before a restore of the cluster: generation %d, and the agent has seen %d", d.cfg.Generation, h.GetGeneration())
-		case skewed(h.GetVersion(), d.cfg.Version):
-			return nil, status.Errorf(codes.FailedPrecondition,
-				"agent %s and coordinator %s are more than one minor version apart", h.GetVersion(), d.cfg.Version)
-		default:
-			return h, nil
-		}
+	ctx, cancel := context.WithTimeoutCause(ctx, d, timeout)
+	defer cancel()
+	if !wake.Wait(ctx, done) {
+		return nil, context.Cause(ctx)
 	}
+	return m, err
 }
 
 // maxLocalPods limits the number of local pods that an agent may report.
 const maxLocalPods = 5000
 
 // receiveLocalPods reads the agent's list of local pods, which confirms bindings after a restore.
-func (d *Dispatch) receiveLocalPods(stream agentv1.AgentService_ConnectServer, s *session) error {
-	late := time.AfterFunc(localPodsTimeout, func() { s.cancel(errLocalPods) })
-	defer late.Stop()
-	type first struct {
-		m   *agentv1.ConnectRequest
-		err error
+func (d *Dispatch) receiveLocalPods(stream connectStream, s *session) error {
+	m, err := receiveWithin(s.ctx, stream, localPodsTimeout, errLocalPods)
+	h := m.GetHoldings()
+	switch {
+	case err != nil:
+		return err
+	case h == nil:
+		return status.Error(codes.InvalidArgument, "the message after welcome must be holdings")
+	case len(h.GetAll()) > maxLocalPods:
+		return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxLocalPods)
 	}
-	c := make(chan first, 1)
-	go func() {
-		m, err := stream.Recv() // ends with the stream, which ends with the handler
-		c <- first{m, err}
-	}()
-	select {
-	case <-s.ctx.Done():
-		return context.Cause(s.ctx)
-	case f := <-c:
-		h := f.m.GetHoldings()
-		switch {
-		case f.err != nil:
-			return f.err
-		case h == nil:
-			return status.Error(codes.InvalidArgument, "the message after welcome must be holdings")
-		case len(h.GetAll()) > maxLocalPods:
-			return status.Errorf(codes.InvalidArgument, "holdings: %d, at most %d", len(h.GetAll()), maxLocalPods)
-		}
-		all := make([]spec.LocalPod, len(h.GetAll()))
-		for i, pb := range h.GetAll() {
-			all[i] = spec.LocalPod{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
-		}
-		d.deps.Restored.ReportLocalPods(d.deps.Cache.View(), s.node, all)
-		return nil
+	all := make([]spec.LocalPod, len(h.GetAll()))
+	for i, pb := range h.GetAll() {
+		all[i] = spec.LocalPod{UID: pb.GetUid(), Epoch: pb.GetEpoch(), Live: pb.GetLive(), Final: pb.GetFinal()}
 	}
+	d.deps.Restored.ReportLocalPods(d.deps.Cache.View(), s.node, all)
+	return nil
 }
 
 func (d *Dispatch) dismiss(s *session) {
@@ -322,10 +304,7 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 		if rec.Revision != 0 && wire.Equal(rec.Value, facts) {
 			return nil // the usual case for a reconnecting agent
 		}
-		txn := store.Txn{
-			If:   []store.Cond{{Key: key, Revision: rec.Revision}},
-			Then: []store.Write{{Key: key, Value: facts}},
-		}
+		txn := store.Swap(key, rec.Revision, facts)
 		if rec.Revision == 0 {
 			// Create the Node object on the first connection, unless it already exists.
 			object := store.Key{Family: store.Nodes, Name: node}
@@ -347,7 +326,7 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 }
 
 // sendLoop sends all messages after the full sync. No other goroutine may send on the stream.
-func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *session, services *endpoints.Watch, received <-chan error) error {
+func (d *Dispatch) sendLoop(stream connectStream, s *session, services *endpoints.Watch, received <-chan error) error {
 	for {
 		var err error
 		select {
@@ -364,13 +343,7 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 			err = d.sendServices(stream, s, services, false)
 		case <-s.woken:
 			if err = d.sendNetwork(stream, s, false); err == nil {
-				err = d.sendAssignments(stream, s, false)
-			}
-			if err == nil {
-				err = d.sendRestartPermits(stream, s)
-			}
-			if err == nil {
-				err = d.sendStandbyImages(stream, s)
+				err = d.sendPods(stream, s, false)
 			}
 		}
 		if err != nil {
@@ -379,8 +352,19 @@ func (d *Dispatch) sendLoop(stream agentv1.AgentService_ConnectServer, s *sessio
 	}
 }
 
+// sendPods sends the node's assignments, their restart permits and the standby images.
+func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
+	if err := d.sendAssignments(stream, s, full); err != nil {
+		return err
+	}
+	if err := d.sendRestartPermits(stream, s); err != nil {
+		return err
+	}
+	return d.sendStandbyImages(stream, s)
+}
+
 // sendAssignments sends the changes to the node's pods, or all its pods in a full sync.
-func (d *Dispatch) sendAssignments(stream agentv1.AgentService_ConnectServer, s *session, full bool) error {
+func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) error {
 	v := d.deps.Cache.View()
 	if full {
 		if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -482,17 +466,15 @@ func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
 		a.Finished = now.Status.Phase.Final()
 	case p.Reported != nil: // carry over the restart counts from an earlier binding
 		a.Restarts = map[string]int32{}
-		for _, list := range [][]spec.ContainerStatus{p.Reported.Status.InitContainers, p.Reported.Status.Containers} {
-			for i := range list {
-				a.Restarts[list[i].Name] = list[i].Restarts
-			}
+		for _, c := range slices.Concat(p.Reported.Status.InitContainers, p.Reported.Status.Containers) {
+			a.Restarts[c.Name] = c.Restarts
 		}
 	}
 	return a
 }
 
 // receive handles the agent's messages until the stream ends.
-func (d *Dispatch) receive(stream agentv1.AgentService_ConnectServer, s *session) error {
+func (d *Dispatch) receive(stream connectStream, s *session) error {
 	for {
 		m, err := stream.Recv()
 		if err != nil {

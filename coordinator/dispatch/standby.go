@@ -9,7 +9,7 @@ import (
 
 // sendStandbyImages sends the images that the node should pull ahead, if they have changed. It includes only the registry
 // credentials from the pull secrets, and no other Secret data.
-func (d *Dispatch) sendStandbyImages(stream agentv1.AgentService_ConnectServer, s *session) error {
+func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 	if d.deps.StandbyImages == nil {
 		return nil
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
 )
 
@@ -70,10 +71,7 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 		return
 	}
 	q.byPod[p.name] = p
-	select {
-	case q.ready <- struct{}{}:
-	default:
-	}
+	wake.Notify(q.ready)
 }
 
 func (q *statusQueue) take(n int) []pendingStatus {
@@ -152,19 +150,12 @@ func (s *session) ack(a *agentv1.StatusAck) {
 }
 
 // writeStatuses writes the statuses from q in batches of up to store.MaxOps, until ctx is canceled.
-func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-q.ready:
-		}
+func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
+	for wake.Wait(ctx, q.ready) {
 		for batch := q.take(store.MaxOps); len(batch) > 0; batch = q.take(store.MaxOps) {
 			for !d.writeBatch(ctx, batch) {
-				select {
-				case <-ctx.Done():
-					return nil
-				case <-time.After(200 * time.Millisecond):
+				if !wake.Sleep(ctx, 200*time.Millisecond) {
+					return
 				}
 			}
 		}
@@ -251,10 +242,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		if err != nil {
 			d.deps.Log.Warn("statuses not written", "count", len(txns), "err", err)
-			if ctx.Err() != nil || errors.Is(err, store.ErrClosed) {
-				return true
-			}
-			return false
+			return ctx.Err() != nil || errors.Is(err, store.ErrClosed)
 		}
 		if err := d.deps.Cache.Wait(ctx, revision); err != nil {
 			return true

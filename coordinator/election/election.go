@@ -4,6 +4,7 @@
 package election
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // ErrNotLeader means that this coordinator is not the leader.
@@ -55,10 +57,7 @@ type Elector struct {
 
 // New returns an Elector. Call Run to campaign.
 func New(cfg Config, s store.Store, log *slog.Logger) *Elector {
-	if cfg.TTL == 0 {
-		cfg.TTL = 5 * time.Second
-	}
-	cfg.TTL = max(cfg.TTL, 2*time.Second)
+	cfg.TTL = max(cmp.Or(cfg.TTL, 5*time.Second), 2*time.Second)
 	return &Elector{cfg: cfg, store: s, log: log}
 }
 
@@ -87,19 +86,9 @@ func (e *Elector) Run(ctx context.Context, lead func(ctx context.Context, t Term
 			failing = true
 			e.log.Warn("campaign failed", "err", err)
 		}
-		if !pause(ctx) {
+		if !wake.Sleep(ctx, retryDelay) {
 			return nil
 		}
-	}
-}
-
-// pause waits before the store is asked again; false when ctx has ended.
-func pause(ctx context.Context) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(retryDelay):
-		return true
 	}
 }
 
@@ -140,7 +129,7 @@ func (e *Elector) claim(ctx context.Context, id store.LeaseID) (Term, error) {
 		case err == nil:
 			return Term{Owner: e.cfg.Owner, Revision: rev}, nil
 		case errors.Is(err, store.ErrUnknown):
-			if !pause(ctx) {
+			if !wake.Sleep(ctx, retryDelay) {
 				return Term{}, ctx.Err()
 			}
 		case !errors.Is(err, store.ErrConflict):
@@ -167,7 +156,7 @@ func (e *Elector) awaitVacancy(ctx context.Context, after int64, id store.LeaseI
 				if err := w.Err(); err != nil && !errors.Is(err, store.ErrCompacted) {
 					return err
 				}
-				if !pause(ctx) {
+				if !wake.Sleep(ctx, retryDelay) {
 					return ctx.Err()
 				}
 				return nil // the watch may have missed a change
@@ -246,7 +235,7 @@ func (e *Elector) watch(ctx context.Context, t Term) error {
 		if errors.Is(err, store.ErrClosed) {
 			return fmt.Errorf("watch the leader's key: %w: %w", ErrNotLeader, err)
 		}
-		if !pause(ctx) {
+		if !wake.Sleep(ctx, retryDelay) {
 			return nil
 		}
 		if !errors.Is(err, store.ErrCompacted) {

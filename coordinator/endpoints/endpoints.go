@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // member is a pod that Services may select.
@@ -73,19 +74,9 @@ func New(cache *store.Cache) *Table {
 	return &Table{cache: cache, filled: make(chan struct{}), watches: map[*Watch]bool{}}
 }
 
-// buffer is the number of change batches that may queue up before the table is rebuilt from a full view.
-const buffer = 4096
-
 // Run keeps the table up to date until ctx ends.
 func (t *Table) Run(ctx context.Context) error {
-	for ctx.Err() == nil {
-		view, sub := t.cache.Subscribe(buffer)
-		t.fill(view)
-		for changes := range sub.C(ctx) {
-			t.apply(t.cache.View(), changes)
-		}
-		sub.Close()
-	}
+	t.cache.Follow(ctx, t.fill, func(c store.Changes) { t.apply(t.cache.View(), c) })
 	return nil
 }
 
@@ -98,7 +89,7 @@ func (t *Table) fill(v *store.View) {
 	t.labelled, t.selecting = map[label]map[string]*member{}, map[label]map[string]*entry{}
 	for _, family := range []store.Family{store.Services, store.Endpoints} {
 		for rec := range v.All(family) {
-			dirty[spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}] = true
+			dirty[rec.Key.ObjectName()] = true
 		}
 	}
 	t.syncServicesLocked(v, maps.Keys(maps.Clone(dirty)), dirty)
@@ -123,12 +114,10 @@ func (t *Table) namesLocked() map[spec.ObjectName]bool {
 
 // Wait blocks until the table is filled. Before that, it appears to have no Services. Wait fails only if ctx is canceled.
 func (t *Table) Wait(ctx context.Context) error {
-	select {
-	case <-t.filled:
-		return nil
-	case <-ctx.Done():
+	if !wake.Wait(ctx, t.filled) {
 		return ctx.Err()
 	}
+	return nil
 }
 
 func (t *Table) apply(v *store.View, changes store.Changes) {
@@ -136,7 +125,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	defer t.mu.Unlock()
 	pods, services := map[spec.ObjectName]bool{}, map[spec.ObjectName]bool{}
 	for _, c := range changes.Changes {
-		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
+		name := c.Key.ObjectName()
 		switch family := c.Key.Family; {
 		case fleet.IsPodRecord(c.Key):
 			pods[name] = true
@@ -264,7 +253,7 @@ func (t *Table) syncServicesLocked(v *store.View, names iter.Seq[spec.ObjectName
 	}
 	for rec := range v.All(store.Pods) {
 		if first[rec.Key.Namespace] {
-			t.syncPodLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name}, dirty)
+			t.syncPodLocked(v, rec.Key.ObjectName(), dirty)
 		}
 	}
 }
@@ -473,9 +462,6 @@ func (t *Table) notifyLocked(dirty map[spec.ObjectName]bool) {
 	}
 	for w := range t.watches {
 		maps.Copy(w.dirty, dirty)
-		select {
-		case w.c <- struct{}{}:
-		default:
-		}
+		wake.Notify(w.c)
 	}
 }

@@ -59,14 +59,9 @@ func (w *Writer) Run(ctx context.Context) error {
 		case e := <-w.in:
 			batch[key(&e)] = e
 		}
-	fill:
-		for len(batch) < store.MaxOps {
-			select {
-			case e := <-w.in:
-				batch[key(&e)] = e
-			default:
-				break fill
-			}
+		for len(batch) < store.MaxOps && len(w.in) > 0 { // Run is the only receiver
+			e := <-w.in
+			batch[key(&e)] = e
 		}
 		if err := w.put(ctx, batch); err != nil && ctx.Err() == nil {
 			w.log.Warn("events not written", "count", len(batch), "err", err)

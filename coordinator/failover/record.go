@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -94,10 +95,5 @@ func (m *Move) Observe(now time.Duration, reported *spec.ReportedStatus) bool {
 }
 
 func running(s *spec.PodStatus) bool {
-	for i := range s.Containers {
-		if s.Containers[i].State.Running == nil {
-			return false
-		}
-	}
-	return len(s.Containers) > 0
+	return len(s.Containers) > 0 && !slices.ContainsFunc(s.Containers, func(c spec.ContainerStatus) bool { return c.State.Running == nil })
 }

@@ -30,21 +30,7 @@ func cleanupTxn(p *fleet.Pod) *store.Txn {
 	name := p.Key()
 	switch {
 	case p.Deleting() && (p.Binding == nil || p.Stopped()):
-		t := &store.Txn{
-			If: []store.Cond{
-				{Key: store.PodKey(name), Revision: p.PodRevision},
-				{Key: store.BindingKey(name), Revision: p.Epoch},
-			},
-			Then: []store.Write{
-				{Key: store.PodKey(name)},
-				{Key: store.StopKey(name)},
-				{Key: store.StatusKey(name)},
-			},
-		}
-		if p.Binding != nil {
-			t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})
-		}
-		return t
+		return new(removeTxn(p))
 	case p.Binding != nil && p.Stopped() && finished(p): // keep the binding of a finished pod, or it would run again elsewhere
 		if p.Stop == nil {
 			return nil
@@ -91,17 +77,15 @@ func keepOldBinding(p *fleet.Pod) []store.Write {
 	return []store.Write{{Key: store.OldBindingKey(p.Key(), p.Epoch), Value: p.Binding}}
 }
 
-// removeTxn returns a transaction that deletes all records of a pod without waiting for its agent.
+// removeTxn returns a transaction that deletes all records of a pod.
 func removeTxn(p *fleet.Pod) store.Txn {
 	name := p.Key()
-	return store.Txn{
-		If: []store.Cond{
-			{Key: store.PodKey(name), Revision: p.PodRevision},
-			{Key: store.BindingKey(name), Revision: p.Epoch},
-		},
-		Then: []store.Write{
-			{Key: store.PodKey(name)}, {Key: store.BindingKey(name)},
-			{Key: store.StopKey(name)}, {Key: store.StatusKey(name)},
-		},
+	t := store.Txn{
+		If:   []store.Cond{{Key: store.PodKey(name), Revision: p.PodRevision}, {Key: store.BindingKey(name), Revision: p.Epoch}},
+		Then: []store.Write{{Key: store.PodKey(name)}, {Key: store.StopKey(name)}, {Key: store.StatusKey(name)}},
 	}
+	if p.Binding != nil {
+		t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})
+	}
+	return t
 }

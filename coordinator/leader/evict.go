@@ -15,9 +15,7 @@ var ErrNowhere = errors.New("fits on no other node")
 // Evict asks the agent to stop a bare pod, which is then bound to another node. The conditions and writes in with become part of
 // the same transaction. The caller must have checked the disruption budgets and that the pod fits elsewhere.
 func (l *Leader) Evict(ctx context.Context, p *fleet.Pod, with store.Txn) error {
-	txn := stopTxn(p, stopDrain)
-	txn.If, txn.Then = append(txn.If, with.If...), append(txn.Then, with.Then...)
-	rev, err := l.commit(ctx, txn)
+	rev, err := l.commit(ctx, mergeTxns(stopTxn(p, stopDrain), with))
 	if err != nil {
 		return fmt.Errorf("evict pod %s: %w", p.Key(), err)
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/musterhq/muster/coordinator/restored"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Errors returned by Move.
@@ -188,12 +189,7 @@ type Wakeup chan struct{}
 func NewWakeup() Wakeup { return make(Wakeup, 1) }
 
 // Notify requests a pass. It never blocks.
-func (w Wakeup) Notify() {
-	select {
-	case w <- struct{}{}:
-	default:
-	}
-}
+func (w Wakeup) Notify() { wake.Notify(w) }
 
 // Frozen returns why failover is frozen, or "" if it is not.
 func (l *Leader) Frozen() string {

@@ -211,10 +211,7 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 			continue
 		}
 		_, revision, _ := store.Get[*spec.NodeStatus](v, statusKey(n.Name))
-		changed, txns = append(changed, n), append(txns, store.Txn{
-			If:   []store.Cond{{Key: statusKey(n.Name), Revision: revision}},
-			Then: []store.Write{{Key: statusKey(n.Name), Value: &st}},
-		})
+		changed, txns = append(changed, n), append(txns, store.Swap(statusKey(n.Name), revision, &st))
 	}
 	for i, w := range t.commitAll(txns) {
 		n := changed[i]
@@ -339,7 +336,7 @@ func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode m
 		if left, ok := sealer.Remaining(now); ok {
 			recheck = min(recheck, now+left)
 		}
-		if t.restoring || t.plan.Evacuate[n.Name] == "" || !t.hasFenced(perNode[n.Name]) {
+		if t.restoring || t.plan.Evacuate[n.Name] == "" || !slices.ContainsFunc(perNode[n.Name], needsFence) {
 			continue
 		}
 		rec, revision, ok := sealer.Seal(now)
@@ -348,10 +345,7 @@ func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode m
 		}
 		key := store.Key{Family: store.NodeLeases, Name: n.Name}
 		names = append(names, n.Name)
-		txns = append(txns, store.Txn{
-			If:   []store.Cond{{Key: key, Revision: revision}},
-			Then: []store.Write{{Key: key, Value: lease.Spec(rec)}},
-		})
+		txns = append(txns, store.Swap(key, revision, lease.Spec(rec)))
 	}
 	for i, w := range t.commitAll(txns) {
 		if !t.writeFailed(w.err, "seal the lease of node "+names[i]) {
@@ -362,11 +356,4 @@ func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode m
 	return recheck
 }
 
-func (t *termState) hasFenced(pods []*fleet.Pod) bool {
-	for _, p := range pods {
-		if p.Binding.Class == spec.Fenced && !finished(p) {
-			return true
-		}
-	}
-	return false
-}
+func needsFence(p *fleet.Pod) bool { return p.Binding.Class == spec.Fenced && !finished(p) }

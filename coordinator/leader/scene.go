@@ -75,7 +75,7 @@ func placementNode(n *fleet.Node, pods []*fleet.Pod) placement.Node {
 // boundPods converts the pods that occupy a node. It skips finished pods and the given exceptions.
 func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) (bound []placement.Bound) {
 	for _, p := range pods {
-		if h := p.Current(); (h == nil || !h.Status.Phase.Final()) && !without[p.Key()] {
+		if !finished(p) && !without[p.Key()] {
 			bound = append(bound, placement.BoundOf(p.Pod))
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // After choosing standby nodes, the leader pauses for standbyPauseFactor times the time spent, and at least for standbyPause.
@@ -37,14 +38,8 @@ func (l *Leader) runStandby(ctx context.Context) {
 			chosen = l.chooseStandbys(chosen)
 		}
 		seen = v
-		select {
-		case <-ctx.Done():
-		case <-time.After(max(standbyPause, standbyPauseFactor*(l.cfg.Now()-start))):
-		}
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		}
+		wake.Sleep(ctx, max(standbyPause, standbyPauseFactor*(l.cfg.Now()-start)))
+		wake.Wait(ctx, changed)
 	}
 }
 

@@ -70,7 +70,7 @@ func (t *termState) reconcileDeployments(now time.Duration, v *store.View) time.
 	// Remove the history of deleted Deployments.
 	for rec := range v.All(store.DeployRevisions) {
 		if !known[rec.Value.(*spec.DeploymentRevision).Deployment] {
-			_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{{Key: rec.Key, Revision: rec.Revision}}, Then: []store.Write{{Key: rec.Key}}})
+			_, err := t.commit(t.ctx, store.Swap(rec.Key, rec.Revision, nil))
 			t.writeFailed(err, "forget revision "+rec.Key.String())
 		}
 	}
@@ -116,27 +116,18 @@ func (t *termState) reconcileDeployment(
 	var txns []store.Txn
 	for _, p := range out.Create {
 		p.UID, p.CreateTime = fleet.NewUID(), time.Now()
-		txns = append(txns, store.Txn{
-			If:   append([]store.Cond{{Key: store.PodKey(p.Key())}}, unchanged...),
-			Then: []store.Write{{Key: store.PodKey(p.Key()), Value: p}},
-		})
+		txns = append(txns, store.Swap(store.PodKey(p.Key()), 0, p, unchanged...))
 	}
 	for _, p := range out.Delete {
 		del := p.Clone()
 		del.DeleteTime, del.DeleteGrace = time.Now(), p.Spec.TerminationGrace
-		txns = append(txns, store.Txn{
-			If:   []store.Cond{{Key: store.PodKey(p.Key()), Revision: revisions[p.UID]}},
-			Then: []store.Write{{Key: store.PodKey(p.Key()), Value: del}},
-		})
+		txns = append(txns, store.Swap(store.PodKey(p.Key()), revisions[p.UID], del))
 	}
 	for i, w := range t.commitAll(txns) {
 		t.writeFailed(w.err, "create or delete pod "+txns[i].Then[0].Key.String())
 	}
 	if st == nil || !sameStatus(st, &out.Status) {
-		_, err := t.commit(t.ctx, store.Txn{
-			If:   append([]store.Cond{{Key: stateKey, Revision: stRevision}}, unchanged...),
-			Then: []store.Write{{Key: stateKey, Value: &out.Status}},
-		})
+		_, err := t.commit(t.ctx, store.Swap(stateKey, stRevision, &out.Status, unchanged...))
 		t.writeFailed(err, "status of "+what)
 	}
 	return due
@@ -152,10 +143,7 @@ func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []
 	if rec := out.Record; rec != nil {
 		key := revisionKey(d, rec.Hash)
 		_, revision, _ := store.Get[*spec.DeploymentRevision](v, key)
-		_, err := t.commit(t.ctx, store.Txn{
-			If:   append([]store.Cond{{Key: key, Revision: revision}}, unchanged...),
-			Then: []store.Write{{Key: key, Value: rec}},
-		})
+		_, err := t.commit(t.ctx, store.Swap(key, revision, rec, unchanged...))
 		if t.writeFailed(err, "revision of deployment "+d.Key().String()) {
 			return false
 		}
@@ -164,7 +152,7 @@ func (t *termState) writeHistory(v *store.View, d *spec.Deployment, unchanged []
 	for _, old := range out.Forget {
 		key := revisionKey(d, old.Hash)
 		_, revision, _ := store.Get[*spec.DeploymentRevision](v, key)
-		_, err := t.commit(t.ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Write{{Key: key}}})
+		_, err := t.commit(t.ctx, store.Swap(key, revision, nil))
 		t.writeFailed(err, "forget revision "+key.String())
 	}
 	return true

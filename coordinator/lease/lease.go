@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Errors that reject or end a session.
@@ -232,10 +233,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 
 // write stores rec if the lease is still at revision. If the outcome is unknown, it reads the lease back to check for success.
 func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revision int64) (int64, error) {
-	rev, err := l.store.Commit(ctx, store.Txn{
-		If:   []store.Cond{{Key: key(node), Revision: revision}},
-		Then: []store.Write{{Key: key(node), Value: Spec(rec)}},
-	})
+	rev, err := l.store.Commit(ctx, store.Swap(key(node), revision, Spec(rec)))
 	if !errors.Is(err, store.ErrUnknown) {
 		return rev, err
 	}
@@ -267,7 +265,7 @@ func (l *Leases) Renew(node string, session int64, _ uint64, synced bool, maxRem
 	if rec, ok := s.grantor.LowerTTL(maxRemaining); ok && s.lower == nil {
 		_, revision := s.grantor.Record()
 		s.lower = &pendingWrite{rec, revision}
-		l.signal()
+		wake.Notify(l.wake)
 	}
 	return Ack{TTL: ttl}, nil
 }
@@ -279,13 +277,6 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.grantor.Revision(session)
-}
-
-func (l *Leases) signal() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Closed records that a session has disconnected. Its lease stays valid until it expires.
@@ -324,40 +315,25 @@ func (l *Leases) Activity(node string) Activity {
 // Run watches the stored leases until ctx is canceled. It completes the seals that the leader requests, and restores the normal
 // TTL after a shutdown extension.
 func (l *Leases) Run(ctx context.Context) error {
-	for ctx.Err() == nil {
-		v, sub := l.cache.Subscribe(4096)
+	var lowering sync.WaitGroup
+	defer lowering.Wait()
+	lowering.Go(func() {
+		for wake.Wait(ctx, l.wake) {
+			l.lowerAll(ctx)
+		}
+	})
+	l.cache.Follow(ctx, func(v *store.View) {
 		for rec := range v.All(store.NodeLeases) {
 			l.observe(ctx, rec)
 		}
-		l.follow(ctx, sub)
-		sub.Close()
-	}
+	}, func(changes store.Changes) {
+		for _, c := range changes.Changes {
+			if c.Key.Family == store.NodeLeases && c.Record != nil {
+				l.observe(ctx, c.Record)
+			}
+		}
+	})
 	return nil
-}
-
-func (l *Leases) follow(ctx context.Context, sub *store.Subscription) {
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error {
-		for changes := range sub.C(ctx) {
-			for _, c := range changes.Changes {
-				if c.Key.Family == store.NodeLeases && c.Record != nil {
-					l.observe(ctx, c.Record)
-				}
-			}
-		}
-		return errors.New("subscription ended")
-	})
-	g.Go(func() error {
-		for {
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-l.wake:
-				l.lowerAll(ctx)
-			}
-		}
-	})
-	_ = g.Wait() // Run subscribes again
 }
 
 // observe processes a stored lease. If the leader has requested a seal, observe stops acknowledging renewals and writes the
@@ -374,51 +350,47 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 		if !ok {
 			return
 		}
-		rev, err := l.write(ctx, node, rec, revision)
+		err := l.update(ctx, node, s, rec, revision)
 		switch {
 		case err == nil:
-			s.mu.Lock()
-			s.grantor.Written(l.cfg.Now(), rec, rev)
-			s.mu.Unlock()
 			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Quarantined)
 			return
 		case errors.Is(err, store.ErrConflict):
 			return // the watch will deliver the newer record
 		}
 		l.log.Warn("cannot seal lease, retrying", "node", node, "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(100 * time.Millisecond):
-		}
+		wake.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 
-func (l *Leases) each(f func(node string, s *slot)) {
+func (l *Leases) allSlots() map[string]*slot {
 	l.mu.Lock()
-	slots := maps.Clone(l.slots)
-	l.mu.Unlock()
-	for n, s := range slots {
-		f(n, s)
-	}
+	defer l.mu.Unlock()
+	return maps.Clone(l.slots)
 }
 
+// lowerAll writes the queued records that end a shutdown extension. If a write fails, the next renewal queues it again.
 func (l *Leases) lowerAll(ctx context.Context) {
-	l.each(func(node string, s *slot) {
+	for node, s := range l.allSlots() {
 		s.mu.Lock()
 		low := s.lower
 		s.lower = nil
 		s.mu.Unlock()
-		if low == nil {
-			return
+		if low != nil {
+			_ = l.update(ctx, node, s, low.rec, low.revision)
 		}
-		rev, err := l.write(ctx, node, low.rec, low.revision)
-		if err != nil {
-			return // the next renewal queues the write again
-		}
+	}
+}
+
+// update writes rec and, on success, reports the write to the slot's grantor.
+func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
+	written, err := l.write(ctx, node, rec, revision)
+	if err == nil {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.grantor.Written(l.cfg.Now(), low.rec, rev)
-	})
+		s.grantor.Written(l.cfg.Now(), rec, written)
+	}
+	return err
 }
 
 // ExtendForShutdown raises the TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
@@ -434,7 +406,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	var mu sync.Mutex
 	g := errgroup.Group{}
 	g.SetLimit(32)
-	l.each(func(node string, s *slot) {
+	for node, s := range l.allSlots() {
 		g.Go(func() error {
 			if l.extendOne(ctx, node, s) {
 				mu.Lock()
@@ -443,7 +415,7 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 			}
 			return nil
 		})
-	})
+	}
 	_ = g.Wait() // the goroutines never fail
 	n := 0
 	for {
@@ -459,10 +431,8 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 		if len(waiting) == 0 {
 			return n
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, 20*time.Millisecond) {
 			return n
-		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
@@ -478,11 +448,8 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 		if !ok {
 			return false
 		}
-		rev, err := l.write(ctx, node, rec, revision)
+		err := l.update(ctx, node, s, rec, revision)
 		if err == nil {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.grantor.Written(l.cfg.Now(), rec, rev)
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {

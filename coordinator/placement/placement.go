@@ -143,7 +143,7 @@ func BoundOf(p *spec.Pod) Bound {
 
 func affinityOf(s *spec.PodSpec) *spec.Affinity {
 	a := &s.Affinity
-	if a.Node.Required == nil && len(a.Node.Preferred)+len(a.Pod.Required)+len(a.Pod.Preferred)+len(a.PodAnti.Required)+len(a.PodAnti.Preferred) == 0 {
+	if a.Node.Required == nil && len(a.Node.Preferred) == 0 && !hasInterPodTerms(a) {
 		return nil
 	}
 	return a

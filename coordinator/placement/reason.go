@@ -68,19 +68,16 @@ func (r reason) nodeSpecific() bool {
 
 // text describes the reason in a few words. n may be nil unless the reason is nodeSpecific.
 func (r reason) text(n *node, p *Pod) string {
-	if r == noPrivilege {
+	switch {
+	case r == noPrivilege:
 		return texts[r] + " for " + p.Privilege
-	}
-	if r == cannotStart {
+	case r == cannotStart:
 		return "can't start pods: " + n.CannotStart
-	}
-	if r == noImages && n.NoImages != "" {
+	case r == noImages && n.NoImages != "":
 		return "can't run images (" + n.NoImages + ")"
-	}
-	if r == noImageSpace {
+	case r == noImageSpace:
 		return "with no space left for image " + n.noSpaceFor(p)
-	}
-	if r != tainted {
+	case r != tainted:
 		return texts[r]
 	}
 	taint := n.untolerated(p).String()

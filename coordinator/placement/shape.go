@@ -28,13 +28,6 @@ func (w *keyWriter) bool(b bool) {
 	w.num(n)
 }
 
-func (w *keyWriter) optional(there bool, n func() int64) {
-	w.bool(there)
-	if there {
-		w.num(n())
-	}
-}
-
 func (w *keyWriter) list(all []string) {
 	w.num(int64(len(all)))
 	for _, s := range all {
@@ -153,7 +146,9 @@ func (w *keyWriter) spread(all []spec.SpreadConstraint) {
 		w.text(c.TopologyKey)
 		w.text(string(c.WhenUnsatisfiable))
 		w.selector(c.Selector)
-		w.optional(c.MinDomains != nil, func() int64 { return int64(*c.MinDomains) })
+		if w.bool(c.MinDomains != nil); c.MinDomains != nil {
+			w.num(int64(*c.MinDomains))
+		}
 		w.text(string(c.NodeAffinityPolicy))
 		w.text(string(c.NodeTaintsPolicy))
 		w.list(c.MatchLabelKeys)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -600,10 +601,7 @@ func (t *Table) notify(e *entry) {
 			s.changed[e] = true
 			s.order = append(s.order, e)
 		}
-		select {
-		case s.c <- struct{}{}:
-		default:
-		}
+		wake.Notify(s.c)
 	}
 }
 

@@ -2,6 +2,7 @@ package restartguard
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -90,11 +91,7 @@ func (g *Limiter) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
 			g.pods[p.Key] = &pod{Pod: p, known: p.Fresh}
 		}
 	}
-	for k := range g.pods {
-		if !present[k] {
-			delete(g.pods, k)
-		}
-	}
+	maps.DeleteFunc(g.pods, func(k Key, _ *pod) bool { return !present[k] })
 }
 
 // Observe records an agent's report about a pod. Reports about unknown pods are ignored, and stale reports are harmless.

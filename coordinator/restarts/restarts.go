@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/restartguard"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // The reasons of events about a Deployment.
@@ -26,12 +27,8 @@ const (
 	ReasonReleased = "RestartsReleased"
 )
 
-const (
-	// buffer is the number of change batches that may queue up before the table is rebuilt from a full view.
-	buffer = 4096
-	// minPause is the minimum time between decisions. It batches changes, because each decision visits all pods of a Deployment.
-	minPause = 20 * time.Millisecond
-)
+// minPause is the minimum time between decisions. It batches changes, because each decision visits all pods of a Deployment.
+const minPause = 20 * time.Millisecond
 
 // Events records events. *event.Recorder implements it.
 type Events interface {
@@ -94,58 +91,24 @@ func New(cfg Config) *Table {
 
 // Run keeps the limiters up to date until ctx is canceled.
 func (t *Table) Run(ctx context.Context) error {
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		t.follow(ctx)
-	}()
+	var following sync.WaitGroup
+	defer following.Wait()
+	following.Go(func() { t.cfg.Cache.Follow(ctx, t.fill, func(c store.Changes) { t.apply(t.cfg.Cache.View(), c) }) })
 	for ctx.Err() == nil {
 		decided, wait := t.pass()
 		if decided {
-			timer.Reset(minPause)
-			select {
-			case <-ctx.Done():
-			case <-timer.C:
-			}
+			wake.Sleep(ctx, minPause)
 		}
-		timer.Reset(wait)
-		select {
-		case <-ctx.Done():
-		case <-timer.C:
-		case <-t.wake:
-		}
+		wake.WaitAtMost(ctx, t.wake, wait)
 	}
-	<-done
 	return nil
-}
-
-// poke has Run decide soon.
-func (t *Table) poke() {
-	select {
-	case t.wake <- struct{}{}:
-	default:
-	}
-}
-
-// follow applies store changes to the table.
-func (t *Table) follow(ctx context.Context) {
-	for ctx.Err() == nil {
-		view, sub := t.cfg.Cache.Subscribe(buffer)
-		t.fill(view)
-		for changes := range sub.C(ctx) {
-			t.apply(t.cfg.Cache.View(), changes)
-		}
-		sub.Close()
-	}
 }
 
 func (t *Table) fill(v *store.View) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.fillLocked(v)
-	t.poke()
+	wake.Notify(t.wake)
 }
 
 func (t *Table) fillLocked(v *store.View) {
@@ -156,7 +119,7 @@ func (t *Table) fillLocked(v *store.View) {
 		t.syncPodLocked(v, name)
 	}
 	for rec := range v.All(store.Pods) {
-		t.syncPodLocked(v, spec.ObjectName{Namespace: rec.Key.Namespace, Name: rec.Key.Name})
+		t.syncPodLocked(v, rec.Key.ObjectName())
 	}
 	for uid := range t.owners {
 		t.staleLocked(uid)
@@ -169,7 +132,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range changes.Changes {
-		name := spec.ObjectName{Namespace: c.Key.Namespace, Name: c.Key.Name}
+		name := c.Key.ObjectName()
 		switch {
 		case fleet.IsPodRecord(c.Key):
 			t.syncPodLocked(v, name)
@@ -182,7 +145,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 		}
 	}
 	if len(t.dirty) > 0 {
-		t.poke()
+		wake.Notify(t.wake)
 	}
 }
 
@@ -190,11 +153,7 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	p, ok := fleet.LookupPod(v, name)
 	ok = ok && p.Owner != nil && p.Owner.Kind == "Deployment" && p.Binding != nil && !p.Deleting() && !p.Stopped()
-	if ok {
-		if h := p.Current(); h != nil && h.Status.Phase.Final() {
-			ok = false
-		}
-	}
+	ok = ok && (p.Current() == nil || !p.Current().Status.Phase.Final())
 	if was, known := t.byPod[name]; known && (!ok || was != p.Owner.UID) {
 		o := t.owners[was]
 		delete(t.byUID, o.pods[name].UID)
@@ -364,7 +323,7 @@ func (t *Table) Observe(node string, reports []spec.RestartReport) {
 			t.dirty[o.uid] = true
 		}
 	}
-	t.poke()
+	wake.Notify(t.wake)
 }
 
 // Permit returns the restart permit for a pod's binding, or false if no limiter applies. It reads the settings from v, so the
@@ -421,7 +380,7 @@ func (t *Table) Resume(uid string) bool {
 	}
 	t.cfg.Log.Info("deferred restarts resumed by a user", "deployment", o.name.String())
 	t.dirty[uid] = true
-	t.poke()
+	wake.Notify(t.wake)
 	return true
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
+	"github.com/musterhq/muster/internal/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/kind"
@@ -117,7 +118,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		if err != nil {
 			return fmt.Errorf("--secrets-key: %w", err)
 		}
-		if err := writeSynced(filepath.Join(dir, trust.SecretKeyFile), text); err != nil {
+		if err := atomicfile.WriteDurable(filepath.Join(dir, trust.SecretKeyFile), text, 0o600); err != nil {
 			return err
 		}
 	}
@@ -152,15 +153,6 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		})
 		return err
 	})
-}
-
-func writeSynced(path string, data []byte) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Sync(), f.Close())
 }
 
 // minFreeBytes is the disk space that etcd needs for one WAL segment and some data.

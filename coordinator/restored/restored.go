@@ -99,7 +99,8 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Window, e
 	}
 	longest := max(s.Longest, ttl, fence.ShutdownTTL)
 	return &Window{
-		now: now, until: now() + longest + fence.Margin(longest), confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
+		now: now, until: now() + longest + fence.Margin(longest), names: map[string]spec.ObjectName{}, seen: &store.View{},
+		confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
 	}, nil
 }
 
@@ -126,9 +127,6 @@ func (w *Window) pending(v *store.View) (State, bool) {
 func (w *Window) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.names == nil {
-		w.names, w.seen = map[string]spec.ObjectName{}, &store.View{}
-	}
 	for k := range v.Since(w.seen, store.Pods) {
 		if pod, _, ok := store.Get[*spec.Pod](v, k); ok {
 			w.names[pod.UID] = pod.Key()
@@ -247,7 +245,7 @@ func (w *Window) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 		b := *p.Binding
 		b.Cause = "restored"
 		key := store.BindingKey(p.Key())
-		txns = append(txns, store.Txn{If: []store.Cond{{Key: key, Revision: p.Epoch}}, Then: []store.Write{{Key: key, Value: &b}}})
+		txns = append(txns, store.Swap(key, p.Epoch, &b))
 	}
 	return txns
 }
@@ -264,5 +262,5 @@ func (w *Window) End(v *store.View) (store.Txn, error) {
 
 func rewrite(s State, revision int64) (store.Txn, error) {
 	value, err := encode(s)
-	return store.Txn{If: []store.Cond{{Key: Key, Revision: revision}}, Then: []store.Write{{Key: Key, Value: value}}}, err
+	return store.Swap(Key, revision, value), err
 }

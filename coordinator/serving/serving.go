@@ -25,6 +25,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -94,10 +95,8 @@ func Wait(ctx context.Context, cfg Config, s store.Store, log *slog.Logger) (*Cl
 			logged, failing = other.Owner, false
 			log.Warn("another coordinator serves on this store: waiting for it to stop", "name", other.Name, "run", other.Owner)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, w.pause()) {
 			return nil, ctx.Err()
-		case <-time.After(w.pause()):
 		}
 	}
 }
@@ -216,12 +215,7 @@ func (c *Claim) Revision() int64 { return c.revision }
 func (c *Claim) Run(ctx context.Context) error {
 	failure := errors.New("no proof in time") // reported if there was no attempt, for example after a suspend
 	pause := interval
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(min(pause, c.left())):
-		}
+	for wake.Sleep(ctx, min(pause, c.left())) {
 		if !c.Valid() {
 			return fmt.Errorf("%w: the store has not confirmed its claim for %v: %w", ErrLost, proofTTL, failure)
 		}
@@ -236,6 +230,7 @@ func (c *Claim) Run(ctx context.Context) error {
 		}
 		pause = interval - (c.cfg.Now() - sent)
 	}
+	return nil
 }
 
 // renew sends the lease renewal and the proof concurrently, so that one request stuck on a hanging etcd member cannot delay the other.
@@ -292,9 +287,6 @@ func (c *Claim) Release(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	_, _ = c.store.Commit(ctx, store.Txn{
-		If:   []store.Cond{{Key: recordKey, Revision: c.revision}},
-		Then: []store.Write{{Key: recordKey, Value: &spec.Blob{Data: text}}},
-	})
+	_, _ = c.store.Commit(ctx, store.Swap(recordKey, c.revision, &spec.Blob{Data: text}))
 	_ = c.store.Revoke(ctx, c.lease)
 }

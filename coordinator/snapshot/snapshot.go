@@ -18,6 +18,7 @@ import (
 	"hash"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 )
@@ -276,10 +277,7 @@ func (s *Summary) frames(section io.Reader, each func(Record) error) error {
 		if n > maxFrame {
 			return nil, wrong(fmt.Errorf("a record of %d bytes", n))
 		}
-		if uint64(cap(buf)) < n {
-			buf = make([]byte, n)
-		}
-		buf = buf[:n]
+		buf = slices.Grow(buf[:0], int(n))[:n]
 		if _, err := io.ReadFull(in, buf); err != nil {
 			return nil, wrong(err)
 		}

@@ -14,6 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 	"unsafe"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -108,8 +110,7 @@ func (f *family) fill(recs []*Record) {
 		}
 		bucket := make([]slot, n)
 		for at, s := range slots[:n] {
-			own := *s.record
-			bucket[at] = slot{s.hash, &own}
+			bucket[at] = slot{s.hash, new(*s.record)}
 		}
 		if f.pages[i] == nil {
 			f.pages[i] = &page{}
@@ -268,8 +269,7 @@ func (v *View) put(k Key, r *Record) {
 		f = &family{generation: v.generation}
 		v.families[k.Family] = f
 	} else if f.generation != v.generation {
-		own := *f
-		f = &own
+		f = new(*f)
 		f.generation, v.families[k.Family] = v.generation, f
 	}
 	h := hash(&k)
@@ -279,8 +279,7 @@ func (v *View) put(k Key, r *Record) {
 		p = &page{generation: v.generation}
 		f.pages[i] = p
 	} else if p.generation != v.generation {
-		own := *p
-		p = &own
+		p = new(*p)
 		p.generation, f.pages[i] = v.generation, p
 	}
 	old := p.buckets[b]
@@ -342,7 +341,7 @@ func (c *Cache) Run(ctx context.Context) error {
 			if broken {
 				c.log.Debug("store watch restarted", "revision", c.View().Revision())
 			}
-			err = c.follow(ctx)
+			err = c.watch(ctx)
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -359,17 +358,15 @@ func (c *Cache) Run(ctx context.Context) error {
 			broken = true
 			c.log.Warn("store watch failed", "revision", c.View().Revision(), "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
-			pause = min(2*pause, maxBackoff)
 		}
+		pause = min(2*pause, maxBackoff)
 	}
 }
 
-// follow applies changes until the watch breaks.
-func (c *Cache) follow(ctx context.Context) error {
+// watch applies changes until the watch fails.
+func (c *Cache) watch(ctx context.Context) error {
 	w := c.store.Watch(ctx, c.View().Revision())
 	for changes := range w.C() {
 		if len(changes.Changes) > 0 {
@@ -517,6 +514,22 @@ type Subscription struct {
 // Subscribe returns the current view and a subscription to all later changes. The subscription buffers up to buffer batches.
 func (c *Cache) Subscribe(buffer int) (*View, *Subscription) {
 	return c.SubscribeTo(Interest{}, buffer)
+}
+
+// followBuffer is the number of change batches that Follow queues before it starts over.
+const followBuffer = 4096
+
+// Follow keeps derived state up to date until ctx is canceled. It calls reset with the current view, and then apply for each later
+// batch of changes. If apply falls too far behind, Follow starts over with reset.
+func (c *Cache) Follow(ctx context.Context, reset func(*View), apply func(Changes)) {
+	for ctx.Err() == nil {
+		view, sub := c.Subscribe(followBuffer)
+		reset(view)
+		for changes := range sub.C(ctx) {
+			apply(changes)
+		}
+		sub.Close()
+	}
 }
 
 // Interest selects the changes for a subscription. The zero value selects all.

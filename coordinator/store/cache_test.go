@@ -607,3 +607,24 @@ func TestUnmatchedChangesAreNotDeliveredOrBuffered(t *testing.T) {
 		}
 	})
 }
+
+func TestFollowStartsOverAfterFallingBehind(t *testing.T) {
+	bubble(t, func(b *bench) {
+		ctx, cancel := context.WithCancel(b.ctx)
+		defer cancel()
+		var resets []int64
+		unblock := make(chan struct{})
+		go b.Follow(ctx, func(v *store.View) { resets = append(resets, v.Revision()) }, func(store.Changes) { <-unblock })
+		synctest.Wait()
+		var last int64
+		for range 5000 {
+			last = b.set("a", "n1")
+		}
+		b.wait(last)
+		close(unblock)
+		synctest.Wait()
+		if len(resets) != 2 || resets[1] != last {
+			b.t.Fatalf("resets at revisions %v, want a second one at %d", resets, last)
+		}
+	})
+}

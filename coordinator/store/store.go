@@ -10,6 +10,7 @@ import (
 	"errors"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/musterhq/muster/internal/spec"
@@ -91,6 +92,11 @@ func (k Key) String() string {
 	return string(k.Family) + "/" + k.Namespace + "/" + k.Name
 }
 
+// ObjectName returns the namespace and name of the key.
+func (k Key) ObjectName() spec.ObjectName {
+	return spec.ObjectName{Namespace: k.Namespace, Name: k.Name}
+}
+
 // PodKey, BindingKey, StopKey and StatusKey return the keys of a pod's records.
 func PodKey(n spec.ObjectName) Key     { return Key{Pods, n.Namespace, n.Name} }
 func BindingKey(n spec.ObjectName) Key { return Key{Bindings, n.Namespace, n.Name} }
@@ -146,6 +152,11 @@ type Txn struct {
 	Then []Write
 }
 
+// Swap returns a transaction that sets k to v if k is still at revision and all extra conditions are true. A nil v deletes k.
+func Swap(k Key, revision int64, v Value, extra ...Cond) Txn {
+	return Txn{If: append([]Cond{{k, revision}}, extra...), Then: []Write{{Key: k, Value: v}}}
+}
+
 // LeaseID identifies an etcd lease, which is unrelated to node leases. Keys attached to it are deleted when it expires.
 type LeaseID int64
 
@@ -185,6 +196,29 @@ type Watch interface {
 	C() <-chan Changes
 	// Err returns why C was closed, or nil if the context was canceled.
 	Err() error
+}
+
+// Feed is the Watch that stores return. The store sends changes to Out, and finally calls End.
+type Feed struct {
+	Out chan Changes
+	err atomic.Pointer[error]
+}
+
+// C implements Watch.
+func (f *Feed) C() <-chan Changes { return f.Out }
+
+// Err implements Watch.
+func (f *Feed) Err() error {
+	if err := f.err.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// End records the result of the watch and closes Out.
+func (f *Feed) End(err error) {
+	f.err.Store(&err)
+	close(f.Out)
 }
 
 // Changes are all the changes of one or more whole revisions.

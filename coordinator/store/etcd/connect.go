@@ -20,6 +20,8 @@ import (
 	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // ClientConfig configures the connection to an external etcd cluster.
@@ -131,10 +133,8 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Store, error) {
 			warned = time.Now()
 			cfg.Log.Warn("etcd does not answer: waiting for it", "endpoints", cfg.Endpoints, "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Sleep(ctx, retryPause) {
 			return nil, ctx.Err()
-		case <-time.After(retryPause):
 		}
 	}
 }
@@ -191,16 +191,11 @@ func dial(ctx context.Context, endpoint string, cfg *tls.Config) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	d := net.Dialer{}
-	if cfg == nil {
-		c, err := d.DialContext(ctx, "tcp", u.Host)
-		if err != nil {
-			return err
-		}
-		return c.Close()
+	connect := (&net.Dialer{}).DialContext
+	if cfg != nil {
+		connect = (&tls.Dialer{Config: cfg}).DialContext
 	}
-	own := cfg.Clone()
-	c, err := (&tls.Dialer{NetDialer: &d, Config: own}).DialContext(ctx, "tcp", u.Host)
+	c, err := connect(ctx, "tcp", u.Host)
 	if err != nil {
 		return fmt.Errorf("%s: %w", u.Host, err)
 	}
@@ -214,9 +209,5 @@ func isAuthError(err error) bool {
 		errors.Is(err, rpctypes.ErrGRPCAuthNotEnabled) {
 		return true
 	}
-	switch status.Code(err) {
-	case codes.PermissionDenied, codes.Unauthenticated:
-		return true
-	}
-	return false
+	return status.Code(err) == codes.PermissionDenied || status.Code(err) == codes.Unauthenticated
 }

@@ -2,10 +2,9 @@ package etcd
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // copyPage is the number of records per request in Copy. It is small because each record can be 1 MiB.
@@ -23,31 +22,17 @@ type Raw struct {
 // Copy reads all records at one revision. It calls begin with that revision, and then each for every record in key order. It
 // fails with store.ErrCompacted if the revision is compacted before the copy is complete.
 func (s *Store) Copy(ctx context.Context, begin func(revision int64) error, each func(Raw) error) error {
-	revision := int64(0)
-	for from, end := root, clientv3.GetPrefixRangeEnd(root); ; {
-		opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(copyPage)}
-		if revision != 0 {
-			opts = append(opts, clientv3.WithRev(revision))
+	first := true
+	_, err := s.read(ctx, []string{root}, copyPage, func(revision int64, kvs []*mvccpb.KeyValue) (err error) {
+		if first {
+			first, err = false, begin(revision)
 		}
-		resp, err := s.get(ctx, from, opts...)
-		if err != nil {
-			return fmt.Errorf("copy the store: %w", err)
-		}
-		if revision == 0 {
-			revision = resp.Header.Revision
-			if err := begin(revision); err != nil {
-				return err
+		for _, kv := range kvs {
+			if err == nil {
+				err = each(Raw{strings.TrimPrefix(string(kv.Key), root), kv.Value, kv.ModRevision, kv.CreateRevision, kv.Version})
 			}
 		}
-		for _, kv := range resp.Kvs {
-			r := Raw{Key: strings.TrimPrefix(string(kv.Key), root), Value: kv.Value, Revision: kv.ModRevision, Created: kv.CreateRevision, Version: kv.Version}
-			if err := each(r); err != nil {
-				return err
-			}
-		}
-		if !resp.More {
-			return nil
-		}
-		from = string(resp.Kvs[len(resp.Kvs)-1].Key) + "\x00"
-	}
+		return err
+	})
+	return err
 }

@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,6 +25,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // startTimeout limits how long the embedded etcd may take to become ready.
@@ -66,9 +69,7 @@ func databaseFile(dir string) string { return filepath.Join(dir, "member", "snap
 
 // Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
-	if cfg.QuotaBytes == 0 {
-		cfg.QuotaBytes = DefaultQuota
-	}
+	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, 2<<30)
 	if cfg.QuotaBytes < minQuota {
 		return nil, fmt.Errorf("store quota: %d bytes, at least %d", cfg.QuotaBytes, minQuota)
 	}
@@ -117,8 +118,6 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		defer cancel()
 		filling.Go(func() { fillLog(starting, e.Server, preloaded.applied, cfg.Log) })
 	}
-	timeout := time.NewTimer(startTimeout)
-	defer timeout.Stop()
 	select {
 	case <-e.Server.ReadyNotify():
 	case err, ok := <-e.Err():
@@ -127,7 +126,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			err = errors.New("it stopped")
 		}
 		return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
-	case <-timeout.C:
+	case <-time.After(startTimeout):
 		e.Close()
 		return nil, fmt.Errorf("start the embedded store in %s: not ready within %v", cfg.Dir, startTimeout)
 	case <-ctx.Done():
@@ -149,12 +148,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 // treats new entries up to that index as already applied and never answers them, so start-up would take minutes. fillLog fills
 // the gap with no-op entries.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
-	for warned := false; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(fillPause):
-		}
+	for warned := false; wake.Sleep(ctx, fillPause); {
 		end := s.CommittedIndex()
 		if s.Leader() == 0 || end >= applied {
 			continue
@@ -194,7 +188,7 @@ var noise = []string{
 func (z zapToSlog) Enabled(l zapcore.Level) bool { return l >= z.min }
 
 func (z zapToSlog) With(fields []zapcore.Field) zapcore.Core {
-	z.fields = append(append([]zapcore.Field(nil), z.fields...), fields...)
+	z.fields = slices.Concat(z.fields, fields)
 	return z
 }
 
@@ -209,17 +203,15 @@ func (z zapToSlog) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	if e.Level <= zapcore.WarnLevel && z.stopping.Load() {
 		return nil
 	}
-	for _, n := range noise {
-		if strings.Contains(e.Message, n) {
-			return nil
-		}
+	if slices.ContainsFunc(noise, func(n string) bool { return strings.Contains(e.Message, n) }) {
+		return nil
 	}
 	level := slog.LevelWarn
 	if e.Level >= zapcore.ErrorLevel {
 		level = slog.LevelError
 	}
 	enc := zapcore.NewMapObjectEncoder()
-	for _, f := range append(append([]zapcore.Field(nil), z.fields...), fields...) {
+	for _, f := range slices.Concat(z.fields, fields) {
 		f.AddTo(enc)
 	}
 	r := slog.NewRecord(e.Time, level, "etcd: "+e.Message, 0)

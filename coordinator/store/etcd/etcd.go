@@ -164,10 +164,6 @@ func ambiguous(err error) bool {
 	return false
 }
 
-func (s *Store) decode(k store.Key, data []byte, mod, created int64) (store.Record, error) {
-	return decode(s.codec, k, data, mod, created)
-}
-
 func decode(codec Codec, k store.Key, data []byte, mod, created int64) (store.Record, error) {
 	v, err := codec.Decode(string(k.Family), data)
 	if err != nil {
@@ -218,7 +214,7 @@ func (s *Store) Get(ctx context.Context, k store.Key) (store.Record, error) {
 		return store.Record{}, fmt.Errorf("%s: %w", k, store.ErrNotFound)
 	}
 	kv := resp.Kvs[0]
-	return s.decode(k, kv.Value, kv.ModRevision, kv.CreateRevision)
+	return decode(s.codec, k, kv.Value, kv.ModRevision, kv.CreateRevision)
 }
 
 // List implements store.Store.
@@ -228,42 +224,53 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 		if records, revision, err := s.listPreloaded(ctx); err == nil {
 			return records, revision, nil
 		}
-	}
-	if len(families) > 0 {
+	} else {
 		prefixes = nil
 		for _, f := range families {
 			prefixes = append(prefixes, root+string(f)+"/")
 		}
 	}
-	d := decoding{s: s}
-	d.g.SetLimit(runtime.GOMAXPROCS(0))
-	revision, err := s.read(ctx, prefixes, d.begin)
-	if decodeErr := d.g.Wait(); err == nil {
-		err = decodeErr
-	}
-	if err != nil {
+	// Decode each page in parallel while the next one is read.
+	var chunks [][]store.Record
+	var g errgroup.Group
+	g.SetLimit(runtime.GOMAXPROCS(0))
+	revision, err := s.read(ctx, prefixes, s.page, func(_ int64, kvs []*mvccpb.KeyValue) error {
+		for part := range slices.Chunk(kvs, decodeBatch) {
+			out := make([]store.Record, len(part))
+			chunks = append(chunks, out)
+			g.Go(func() error { return s.decodeAll(out, part) })
+		}
+		return nil
+	})
+	if err := cmp.Or(err, g.Wait()); err != nil {
 		return nil, 0, err
 	}
-	return d.records(), revision, nil
+	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
 
-// read calls page for each page of keys under the prefixes. All pages are from the same revision.
-func (s *Store) read(ctx context.Context, prefixes []string, page func([]*mvccpb.KeyValue)) (revision int64, err error) {
+// decodeAll decodes kvs into out. It leaves the zero Record for keys that parse rejects.
+func (s *Store) decodeAll(out []store.Record, kvs []*mvccpb.KeyValue) (err error) {
+	for i, kv := range kvs {
+		if k, ok := parse(string(kv.Key)); ok && err == nil {
+			out[i], err = decode(s.codec, k, kv.Value, kv.ModRevision, kv.CreateRevision)
+		}
+	}
+	return err
+}
+
+// read calls page for each page of keys under the prefixes. All pages are from one revision, which it passes to page and returns.
+func (s *Store) read(ctx context.Context, prefixes []string, size int, page func(int64, []*mvccpb.KeyValue) error) (int64, error) {
+	var revision int64 // 0 reads the current revision
 	for _, prefix := range prefixes {
-		from, end := prefix, clientv3.GetPrefixRangeEnd(prefix)
-		for {
-			opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(int64(s.page))}
-			if revision != 0 {
-				opts = append(opts, clientv3.WithRev(revision))
-			}
-			resp, err := s.get(ctx, from, opts...)
+		for from, end := prefix, clientv3.GetPrefixRangeEnd(prefix); ; {
+			resp, err := s.get(ctx, from, clientv3.WithRange(end), clientv3.WithLimit(int64(size)), clientv3.WithRev(revision))
 			if err != nil {
 				return 0, fmt.Errorf("list %s: %w", prefix, err)
 			}
-			if revision == 0 {
-				revision = resp.Header.Revision
+			revision = cmp.Or(revision, resp.Header.Revision)
+			if err := page(revision, resp.Kvs); err != nil {
+				return 0, err
 			}
-			page(resp.Kvs)
 			if !resp.More {
 				break
 			}
@@ -271,34 +278,6 @@ func (s *Store) read(ctx context.Context, prefixes []string, page func([]*mvccpb
 		}
 	}
 	return revision, nil
-}
-
-// decoding decodes the pages of a List in parallel while the next page is read.
-type decoding struct {
-	s      *Store
-	g      errgroup.Group
-	chunks [][]store.Record
-}
-
-// begin starts to decode a page. It blocks while all workers are busy.
-func (d *decoding) begin(kvs []*mvccpb.KeyValue) {
-	for part := range slices.Chunk(kvs, decodeBatch) {
-		out := make([]store.Record, len(part))
-		d.chunks = append(d.chunks, out)
-		d.g.Go(func() (err error) {
-			for i, kv := range part {
-				if k, ok := parse(string(kv.Key)); ok && err == nil {
-					out[i], err = d.s.decode(k, kv.Value, kv.ModRevision, kv.CreateRevision)
-				}
-			}
-			return err
-		})
-	}
-}
-
-// records returns the decoded records, without the keys that parse rejected.
-func (d *decoding) records() []store.Record {
-	return slices.DeleteFunc(slices.Concat(d.chunks...), func(r store.Record) bool { return r.Revision == 0 })
 }
 
 // compares converts conditions to etcd comparisons.
@@ -327,11 +306,7 @@ func (s *Store) ops(writes []store.Write, budget *int) ([]clientv3.Op, error) {
 		if *budget -= len(data); *budget < 0 {
 			return nil, fmt.Errorf("write %s: more than %d bytes in one round: %w", w.Key, store.MaxRoundBytes, store.ErrTooLarge)
 		}
-		var opts []clientv3.OpOption
-		if w.Lease != 0 {
-			opts = append(opts, clientv3.WithLease(clientv3.LeaseID(w.Lease)))
-		}
-		out = append(out, clientv3.OpPut(path(w.Key), string(data), opts...))
+		out = append(out, clientv3.OpPut(path(w.Key), string(data), clientv3.WithLease(clientv3.LeaseID(w.Lease))))
 	}
 	return out, nil
 }
@@ -387,42 +362,20 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 	return resp.Header.Revision, errs, nil
 }
 
-// watch is a running watch.
-type watch struct {
-	c   chan store.Changes
-	mu  sync.Mutex
-	err error
-}
-
-func (w *watch) C() <-chan store.Changes { return w.c }
-
-func (w *watch) Err() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.err
-}
-
 // Watch implements store.Store.
 func (s *Store) Watch(ctx context.Context, after int64) store.Watch {
-	w := &watch{c: make(chan store.Changes)}
+	w := &store.Feed{Out: make(chan store.Changes)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed.Err() != nil {
-		w.end(store.ErrClosed)
+		w.End(store.ErrClosed)
 		return w
 	}
-	s.watches.Go(func() { w.end(s.follow(ctx, w, after)) }) // exits when ctx is canceled or the store is closed
+	s.watches.Go(func() { w.End(s.follow(ctx, w, after)) }) // exits when ctx is canceled or the store is closed
 	return w
 }
 
-func (w *watch) end(err error) {
-	w.mu.Lock()
-	w.err = err
-	w.mu.Unlock()
-	close(w.c)
-}
-
-func (s *Store) follow(ctx context.Context, w *watch, after int64) error {
+func (s *Store) follow(ctx context.Context, w *store.Feed, after int64) error {
 	wctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
 	defer cancel()
 	defer context.AfterFunc(s.closed, cancel)()
@@ -444,7 +397,7 @@ func (s *Store) follow(ctx context.Context, w *watch, after int64) error {
 			}
 			c := store.Change{Key: k, Revision: e.Kv.ModRevision}
 			if e.Type == clientv3.EventTypePut {
-				r, err := s.decode(k, e.Kv.Value, e.Kv.ModRevision, e.Kv.CreateRevision)
+				r, err := decode(s.codec, k, e.Kv.Value, e.Kv.ModRevision, e.Kv.CreateRevision)
 				if err != nil {
 					return err
 				}
@@ -457,7 +410,7 @@ func (s *Store) follow(ctx context.Context, w *watch, after int64) error {
 			continue
 		}
 		select {
-		case w.c <- changes:
+		case w.Out <- changes:
 		case <-wctx.Done():
 		}
 	}

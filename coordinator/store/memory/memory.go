@@ -34,7 +34,6 @@ type Store struct {
 type lease struct {
 	ttl   time.Duration
 	timer *time.Timer
-	keys  map[store.Key]bool
 }
 
 // New returns an empty store.
@@ -141,10 +140,7 @@ func (s *Store) holds(conds []store.Cond) bool {
 
 func (s *Store) write(w store.Write, revision int64) []store.Change {
 	old, was := s.records[w.Key]
-	if id := s.byLease[w.Key]; id != 0 {
-		delete(s.leases[id].keys, w.Key)
-		delete(s.byLease, w.Key)
-	}
+	delete(s.byLease, w.Key)
 	if w.Value == nil {
 		if !was {
 			return nil
@@ -158,7 +154,6 @@ func (s *Store) write(w store.Write, revision int64) []store.Change {
 	}
 	s.records[w.Key] = r
 	if w.Lease != 0 {
-		s.leases[w.Lease].keys[w.Key] = true
 		s.byLease[w.Key] = w.Lease
 	}
 	return []store.Change{{Key: w.Key, Record: &r, Revision: revision}}
@@ -188,38 +183,16 @@ func (s *Store) compactLocked(revision int64) {
 	}
 }
 
-// watch is a running watch.
-type watch struct {
-	c   chan store.Changes
-	mu  sync.Mutex
-	err error
-}
-
-func (w *watch) C() <-chan store.Changes { return w.c }
-
-func (w *watch) Err() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.err
-}
-
-func (w *watch) end(err error) {
-	w.mu.Lock()
-	w.err = err
-	w.mu.Unlock()
-	close(w.c)
-}
-
 // Watch implements store.Store.
 func (s *Store) Watch(ctx context.Context, after int64) store.Watch {
-	w := &watch{c: make(chan store.Changes)}
+	w := &store.Feed{Out: make(chan store.Changes)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		w.end(store.ErrClosed)
+		w.End(store.ErrClosed)
 		return w
 	}
-	s.watches.Go(func() { w.end(s.feed(ctx, w.c, after)) }) // exits when ctx is canceled or the store is closed
+	s.watches.Go(func() { w.End(s.feed(ctx, w.Out, after)) }) // exits when ctx is canceled or the store is closed
 	return w
 }
 
@@ -271,7 +244,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (store.LeaseID, er
 	s.next++
 	id := s.next
 	ttl = max(minTTL, (ttl + time.Second - 1).Truncate(time.Second))
-	s.leases[id] = &lease{ttl: ttl, keys: map[store.Key]bool{}, timer: time.AfterFunc(ttl, func() { s.expire(id) })}
+	s.leases[id] = &lease{ttl: ttl, timer: time.AfterFunc(ttl, func() { s.expire(id) })}
 	return id, nil
 }
 
@@ -312,8 +285,10 @@ func (s *Store) expire(id store.LeaseID) {
 	}
 	l.timer.Stop()
 	var changes []store.Change
-	for k := range l.keys {
-		changes = append(changes, s.write(store.Write{Key: k}, s.revision+1)...)
+	for k, owner := range s.byLease {
+		if owner == id {
+			changes = append(changes, s.write(store.Write{Key: k}, s.revision+1)...)
+		}
 	}
 	delete(s.leases, id)
 	if len(changes) > 0 {

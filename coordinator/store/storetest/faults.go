@@ -151,10 +151,8 @@ func (f *Faults) wait(ctx context.Context, d time.Duration) error {
 	if d == 0 {
 		return nil
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -237,23 +235,18 @@ func (f *Faults) Close() error {
 // Watch implements store.Store.
 func (f *Faults) Watch(ctx context.Context, after int64) store.Watch {
 	ctx, cancel := context.WithCancel(ctx)
-	w := &faultyWatch{faults: f, inner: f.inner.Watch(ctx, after), c: make(chan store.Changes)}
+	w := &faultyWatch{faults: f, inner: f.inner.Watch(ctx, after), Feed: store.Feed{Out: make(chan store.Changes)}}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	w.breaker = f.breaker
 	if f.closed {
 		cancel()
-		w.err = store.ErrClosed
-		close(w.c)
+		w.End(store.ErrClosed)
 		return w
 	}
 	f.running.Go(func() { // ends with ctx, the store or BreakWatches
 		defer cancel()
-		err := w.run(ctx)
-		w.mu.Lock()
-		w.err = err
-		w.mu.Unlock()
-		close(w.c)
+		w.End(w.run(ctx))
 	})
 	return w
 }
@@ -262,18 +255,7 @@ type faultyWatch struct {
 	faults  *Faults
 	inner   store.Watch
 	breaker chan struct{}
-	c       chan store.Changes
-
-	mu  sync.Mutex
-	err error
-}
-
-func (w *faultyWatch) C() <-chan store.Changes { return w.c }
-
-func (w *faultyWatch) Err() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.err
+	store.Feed
 }
 
 func (w *faultyWatch) run(ctx context.Context) error {
@@ -300,7 +282,7 @@ func (w *faultyWatch) deliver(ctx context.Context, changes store.Changes) (err e
 		w.faults.mu.Lock()
 		held := w.faults.held
 		w.faults.mu.Unlock()
-		out := w.c
+		out := w.Out
 		if held != nil {
 			out = nil
 		}

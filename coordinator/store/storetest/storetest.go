@@ -465,10 +465,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 }
 
 func leaseExpires(t *testing.T, h Harness) {
-	id, err := h.Store.Grant(t.Context(), 6*time.Second)
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := grant(t, h.Store, 6*time.Second)
 	w := put("a", "n1")
 	w.Lease = id
 	rev := commit(t, h.Store, nil, w)
@@ -489,10 +486,7 @@ func leaseExpires(t *testing.T, h Harness) {
 
 func leaseLasts(t *testing.T, h Harness) {
 	begun := time.Now()
-	id, err := h.Store.Grant(t.Context(), time.Millisecond)
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := grant(t, h.Store, time.Millisecond)
 	w := put("a", "n1")
 	w.Lease = id
 	commit(t, h.Store, nil, w)
@@ -503,10 +497,7 @@ func leaseLasts(t *testing.T, h Harness) {
 }
 
 func leaseRevoked(t *testing.T, h Harness) {
-	id, err := h.Store.Grant(t.Context(), time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := grant(t, h.Store, time.Minute)
 	a, b := put("a", "n1"), put("b", "n1")
 	a.Lease, b.Lease = id, id
 	commit(t, h.Store, nil, a, b)
@@ -519,9 +510,9 @@ func leaseRevoked(t *testing.T, h Harness) {
 	}
 }
 
-func grant(t *testing.T, s store.Store) store.LeaseID {
+func grant(t *testing.T, s store.Store, ttl time.Duration) store.LeaseID {
 	t.Helper()
-	id, err := s.Grant(t.Context(), time.Minute)
+	id, err := s.Grant(t.Context(), ttl)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -529,7 +520,7 @@ func grant(t *testing.T, s store.Store) store.LeaseID {
 }
 
 func leaseChanged(t *testing.T, h Harness) {
-	first, second := grant(t, h.Store), grant(t, h.Store)
+	first, second := grant(t, h.Store, time.Minute), grant(t, h.Store, time.Minute)
 	w := put("a", "n1")
 	w.Lease = first
 	commit(t, h.Store, nil, w)
@@ -551,7 +542,7 @@ func leaseChanged(t *testing.T, h Harness) {
 
 func leaseGoneConflict(t *testing.T, h Harness) {
 	w := put("a", "n1")
-	if w.Lease = grant(t, h.Store); h.Store.Revoke(t.Context(), w.Lease) != nil {
+	if w.Lease = grant(t, h.Store, time.Minute); h.Store.Revoke(t.Context(), w.Lease) != nil {
 		t.Fatal("not revoked")
 	}
 	_, errs, err := h.Store.CommitEach(t.Context(), []store.Txn{
@@ -566,10 +557,7 @@ func leaseGoneConflict(t *testing.T, h Harness) {
 }
 
 func leaseGone(t *testing.T, h Harness) {
-	id, err := h.Store.Grant(t.Context(), time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
+	id := grant(t, h.Store, time.Minute)
 	if err := h.Store.Revoke(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}
