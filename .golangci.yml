@@ -57,7 +57,7 @@ linters:
             - "${base-path}/coordinator/placement/*.go"
             - "${base-path}/coordinator/podnet/*.go"
             - "${base-path}/coordinator/disruption/*.go"
-            - "${base-path}/coordinator/restartguard/*.go"
+            - "${base-path}/coordinator/restartlimit/*.go"
             - "${base-path}/coordinator/workload/*.go"
             - "${base-path}/internal/spec/*.go"
             - "${base-path}/internal/probelint/*.go"
@@ -177,7 +177,7 @@ linters:
     rules:
       # The clock is forbidden in the pure core only.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartguard|coordinator/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/health|coordinator/disruption|coordinator/failover|coordinator/placement|coordinator/podnet|coordinator/restartlimit|coordinator/workload|internal/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # What is written through a file is closed with a look at the error; what was only read or spoken to is just closed.

@@ -11,7 +11,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net/netip"
 	"runtime"
 	"sync"
@@ -357,28 +356,6 @@ func (d *Dispatch) nameOf(uid string) (spec.ObjectName, bool) {
 		}
 	}
 	return spec.ObjectName{}, false
-}
-
-// assigned returns the pods that the session's node should run according to v. The index and the pods already sent only supply
-// the names to look up. The index may lag behind v, so a full sync must call waitIndexed first.
-func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
-	names := map[spec.ObjectName]bool{}
-	for _, was := range s.sent {
-		names[was.name] = true
-	}
-	d.mu.Lock()
-	maps.Copy(names, d.byNode[s.node])
-	d.mu.Unlock()
-	var pods []fleet.Pod
-	for n := range names {
-		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
-				continue // it may have run under another data directory, so this agent must not start it or report its end
-			}
-			pods = append(pods, p)
-		}
-	}
-	return pods
 }
 
 // Join implements AgentService.

@@ -13,10 +13,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,18 +29,6 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
-)
-
-// Errors returned by Move.
-var (
-	// ErrRisk means that the request could start a second instance of the pod, and the user has not accepted that risk.
-	ErrRisk = errors.New("its node is lost and the old instance may still run")
-	// ErrNotBound means that the pod cannot move because it has no node.
-	ErrNotBound = errors.New("is not bound to a node")
-	// ErrRunsOnce means that a move would stop the pod without starting it again.
-	ErrRunsOnce = errors.New("has started and has restartPolicy Never, so it can't run on another node: delete it to stop it")
-	// ErrFinished means that the pod has completed, so a move would run it a second time.
-	ErrFinished = errors.New("has finished: there is nothing to move")
 )
 
 const (
@@ -198,18 +184,6 @@ func (l *Leader) Frozen() string {
 	return l.frozen
 }
 
-// Resume unfreezes failover and reports whether it was frozen.
-func (l *Leader) Resume() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.tracker.Resume(l.cfg.Now()) {
-		return false
-	}
-	l.frozen = ""
-	l.wake.Notify()
-	return true
-}
-
 // Delivered records when a binding was sent to its agent, which ends the deliver phase of a move.
 func (l *Leader) Delivered(_ string, epoch int64) {
 	l.mu.Lock()
@@ -262,156 +236,14 @@ func (t *termState) commitAll(txns []store.Txn) []writeResult {
 	return all
 }
 
-// Move asks the agent to stop a pod, which is then bound to another node. A pod on a lost node normally moves automatically. If
-// it cannot move safely (see fleet.Pod.StayReason and fleet.Index.WaitReason), Move returns ErrRisk unless acceptRisk is set.
-func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool) error {
-	v := l.deps.Cache.View()
-	p, ok := fleet.LookupPod(v, name)
-	switch {
-	case !ok:
-		return fmt.Errorf("pod %s: %w", name, store.ErrNotFound)
-	case p.Binding == nil && l.waitReason(p.Pod) == "":
-		return fmt.Errorf("pod %s %w", name, ErrNotBound)
-	case p.Binding == nil && !acceptRisk:
-		return fmt.Errorf("pod %s: %w", name, ErrRisk)
-	case p.Binding == nil:
-		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
-	case finished(&p):
-		return fmt.Errorf("pod %s %w", name, ErrFinished)
-	case p.RunsOnce() && fleet.Orphaned(v, &p):
-		if !acceptRisk {
-			return fmt.Errorf("pod %s: %w", name, ErrRisk)
-		}
-		_, err := l.commit(ctx, failTxn(&p, reasonNodeLost, "The data directory of node "+p.Node()+" was replaced"))
-		return err
+// writeFailed reports whether err is non-nil, and if so marks the pass for a retry. Conflicts are expected and are not logged.
+func (t *termState) writeFailed(err error, what string) bool {
+	if err == nil {
+		return false
 	}
-	n, _ := fleet.LookupNode(v, p.Node())
-	if n.Verdict() == spec.VerdictLost {
-		stays := p.StayReason() != ""
-		if !stays && l.waitReason(p.Pod) == "" {
-			return nil // failover moves the pod as soon as that is safe
-		}
-		if !acceptRisk {
-			return fmt.Errorf("pod %s: %w", name, ErrRisk)
-		}
-		if stays {
-			l.mu.Lock()
-			l.riskAccepted[p.Epoch] = true
-			l.mu.Unlock()
-			l.wake.Notify()
-		}
-		return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.BlockingBindings(p.Pod) })
+	t.failed = true
+	if !errors.Is(err, store.ErrConflict) && t.ctx.Err() == nil {
+		t.deps.Log.Warn("store write failed", "what", what, "err", err)
 	}
-	if p.RunsOnce() && p.Started() {
-		return fmt.Errorf("pod %s %w", name, ErrRunsOnce)
-	}
-	l.mu.Lock()
-	l.avoid[name] = avoided{node: p.Node(), until: l.cfg.Now() + avoidFor}
-	l.mu.Unlock()
-	if p.Stop != nil {
-		return nil
-	}
-	_, err := l.commit(ctx, stopTxn(&p, stopMove))
-	return err
-}
-
-// waitReason returns why a fenced pod must wait for an earlier instance to stop, or "" if it need not wait.
-func (l *Leader) waitReason(p *spec.Pod) (why string) {
-	if p.FailoverClass() != spec.Fenced {
-		return ""
-	}
-	l.deps.Fleet.Read(func(f *fleet.Index) { why = f.WaitReason(p) })
-	return why
-}
-
-// dropOldBindings deletes old bindings of a pod, after a user has accepted that their processes may still be running.
-func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, which func(*fleet.Index) []fleet.OldBinding) error {
-	var gone []store.Write
-	l.deps.Fleet.Read(func(f *fleet.Index) {
-		for _, o := range which(f) {
-			l.deps.Log.Warn("no longer waiting for an earlier instance: a second copy may run", "pod", name.String(), "node", o.Node, "epoch", o.Epoch)
-			gone = append(gone, store.Write{Key: o.Key})
-		}
-	})
-	for part := range slices.Chunk(gone, store.MaxOps) {
-		if _, err := l.commit(ctx, store.Txn{Then: part}); err != nil {
-			return fmt.Errorf("delete the old bindings of pod %s: %w", name, err)
-		}
-	}
-	return nil
-}
-
-// Forget frees the name of a deleted pod although its processes may still be running on a lost node. If the node is not lost,
-// Forget does nothing and the agent stops the pod as usual.
-func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
-	if err := l.deps.Cache.Wait(ctx, l.lastWrite.Load()); err != nil { // the loop may have removed the pod already
-		return err
-	}
-	v := l.deps.Cache.View()
-	if p, ok := fleet.LookupPod(v, name); ok {
-		if n, _ := fleet.LookupNode(v, p.Node()); n.Verdict() != spec.VerdictLost {
-			return nil
-		}
-		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run", "pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
-		rev, err := l.commit(ctx, removeTxn(&p))
-		if err != nil {
-			return fmt.Errorf("forget pod %s: %w", name, err)
-		}
-		if err := l.deps.Cache.Wait(ctx, rev); err != nil {
-			return err
-		}
-	}
-	return l.dropOldBindings(ctx, name, func(f *fleet.Index) []fleet.OldBinding { return f.OldBindings[name] })
-}
-
-// Run runs the control loop for one term. The elector cancels ctx when the term ends.
-func (l *Leader) Run(ctx context.Context, term election.Term) error {
-	l.mu.Lock()
-	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
-	clear(l.delivered)
-	clear(l.checks)
-	l.mu.Unlock()
-	defer func() {
-		l.mu.Lock()
-		l.leading, l.frozen = false, ""
-		l.mu.Unlock()
-	}()
-	if err := l.deps.Cache.Wait(ctx, term.Revision); err != nil {
-		return nil // the term has ended
-	}
-	var standby sync.WaitGroup
-	defer standby.Wait()
-	standby.Go(func() { l.runStandby(ctx) })
-	t := l.newTerm(ctx)
-	defer t.checking.Wait()
-	defer func() {
-		for _, m := range t.moves {
-			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
-		}
-	}()
-	due, notified := l.cfg.Now(), true
-	for {
-		changed := l.deps.Cache.Changed()
-		now := l.cfg.Now()
-		recheck := t.pass(now, max(0, now-due), notified)
-		took := l.cfg.Now() - now
-		pause := max(minPause, took)
-		due, notified = min(recheck, now+time.Second), false
-		wait := time.NewTimer(max(pause, due-l.cfg.Now()))
-		select {
-		case <-ctx.Done():
-		case <-wait.C:
-		case <-changed:
-			due = l.cfg.Now() + pause
-		case <-l.wake: // a user request or a check result: skip minPause, but still use at most half of a CPU
-			due, notified = max(l.cfg.Now(), now+2*took), true
-		}
-		wait.Stop()
-		if ctx.Err() != nil {
-			return nil
-		}
-		if d := due - l.cfg.Now(); d > 0 && d <= pause {
-			time.Sleep(d)
-		}
-	}
+	return true
 }

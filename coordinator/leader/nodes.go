@@ -2,7 +2,6 @@ package leader
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -21,41 +20,6 @@ import (
 // labelZone is the node label that names its failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// termState is the state of one leadership term. Only the leader loop uses it.
-type termState struct {
-	*Leader
-	ctx          context.Context
-	sealers      map[string]*fence.Sealer
-	moves        map[int64]*failover.Move // moves in progress, by the new epoch
-	leaving      map[spec.ObjectName]*failover.Move
-	recentMoves  []time.Duration // times of the rate-limited moves in the last second
-	checking     checkGroup
-	plan         failover.Plan
-	signals      []failover.Signals        // buffer that each pass reuses
-	podCIDRs     map[string]cidrAllocation // allocations not yet in the view, by node
-	cidrShortage string                    // the last logged message about exhausted pod CIDRs
-	nextCheck    int                       // index of the node that the next pass checks first
-	index        fleet.Index
-	nodeCache    nodeCache
-	// reconciled is the last view that was fully processed, or nil if work remains. due is when a timeout requires the next reconcile.
-	reconciled  *store.View
-	due         time.Duration
-	deployments map[string]deploymentMemo // by Deployment UID
-	// restoring is true while leases from before a restore may still be valid. Only pods of class fast are bound or moved then.
-	restoring bool
-	// failed is true if a write of the current pass has failed.
-	failed bool
-	// taintedSince records, by epoch, when a pod was first seen on a node with a NoExecute taint that will evict it.
-	taintedSince map[int64]time.Duration
-}
-
-func (l *Leader) newTerm(ctx context.Context) *termState {
-	return &termState{
-		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{}, leaving: map[spec.ObjectName]*failover.Move{},
-		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{}, checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
-	}
-}
-
 // checkGroup tracks the running node checks of a term and limits their rate.
 type checkGroup struct {
 	sync.WaitGroup
@@ -73,64 +37,6 @@ type nodeCheck struct {
 }
 
 func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatus, Name: node} }
-
-// pass runs one iteration of the loop and returns the deadline for the next. It always updates the verdicts, but reconciles only
-// if something has changed or is due. woke is when the loop woke up, and lag is how much later than planned that was.
-func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
-	v := t.deps.Cache.View()
-	// Read the clock after the view, because the fence counts its wait from the moment at which a seal is seen.
-	now := t.cfg.Now()
-	lag += now - woke
-	t.index.Update(v)
-	in := t.collectSignals(now, lag)
-	t.mu.Lock()
-	t.plan = t.tracker.Decide(in)
-	wasFrozen := t.frozen
-	t.frozen = t.plan.Frozen
-	t.mu.Unlock()
-	if t.plan.Reconnected {
-		t.deps.Rejoin()
-	}
-	if t.plan.Frozen != wasFrozen {
-		t.frozenChanged()
-	}
-	idle := len(t.plan.Status)+len(t.plan.Check)+len(t.plan.Evacuate)+len(t.moves) == 0
-	if idle && !notified && v == t.reconciled && now < t.due {
-		return min(t.plan.Recheck, t.due)
-	}
-	// Wait until the view includes the leader's own writes. Otherwise it would create pods twice and overcommit nodes.
-	if v.Revision() < t.lastWrite.Load() {
-		t.reconciled = nil
-		return now + minPause
-	}
-	t.failed = false
-	t.reconcile(now, v)
-	if t.reconciled = nil; idle && !t.failed {
-		t.reconciled = v
-	}
-	return min(t.plan.Recheck, t.due)
-}
-
-// reconcile carries out the failover plan, and brings pods and Deployments toward their desired state.
-func (t *termState) reconcile(now time.Duration, v *store.View) {
-	nodes, perNode := t.index.Nodes, t.index.ByNode
-	t.writeVerdicts(v, nodes)
-	t.checkNodes(now, nodes)
-	t.allocatePodCIDRs(v, nodes)
-	t.due, t.restoring = now+resyncInterval, false
-	if t.deps.Restored != nil {
-		if left, pending := t.deps.Restored.Pending(v); pending {
-			wait := false
-			if t.due, wait = t.afterRestore(now, left, v, t.index.Pods); wait {
-				return
-			}
-			t.restoring = true
-		}
-	}
-	t.evictStuck(nodes, perNode)
-	t.due = min(t.due, t.sealLeases(now, nodes, perNode), t.reconcileDeployments(now, v), t.evictTainted(now, nodes, perNode), t.reconcilePods(now, v))
-	t.trackMoves(now)
-}
 
 func (t *termState) frozenChanged() {
 	ref := spec.ObjectRef{Kind: "Node", Name: "cluster"}
@@ -228,18 +134,6 @@ func (t *termState) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 			t.deps.Events.Record(ref, spec.EventWarning, "NodeNotReady", "Node is "+string(st.Verdict)+": "+st.Cause)
 		}
 	}
-}
-
-// writeFailed reports whether err is non-nil, and if so marks the pass for a retry. Conflicts are expected and are not logged.
-func (t *termState) writeFailed(err error, what string) bool {
-	if err == nil {
-		return false
-	}
-	t.failed = true
-	if !errors.Is(err, store.ErrConflict) && t.ctx.Err() == nil {
-		t.deps.Log.Warn("store write failed", "what", what, "err", err)
-	}
-	return true
 }
 
 // checkNodes starts the checks in the plan and discards the results for all other nodes. If it hits the rate limit, the next pass

@@ -10,11 +10,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/fence"
@@ -363,25 +360,6 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	}
 }
 
-func (l *Leases) allSlots() map[string]*slot {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return maps.Clone(l.slots)
-}
-
-// lowerAll writes the queued records that end a shutdown extension. If a write fails, the next renewal queues it again.
-func (l *Leases) lowerAll(ctx context.Context) {
-	for node, s := range l.allSlots() {
-		s.mu.Lock()
-		low := s.lower
-		s.lower = nil
-		s.mu.Unlock()
-		if low != nil {
-			_ = l.update(ctx, node, s, low.rec, low.revision)
-		}
-	}
-}
-
 // update writes rec and, on success, reports the write to the slot's grantor.
 func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Record, revision int64) error {
 	written, err := l.write(ctx, node, rec, revision)
@@ -391,93 +369,4 @@ func (l *Leases) update(ctx context.Context, node string, s *slot, rec fence.Rec
 		s.grantor.Written(l.cfg.Now(), rec, written)
 	}
 	return err
-}
-
-// ExtendForShutdown raises the TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
-// restart. It waits until each node has received the new TTL or ctx is canceled, and returns how many have. The caller must keep
-// serving renewals until then.
-//
-// A node that disconnects before it receives the extension keeps its old TTL, so that its failover is not delayed needlessly.
-func (l *Leases) ExtendForShutdown(ctx context.Context) int {
-	l.mu.Lock()
-	l.extending = true
-	l.mu.Unlock()
-	waiting := map[string]*slot{}
-	var mu sync.Mutex
-	g := errgroup.Group{}
-	g.SetLimit(32)
-	for node, s := range l.allSlots() {
-		g.Go(func() error {
-			if l.extendOne(ctx, node, s) {
-				mu.Lock()
-				defer mu.Unlock()
-				waiting[node] = s
-			}
-			return nil
-		})
-	}
-	_ = g.Wait() // the goroutines never fail
-	n := 0
-	for {
-		for node, s := range waiting {
-			switch acked, closed := l.checkExtension(ctx, node, s); {
-			case acked:
-				n++
-				fallthrough
-			case closed:
-				delete(waiting, node)
-			}
-		}
-		if len(waiting) == 0 {
-			return n
-		}
-		if !wake.Sleep(ctx, 20*time.Millisecond) {
-			return n
-		}
-	}
-}
-
-// extendOne stores the shutdown extension for a connected node, and reports whether it succeeded.
-func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
-	for {
-		s.mu.Lock()
-		rec, ok := s.grantor.Extend()
-		_, revision := s.grantor.Record()
-		ok = ok && s.session != 0
-		s.mu.Unlock()
-		if !ok {
-			return false
-		}
-		err := l.update(ctx, node, s, rec, revision)
-		if err == nil {
-			return true
-		}
-		if errors.Is(err, store.ErrConflict) {
-			err = l.reload(ctx, node, s) // the lease was sealed, reopened or lowered concurrently
-		}
-		if err != nil {
-			l.log.Warn("cannot extend lease for shutdown", "node", node, "err", err)
-			return false
-		}
-	}
-}
-
-// checkExtension reports whether a renewal was acknowledged with the extended TTL, and whether the session is closed. If the
-// session closed first, it reverts the extension.
-func (l *Leases) checkExtension(ctx context.Context, node string, s *slot) (acked, closed bool) {
-	s.mu.Lock()
-	acked, closed = s.grantor.ExtensionAcked(), s.session == 0
-	_, revision := s.grantor.Record()
-	var rec fence.Record
-	var revert bool
-	if closed {
-		rec, revert = s.grantor.CancelExtension()
-	}
-	s.mu.Unlock()
-	if revert {
-		if _, err := l.write(ctx, node, rec, revision); err != nil && !errors.Is(err, store.ErrConflict) {
-			l.log.Warn("cannot revert the shutdown extension of a lease", "node", node, "err", err)
-		}
-	}
-	return acked, closed
 }

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restartguard"
+	"github.com/musterhq/muster/coordinator/restartlimit"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -52,16 +52,16 @@ type Config struct {
 type owner struct {
 	uid  string
 	name spec.ObjectName
-	pods map[spec.ObjectName]restartguard.Pod
+	pods map[spec.ObjectName]restartlimit.Pod
 	// stale is true if the Deployment or its pods have changed since the last decision.
 	stale bool
 	// limiter is nil before the first decision and while limiting is disabled. off is true only in the second case.
-	limiter  *restartguard.Limiter
+	limiter  *restartlimit.Limiter
 	off      bool
 	settings spec.RestartLimit
-	last     restartguard.Decision
+	last     restartlimit.Decision
 	// permits contains the permit of each binding as of the last decision.
-	permits map[restartguard.Key]spec.RestartPermit
+	permits map[restartlimit.Key]spec.RestartPermit
 }
 
 // Table contains the restart limiters of all Deployments. It is safe for concurrent use.
@@ -166,10 +166,10 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	}
 	o := t.owners[p.Owner.UID]
 	if o == nil {
-		o = &owner{uid: p.Owner.UID, name: spec.ObjectName{Namespace: name.Namespace, Name: p.Owner.Name}, pods: map[spec.ObjectName]restartguard.Pod{}}
+		o = &owner{uid: p.Owner.UID, name: spec.ObjectName{Namespace: name.Namespace, Name: p.Owner.Name}, pods: map[spec.ObjectName]restartlimit.Pod{}}
 		t.owners[o.uid] = o
 	}
-	is := restartguard.Pod{Key: restartguard.Key{UID: p.UID, Epoch: p.Epoch}, Node: p.Node(), Fresh: p.Epoch > t.startRevision}
+	is := restartlimit.Pod{Key: restartlimit.Key{UID: p.UID, Epoch: p.Epoch}, Node: p.Node(), Fresh: p.Epoch > t.startRevision}
 	if o.pods[name] == is {
 		return
 	}
@@ -211,12 +211,12 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 					nodes[p.Node] = true
 				}
 			}
-			o.limiter, o.off, o.last, o.permits = nil, true, restartguard.Decision{}, nil
+			o.limiter, o.off, o.last, o.permits = nil, true, restartlimit.Decision{}, nil
 		} else {
 			o.off = false
 			if o.limiter == nil {
 				// Starting at the current time in nanoseconds makes permit versions higher than those of any earlier limiter.
-				o.limiter = restartguard.New(now, uint64(time.Now().UnixNano()))
+				o.limiter = restartlimit.New(now, uint64(time.Now().UnixNano()))
 			}
 			o.limiter.Set(o.settings, int(d.Spec.Replicas), slices.Collect(maps.Values(o.pods)))
 			o.last = o.limiter.Decide(now)
@@ -242,7 +242,7 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 
 // updatePermitsLocked recomputes the owner's permits, and adds each node with a changed permit to nodes.
 func (t *Table) updatePermitsLocked(o *owner, nodes map[string]bool) {
-	permits := make(map[restartguard.Key]spec.RestartPermit, len(o.pods))
+	permits := make(map[restartlimit.Key]spec.RestartPermit, len(o.pods))
 	for _, p := range o.pods {
 		permits[p.Key] = o.limiter.Permit(p.Key)
 		if was, ok := o.permits[p.Key]; !ok || was != permits[p.Key] {
@@ -340,7 +340,7 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	if !on {
 		return spec.RestartPermit{}, false
 	}
-	key := restartguard.Key{UID: p.UID, Epoch: p.Epoch}
+	key := restartlimit.Key{UID: p.UID, Epoch: p.Epoch}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if o := t.owners[p.Owner.UID]; o != nil && o.limiter != nil {

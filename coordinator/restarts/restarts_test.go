@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/restartguard"
+	"github.com/musterhq/muster/coordinator/restartlimit"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/internal/spec"
@@ -95,7 +95,7 @@ func (w *world) permit(name string) (spec.RestartPermit, bool) {
 }
 
 // decision returns the limiter's last decision for the Deployment.
-func (w *world) decision() restartguard.Decision {
+func (w *world) decision() restartlimit.Decision {
 	w.table.mu.Lock()
 	defer w.table.mu.Unlock()
 	return w.table.owners["d"].last

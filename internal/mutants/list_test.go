@@ -99,8 +99,8 @@ var mutants = []mutant{
 	{"fence", "coordinator/witnesses.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
 	{"fence", "coordinator/dispatch/session.go", "\t\tack, err := d.deps.Leases.Renew(", "\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\tack, err := d.deps.Leases.Renew("},
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
-	{"fence", "coordinator/leader/nodes.go", "now := t.cfg.Now()\n\tlate +=", "now := woke\n\tlate +="},
-	{"fence", "coordinator/leader/pods.go", `with.Then = keepOld(p)`, ``},
-	{"fence", "coordinator/dispatch/old.go", `(b.Instance == "" || b.Instance == s.instance)`, `true`},
-	{"fence", "coordinator/lease/lease.go", `s.owner.Missing()`, ``},
+	{"fence", "coordinator/leader/term.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
+	{"fence", "coordinator/leader/pods.go", `with.Then = keepOldBinding(p)`, ``},
+	{"fence", "coordinator/dispatch/oldbindings.go", `(b.Instance == "" || b.Instance == s.instance)`, `true`},
+	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},
 }

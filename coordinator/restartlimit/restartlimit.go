@@ -1,4 +1,4 @@
-package restartguard
+package restartlimit
 
 import (
 	"cmp"

@@ -18,4 +18,4 @@
 // until that pod is live or a window has passed. Limiting ends when no pod is deferred and at most Max are failing.
 //
 // The limit holds even if messages are late or sessions break. Only a user's resume and ReleaseAfter can exceed it.
-package restartguard
+package restartlimit

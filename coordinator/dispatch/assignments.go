@@ -1,0 +1,158 @@
+package dispatch
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
+)
+
+// sendPods sends the node's assignments, their restart permits and the standby images.
+func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
+	if err := d.sendAssignments(stream, s, full); err != nil {
+		return err
+	}
+	if err := d.sendRestartPermits(stream, s); err != nil {
+		return err
+	}
+	return d.sendStandbyImages(stream, s)
+}
+
+// sendAssignments sends the changes to the node's pods, or all its pods in a full sync.
+func (d *Dispatch) sendAssignments(stream connectStream, s *session, full bool) error {
+	v := d.deps.Cache.View()
+	if full {
+		if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
+			return err
+		}
+	}
+	pods := d.assigned(s, v)
+	// ConfigMaps and Secrets must arrive before the pods that use them.
+	if err := d.sendConfigs(stream, s, v, pods, full); err != nil {
+		return err
+	}
+	now := make(map[string]bool, len(pods))
+	var set []*agentv1.Assignment
+	var fresh []fleet.Pod
+	for i := range pods {
+		p := &pods[i]
+		now[p.UID] = true
+		is := sentPod{name: p.Key(), epoch: p.Epoch, revision: p.PodRevision, stop: p.Stop != nil, ending: p.Stop != nil || p.Deleting()}
+		was, known := s.sent[p.UID]
+		is.handle = was.handle
+		if known && was == is || d.draining(s, p) {
+			continue
+		}
+		if !known || was.epoch != is.epoch {
+			d.declare(p)
+			s.mu.Lock()
+			is.handle = s.handles.declare(p, d.deps.Probes)
+			s.mu.Unlock()
+			fresh = append(fresh, *p)
+		}
+		s.sent[p.UID] = is
+		a := assignment(p, is.handle)
+		// The pod may have started without a stored report, if a data directory was lost or the store was restored from a snapshot.
+		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.instance) || p.Epoch <= d.cfg.Generation)
+		if d.deps.Restarts != nil {
+			_, a.Guarded = d.deps.Restarts.Permit(v, p)
+		}
+		set = append(set, a)
+	}
+	var removed []*agentv1.HeldKey
+	for uid, was := range s.sent {
+		if !now[uid] {
+			removed = append(removed, &agentv1.HeldKey{Uid: uid, Epoch: was.epoch})
+			delete(s.sent, uid)
+			s.mu.Lock()
+			s.handles.undeclare(uid, was.epoch)
+			s.mu.Unlock()
+			d.deps.Probes.Forget(uid, was.epoch)
+		}
+	}
+	spare := d.deps.Restored != nil && d.deps.Restored.SpareOthers(v)
+	if !full && len(set) == 0 && len(removed) == 0 && spare == s.sentSpare {
+		return nil
+	}
+	s.sentSpare = spare
+	slices.SortFunc(set, func(a, b *agentv1.Assignment) int {
+		return strings.Compare(a.GetPod().GetMeta().GetUid(), b.GetPod().GetMeta().GetUid())
+	})
+	for first := true; first || len(set) > 0; first = false {
+		n := chunkLen(set)
+		m := &agentv1.Assignments{Revision: v.Revision(), Full: full, Assignments: set[:n], More: len(set) > n, SpareOthers: spare}
+		if first {
+			m.Removed = removed
+		}
+		set = set[n:]
+		if err := stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Assignments{Assignments: m}}); err != nil {
+			return err
+		}
+	}
+	for i := range fresh {
+		d.deps.Delivered(fresh[i].UID, fresh[i].Epoch)
+	}
+	return nil
+}
+
+// chunkLen returns how many leading assignments fit in one message. The first one always fits.
+func chunkLen(set []*agentv1.Assignment) int {
+	size := 0
+	for i, a := range set {
+		if size += proto.Size(a); i == maxChunkPods || i > 0 && size > maxChunkBytes {
+			return i
+		}
+	}
+	return len(set)
+}
+
+func assignment(p *fleet.Pod, handle uint32) *agentv1.Assignment {
+	pb := wire.PodToProto(p.Pod)
+	pb.Meta.Revision = p.PodRevision
+	a := &agentv1.Assignment{
+		Pod: pb, Epoch: p.Epoch, Class: wire.FailoverClassToProto(p.Binding.Class), FirstProbeHandle: handle,
+		Failover: p.Binding.Cause != spec.CauseScheduled,
+	}
+	if p.Stop != nil {
+		a.Stop, a.StopReason = true, p.Stop.Reason
+	}
+	switch now := p.Current(); {
+	case now != nil:
+		a.Finished = now.Status.Phase.Final()
+	case p.Reported != nil: // carry over the restart counts from an earlier binding
+		a.Restarts = map[string]int32{}
+		for _, c := range slices.Concat(p.Reported.Status.InitContainers, p.Reported.Status.Containers) {
+			a.Restarts[c.Name] = c.Restarts
+		}
+	}
+	return a
+}
+
+// assigned returns the pods that the session's node should run according to v. The index and the pods already sent only supply
+// the names to look up. The index may lag behind v, so a full sync must call waitIndexed first.
+func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
+	names := map[spec.ObjectName]bool{}
+	for _, was := range s.sent {
+		names[was.name] = true
+	}
+	d.mu.Lock()
+	maps.Copy(names, d.byNode[s.node])
+	d.mu.Unlock()
+	var pods []fleet.Pod
+	for n := range names {
+		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
+			if p.RunsOnce() && p.Orphaned(s.instance) && !p.Deleting() {
+				continue // it may have run under another data directory, so this agent must not start it or report its end
+			}
+			pods = append(pods, p)
+		}
+	}
+	return pods
+}

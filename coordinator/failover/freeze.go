@@ -1,0 +1,136 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// applyBreaker is the circuit breaker: it either freezes failover, or copies the lost nodes to p.Evacuate. It protects against
+// faults on the coordinator's side. A real outage of many nodes still fails over, at a limited rate.
+//
+// A mass loss is the loss of more than two nodes, and of more than a third of the Ready nodes, within breakerWindow. Failover freezes:
+//
+//   - after a mass loss that leaves fewer than half of the nodes Ready,
+//   - after a mass loss that witnesses have not confirmed, and
+//   - while the coordinator is isolated and pods are on nodes that it cannot reach.
+//
+// Failover stays frozen until enough nodes return, the loss is confirmed, or a user resumes it. Neither time nor a leader change ends it.
+func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
+	ready, up := 0, 0
+	recent := map[string]bool{}      // recently lost nodes, including those whose pods have already moved
+	hasPods, waiting := false, false // whether there are pods on lost nodes, and on unreachable nodes
+	for i := range in.Nodes {
+		s := &in.Nodes[i]
+		n := t.nodes[s.Node]
+		if n.verdict == spec.VerdictReady {
+			up++
+		}
+		waiting = waiting || s.HasPods && !s.Local && n.verdict == spec.VerdictUnreachable && n.notReady
+		gone := n.verdict == spec.VerdictLost && !n.inherited || n.inherited && t.frozenFor[s.Node]
+		switch {
+		case gone && n.lastReady >= 0 && t.countsAsRecent(s.Node, n, in.Now):
+			recent[s.Node] = true
+			hasPods = hasPods || s.HasPods
+			ready++
+		case n.lastReady >= 0 && n.lastReady >= in.Now-breakerWindow:
+			ready++
+		}
+	}
+	if t.frozenFor != nil {
+		ready = max(ready, t.readyAtFreeze)
+	}
+	massLoss := hasPods && len(recent) > 2 && 3*len(recent) > ready
+	confirmed := true
+	if massLoss {
+		for i := range in.Nodes {
+			switch s := &in.Nodes[i]; {
+			case !recent[s.Node]:
+			case t.confirmed(s, in):
+				p.Check[s.Node] = min(p.Check[s.Node], 1) // keep witnesses free for the unconfirmed losses
+			default:
+				confirmed = false
+				p.Check[s.Node] = max(p.Check[s.Node], min(up, maxWitnesses))
+			}
+		}
+	}
+	t.frozen = ""
+	switch {
+	case in.Now < t.resumedUntil:
+	case massLoss && 2*up < ready:
+		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed", len(recent), ready, up)
+	case massLoss && !confirmed:
+		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), ready)
+	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):
+		t.frozen = fmt.Sprintf("this coordinator reaches %d of %d other machines: its own network may have failed", in.reachable, in.machines)
+	}
+	if t.frozen != "" {
+		t.frozenFor, t.readyAtFreeze = recent, ready
+		p.Frozen = t.frozen
+		p.Recheck = min(p.Recheck, in.Now+CheckInterval)
+		return
+	}
+	t.frozenFor = nil
+	if massLoss || len(lost) > 2 && 3*len(lost) > up+len(lost) { // also limit the rate if the loss is older than breakerWindow
+		p.MovesPerSecond = max(1, in.FreePods/5)
+	}
+	p.Evacuate = lost
+}
+
+// Resume unfreezes failover at a user's request and turns the circuit breaker off for breakerWindow. Nodes that are lost by then
+// cannot trip it again. Resume reports whether failover was frozen.
+func (t *Tracker) Resume(now time.Duration) bool {
+	if t.frozen == "" {
+		return false
+	}
+	t.frozen, t.frozenFor, t.resumedUntil, t.isolated, t.isolatedAt = "", nil, now+breakerWindow, false, 0
+	return true
+}
+
+// countsAsRecent reports whether the circuit breaker counts the loss of a node: the loss is recent, or failover is frozen because of it.
+func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
+	return t.frozenFor[name] || n.since >= now-breakerWindow && n.since > t.resumedUntil
+}
+
+// confirmed reports whether a loss is corroborated now, or was earlier and no witness has reached the node since. The result is
+// remembered because the set of witnesses changes over time.
+func (t *Tracker) confirmed(s *Signals, in *Input) bool {
+	n, now := t.nodes[s.Node], t.corroborated(s, in)
+	n.confirmed = (n.confirmed || now) && !slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
+	return n.confirmed || now
+}
+
+// corroborated reports whether the node's own machine or a quorum of witnesses confirms its loss. The quorum is half of the Ready
+// nodes in other zones, or half of all Ready nodes if there is no other zone. In a large fleet, it is half of maxWitnesses or
+// half of the reports received, whichever is more.
+func (t *Tracker) corroborated(s *Signals, in *Input) bool {
+	if s.Guard == GuardRefused || s.Guard.answered() {
+		return true
+	}
+	others, all := 0, 0
+	for i := range in.Nodes {
+		o := &in.Nodes[i]
+		if t.nodes[o.Node].verdict != spec.VerdictReady || o.Local && !s.Local { // local nodes share the coordinator's network faults
+			continue
+		}
+		all++
+		if o.Domain != s.Domain {
+			others++
+		}
+	}
+	confirm, responded := 0, 0
+	for i := range s.Witnesses {
+		if w := &s.Witnesses[i]; others == 0 || w.Domain != s.Domain {
+			responded++
+			if w.Silent() {
+				confirm++
+			}
+		}
+	}
+	if others > 0 {
+		all = others
+	}
+	return all > 0 && 2*confirm >= max(min(all, maxWitnesses), responded)
+}

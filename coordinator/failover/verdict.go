@@ -1,0 +1,191 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// The causes of the verdict Unreachable. They are stored and compared as values, so their text must not change.
+const (
+	causeDown = "session down"
+	causeLate = "renewals late"
+	// A node is cut off if its agent is known to be running, but its renewals do not reach the coordinator.
+	causeDownCutOff = "session down, cut off from us"
+	causeLateCutOff = "renewals late, cut off from us"
+)
+
+func isCutOff(cause string) bool { return cause == causeDownCutOff || cause == causeLateCutOff }
+
+// Silent reports whether a node became unreachable without closing its session, which suggests a power or network failure. A
+// restarting agent closes its session.
+func Silent(s *spec.NodeStatus) bool {
+	return s.Verdict == spec.VerdictUnreachable && s.Cause == causeLate
+}
+
+// node is the Tracker's state for one node.
+type node struct {
+	verdict spec.Verdict
+	since   time.Duration
+	// wall is the wall-clock time at which the verdict last changed.
+	wall     time.Time
+	lastSeen time.Duration // moved forward by the leader's own lag
+	cause    string
+	notReady bool
+	member   string
+	// inherited is true while the verdict is carried over from the previous leader or from before an outage. It never moves pods.
+	inherited bool
+	// graceExpired is true if the node is Lost because its agent was down for longer than the agent grace.
+	graceExpired bool
+	// lastSeenRunning is when a check last found the agent running although its renewals were missing.
+	lastSeenRunning time.Duration
+	waitStart       time.Duration // when the tracker began to wait for the node to reconnect
+	// reconnected is true if the node has renewed its lease since waitStart.
+	reconnected bool
+	// unreachableSince is when the node stopped being Ready.
+	unreachableSince time.Duration
+	losses           []time.Duration // when the node was lost while it had pods, within flapWindow
+	counted          bool            // the current outage is already in losses
+	flapUntil        time.Duration
+	flapPenalty      time.Duration
+	lastReady        time.Duration // negative if the node was never Ready
+	confirmed        bool          // the loss was confirmed, and no witness has reached the node since
+}
+
+// judge returns the node's verdict and its cause. It handles nodes that are on time or still expected to reconnect, and leaves
+// the others to judgeAbsent.
+func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
+	ago := in.Now - n.lastSeen
+	awaited := n.othersReconnecting(in, reconnectWait+time.Duration(len(in.Nodes)-in.connected)*reconnectWaitPerNode)
+	grace := n.reconnectGrace(s, in)
+	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns || s.Guard == GuardSilent && grace > 0 // the agent may still be running
+	expected := ago <= MaxRenewalAge || !n.reconnected && awaited && mayRun
+	switch {
+	case s.Connected && ago <= MaxRenewalAge+grace:
+		n.inherited = false
+		if s.Member == "dead" {
+			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
+		}
+		return spec.VerdictReady, ""
+	case n.inherited && n.verdict == spec.VerdictReady && expected:
+		return spec.VerdictReady, n.cause // the node still has time to reconnect
+	case n.inherited && n.verdict != "" && n.verdict != spec.VerdictReady && s.Guard == GuardUnknown:
+		return n.verdict, n.cause // keep the inherited verdict until the first check
+	}
+	verdict, cause, known := n.judgeAbsent(s, in)
+	n.inherited = n.inherited && !known
+	n.graceExpired = verdict == spec.VerdictAgentDown && in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
+	if n.graceExpired {
+		return spec.VerdictLost, cause + " for longer than the agent grace"
+	}
+	return verdict, cause
+}
+
+// judgeAbsent returns the verdict for a node whose renewals are missing, based on its guard, its witnesses and its lease. known
+// is false if there is no new information and the previous verdict is kept.
+func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
+	why, whyCutOff := causeDown, causeDownCutOff
+	if s.Connected {
+		why, whyCutOff = causeLate, causeLateCutOff
+	}
+	silent, domains := 0, map[string]bool{}
+	for i := range s.Witnesses {
+		w := &s.Witnesses[i]
+		switch {
+		case w.Guard == GuardAgentDown:
+			return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
+		case w.Guard == GuardNothingLeft:
+			return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
+		case w.Silent():
+			silent++
+			domains[w.Domain] = true
+		}
+	}
+	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
+	switch {
+	case s.Guard == GuardAgentDown:
+		return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
+	case s.Guard == GuardNothingLeft:
+		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
+	case s.Guard == GuardRefused:
+		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
+	case !cutOff && s.Guard == GuardSilent && (len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded):
+		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or to %d witnesses", why, silent), true
+	case s.LeaseExpired && s.Guard != GuardUnknown && in.Now-in.isolatedAt >= in.LeaseTTL+reconnectWait:
+		return spec.VerdictLost, why + ", its lease has expired", true
+	case cutOff:
+		n.lastSeenRunning = in.Now
+		return spec.VerdictUnreachable, whyCutOff, true
+	}
+	switch { // without new information, a verdict never improves
+	case n.graceExpired:
+		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
+	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
+		return n.verdict, n.cause, false
+	}
+	return spec.VerdictUnreachable, why, true
+}
+
+// causeNeedsWrite reports whether a changed cause must be stored although the verdict is unchanged. Most such changes are not
+// worth a write. The exceptions are the warning on a Ready node, and whether the node is alive but cut off from the coordinator.
+func causeNeedsWrite(v spec.Verdict, stored, now string) bool {
+	return v == spec.VerdictReady && stored != now || isCutOff(stored) != isCutOff(now)
+}
+
+// setVerdict records a verdict, updates the flapping penalty and reports whether the verdict changed.
+func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) bool {
+	if v == spec.VerdictReady {
+		n.lastReady = in.Now
+		if n.counted && len(n.losses) >= flapCount {
+			n.flapUntil = in.Now + n.flapPenalty
+		}
+		n.counted = false
+	}
+	n.confirmed = n.confirmed && v == spec.VerdictLost
+	if v == n.verdict {
+		n.cause = cause
+		return false
+	}
+	if n.verdict == spec.VerdictReady || n.verdict == "" {
+		n.unreachableSince = in.Now
+	}
+	if v == spec.VerdictLost && s.HasPods && !n.counted {
+		n.counted = true
+		n.losses = append(slices.DeleteFunc(n.losses, func(at time.Duration) bool { return in.Now-at > flapWindow }), in.Now)
+		if len(n.losses) < flapCount {
+			n.flapPenalty = 0
+		} else {
+			n.flapPenalty = min(max(minFlapPenalty, 2*n.flapPenalty), maxFlapPenalty)
+			n.flapUntil = in.Now + n.flapPenalty
+		}
+	}
+	n.verdict, n.cause, n.since, n.wall = v, cause, in.Now, in.Wall
+	return true
+}
+
+func (n *node) notReadyNow(now time.Duration) bool {
+	switch n.verdict {
+	case spec.VerdictLost:
+		return true
+	case spec.VerdictUnreachable:
+		return n.notReady || now-n.unreachableSince >= NotReadyAfter
+	}
+	return false
+}
+
+func (n *node) status() spec.NodeStatus {
+	return spec.NodeStatus{Verdict: n.verdict, Since: n.wall, Cause: n.cause, PodsNotReady: n.notReady, Member: n.member}
+}
+
+// evacuationCause returns why pods may move off the node, or "" if they must stay.
+func (n *node) evacuationCause(s *Signals, in *Input) string {
+	switch {
+	case !s.HasPods || n.inherited || n.verdict != spec.VerdictLost:
+		return ""
+	case n.graceExpired:
+		return string(spec.VerdictAgentDown)
+	}
+	return string(spec.VerdictLost)
+}

@@ -1,0 +1,252 @@
+package leader
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/failover"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/placement"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// bind chooses nodes for the candidates and writes their bindings. After a mass loss it limits the rate of moves. It returns when
+// to run again.
+func (t *termState) bind(now time.Duration, v *store.View, candidates []candidate) time.Duration {
+	recheck := now + resyncInterval
+	if len(candidates) == 0 {
+		return recheck
+	}
+	budget, paced := len(candidates), t.plan.MovesPerSecond > 0
+	if paced {
+		budget, recheck = t.pace(now, v, candidates), now+100*time.Millisecond
+	}
+	var names []spec.ObjectName
+	var request []placement.Pod
+	t.mu.Lock()
+	for _, c := range candidates {
+		names = append(names, c.pod.Key())
+		p := placement.PodOf(c.pod.Pod)
+		p.ExcludeNode, p.Moving = c.from, c.from != "" || t.leaving[p.Name] != nil
+		if a, ok := t.avoid[p.Name]; ok && now < a.until {
+			p.ExcludeNode = a.node
+			recheck = min(recheck, a.until)
+		} else {
+			delete(t.avoid, p.Name)
+		}
+		request = append(request, p)
+	}
+	t.mu.Unlock()
+	// Leave the candidates out of their old nodes, so that they do not affect affinity or topology spread there.
+	nodes := t.nodeCache.nodes(&t.index, names)
+	for i := range nodes {
+		n := &nodes[i]
+		if st, ok := t.plan.Status[n.Name]; ok {
+			n.Ready = st.Verdict == spec.VerdictReady
+		}
+		n.LastChoice = t.plan.Flapping[n.Name] || t.sealers[n.Name].LastChoice(t.cfg.Now())
+	}
+	var chosen []choice
+	var txns []store.Txn
+	round := placement.NewRound(nodes, request)
+	for i, c := range candidates {
+		if c.from != "" && budget == 0 {
+			continue
+		}
+		r := round.Place(&request[i])
+		if r.Node == "" {
+			t.deps.Events.Record(podRef(c.pod.Pod), spec.EventWarning, "FailedScheduling", r.Why)
+			continue
+		}
+		if c.from != "" {
+			budget--
+			if paced {
+				t.recentMoves = append(t.recentMoves, now)
+			}
+		}
+		one := choice{candidate: c, to: r.Node, move: t.newMove(now, c, r.Node)}
+		if facts, revision, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeFacts, Name: r.Node}); ok {
+			one.infoRevision, one.instance = revision, facts.Instance
+		}
+		chosen, txns = append(chosen, one), append(txns, one.txn())
+	}
+	var moved []*failover.Move
+	for i, w := range t.commitAll(txns) {
+		if m := t.finishBind(chosen[i], w.revision, w.err); m != nil {
+			moved = append(moved, m)
+		}
+	}
+	t.writeMoves(moved)
+	return recheck
+}
+
+// pace returns how many pods the rate limit allows to move now. It also sorts the candidates: bare pods and pods of Deployments
+// without a ready pod come first.
+func (t *termState) pace(now time.Duration, v *store.View, candidates []candidate) int {
+	ready := map[string]bool{}
+	for _, p := range t.index.Pods {
+		if p.Owner != nil {
+			if st := fleet.PodStatus(v, p); st.Ready() {
+				ready[p.Owner.UID] = true
+			}
+		}
+	}
+	urgent := func(c candidate) int {
+		if c.pod.Owner == nil || !ready[c.pod.Owner.UID] {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return cmp.Compare(urgent(a), urgent(b)) })
+	for len(t.recentMoves) > 0 && now-t.recentMoves[0] >= time.Second {
+		t.recentMoves = t.recentMoves[1:]
+	}
+	return max(0, t.plan.MovesPerSecond-len(t.recentMoves))
+}
+
+// choice is a candidate with its chosen node. move is nil for a pod's first binding.
+type choice struct {
+	candidate
+	to string
+	// infoRevision is the revision of the chosen node's info. instance identifies the data directory of its agent.
+	infoRevision int64
+	instance     string
+	move         *failover.Move
+}
+
+// txn returns the transaction that writes the new binding. It requires that the pod, its old binding and the new node's info are
+// unchanged, so it fails if that node was deleted. For a fenced pod, c.with adds the condition on the sealed lease.
+func (c *choice) txn() store.Txn {
+	p, name := c.pod, c.pod.Key()
+	b := &spec.Binding{UID: p.UID, Node: c.to, Class: p.FailoverClass(), Cause: spec.CauseScheduled, Instance: c.instance}
+	if p.Owner != nil {
+		b.Owner = p.Owner.UID
+	}
+	if c.move != nil {
+		b.Cause = c.move.ID
+	}
+	return mergeTxns(store.Txn{
+		If: []store.Cond{
+			{Key: store.PodKey(name), Revision: p.PodRevision},
+			{Key: store.BindingKey(name), Revision: p.Epoch},
+			{Key: store.Key{Family: store.NodeFacts, Name: c.to}, Revision: c.infoRevision},
+		},
+		Then: []store.Write{{Key: store.BindingKey(name), Value: b}, {Key: store.StopKey(name)}},
+	}, c.with)
+}
+
+// finishBind handles the result of writing a binding. It returns the move that has started, if any.
+func (t *termState) finishBind(c choice, epoch int64, err error) *failover.Move {
+	p, name, to, move := c.pod, c.pod.Key(), c.to, c.move
+	if t.writeFailed(err, "bind pod "+name.String()) {
+		return nil
+	}
+	delete(t.leaving, name)
+	t.mu.Lock()
+	delete(t.avoid, name)
+	delete(t.riskAccepted, p.Epoch)
+	t.mu.Unlock()
+	if move == nil {
+		t.deps.Log.Info("pod bound", "pod", name.String(), "node", to, "epoch", epoch)
+		t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "Scheduled", fmt.Sprintf("Successfully assigned %s to %s", name, to))
+		return nil
+	}
+	move.Epoch, move.Bound = epoch, t.cfg.Now()
+	t.moves[epoch] = move
+	t.deps.Log.Info("pod moved", "pod", name.String(), "from", move.From, "to", to, "epoch", epoch, "cause", move.Cause)
+	t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "Moved", fmt.Sprintf("Moved from %s to %s: %s", move.From, to, move.Cause))
+	return move
+}
+
+// newMove returns the move record for a candidate, or nil for a pod's first binding.
+func (t *termState) newMove(now time.Duration, c candidate, to string) *failover.Move {
+	if m := t.leaving[c.pod.Key()]; m != nil && m.UID == c.pod.UID { // the UID differs if the name was reused
+		m.ID, m.To = moveID(c.pod, m.From), to
+		return m
+	}
+	if c.from == "" {
+		return nil
+	}
+	t.mu.Lock()
+	heard, suspected, judged, ok := t.tracker.Timing(c.from)
+	t.mu.Unlock()
+	m := &failover.Move{
+		ID: moveID(c.pod, c.from), Cause: c.cause, Class: c.pod.Binding.Class, Pod: c.pod.Key(), UID: c.pod.UID,
+		From: c.from, To: to, Wall: time.Now(), Fenced: now,
+	}
+	if ok {
+		m.LastSeen, m.Suspected, m.Judged, m.Wall = heard, suspected, judged, time.Now().Add(heard-now)
+	}
+	if c.pod.Binding.Class == spec.Fast {
+		m.Fenced = m.Judged // fast pods have no fence phase
+	}
+	return m
+}
+
+func moveID(p *fleet.Pod, from string) string { return fmt.Sprintf("%s-%s-%d", p.Name, from, p.Epoch) }
+
+// trackMoves updates the moves in progress from pod statuses, and reports finished moves to metrics and traces.
+func (t *termState) trackMoves(now time.Duration) {
+	var changed []*failover.Move
+	for epoch, m := range t.moves {
+		p := t.index.Pod(m.Pod)
+		if p == nil || p.Epoch != epoch {
+			if now-m.Bound > time.Second {
+				t.deps.Traces.Moved(m, now, OutcomeSuperseded)
+				delete(t.moves, epoch)
+			}
+			continue
+		}
+		t.mu.Lock()
+		at, delivered := t.delivered[epoch]
+		t.mu.Unlock()
+		fresh := delivered && m.Delivered == 0
+		if fresh {
+			m.Delivered = at
+		}
+		if m.Observe(now, p.Current()) || fresh {
+			changed = append(changed, m)
+		}
+		if m.Ready != 0 {
+			t.deps.Metrics.Failover(m.Record())
+			t.deps.Traces.Moved(m, now, OutcomeReady)
+			delete(t.moves, epoch)
+			t.mu.Lock()
+			delete(t.delivered, epoch)
+			t.mu.Unlock()
+		}
+	}
+	t.writeMoves(changed)
+}
+
+// writeMoves stores the failover records of moves, and deletes the oldest records beyond maxFailoverRecords.
+func (t *termState) writeMoves(moves []*failover.Move) {
+	if len(moves) == 0 {
+		return
+	}
+	v := t.deps.Cache.View()
+	mine := map[string]bool{}
+	txns := make([]store.Txn, len(moves))
+	excess := v.Len(store.Failovers) - maxFailoverRecords
+	for i, m := range moves {
+		key := store.Key{Family: store.Failovers, Name: m.ID}
+		txns[i].Then = []store.Write{{Key: key, Value: m.Record()}}
+		mine[m.ID] = true
+		if _, _, known := store.Get[*spec.Failover](v, key); !known {
+			excess++
+		}
+	}
+	if excess > 0 {
+		old := slices.SortedFunc(v.All(store.Failovers), func(a, b *store.Record) int { return cmp.Compare(a.Created, b.Created) })
+		old = slices.DeleteFunc(old, func(r *store.Record) bool { return mine[r.Key.Name] })
+		for i := range min(excess, len(old), len(moves)) {
+			txns[i].Then = append(txns[i].Then, store.Write{Key: old[i].Key})
+		}
+	}
+	for i, w := range t.commitAll(txns) {
+		t.writeFailed(w.err, "record of failover "+moves[i].ID)
+	}
+}

@@ -1,0 +1,190 @@
+package leader
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/musterhq/muster/coordinator/election"
+	"github.com/musterhq/muster/coordinator/failover"
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// termState is the state of one leadership term. Only the leader loop uses it.
+type termState struct {
+	*Leader
+	ctx          context.Context
+	sealers      map[string]*fence.Sealer
+	moves        map[int64]*failover.Move // moves in progress, by the new epoch
+	leaving      map[spec.ObjectName]*failover.Move
+	recentMoves  []time.Duration // times of the rate-limited moves in the last second
+	checking     checkGroup
+	plan         failover.Plan
+	signals      []failover.Signals        // buffer that each pass reuses
+	podCIDRs     map[string]cidrAllocation // allocations not yet in the view, by node
+	cidrShortage string                    // the last logged message about exhausted pod CIDRs
+	nextCheck    int                       // index of the node that the next pass checks first
+	index        fleet.Index
+	nodeCache    nodeCache
+	// reconciled is the last view that was fully processed, or nil if work remains. due is when a timeout requires the next reconcile.
+	reconciled  *store.View
+	due         time.Duration
+	deployments map[string]deploymentMemo // by Deployment UID
+	// restoring is true while leases from before a restore may still be valid. Only pods of class fast are bound or moved then.
+	restoring bool
+	// failed is true if a write of the current pass has failed.
+	failed bool
+	// taintedSince records, by epoch, when a pod was first seen on a node with a NoExecute taint that will evict it.
+	taintedSince map[int64]time.Duration
+}
+
+func (l *Leader) newTerm(ctx context.Context) *termState {
+	return &termState{
+		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{}, leaving: map[spec.ObjectName]*failover.Move{},
+		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{}, checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
+	}
+}
+
+// Run runs the control loop for one term. The elector cancels ctx when the term ends.
+func (l *Leader) Run(ctx context.Context, term election.Term) error {
+	l.mu.Lock()
+	l.term, l.leading, l.tracker = term, true, &failover.Tracker{}
+	clear(l.delivered)
+	clear(l.checks)
+	l.mu.Unlock()
+	defer func() {
+		l.mu.Lock()
+		l.leading, l.frozen = false, ""
+		l.mu.Unlock()
+	}()
+	if err := l.deps.Cache.Wait(ctx, term.Revision); err != nil {
+		return nil // the term has ended
+	}
+	var standby sync.WaitGroup
+	defer standby.Wait()
+	standby.Go(func() { l.runStandby(ctx) })
+	t := l.newTerm(ctx)
+	defer t.checking.Wait()
+	defer func() {
+		for _, m := range t.moves {
+			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
+		}
+	}()
+	due, notified := l.cfg.Now(), true
+	for {
+		changed := l.deps.Cache.Changed()
+		now := l.cfg.Now()
+		recheck := t.pass(now, max(0, now-due), notified)
+		took := l.cfg.Now() - now
+		pause := max(minPause, took)
+		due, notified = min(recheck, now+time.Second), false
+		wait := time.NewTimer(max(pause, due-l.cfg.Now()))
+		select {
+		case <-ctx.Done():
+		case <-wait.C:
+		case <-changed:
+			due = l.cfg.Now() + pause
+		case <-l.wake: // a user request or a check result: skip minPause, but still use at most half of a CPU
+			due, notified = max(l.cfg.Now(), now+2*took), true
+		}
+		wait.Stop()
+		if ctx.Err() != nil {
+			return nil
+		}
+		if d := due - l.cfg.Now(); d > 0 && d <= pause {
+			time.Sleep(d)
+		}
+	}
+}
+
+// pass runs one iteration of the loop and returns the deadline for the next. It always updates the verdicts, but reconciles only
+// if something has changed or is due. woke is when the loop woke up, and lag is how much later than planned that was.
+func (t *termState) pass(woke, lag time.Duration, notified bool) time.Duration {
+	v := t.deps.Cache.View()
+	// Read the clock after the view, because the fence counts its wait from the moment at which a seal is seen.
+	now := t.cfg.Now()
+	lag += now - woke
+	t.index.Update(v)
+	in := t.collectSignals(now, lag)
+	t.mu.Lock()
+	t.plan = t.tracker.Decide(in)
+	wasFrozen := t.frozen
+	t.frozen = t.plan.Frozen
+	t.mu.Unlock()
+	if t.plan.Reconnected {
+		t.deps.Rejoin()
+	}
+	if t.plan.Frozen != wasFrozen {
+		t.frozenChanged()
+	}
+	idle := len(t.plan.Status)+len(t.plan.Check)+len(t.plan.Evacuate)+len(t.moves) == 0
+	if idle && !notified && v == t.reconciled && now < t.due {
+		return min(t.plan.Recheck, t.due)
+	}
+	// Wait until the view includes the leader's own writes. Otherwise it would create pods twice and overcommit nodes.
+	if v.Revision() < t.lastWrite.Load() {
+		t.reconciled = nil
+		return now + minPause
+	}
+	t.failed = false
+	t.reconcile(now, v)
+	if t.reconciled = nil; idle && !t.failed {
+		t.reconciled = v
+	}
+	return min(t.plan.Recheck, t.due)
+}
+
+// reconcile carries out the failover plan, and brings pods and Deployments toward their desired state.
+func (t *termState) reconcile(now time.Duration, v *store.View) {
+	nodes, perNode := t.index.Nodes, t.index.ByNode
+	t.writeVerdicts(v, nodes)
+	t.checkNodes(now, nodes)
+	t.allocatePodCIDRs(v, nodes)
+	t.due, t.restoring = now+resyncInterval, false
+	if t.deps.Restored != nil {
+		if left, pending := t.deps.Restored.Pending(v); pending {
+			wait := false
+			if t.due, wait = t.afterRestore(now, left, v, t.index.Pods); wait {
+				return
+			}
+			t.restoring = true
+		}
+	}
+	t.evictStuck(nodes, perNode)
+	t.due = min(t.due, t.sealLeases(now, nodes, perNode), t.reconcileDeployments(now, v), t.evictTainted(now, nodes, perNode), t.reconcilePods(now, v))
+	t.trackMoves(now)
+}
+
+// afterRestore gives new epochs to the restored bindings that no agent has confirmed (see restored.Window.Rewrites), and ends the
+// restore window when its time is over. It returns when to run again, and whether to skip the rest of this pass.
+func (t *termState) afterRestore(now, left time.Duration, v *store.View, pods []*fleet.Pod) (recheck time.Duration, wait bool) {
+	txns := t.deps.Restored.Rewrites(v, pods)
+	for _, w := range t.commitAll(txns) {
+		if t.writeFailed(w.err, "write a binding again after a restore") {
+			return now, true // retry in the next pass
+		}
+	}
+	if len(txns) > 0 {
+		return now, true // continue when the view includes these writes
+	}
+	if left > 0 {
+		if txn, ok := t.deps.Restored.MarkReplaced(v, pods); ok {
+			_, err := t.commit(t.ctx, txn)
+			t.writeFailed(err, "allow agents to stop pods that are not in the snapshot")
+		}
+		return now + min(left, resyncInterval), false
+	}
+	end, err := t.deps.Restored.End(v)
+	if err == nil {
+		_, err = t.commit(t.ctx, end)
+	}
+	if !t.writeFailed(err, "end the wait after a restore") {
+		t.deps.Log.Info("the wait after the restore is over: fenced pods are placed and moved again")
+	}
+	return now, true
+}

@@ -1,0 +1,107 @@
+package placement
+
+import "cmp"
+
+// rank orders the nodes for a pod: by score, then by usage, then by name. Lower is better. Without inter-pod preferences, the
+// rank of a node can only get worse as more pods are placed.
+type rank struct {
+	score
+	usage
+	index int32
+}
+
+// score measures how well a node matches a pod's preferences. Lower is better, and compare defines the priority of the fields.
+type score struct {
+	unusable   bool // the node lacks an image, and the pull policy is Never
+	pulls      bool // a moving pod would have to wait for an image pull
+	lastChoice bool
+	softTaints int32 // number of untolerated PreferNoSchedule taints
+	weight     int64 // negated sum of the matching preferred affinity weights
+	skew       int64 // matching pods in the node's domains, for ScheduleAnyway constraints
+}
+
+// usage orders nodes with equal scores: fewest pods of the same owner first, then lowest load, then fewest pods.
+type usage struct {
+	load        int64
+	owned, pods int32
+}
+
+func (f *scheduler) rank(s *search, n *node) rank {
+	return rank{score: s.nodeScore(n.index, n.lastChoice), usage: s.usageOf(n), index: n.index}
+}
+
+// nodeScore returns the score of a node without inter-pod preferences.
+func (s *search) nodeScore(node int32, last bool) score {
+	w := score{lastChoice: last}
+	if s.preferences != nil {
+		p := s.preferences[node]
+		w.softTaints, w.weight = p.softTaints, -int64(p.weight)
+	}
+	if s.images.missingOn(node) {
+		w = s.images.adjustScore(w)
+		w.lastChoice = w.lastChoice || s.images.lowOnSpace[node]
+	}
+	return w
+}
+
+// usageOf returns the usage of a node for the pods of this search, including the image penalty.
+func (s *search) usageOf(n *node) usage {
+	if s.images.missingOn(n.index) {
+		return s.images.adjustUsage(n.usageFor(s.owner))
+	}
+	return n.usageFor(s.owner)
+}
+
+func (n *node) usageFor(owner int32) usage {
+	s := usage{load: n.load, pods: n.pods}
+	if owner != none {
+		s.owned = n.podsOf(owner)
+	}
+	return s
+}
+
+func compare(a, b *rank) int {
+	if c := a.score.compare(&b.score); c != 0 {
+		return c
+	}
+	if c := a.usage.compare(&b.usage); c != 0 {
+		return c
+	}
+	return cmp.Compare(a.index, b.index)
+}
+
+func (a *score) compare(b *score) int {
+	switch {
+	case a.unusable != b.unusable:
+		return falseFirst(a.unusable, b.unusable)
+	case a.lastChoice != b.lastChoice:
+		return falseFirst(a.lastChoice, b.lastChoice)
+	case a.softTaints != b.softTaints:
+		return cmp.Compare(a.softTaints, b.softTaints)
+	case a.weight != b.weight:
+		return cmp.Compare(a.weight, b.weight)
+	case a.skew != b.skew:
+		return cmp.Compare(a.skew, b.skew)
+	}
+	return falseFirst(a.pulls, b.pulls)
+}
+
+func falseFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}
+
+func (a *usage) compare(b *usage) int {
+	switch {
+	case a.owned != b.owned:
+		return cmp.Compare(a.owned, b.owned)
+	case a.load != b.load:
+		return cmp.Compare(a.load, b.load)
+	}
+	return cmp.Compare(a.pods, b.pods)
+}
