@@ -79,7 +79,8 @@ func (r *run) buildHTTPS() (err error) {
 		Bearer: func(ctx context.Context, token string) error { _, err := r.authority.Bearer(ctx, token); return err },
 	}
 	cfg.TLS.VerifyConnection = r.authority.VerifyConnection
-	r.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Agents: monitor.Agents(r.cache), Log: r.log})
+	r.https, err = telemetry.NewHTTPS(cfg,
+		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Agents: monitor.Agents(r.cache), Log: r.log})
 	return err
 }
 

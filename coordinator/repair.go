@@ -27,7 +27,8 @@ func (e *RepairError) Unwrap() error { return e.Err }
 // withRestoreHint adds repair instructions to the error of a damaged store.
 func withRestoreHint(err error, external bool) error {
 	if external {
-		return &RepairError{err, "restore a snapshot of this etcd, or delete the record with etcdctl if it is only a Service or a PodDisruptionBudget"}
+		return &RepairError{err,
+			"restore a snapshot of this etcd, or delete the record with etcdctl if it is only a Service or a PodDisruptionBudget"}
 	}
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}
 }
@@ -66,7 +67,8 @@ func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey) error {
 func logUnreadable(v *store.View, log *slog.Logger) {
 	report := func(r *store.Record, why string) {
 		if why != "" {
-			log.Error("the data of an object can't be read, and pods that need it don't start: apply the object again", "object", r.Key.String(), "err", why)
+			log.Error("the data of an object can't be read, and pods that need it don't start: apply the object again",
+				"object", r.Key.String(), "err", why)
 		}
 	}
 	for r := range v.All(store.ConfigMaps) {

@@ -21,10 +21,12 @@ func (t *traces) Moved(m *failover.Move, now time.Duration, outcome string) {
 	if len(spans) == 0 {
 		return
 	}
-	ctx, root := t.tracer.Start(context.Background(), "failover", trace.WithNewRoot(), trace.WithTimestamp(spans[0].Start), trace.WithAttributes(
-		attribute.String("id", m.ID), attribute.String("node", m.From), attribute.String("cause", m.Cause), attribute.String("class", string(m.Class)),
-		attribute.String("pod", m.Pod.String()), attribute.String("from", m.From), attribute.String("to", m.To), attribute.String("outcome", outcome),
-	))
+	attributes := trace.WithAttributes(
+		attribute.String("id", m.ID), attribute.String("node", m.From), attribute.String("cause", m.Cause),
+		attribute.String("class", string(m.Class)), attribute.String("pod", m.Pod.String()),
+		attribute.String("from", m.From), attribute.String("to", m.To), attribute.String("outcome", outcome),
+	)
+	ctx, root := t.tracer.Start(context.Background(), "failover", trace.WithNewRoot(), trace.WithTimestamp(spans[0].Start), attributes)
 	for _, s := range spans {
 		_, phase := t.tracer.Start(ctx, s.Phase, trace.WithTimestamp(s.Start))
 		if !s.Reached {

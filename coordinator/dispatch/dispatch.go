@@ -379,7 +379,8 @@ func (d *Dispatch) ReviewToken(ctx context.Context, req *agentv1.ReviewTokenRequ
 }
 
 // RotateCertificate implements AgentService.
-func (d *Dispatch) RotateCertificate(ctx context.Context, req *agentv1.RotateCertificateRequest) (*agentv1.RotateCertificateResponse, error) {
+func (d *Dispatch) RotateCertificate(ctx context.Context,
+	req *agentv1.RotateCertificateRequest) (*agentv1.RotateCertificateResponse, error) {
 	cert, err := d.deps.Authority.Rotate(ctx, req.GetCsr())
 	if err != nil {
 		return nil, fmt.Errorf("rotate certificate: %w", err)

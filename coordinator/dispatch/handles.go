@@ -30,10 +30,11 @@ func (h *handles) declare(p *fleet.Pod, table *probes.Table) uint32 {
 	for _, c := range p.Spec.AllContainers() {
 		of.containers = append(of.containers, c.Name)
 		for _, kind := range spec.ProbeKinds {
-			of.probes = append(of.probes, table.Handle(probes.Key{ProbeID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Epoch: p.Epoch}))
+			of.probes = append(of.probes,
+				table.Handle(probes.Key{ProbeID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Epoch: p.Epoch}))
 		}
 	}
-	h.last += uint32(len(of.probes)) //nolint:gosec // a pod has few
+	h.last += uint32(len(of.probes)) //nolint:gosec // a pod has few probes
 	h.pods = append(h.pods, of)
 	return of.first
 }
@@ -45,9 +46,9 @@ func (h *handles) undeclare(uid string, epoch int64) {
 // find returns the range that contains a handle and the offset within it, or nil if the handle is unknown. near is an optional
 // hint, usually the result of the previous call.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
-	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few
+	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1
-		if i < 0 || number-h.pods[i].first >= uint32(len(h.pods[i].probes)) { //nolint:gosec // a pod has few
+		if i < 0 || number-h.pods[i].first >= uint32(len(h.pods[i].probes)) { //nolint:gosec // a pod has few probes
 			return nil, 0
 		}
 		near = &h.pods[i]

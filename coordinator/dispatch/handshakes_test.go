@@ -137,7 +137,7 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		defer server.Stop()
 		agent := agentTLS(node.CA, node.TLS())
 		server.mustTake(t, "the agent", agent, testMaxWait)
-		stranger := func(name string) *tls.Config {
+		impostor := func(name string) *tls.Config {
 			c := identity.AgentTLS(node.CA, nil)
 			c.ServerName = name
 			return c
@@ -149,11 +149,11 @@ func TestUnauthenticatedPeerCannotPassAsKnownAgent(t *testing.T) {
 		if public.PrivateKey, err = identity.NewKey(); err != nil {
 			t.Fatal(err)
 		}
-		server.mustTake(t, "a stranger with the certificate", stranger(agentTLS(node.CA, &public).ServerName), testMaxWait)
+		server.mustTake(t, "an impostor with the certificate", impostor(agentTLS(node.CA, &public).ServerName), testMaxWait)
 
 		// The name crosses the network in plain text.
-		server.mustTake(t, "the first use of an overheard name", stranger(agent.ServerName), 0)
-		server.mustTake(t, "the second use", stranger(agent.ServerName), testMaxWait)
+		server.mustTake(t, "the first use of an overheard name", impostor(agent.ServerName), 0)
+		server.mustTake(t, "the second use", impostor(agent.ServerName), testMaxWait)
 	})
 }
 

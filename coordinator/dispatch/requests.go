@@ -69,11 +69,13 @@ func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take 
 }
 
 // Exec is like Ask, but also streams input to the node. It serves exec and port-forward.
-func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, take func(*agentv1.InteractRequest) error) error {
+func (d *Dispatch) Exec(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse,
+	take func(*agentv1.InteractRequest) error) error {
 	return d.roundTrip(ctx, node, ask, input, func(piece proto.Message) error { return take(piece.(*agentv1.InteractRequest)) })
 }
 
-func (d *Dispatch) roundTrip(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse, take func(proto.Message) error) error {
+func (d *Dispatch) roundTrip(ctx context.Context, node string, ask *agentv1.Ask, input <-chan *agentv1.InteractResponse,
+	take func(proto.Message) error) error {
 	d.mu.Lock()
 	s := d.sessions[node]
 	d.mu.Unlock()
@@ -123,7 +125,8 @@ func (a *requestTable) add(s *session, input <-chan *agentv1.InteractResponse, f
 		return nil, 0, ErrTooManyAsks
 	}
 	a.next++
-	q := &request{to: s, parts: make(chan responsePart), done: make(chan struct{}), input: input, forward: forward, consumedMore: make(chan struct{}, 1)}
+	q := &request{to: s, parts: make(chan responsePart), done: make(chan struct{}), input: input, forward: forward,
+		consumedMore: make(chan struct{}, 1)}
 	a.open[a.next] = q
 	return q, a.next, nil
 }

@@ -43,7 +43,8 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session) error {
 		return nil
 	}
 	s.sentPermits = now
-	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: wire.RestartPermitsToProto(now)}})
+	permits := wire.RestartPermitsToProto(now)
+	return stream.Send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartGuards{RestartGuards: permits}})
 }
 
 // handleRestarts passes restart reports to the limiter, unless a newer session has replaced s.

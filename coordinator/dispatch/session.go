@@ -218,7 +218,8 @@ func (d *Dispatch) receiveHello(stream connectStream) (*agentv1.Hello, error) {
 		return nil, status.Error(codes.InvalidArgument, "hello.instance, hello.boot_id and hello.session are required")
 	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"this coordinator's data is from before a restore of the cluster: generation %d, and the agent has seen %d", d.cfg.Generation, h.GetGeneration())
+			"this coordinator's data is from before a restore of the cluster: generation %d, and the agent has seen %d",
+			d.cfg.Generation, h.GetGeneration())
 	case skewed(h.GetVersion(), d.cfg.Version):
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"agent %s and coordinator %s are more than one minor version apart", h.GetVersion(), d.cfg.Version)

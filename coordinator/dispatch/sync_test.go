@@ -51,7 +51,7 @@ func TestAgentReceivesReadyEndpointsAndChanges(t *testing.T) {
 		for !maps.Equal(known, want) {
 			m := a.recv().GetServices()
 			if m.GetFull() {
-				t.Fatalf("told everything anew: %v", m)
+				t.Fatalf("unexpected full sync: %v", m)
 			}
 			for _, k := range m.GetRemoved() {
 				delete(known, k.GetName())

@@ -25,7 +25,8 @@ func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	s.mu.Lock()
 	for _, c := range containers {
 		if of, i := s.handles.find(c.Handle, nil); of != nil {
-			r.Containers = append(r.Containers, usage.Container{UID: of.uid, Epoch: of.epoch, Name: of.containers[i/len(spec.ProbeKinds)], Usage: c.Usage})
+			r.Containers = append(r.Containers,
+				usage.Container{UID: of.uid, Epoch: of.epoch, Name: of.containers[i/len(spec.ProbeKinds)], Usage: c.Usage})
 		}
 	}
 	s.mu.Unlock()

@@ -51,7 +51,7 @@ func TestUsageIsKeptByPodUntilSessionEnds(t *testing.T) {
 	b.open()
 	w.reported("after the session was replaced", func(r *usage.Report) bool { return r == nil })
 	b.uses()
-	w.reported("said anew", func(r *usage.Report) bool { return r != nil && r.Session == 2 && len(r.Containers) == 0 })
+	w.reported("reported again", func(r *usage.Report) bool { return r != nil && r.Session == 2 && len(r.Containers) == 0 })
 	if err := b.stream.CloseSend(); err != nil {
 		t.Fatal(err)
 	}

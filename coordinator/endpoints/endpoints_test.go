@@ -133,7 +133,7 @@ func TestEndpointFollowsPodReadinessAndDeletion(t *testing.T) {
 		},
 	}})
 	w.put(serviceKey("all"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "all"}, Spec: spec.ServiceSpec{Selector: app, PublishNotReady: true}})
-	w.put(serviceKey("nobody"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "nobody"}})
+	w.put(serviceKey("no-selector"), &spec.Service{Meta: spec.Meta{Namespace: "default", Name: "no-selector"}})
 	w.becomes("web", "")
 	p := w.pod("a", app, spec.Port{Name: "web", Number: 8080, Protocol: "TCP"})
 	w.pod("other", map[string]string{"app": "db"})
@@ -160,7 +160,7 @@ func TestEndpointFollowsPodReadinessAndDeletion(t *testing.T) {
 	w.becomes("all", "")
 	w.put(serviceKey("web"), nil)
 	w.becomes("web", "none")
-	if got := w.shown("nobody"); got != "none" {
+	if got := w.shown("no-selector"); got != "none" {
 		t.Errorf("a Service without a selector has %q", got)
 	}
 }

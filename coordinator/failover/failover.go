@@ -3,11 +3,11 @@
 //
 // Each node has one of four verdicts (verdict.go). A node returns to Ready from any of them as soon as its renewals are on time.
 //
-//	Ready ──session closed, or renewals late──▶ Unreachable ──agent is down, pods still run──▶ AgentDown
-//	                                                 │                                             │
-//	                     nothing of muster is left,  │                                             │ agent grace
-//	                     witnesses confirm silence,  ▼                                             │ expired
-//	                     or the lease has expired   Lost ◀─────────────────────────────────────────┘
+//	Ready --session closed, or renewals late--> Unreachable --agent is down, pods still run--> AgentDown
+//	                                                 |                                             |
+//	                     nothing of muster is left,  |                                             | agent grace
+//	                     witnesses confirm silence,  v                                             | expired
+//	                     or the lease has expired   Lost <-----------------------------------------+
 //
 // The leader checks an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
 // also asks other nodes, the witnesses, to try the same (signals.go).

@@ -360,7 +360,7 @@ func TestRenewalsMayBeLateWhileThousandsComeBack(t *testing.T) {
 	}{
 		"others come":                      {2000, true, "alive", MaxRenewalAge + maxGrace},
 		"they are few":                     {200, true, "alive", MaxRenewalAge + 200*reconnectWaitPerNode},
-		"nobody comes any more":            {2000, false, "alive", MaxRenewalAge},
+		"no more nodes reconnect":          {2000, false, "alive", MaxRenewalAge},
 		"the gossip knows that it is dead": {2000, true, "dead", MaxRenewalAge},
 	} {
 		f := newFleet(c.nodes, 1)

@@ -60,7 +60,8 @@ func (t *Tracker) applyBreaker(p *Plan, in *Input, lost map[string]string) {
 	switch {
 	case in.Now < t.resumedUntil:
 	case massLoss && 2*up < ready:
-		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed", len(recent), ready, up)
+		t.frozen = fmt.Sprintf("%d of %d nodes lost, and this coordinator reaches only %d: its own network may have failed",
+			len(recent), ready, up)
 	case massLoss && !confirmed:
 		t.frozen = fmt.Sprintf("%d of %d nodes lost, and fewer than half of the others confirm it", len(recent), ready)
 	case t.isolated && (waiting || in.reachable == 0 && len(lost) > 0):

@@ -49,8 +49,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	if n == nil {
 		// A new leader starts from the stored verdict, and counts the node's silence from now.
 		n = &node{
-			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall, unreachableSince: in.Now, lastReady: -1,
-			waitStart: in.Now, lastSeen: in.Now, inherited: true,
+			verdict: s.Stored, cause: s.StoredCause, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
+			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, inherited: true,
 		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
 			n.lastReady = in.Now // it was Ready recently, so the circuit breaker must count it

@@ -76,7 +76,8 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
 	n.inherited = n.inherited && !known
-	n.graceExpired = verdict == spec.VerdictAgentDown && in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
+	n.graceExpired = verdict == spec.VerdictAgentDown &&
+		in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
 	if n.graceExpired {
 		return spec.VerdictLost, cause + " for longer than the agent grace"
 	}

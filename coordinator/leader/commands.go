@@ -106,7 +106,8 @@ func (l *Leader) dropOldBindings(ctx context.Context, name spec.ObjectName, whic
 	var gone []store.Write
 	l.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, o := range which(f) {
-			l.deps.Log.Warn("no longer waiting for an earlier instance: a second copy may run", "pod", name.String(), "node", o.Node, "epoch", o.Epoch)
+			l.deps.Log.Warn("no longer waiting for an earlier instance: a second copy may run",
+				"pod", name.String(), "node", o.Node, "epoch", o.Epoch)
 			gone = append(gone, store.Write{Key: o.Key})
 		}
 	})
@@ -129,7 +130,8 @@ func (l *Leader) Forget(ctx context.Context, name spec.ObjectName) error {
 		if n, _ := fleet.LookupNode(v, p.Node()); n.Verdict() != spec.VerdictLost {
 			return nil
 		}
-		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run", "pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
+		l.deps.Log.Warn("pod removed without waiting for its fence: a second copy may run",
+			"pod", name.String(), "node", p.Node(), "epoch", p.Epoch)
 		rev, err := l.commit(ctx, removeTxn(&p))
 		if err != nil {
 			return fmt.Errorf("forget pod %s: %w", name, err)

@@ -95,7 +95,9 @@ func (t *termState) reconcileDeployment(
 		in.Pods = append(in.Pods, w)
 	}
 	out := workload.Decide(in)
-	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool { return restored.Unreported(p) && !onLostNode(v, p) }) {
+	if t.restoring && slices.ContainsFunc(t.index.ByOwner[d.UID], func(p *fleet.Pod) bool {
+		return restored.Unreported(p) && !onLostNode(v, p)
+	}) {
 		out = workload.Decision{Status: out.Status} // only update the status: unreported pods may be healthy
 	}
 	due := now + resyncInterval

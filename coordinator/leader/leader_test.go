@@ -298,7 +298,7 @@ func TestIdleLeaderReconcilesEveryTenSecondsAndOnWakeup(t *testing.T) {
 		time.Sleep(3 * time.Second) // stop between two periodic passes
 		w.leader.wake.Notify()
 		if n := looks(100 * time.Millisecond); n != 1 {
-			t.Errorf("it looks %d times when poked", n)
+			t.Errorf("%d passes after a wakeup", n)
 		}
 		w.put(store.Key{Family: store.Nodes, Name: "n1"}, &spec.Node{Meta: spec.Meta{Name: "n1"}})
 		if n := looks(100 * time.Millisecond); n != 1 {
@@ -473,7 +473,7 @@ func TestDeletedPodIsRemovedAfterItsAgentStopsIt(t *testing.T) {
 		w.put(store.PodKey(p.Key()), del)
 		time.Sleep(10 * time.Second)
 		if w.getPod("web").Pod == nil {
-			t.Fatal("gone before its holder has said Stopped")
+			t.Fatal("gone before its agent has said Stopped")
 		}
 		w.reportReady("web", true)
 		if p := w.getPod("web"); p.Pod != nil || w.cache.View().Len(store.Bindings)+w.cache.View().Len(store.PodStatuses) != 0 {
@@ -514,7 +514,7 @@ func TestAMovedPodIsStoppedFirstAndStartsElsewhere(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		if got := w.getPod("web"); got.Stop == nil || got.Epoch != p.Epoch {
-			t.Fatalf("stop %v, epoch %d; want its holder asked, and the binding as it was", got.Stop, got.Epoch)
+			t.Fatalf("stop %v, epoch %d; want its agent asked, and the binding as it was", got.Stop, got.Epoch)
 		}
 		w.reportReady("web", true)
 		time.Sleep(time.Second)
@@ -561,9 +561,9 @@ func TestRecreatedPodDoesNotInheritMove(t *testing.T) {
 				gone.DeleteTime = time.Now()
 				w.put(store.PodKey(old.Key()), gone)
 				time.Sleep(time.Second)
-				anew := old.Clone()
-				anew.UID = "anew"
-				w.put(store.PodKey(old.Key()), anew)
+				recreated := old.Clone()
+				recreated.UID = "recreated"
+				w.put(store.PodKey(old.Key()), recreated)
 				time.Sleep(2 * time.Minute)
 				if p := w.getPod("job"); p.Binding == nil || p.Binding.Cause != "scheduled" || w.cache.View().Len(store.Failovers) != 0 {
 					t.Errorf("binding %+v, %d records of failovers; want it scheduled, and none", p.Binding, w.cache.View().Len(store.Failovers))

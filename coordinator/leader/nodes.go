@@ -52,13 +52,14 @@ func (t *termState) frozenChanged() {
 // collectSignals builds the input for package failover. It also passes each node's stored lease to the node's sealer.
 func (t *termState) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
-	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL, Nodes: t.signals[:0]}
+	in := failover.Input{Now: now, Wall: time.Now(), LoopLag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
+		Nodes: t.signals[:0]}
 	members := t.deps.Members()
 	for _, n := range nodes {
 		activity := t.deps.Leases.Activity(n.Name)
 		s := failover.Signals{
-			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: activity.Connected, RestartGrace: activity.RestartGrace, Member: members[n.Name],
-			Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress), Stored: n.Verdict(),
+			Responded: -1, Node: n.Name, Domain: n.Label(labelZone), Connected: activity.Connected, RestartGrace: activity.RestartGrace,
+			Member: members[n.Name], Local: n.Info != nil && t.deps.IsLocal(n.Info.GuardAddress), Stored: n.Verdict(),
 		}
 		if st := n.Status; st != nil {
 			s.StoredCause, s.StoredNotReady, s.StoredFrozen = st.Cause, st.PodsNotReady, st.Frozen
@@ -244,7 +245,7 @@ func (t *termState) sealLeases(now time.Duration, nodes []*fleet.Node, perNode m
 	for i, w := range t.commitAll(txns) {
 		if !t.writeFailed(w.err, "seal the lease of node "+names[i]) {
 			rec := txns[i].Then[0].Value.(*spec.NodeLease)
-			t.deps.Log.Info("sealing lease", "node", names[i], "session", rec.Session, "barred", rec.Quarantined)
+			t.deps.Log.Info("sealing lease", "node", names[i], "session", rec.Session, "quarantined", rec.Quarantined)
 		}
 	}
 	return recheck

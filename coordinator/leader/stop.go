@@ -65,7 +65,8 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
-	status := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true, Status: fleet.FailedStatus(last, time.Now(), reason, cause+neverAgain)}
+	status := &spec.ReportedStatus{UID: p.UID, Epoch: p.Epoch, Stopped: true,
+		Status: fleet.FailedStatus(last, time.Now(), reason, cause+neverAgain)}
 	return store.Txn{
 		If:   []store.Cond{{Key: store.BindingKey(name), Revision: p.Epoch}, {Key: store.StatusKey(name), Revision: p.ReportedRevision}},
 		Then: []store.Write{{Key: store.StatusKey(name), Value: status}, {Key: store.StopKey(name)}},

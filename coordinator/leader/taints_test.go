@@ -94,7 +94,7 @@ func TestANoExecuteTaintMakesPodsLeaveWhenTheyNoLongerTolerateIt(t *testing.T) {
 		w.taint("n1")
 		w.taint("n0", spec.Taint{Key: "gone", Effect: spec.NoExecute})
 		if p := w.getPod("web"); p.Stop == nil || p.Stop.Reason != "taint" {
-			t.Fatalf("web: stop %v, want its holder asked at once", p.Stop)
+			t.Fatalf("web: stop %v, want its agent asked at once", p.Stop)
 		}
 		for _, name := range []string{"waits", "stays"} {
 			if p := w.getPod(name); p.Stop != nil {

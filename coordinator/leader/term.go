@@ -45,8 +45,10 @@ type termState struct {
 
 func (l *Leader) newTerm(ctx context.Context) *termState {
 	return &termState{
-		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{}, leaving: map[spec.ObjectName]*failover.Move{},
-		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{}, checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
+		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
+		leaving:  map[spec.ObjectName]*failover.Move{},
+		podCIDRs: map[string]cidrAllocation{}, deployments: map[string]deploymentMemo{},
+		checking: checkGroup{rate: rate.NewLimiter(checksPerSecond, checkBurst)},
 	}
 }
 
@@ -156,7 +158,10 @@ func (t *termState) reconcile(now time.Duration, v *store.View) {
 		}
 	}
 	t.evictStuck(nodes, perNode)
-	t.due = min(t.due, t.sealLeases(now, nodes, perNode), t.reconcileDeployments(now, v), t.evictTainted(now, nodes, perNode), t.reconcilePods(now, v))
+	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
+	t.due = min(t.due, t.reconcileDeployments(now, v))
+	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
+	t.due = min(t.due, t.reconcilePods(now, v))
 	t.trackMoves(now)
 }
 

@@ -350,7 +350,7 @@ func (l *Leases) observe(ctx context.Context, r *store.Record) {
 		err := l.update(ctx, node, s, rec, revision)
 		switch {
 		case err == nil:
-			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "barred", rec.Quarantined)
+			l.log.Info("lease sealed", "node", node, "remaining", rec.Remaining, "quarantined", rec.Quarantined)
 			return
 		case errors.Is(err, store.ErrConflict):
 			return // the watch will deliver the newer record

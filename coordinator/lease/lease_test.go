@@ -290,7 +290,7 @@ func TestSealIsRetriedAfterStoreError(t *testing.T) {
 			t.Fatalf("stored %+v", l)
 		}
 		if _, err := b.Renew("n1", 1, 1, true, 0); !errors.Is(err, ErrSealed) {
-			t.Errorf("renewed meanwhile: %v", err)
+			t.Errorf("concurrent renewal: %v", err)
 		}
 		time.Sleep(time.Second)
 		if l, _ := b.stored(); l.State != spec.LeaseSealed {

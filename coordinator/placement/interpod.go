@@ -352,7 +352,8 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if c.NodeAffinityPolicy != spec.PolicyIgnore && !(selected(n.Labels, p.Selector) && p.accepts(n)) {
 		return false
 	}
-	return c.NodeTaintsPolicy != spec.PolicyHonor || n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
+	return c.NodeTaintsPolicy != spec.PolicyHonor ||
+		n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
 }
 
 // syncInterPodRules matches p against the terms and counters that were created since the search was last used.

@@ -109,7 +109,8 @@ func PodOf(p *spec.Pod) Pod {
 	s := &p.Spec
 	out := Pod{
 		Name: p.Key(), Labels: p.Labels, Requests: s.Requests(), Selector: s.NodeSelector, HostNetwork: s.HostNetwork, HostPorts: s.HostPorts(),
-		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations, Spread: s.TopologySpreadConstraints,
+		Privilege: cmp.Or(s.Privilege(true), s.Privilege(false)), HostPaths: s.HostPaths(), Affinity: affinityOf(s), Tolerations: s.Tolerations,
+		Spread: s.TopologySpreadConstraints,
 	}
 	privilege := Privilege
 	if s.Privilege(true) == "" {

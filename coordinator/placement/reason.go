@@ -42,14 +42,28 @@ const (
 )
 
 var texts = [reasons]string{
-	notReady: "not ready", cordoned: "cordoned", excluded: "left by this pod", noNetwork: "without a pod CIDR yet", noImages: "runs no images (--images=refuse)",
-	noMounts: "without mount namespaces", notRoot: "whose agent is not root", noPrivilege: "without --allow-privileged-pods",
-	noHostPath: "without --host-path-allow for the mounted path", noHostPorts: "without a pod network, so without host ports",
-	portTaken: "host port taken", notSelected: "without the labels of nodeSelector", notMatched: "not matched by node affinity",
-	full: "full of pods", noCPU: "insufficient cpu", noMemory: "insufficient memory",
-	antiAffinityConflict: "near pods of its anti-affinity", existingAntiAffinity: "near pods whose anti-affinity matches it", affinityUnmet: "not near pods of its affinity",
-	noCommand: "ignores images (--images=ignore) and a container has no command",
-	noDomain:  "without the labels of topologySpreadConstraints", skewed: "beyond maxSkew of topologySpreadConstraints",
+	notReady:             "not ready",
+	cordoned:             "cordoned",
+	excluded:             "left by this pod",
+	noNetwork:            "without a pod CIDR yet",
+	noImages:             "runs no images (--images=refuse)",
+	noMounts:             "without mount namespaces",
+	notRoot:              "whose agent is not root",
+	noPrivilege:          "without --allow-privileged-pods",
+	noHostPath:           "without --host-path-allow for the mounted path",
+	noHostPorts:          "without a pod network, so without host ports",
+	portTaken:            "host port taken",
+	notSelected:          "without the labels of nodeSelector",
+	notMatched:           "not matched by node affinity",
+	full:                 "full of pods",
+	noCPU:                "insufficient cpu",
+	noMemory:             "insufficient memory",
+	antiAffinityConflict: "near pods of its anti-affinity",
+	existingAntiAffinity: "near pods whose anti-affinity matches it",
+	affinityUnmet:        "not near pods of its affinity",
+	noCommand:            "ignores images (--images=ignore) and a container has no command",
+	noDomain:             "without the labels of topologySpreadConstraints",
+	skewed:               "beyond maxSkew of topologySpreadConstraints",
 }
 
 // missing maps each bit of Need to the reason for rejecting a node without that feature.

@@ -56,7 +56,8 @@ type search struct {
 }
 
 func newScheduler(nodes []Node, pods []Pod) *scheduler {
-	f := &scheduler{nodes: make([]*node, len(nodes)), owners: map[string]int32{}, shapes: map[string]*search{}, rankings: map[string]*ranking{}}
+	f := &scheduler{nodes: make([]*node, len(nodes)), owners: map[string]int32{}, shapes: map[string]*search{},
+		rankings: map[string]*ranking{}}
 	for i := range pods {
 		p := &pods[i]
 		if _, ok := f.owners[p.Owner]; !ok && p.Owner != "" {

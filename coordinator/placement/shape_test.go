@@ -73,7 +73,7 @@ func TestShapeCoversAllRelevantFields(t *testing.T) {
 	w.shape(&p, true)
 	same := string(w.b)
 	// These fields are deliberately not part of the shape.
-	free := map[string]bool{".Name.Name": true, ".Not": true, ".Tolerations[0].Seconds": true}
+	free := map[string]bool{".Name.Name": true, ".ExcludeNode": true, ".Tolerations[0].Seconds": true}
 	seen, last := 0, ""
 	vary("", reflect.ValueOf(&p).Elem(), func(path string) {
 		if last != path {

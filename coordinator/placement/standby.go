@@ -74,7 +74,8 @@ func (s *standbys) choose(g *Group) (best *node) {
 			continue
 		}
 		preferred := n.preference(&p)
-		w := score{lastChoice: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), softTaints: preferred.softTaints, weight: -int64(preferred.weight)}
+		w := score{lastChoice: len(n.NoSpaceFor) > 0 && !contains(holders, n.index), softTaints: preferred.softTaints,
+			weight: -int64(preferred.weight)}
 		if best == nil || w.compare(&bestScore) < 0 {
 			best, bestScore = n, w
 		}

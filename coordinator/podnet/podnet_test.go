@@ -24,8 +24,8 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 		given   string
 		refused string
 	}{
-		"nobody":                        {pool: Default, given: "[]"},
-		"nobody who wants one":          {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
+		"no nodes":                      {pool: Default, given: "[]"},
+		"no node needs a CIDR":          {pool: Default, nodes: []Node{{Name: "a"}}, given: "[]"},
 		"by name":                       {pool: Default, nodes: []Node{{Name: "b", NeedsCIDR: true}, {Name: "a", NeedsCIDR: true}}, given: "[{a 10.77.0.0/24} {b 10.77.1.0/24}]"},
 		"who has one keeps it":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, CIDR: cidr("10.77.0.0/24")}, {Name: "b", NeedsCIDR: true}}, given: "[{b 10.77.1.0/24}]"},
 		"a gap is filled":               {pool: Default, nodes: []Node{{Name: "a", CIDR: cidr("10.77.0.0/24")}, {Name: "b", CIDR: cidr("10.77.2.0/24")}, {Name: "c", NeedsCIDR: true}, {Name: "d", NeedsCIDR: true}}, given: "[{c 10.77.1.0/24} {d 10.77.3.0/24}]"},
@@ -34,7 +34,7 @@ func TestNodesGetTheLowestFreeNetworks(t *testing.T) {
 		"larger than the pool":          {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.0.0.0/8")}, {Name: "b", NeedsCIDR: true}}, given: "[]", refused: "node b:"},
 		"a node's own address":          {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("10.77.0.9")}}, given: "[{a 10.77.1.0/24}]"},
 		"an address that is not IPv4":   {pool: Default, nodes: []Node{{Name: "a", NeedsCIDR: true, Address: netip.MustParseAddr("::1")}}, given: "[{a 10.77.0.0/24}]"},
-		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete nodes"},
+		"a full pool":                   {pool: "10.77.4.0/23", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[{a 10.77.4.0/24} {b 10.77.5.0/24}]", refused: "no pod CIDR is free for node c: every /24 of 10.77.4.0/23 is taken; delete unused nodes"},
 		"a pool that was full before":   {pool: "10.77.4.0/24", nodes: []Node{{Name: "a", CIDR: cidr("10.77.4.0/24")}, {Name: "b", NeedsCIDR: true}, {Name: "c", NeedsCIDR: true}}, given: "[]", refused: "node b and 1 more:"},
 		"over a byte's end":             {pool: "10.0.255.0/24", nodes: []Node{{Name: "a", NeedsCIDR: true}, {Name: "b", NeedsCIDR: true}}, given: "[{a 10.0.255.0/24}]", refused: "node b:"},
 	} {
@@ -58,7 +58,7 @@ func TestInvalidPoolsAreRejected(t *testing.T) {
 	}
 	for bad, says := range map[string]string{
 		"": "must be an IPv4 network", "fd00::/64": "must be an IPv4 network", "10.0.0.0/7": "/8 to /24", "10.77.0.0/25": "/8 to /24",
-		"10.77.1.0/16": "10.77.0.0/16 is meant", "127.77.0.0/16": "overlaps 127.0.0.0/8", "224.0.0.0/8": "overlaps", "169.254.7.0/24": "overlaps", "0.0.0.0/8": "overlaps",
+		"10.77.1.0/16": "did you mean 10.77.0.0/16", "127.77.0.0/16": "overlaps 127.0.0.0/8", "224.0.0.0/8": "overlaps", "169.254.7.0/24": "overlaps", "0.0.0.0/8": "overlaps",
 	} {
 		if err := Check(cidr(bad)); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v, want %q", bad, err, says)

@@ -45,7 +45,8 @@ type Filter struct {
 }
 
 func (f *Filter) matches(e *entry) bool {
-	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name || f.Node != "" && f.Node != e.pod.node {
+	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name ||
+		f.Node != "" && f.Node != e.pod.node {
 		return false
 	}
 	if f.Match == nil {
@@ -117,7 +118,8 @@ func (e *entry) id() spec.ProbeID {
 func (e *entry) row() Row {
 	return Row{
 		ProbeState: spec.ProbeState{
-			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run, ErroredReason: e.errored,
+			ID: e.id(), Pod: e.pod.name, Handler: e.handler, Period: e.period, Verdict: e.verdict, Since: e.since, RunLength: e.run,
+			ErroredReason: e.errored,
 		},
 		Node: e.pod.node, Epoch: e.pod.epoch,
 	}
@@ -152,7 +154,8 @@ func orNone(us uint32) time.Duration {
 func (e *entry) put(i int, a *spec.Attempt) {
 	i %= RingSize
 	e.ring[i] = sample{
-		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome), result: uint8(a.Result),
+		start: a.Start.UnixNano(), duration: micros(a.Duration), cpu: microsOrNone(a.CPU), lag: microsOrNone(a.Lag), outcome: uint8(a.Outcome),
+		result: uint8(a.Result),
 	}
 	t := text{a.Instance, a.Output}
 	if e.texts == nil && t != (text{}) {
@@ -621,7 +624,8 @@ func Declared(p *spec.Pod, reported *spec.ReportedStatus, now time.Time) []spec.
 				continue
 			}
 			s := spec.ProbeState{
-				ID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Pod: p.Key(), Handler: probe.HandlerName(), Period: probe.Period, Since: now,
+				ID: spec.ProbeID{PodUID: p.UID, Container: c.Name, Kind: kind}, Pod: p.Key(), Handler: probe.HandlerName(),
+				Period: probe.Period, Since: now,
 			}
 			if status != nil && status.State.Running != nil && (status.Ready || status.Started && kind != spec.Readiness) {
 				s.Verdict, s.Since = spec.ResultSuccess, status.State.Running.StartedAt

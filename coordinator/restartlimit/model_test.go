@@ -347,7 +347,7 @@ func TestReleaseAfterReleasesOnePodAtATime(t *testing.T) {
 			f.act(c)
 		}
 		f.settle()
-		resumed := rapid.Bool().Draw(t, "somebody resumes")
+		resumed := rapid.Bool().Draw(t, "resumed")
 		if resumed && !f.limiter.Resume() {
 			t.Fatal("there was nothing to resume")
 		}

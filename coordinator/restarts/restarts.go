@@ -84,8 +84,8 @@ type Table struct {
 // New returns an empty table, which Run fills.
 func New(cfg Config) *Table {
 	return &Table{
-		cfg: cfg, wake: make(chan struct{}, 1), owners: map[string]*owner{}, byPod: map[spec.ObjectName]string{}, byUID: map[string]spec.ObjectName{},
-		dirty: map[string]bool{},
+		cfg: cfg, wake: make(chan struct{}, 1), owners: map[string]*owner{}, byPod: map[spec.ObjectName]string{},
+		byUID: map[string]spec.ObjectName{}, dirty: map[string]bool{},
 	}
 }
 
@@ -166,7 +166,8 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	}
 	o := t.owners[p.Owner.UID]
 	if o == nil {
-		o = &owner{uid: p.Owner.UID, name: spec.ObjectName{Namespace: name.Namespace, Name: p.Owner.Name}, pods: map[spec.ObjectName]restartlimit.Pod{}}
+		o = &owner{uid: p.Owner.UID, name: spec.ObjectName{Namespace: name.Namespace, Name: p.Owner.Name},
+			pods: map[spec.ObjectName]restartlimit.Pod{}}
 		t.owners[o.uid] = o
 	}
 	is := restartlimit.Pod{Key: restartlimit.Key{UID: p.UID, Epoch: p.Epoch}, Node: p.Node(), Fresh: p.Epoch > t.startRevision}
@@ -262,13 +263,15 @@ func (t *Table) recordLocked(o *owner, d *spec.Deployment) {
 		return
 	}
 	t.cfg.Log.Warn("restarts of a deployment are deferred: too many of its pods are failing liveness", "deployment", o.name.String(),
-		"failing", o.last.Failing, "pods", o.last.Pods, "held", o.last.Deferred)
-	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred, deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" restarts them one at a time", o.name.Name))
+		"failing", o.last.Failing, "pods", o.last.Pods, "deferred", o.last.Deferred)
+	t.cfg.Events.Record(ref, spec.EventWarning, ReasonDeferred,
+		deferralMessage(&o.settings)+fmt.Sprintf(": \"muster resume deployment/%s\" restarts them one at a time", o.name.Name))
 }
 
 // deferralMessage explains why restarts are deferred. It contains no changing counts, so it does not cause status updates.
 func deferralMessage(g *spec.RestartLimit) string {
-	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are deferred for at most %v", g.Share, g.Window, g.ReleaseAfter)
+	return fmt.Sprintf("More than %d%% of the pods fail liveness within %v, restarts are deferred for at most %v", g.Share,
+		g.Window, g.ReleaseAfter)
 }
 
 // pass runs the limiters that are dirty or due. It returns whether there were any, and the time until the next one is due.

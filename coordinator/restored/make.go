@@ -77,7 +77,8 @@ func Make(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, 
 	if err != nil {
 		return nil, nil, err
 	}
-	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, Longest: max(longest, sum.LeaseTTL), Pending: true}
+	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time,
+		Longest: max(longest, sum.LeaseTTL), Pending: true}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err
 	}
@@ -177,7 +178,8 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 		return r.Key != Key.String() && !strings.HasPrefix(r.Key, "config/serving"), nil
 	case store.Secrets:
 		if s := value.(*spec.Secret); s.Unreadable != "" && !o.WithoutSecrets {
-			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and apply the Secrets again (%s: %s)", ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
+			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and apply the Secrets again (%s: %s)",
+				ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
 		}
 	case store.PodStatuses:
 		if r.Value, err = codec.Encode(markUnreported(value.(*spec.ReportedStatus), o.Now)); err != nil {

@@ -206,7 +206,8 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	})
 	for _, kind := range []string{spec.ConditionContainersReady, spec.ConditionReady} {
 		next.Status.Conditions = append(next.Status.Conditions, spec.Condition{
-			Type: kind, Status: spec.ConditionFalse, Reason: notReported, Message: "its node has not reported it since the restore", TransitionTime: now,
+			Type: kind, Status: spec.ConditionFalse, Reason: notReported, Message: "its node has not reported it since the restore",
+			TransitionTime: now,
 		})
 	}
 	next.Status.Containers = slices.Clone(h.Status.Containers)

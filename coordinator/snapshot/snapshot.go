@@ -151,7 +151,8 @@ func check(r *Record, last string, revision int64) error {
 	case r.Key == "" || len(r.Key) > maxKey || r.Key <= last:
 		return fmt.Errorf("record %.80q is out of order", r.Key)
 	case r.Created < 1 || r.Revision < r.Created || r.Revision > revision || r.Version < 1:
-		return fmt.Errorf("record %s has invalid revisions: modified at %d, created at %d, snapshot at %d", r.Key, r.Revision, r.Created, revision)
+		return fmt.Errorf("record %s has invalid revisions: modified at %d, created at %d, snapshot at %d", r.Key, r.Revision,
+			r.Created, revision)
 	}
 	return nil
 }

@@ -541,7 +541,8 @@ type Interest struct {
 }
 
 func (i *Interest) matches(k *Key) bool {
-	return (len(i.Families) == 0 || slices.Contains(i.Families, k.Family)) && (i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
+	return (len(i.Families) == 0 || slices.Contains(i.Families, k.Family)) &&
+		(i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
 }
 
 // SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space.

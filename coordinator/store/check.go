@@ -18,7 +18,8 @@ func CheckTxns(ts []Txn) error {
 	for _, t := range ts {
 		limit := min(MaxOps, MaxRoundOps-len(ts))
 		if len(t.Then) > limit || len(t.If) > limit {
-			return fmt.Errorf("%d writes under %d conditions in one of %d transactions, at most %d each: %w", len(t.Then), len(t.If), len(ts), limit, ErrTooLarge)
+			return fmt.Errorf("%d writes under %d conditions in one of %d transactions, at most %d each: %w", len(t.Then), len(t.If),
+				len(ts), limit, ErrTooLarge)
 		}
 		for _, c := range t.If {
 			if err := checkKey(c.Key); err != nil {
@@ -38,7 +39,8 @@ func CheckTxns(ts []Txn) error {
 				continue
 			}
 			if bytes += len(b.Data); len(b.Data) > MaxValueBytes || bytes > MaxRoundBytes {
-				return fmt.Errorf("write %s: %d bytes, %d in the round; at most %d and %d: %w", w.Key, len(b.Data), bytes, MaxValueBytes, MaxRoundBytes, ErrTooLarge)
+				return fmt.Errorf("write %s: %d bytes, %d in the round; at most %d and %d: %w", w.Key, len(b.Data), bytes, MaxValueBytes,
+					MaxRoundBytes, ErrTooLarge)
 			}
 		}
 	}
@@ -47,7 +49,8 @@ func CheckTxns(ts []Txn) error {
 
 // checkKey rejects keys whose path would be ambiguous.
 func checkKey(k Key) error {
-	if k.Family == "" || k.Name == "" || strings.Contains(string(k.Family), "/") || strings.Contains(k.Namespace, "/") || strings.Contains(k.Name, "/") {
+	if k.Family == "" || k.Name == "" || strings.Contains(string(k.Family), "/") || strings.Contains(k.Namespace, "/") ||
+		strings.Contains(k.Name, "/") {
 		return fmt.Errorf("key %q: family and name are required, and no part may have a slash", k.String())
 	}
 	return nil

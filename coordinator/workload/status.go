@@ -47,7 +47,8 @@ func (r *rollout) status() {
 	case r.DeferralUnknown && was.Type != "":
 		st.Conditions = append(st.Conditions, was)
 	case r.RestartsDeferred != "":
-		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.RestartsDeferred})
+		st.Conditions = append(st.Conditions,
+			spec.Condition{Type: restartsHeld, Status: spec.ConditionTrue, Reason: "TooManyFail", Message: r.RestartsDeferred})
 	case was.Type != "":
 		st.Conditions = append(st.Conditions, spec.Condition{Type: restartsHeld, Status: spec.ConditionFalse, Reason: "Released"})
 	}
@@ -108,6 +109,7 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 		return on
 	}
 	return spec.Condition{
-		Type: progressing, Status: spec.ConditionFalse, Reason: reasonDeadline, Message: fmt.Sprintf("Deployment %q has timed out progressing.", r.Name),
+		Type: progressing, Status: spec.ConditionFalse, Reason: reasonDeadline,
+		Message: fmt.Sprintf("Deployment %q has timed out progressing.", r.Name),
 	}
 }

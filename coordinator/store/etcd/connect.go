@@ -144,7 +144,8 @@ func (s *Store) warnOfVersions(ctx context.Context) {
 	for _, endpoint := range s.client.Endpoints() {
 		version, err := s.version(ctx, endpoint)
 		if err == nil && !freshReads.in(version) {
-			s.log.Warn("this version of etcd can answer reads with old records: upgrade it to 3.4.42, 3.5.28, 3.6.9 or later", "endpoint", endpoint, "version", version)
+			s.log.Warn("this version of etcd can answer reads with old records: upgrade it to 3.4.42, 3.5.28, 3.6.9 or later",
+				"endpoint", endpoint, "version", version)
 		}
 	}
 }

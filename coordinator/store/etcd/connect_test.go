@@ -162,7 +162,7 @@ func TestConnectFailsOnAuthErrorAndWaitsForServer(t *testing.T) {
 	}()
 	select {
 	case err := <-connected:
-		t.Fatalf("connected to nobody: %v", err)
+		t.Fatalf("connected without a server: %v", err)
 	case <-time.After(2 * time.Second):
 	}
 	late.Restart()

@@ -26,7 +26,7 @@ func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
 	for i := range n {
 		put(fmt.Sprintf("%spods/default/%04d", root, i), "old")
 	}
-	put("/somebody/else", "x")
+	put("/other/app", "x")
 	at, got := int64(0), 0
 	err = s.Copy(t.Context(), func(r int64) error { at = r; return nil }, func(r Raw) error {
 		if string(r.Value) != "old" || r.Revision > at || !strings.HasPrefix(r.Key, "pods/default/") || r.Version != 1 {

@@ -180,7 +180,8 @@ type zapToSlog struct {
 
 // noise lists the etcd messages that are dropped because they need no action.
 var noise = []string{
-	"simple token", "storage version", "schema version", "Running http and grpc server on single port", "snapshot file", "apply request took too long",
+	"simple token", "storage version", "schema version", "Running http and grpc server on single port", "snapshot file",
+	"apply request took too long",
 	"bootstrap failed",               // also returned as an error
 	"failed to publish local member", // repeated hundreds of times while the WAL is replayed
 }

@@ -538,7 +538,8 @@ func (s *Store) Reclaim(ctx context.Context) error {
 	}
 	// A physical compaction frees the space before it returns. Defragment through the backend, because etcd 3.7 does not support
 	// that call on an in-process client.
-	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+	if _, err := s.client.Compact(ctx, now.Header.Revision, clientv3.WithCompactPhysical()); err != nil &&
+		!errors.Is(err, rpctypes.ErrCompacted) {
 		return fmt.Errorf("reclaim space: compact: %w", s.mapError(ctx, err, false))
 	}
 	if err := s.server.Server.Backend().Defrag(); err != nil {
