@@ -481,7 +481,7 @@ func entries(pods []*pod) iter.Seq[*entry] {
 	}
 }
 
-// Recent returns up to Ring attempts of a probe, oldest first.
+// Recent returns up to RingSize attempts of a probe, oldest first.
 func (t *Table) Recent(id spec.ProbeID) []spec.Attempt {
 	t.mu.Lock()
 	defer t.mu.Unlock()

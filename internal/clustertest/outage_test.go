@@ -36,7 +36,7 @@ func TestOnHostsAnOutageOfTheCoordinatorsNetworkMovesNoPod(t *testing.T) {
 				c.net.Heal("coordinator")
 				took := c.Eventually(40*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == tc.nodes })
 				c.Throughout(6*time.Second, "pods as they were: "+before, func() bool { return c.instances("app=web") == before })
-				if long > 5*time.Second && !strings.Contains(status, "FROZEN: this coordinator hears 0 of 6 other machines") {
+				if long > 5*time.Second && !strings.Contains(status, "FROZEN: this coordinator reaches 0 of 6 other machines") {
 					t.Errorf("after %v without a network the status is\n%s", long, status)
 				}
 				t.Logf("round %d: %v without a network, all nodes Ready after %v", i+1, long, took.Round(time.Millisecond))
