@@ -187,7 +187,8 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	t.conclude(Unready, since, "container "+sc.Name+" is not ready: "+why)
 	text := "not ready"
 	if sc.Readiness != nil {
-		text += ": " + thresholdText(sc.Readiness) + "; ready again after " + count(int(max(sc.Readiness.SuccessThreshold, 1)), "success")
+		successes := count(int(max(sc.Readiness.SuccessThreshold, 1)), "success")
+		text += "; becomes ready after " + successes + " and unready after " + thresholdText(sc.Readiness)
 	}
 	t.step(Step{Time: since, Kind: State, Container: sc.Name, Text: text})
 	slices.SortStableFunc(t.out.Steps, func(a, b Step) int { return a.Time.Compare(b.Time) })

@@ -67,7 +67,7 @@ func TestAnyInputGivesAValidDiagnosis(t *testing.T) {
 		}
 		s := Diagnose(f)
 		if s.Kind < Healthy || s.Kind > Finished || s.Summary == "" || len(s.Steps) > MaxSteps {
-			t.Fatalf("told %+v", s)
+			t.Fatalf("got %+v", s)
 		}
 		for _, step := range s.Steps {
 			if step.Kind < Started || step.Text == "" {

@@ -183,7 +183,7 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 	if len(phases) != 7 || phases["detect"] != 1500.0 || phases["fence"] != 4000.0 || phases["start"] != nil || phases["ready"] != nil {
 		t.Errorf("phases_ms = %v", phases)
 	}
-	if got := decode[struct{ Items []any }](t, s.ok("get", "probes", "nobody", "-ojson")); got.Items == nil || len(got.Items) != 0 {
+	if got := decode[struct{ Items []any }](t, s.ok("get", "probes", "nope", "-ojson")); got.Items == nil || len(got.Items) != 0 {
 		t.Errorf("a list of none has items %v, want []", got.Items)
 	}
 }
@@ -224,12 +224,12 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 		t.Errorf("delete --wait=false: %q, there: %v", out, there("default/web2"))
 	}
 	if c := called[*musterv1.DeletePodRequest](f); c[1].GetGrace() != nil {
-		t.Errorf("a grace that nobody asked for: %v", c[1])
+		t.Errorf("unexpected grace period: %v", c[1])
 	}
 	if out := s.ok("delete", "pods", "--all", "-n", "data"); out != "pod/db deleted\n" || there("data/db") {
 		t.Errorf("delete --all: %q", out)
 	}
-	if a := s.run("delete", "pods", "-l", "app=nobody"); a.status != 0 || a.stdout != "" {
+	if a := s.run("delete", "pods", "-l", "app=nope"); a.status != 0 || a.stdout != "" {
 		t.Errorf("delete -l that matches nothing: %+v", a)
 	}
 	if a := s.run("delete", "pod", "nope", "--ignore-not-found"); a.status != 0 || a.stderr != "" {
@@ -299,7 +299,7 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	if a := s.run("wait", "--for=condition=Ready", "pod/nope"); a.status != 1 || !strings.Contains(a.stderr, `pod "nope" not found`) {
 		t.Errorf("wait for what is not there: %+v", a)
 	}
-	if a := s.run("wait", "--for=condition=Ready", "pods", "-l", "app=nobody"); a.status != 1 || !strings.Contains(a.stderr, "nothing matches") {
+	if a := s.run("wait", "--for=condition=Ready", "pods", "-l", "app=nope"); a.status != 1 || !strings.Contains(a.stderr, "nothing matches") {
 		t.Errorf("wait for nothing: %+v", a)
 	}
 	go func() { done <- s.run("wait", "--for=create", "pod/late") }()

@@ -20,8 +20,9 @@ func getCommand(o *options) *cobra.Command {
 	var g getFlags
 	cmd := &cobra.Command{
 		Use: "get TYPE [NAME…] | TYPE/NAME… | all", Short: "List or show objects",
-		Long: `List or show pods, deployments, services, endpoints, configmaps, secrets, poddisruptionbudgets, nodes, events,
-members, probes or failovers. "all" means pods, services and deployments. For probes and failovers, NAME is a pod.
+		Long: "List or show objects. TYPE is one of:\n  " + strings.Join(typeNames(), ", ") + `
+
+"all" means pods, services and deployments. For probes and failovers, NAME is a pod.
 
 --field-selector supports metadata.name and metadata.namespace, and for pods also spec.nodeName and status.phase.`,
 		Example: "  muster get pods -A -o wide\n  muster get probes --failing\n  muster get pod/web -o yaml\n" +

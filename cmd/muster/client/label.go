@@ -63,7 +63,7 @@ func metaCommand(o *options, m *metaField) *cobra.Command {
 	var f metaFlags
 	cmd := &cobra.Command{
 		Use:   m.verb + " TYPE NAME… | TYPE/NAME… | TYPE -l SELECTOR | TYPE --all | -f FILE  KEY=VALUE… KEY-…",
-		Short: "Change " + m.plural,
+		Short: "Update the " + m.plural + " of objects",
 		Long: fmt.Sprintf("Add, update or remove %s. KEY=VALUE sets a key, and KEY- removes it. Changing an existing %s\n"+
 			"requires --overwrite. The update is retried if the object is modified concurrently.", m.plural, m.noun),
 		Example: fmt.Sprintf("  muster %[1]s pod web team=blue\n  muster %[1]s pods -l app=web team- --overwrite\n"+

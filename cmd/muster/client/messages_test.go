@@ -45,10 +45,10 @@ type apiStubs struct{}
 
 func (apiStubs) Connected(string) bool { return false }
 func (apiStubs) Ask(context.Context, string, *agentv1.Ask, func(*agentv1.AnswerRequest) error) error {
-	return errors.New("nobody is asked")
+	return errors.New("no agent is connected")
 }
 func (apiStubs) Exec(context.Context, string, *agentv1.Ask, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
-	return errors.New("nobody is asked")
+	return errors.New("no agent is connected")
 }
 func (apiStubs) Frozen() string { return "" }
 func (apiStubs) Resume() bool   { return false }
@@ -164,7 +164,7 @@ var wrong = []string{
 	"wait --for=ready pod/web",
 	"wait --for=condition=Ready pod/nope",
 	"wait --for=condition=Ready pod/web --timeout=50ms",
-	"wait --for=condition=Ready pods -l app=nobody",
+	"wait --for=condition=Ready pods -l app=nope",
 	"scale deployment/site",
 	"scale deployment/site --replicas=-1",
 	"scale deployment/site --replicas=20000",

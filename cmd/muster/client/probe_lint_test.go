@@ -112,7 +112,7 @@ func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
 	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "HTTP status 401") || !strings.Contains(got.stdout, "uses 50% of the container's CPU limit") {
 		t.Errorf("exit %d, %q, stderr %q", got.status, got.stdout, got.stderr)
 	}
-	if got := s.run("probe", "lint", "nobody"); got.status != 1 || !strings.Contains(got.stderr, "nobody") {
+	if got := s.run("probe", "lint", "nope"); got.status != 1 || !strings.Contains(got.stderr, "nope") {
 		t.Errorf("exit %d, %q", got.status, got.stderr)
 	}
 }

@@ -44,19 +44,19 @@ func streamed(streams ...[]string) *objectType {
 }
 
 // followed returns the events that follow delivers, up to and including last.
-func followed(t *testing.T, k *objectType, last string) (told []string) {
+func followed(t *testing.T, k *objectType, last string) (events []string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		err := follow(t.Context(), nil, k, query{}, func(ch change) (bool, error) {
 			words := strings.TrimPrefix(ch.what.String(), "CHANGE_TYPE_") + " " + ch.item.name + " " + ch.item.uid
-			told = append(told, strings.TrimSpace(words))
-			return told[len(told)-1] == last, nil
+			events = append(events, strings.TrimSpace(words))
+			return events[len(events)-1] == last, nil
 		})
 		if err != nil {
-			t.Errorf("after %q: %v", told, err)
+			t.Errorf("after %q: %v", events, err)
 		}
 	})
-	return told
+	return events
 }
 
 func TestFollowIgnoresDeletionOfUnknownObjects(t *testing.T) {

@@ -511,7 +511,7 @@ func TestPIDFileAloneDoesNotIdentifyAServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if pid, err := datadir.Holder(dir); pid != other.Process.Pid || err != nil {
-		t.Fatalf("the directory tells of %d, %v", pid, err)
+		t.Fatalf("the PID file has %d, %v", pid, err)
 	}
 	if found, err := findProcesses(singleDir(dir), dir); err != nil || len(found) != 0 {
 		t.Errorf("found %v, %v", found, err)
