@@ -33,10 +33,10 @@ const maxGrace = time.Hour
 
 // Heap lets the process tune its memory management for the coordinator's start-up, when the heap grows quickly.
 type Heap interface {
-	// Read is called before the store is loaded, with the size of the database file in bytes. The size is 0 for a new or external store.
-	Read(store int64)
-	// Calm is called when start-up is over: one minute after the coordinator began to serve, or immediately if it has no nodes.
-	Calm()
+	// BeginStartup is called before the store is loaded, with the size of the database file in bytes. The size is 0 for a new or external store.
+	BeginStartup(store int64)
+	// EndStartup is called when start-up is over: one minute after the coordinator began to serve, or immediately if it has no nodes.
+	EndStartup()
 }
 
 // Config configures a coordinator. Addresses have the form HOST:PORT, and port 0 selects a free port.

@@ -230,7 +230,7 @@ func (r *run) announce() error {
 		if r.cache.View().Len(store.NodeLeases) == 0 {
 			delay = 0 // no agents will reconnect
 		}
-		timer := time.AfterFunc(delay, r.cfg.Heap.Calm)
+		timer := time.AfterFunc(delay, r.cfg.Heap.EndStartup)
 		r.onExit(func() { timer.Stop() })
 	}
 	a := r.addresses

@@ -46,7 +46,7 @@ func (r *run) etcdDir() string { return filepath.Join(r.dir.Path(), "etcd") }
 // Claiming can take long, so it happens before the ports are open: clients are refused instead of left waiting.
 func (r *run) prepareStore() (err error) {
 	if r.cfg.Heap != nil {
-		r.cfg.Heap.Read(etcd.Size(r.etcdDir()))
+		r.cfg.Heap.BeginStartup(etcd.Size(r.etcdDir()))
 	}
 	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
 		return err

@@ -48,9 +48,9 @@ type Heap struct {
 	addr, size uintptr
 }
 
-// Read prepares the heap for loading a store of the given size in bytes. It requests huge pages, which neither Go nor most
+// BeginStartup prepares the heap for loading a store of the given size in bytes. It requests huge pages, which neither Go nor most
 // kernels do by default. With 4 KiB pages, page faults take a third of the time to load a large store.
-func (h *Heap) Read(store int64) {
+func (h *Heap) BeginStartup(store int64) {
 	if h.Env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(startupGCPercent)
 	}
@@ -85,8 +85,8 @@ func hugePagesOnRequest() bool {
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// Calm ends the startup tuning. It stops the kernel from merging released heap memory into huge pages again.
-func (h *Heap) Calm() {
+// EndStartup ends the startup tuning. It stops the kernel from merging released heap memory into huge pages again.
+func (h *Heap) EndStartup() {
 	h.mu.Lock()
 	if h.size > 0 {
 		_, _, _ = unix.Syscall(unix.SYS_MADVISE, h.addr, h.size, unix.MADV_NOHUGEPAGE) // a failure only costs memory

@@ -50,7 +50,7 @@ func resident(t *testing.T) int64 {
 func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
 	h := &Heap{Env: cli.Env{Getenv: func(string) string { return "" }}}
-	h.Read(minHugePageStore - 1)
+	h.BeginStartup(minHugePageStore - 1)
 	if h.size != 0 {
 		t.Errorf("%d bytes for a small store", h.size)
 	}
@@ -60,7 +60,7 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	runtime.GC()
 	before := resident(t)
 	const store = 64 << 20
-	h.Read(store)
+	h.BeginStartup(store)
 	if more := resident(t) - before; more > store && !testing.Short() { // race builds run with -short and use extra shadow memory
 		t.Errorf("%d bytes more are resident", more)
 	}
@@ -74,9 +74,9 @@ func TestStartupRequestsHugePagesWithoutTouchingMemory(t *testing.T) {
 	if flags := vmFlags(t, address); h.size != store*heapPerStoreByte || !strings.Contains(strings.Join(flags, " "), "hg") {
 		t.Errorf("%d bytes with the flags %v", h.size, flags)
 	}
-	h.Calm()
-	h.Calm() // a second call is harmless
+	h.EndStartup()
+	h.EndStartup() // a second call is harmless
 	if flags := vmFlags(t, address); strings.Contains(strings.Join(flags, " "), "hg") {
-		t.Errorf("calm, with the flags %v", flags)
+		t.Errorf("after startup, with the flags %v", flags)
 	}
 }
