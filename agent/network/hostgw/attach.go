@@ -11,6 +11,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network"
 )
 
 // podLink is the name of the interface inside a pod.
@@ -146,7 +148,7 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		return err
 	}
 	if err == nil {
-		err = inNetNS(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
+		err = network.InNamespace(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
 		// Set the alias last, because it marks the link as fully configured.

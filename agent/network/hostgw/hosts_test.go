@@ -106,7 +106,7 @@ func (s *space) route(cidr, via string) {
 }
 
 // do runs f in the namespace.
-func (s *space) do(f func() error) error { return inNetNS(s.ns, f) }
+func (s *space) do(f func() error) error { return network.InNamespace(s.ns, f) }
 
 // answer runs a TCP server that replies with the client's IP address, until the test ends.
 func (s *space) answer(at string) {

@@ -7,12 +7,13 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"strings"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network"
 )
 
 const forwardingFile = "/proc/sys/net/ipv4/ip_forward"
@@ -38,7 +39,7 @@ func openKernel(path string) (*kernel, error) {
 		return nil, fmt.Errorf("open netlink handle: %w", err)
 	}
 	k := &kernel{ns: ns, handle: handle, rules: &tableClient{ns: ns}}
-	err = inNetNS(ns, func() (err error) {
+	err = network.InNamespace(ns, func() (err error) {
 		k.socket, err = openSocket()
 		return err
 	})
@@ -57,33 +58,9 @@ func (k *kernel) close() {
 	_ = k.ns.Close()
 }
 
-// inNetNS runs f on a thread that has temporarily entered the network namespace ns.
-func inNetNS(ns netns.NsHandle, f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread()
-		was, err := netns.Get()
-		if err == nil {
-			defer was.Close()
-			err = netns.Set(ns)
-		}
-		if err != nil {
-			runtime.UnlockOSThread()
-			done <- fmt.Errorf("enter network namespace: %w", err)
-			return
-		}
-		err = f()
-		if back := netns.Set(was); back == nil {
-			runtime.UnlockOSThread() // a thread that stays locked is terminated with its goroutine
-		}
-		done <- err
-	}()
-	return <-done
-}
-
 // forwarding reports whether IP forwarding is enabled.
 func (k *kernel) forwarding() (is bool, err error) {
-	err = inNetNS(k.ns, func() error {
+	err = network.InNamespace(k.ns, func() error {
 		data, err := os.ReadFile(forwardingFile)
 		is = strings.TrimSpace(string(data)) == "1"
 		return err
@@ -167,7 +144,7 @@ func ipNet(p netip.Prefix) *net.IPNet {
 func (k *kernel) apply(w *desired, st step) error {
 	switch st.do {
 	case forward:
-		return inNetNS(k.ns, func() error { return os.WriteFile(forwardingFile, []byte("1\n"), 0) })
+		return network.InNamespace(k.ns, func() error { return os.WriteFile(forwardingFile, []byte("1\n"), 0) })
 	case setRules:
 		return k.rules.set(w.table, w.rules())
 	case deleteFlows:

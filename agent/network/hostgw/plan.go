@@ -299,7 +299,8 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	more, problems := planRoutes(w, s)
 	steps = append(steps, more...)
 	stale := s.stale
-	if r := w.rules(); s.table == nil || !slices.Equal(s.table.tags, r.tags()) || !slices.Equal(s.table.inside, r.inside) || !slices.Equal(s.table.ports, r.ports) {
+	if r := w.rules(); s.table == nil || !slices.Equal(s.table.tags, r.tags()) || !slices.Equal(s.table.inside, r.inside) ||
+		!slices.Equal(s.table.ports, r.ports) {
 		steps = append(steps, step{do: setRules})
 		stale = stale || s.table == nil || !slices.Equal(udpOf(s.table.ports), udpOf(r.ports))
 	}

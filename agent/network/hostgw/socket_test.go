@@ -11,12 +11,14 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network"
 )
 
 func TestBatchReportsFirstErrorAndContinues(t *testing.T) {
 	s := newSpace(t)
 	loopback := netip.MustParsePrefix("10.9.8.7/24")
-	if err := inNetNS(s.ns, func() error {
+	if err := network.InNamespace(s.ns, func() error {
 		to, err := openSocket()
 		if err != nil {
 			return err
