@@ -123,10 +123,12 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 
 // arrange sorts the mounts so that outer volumes come first, and creates the mount points of nested mounts.
 func (c *initConfig) arrange(mounts []openMount) error {
+	cache := map[string]string{"/": "/", ".": "."}
 	for i := range mounts {
 		m := &mounts[i]
-		m.resolved = resolveTarget(m.Target, c.Mounts)
-		m.parentResolved = filepath.Join(resolveTarget(filepath.Dir(m.Target), c.Mounts), filepath.Base(m.Target))
+		target := filepath.Clean(m.Target)
+		m.resolved = resolveTarget(target, c.Mounts, cache)
+		m.parentResolved = filepath.Join(cache[filepath.Dir(target)], filepath.Base(target))
 	}
 	slices.SortStableFunc(mounts[1:], func(a, b openMount) int { return depth(a.resolved) - depth(b.resolved) })
 	for i := range mounts {
@@ -190,14 +192,20 @@ func below(path, dir string) bool { return strings.HasPrefix(filepath.Clean(path
 func depth(path string) int { return strings.Count(filepath.Clean(path), "/") }
 
 // resolveTarget resolves the symlinks in a mount target. It ignores symlinks below another mount's target, because that mount
-// will cover them.
-func resolveTarget(path string, all []Mount) string {
-	if !slices.ContainsFunc(all, func(m Mount) bool { return below(path, m.Target) }) {
-		if at, err := filepath.EvalSymlinks(path); err == nil {
-			return at
+// will cover them. It adds the results for the clean path and its parents to cache, which must contain the root.
+func resolveTarget(path string, all []Mount, cache map[string]string) string {
+	if resolved, ok := cache[path]; ok {
+		return resolved
+	}
+	resolved := filepath.Join(resolveTarget(filepath.Dir(path), all, cache), filepath.Base(path))
+	covered := slices.ContainsFunc(all, func(m Mount) bool { return below(path, m.Target) })
+	if st := new(unix.Stat_t); !covered && unix.Lstat(resolved, st) == nil && st.Mode&unix.S_IFMT == unix.S_IFLNK {
+		if target, err := filepath.EvalSymlinks(resolved); err == nil {
+			resolved = target
 		}
 	}
-	return filepath.Join(resolveTarget(filepath.Dir(path), all), filepath.Base(path))
+	cache[path] = resolved
+	return resolved
 }
 
 // cloneTree returns a descriptor of a detached, recursive bind mount of m's source.
