@@ -46,7 +46,7 @@ func hierarchies() ([]hierarchy, error) {
 		for mount := range strings.Lines(string(mounts)) {
 			left, right, _ := strings.Cut(mount, " - ")
 			where, what := strings.Fields(left), strings.Fields(right)
-			if len(where) < 5 || len(what) < 3 || !h.is(what[0], what[2]) {
+			if len(where) < 5 || len(what) < 3 || !h.matches(what[0], what[2]) {
 				continue
 			}
 			h.mount, h.own = where[4], ""
@@ -61,8 +61,8 @@ func hierarchies() ([]hierarchy, error) {
 	return found, nil
 }
 
-// is tells whether a mount of this type and with these options is the hierarchy's.
-func (h hierarchy) is(kind, options string) bool {
+// matches tells whether a mount of this type and with these options is the hierarchy's.
+func (h hierarchy) matches(kind, options string) bool {
 	if h.options == "" {
 		return kind == "cgroup2"
 	}
@@ -78,8 +78,8 @@ type hostCgroup struct {
 	dir string
 }
 
-// makeCgroups makes a host's cgroups, below this process's own. Where this process may not, there is an error.
-func makeCgroups(name string) (all cgroups, err error) {
+// createCgroups makes a host's cgroups, below this process's own. Where this process may not, there is an error.
+func createCgroups(name string) (all cgroups, err error) {
 	found, err := hierarchies()
 	if err != nil {
 		return nil, err
@@ -134,7 +134,7 @@ func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 
 // remove takes the cgroups away, with all below, once no process is in them.
 func (all cgroups) remove() error {
-	deadline := time.Now().Add(endTime)
+	deadline := time.Now().Add(exitTimeout)
 	var errs []error
 	for _, g := range all {
 		errs = append(errs, removeCgroup(g.dir, deadline))
@@ -180,7 +180,7 @@ func Sweep() error {
 	if err != nil {
 		return err
 	}
-	deadline := time.Now().Add(endTime)
+	deadline := time.Now().Add(exitTimeout)
 	var errs []error
 	for _, h := range found {
 		if h.own == "" {
@@ -189,8 +189,8 @@ func Sweep() error {
 		left, err := filepath.Glob(filepath.Join(h.own, cgroupPrefix+"*"))
 		errs = append(errs, err)
 		for _, dir := range left {
-			maker, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(dir), cgroupPrefix), "-")
-			pid, err := strconv.Atoi(maker)
+			creator, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(dir), cgroupPrefix), "-")
+			pid, err := strconv.Atoi(creator)
 			if err == nil && errors.Is(unix.Kill(pid, 0), unix.ESRCH) {
 				errs = append(errs, removeCgroup(dir, deadline))
 			}
@@ -199,8 +199,8 @@ func Sweep() error {
 	return errors.Join(errs...)
 }
 
-// mountOwn mounts the hierarchies anew, so that this process's cgroups are the roots of what is seen of them.
-func mountOwn() error {
+// remountCgroups mounts the hierarchies anew, so that this process's cgroups are the roots of what is seen of them.
+func remountCgroups() error {
 	found, err := hierarchies()
 	if err != nil {
 		return err

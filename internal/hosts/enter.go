@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runTime bounds Run.
-const runTime = 10 * time.Second
+// runTimeout bounds Run.
+const runTimeout = 10 * time.Second
 
 // Start starts cmd in a host. The process is the caller's child, who must wait for it; its Pid is that of this process's
 // own PID namespace. Start adds to cmd.SysProcAttr; Pdeathsig does not work.
@@ -40,7 +40,7 @@ func (n *Net) Start(name string, cmd *exec.Cmd) error {
 
 // Run runs a command in a host and returns what it wrote to stdout and stderr, with a bound of 10 s.
 func (n *Net) Run(name string, argv ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), runTime)
+	ctx, cancel := context.WithTimeout(context.Background(), runTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.WaitDelay = time.Second
@@ -144,7 +144,7 @@ func (h *host) has(pid int) bool {
 		err := unix.Fstat(fd, &st)
 		parent, above := unix.IoctlRetInt(fd, unix.NS_GET_PARENT)
 		unix.Close(fd)
-		if err == nil && st.Ino == h.pids {
+		if err == nil && st.Ino == h.pidNS {
 			if above == nil {
 				unix.Close(parent)
 			}

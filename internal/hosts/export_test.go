@@ -15,5 +15,5 @@ func Hierarchies() (all []Hierarchy, err error) {
 	return all, err
 }
 
-// FirstOf is the pid of a host's first process.
-func (n *Net) FirstOf(name string) int { return n.host(name).init.Process.Pid }
+// InitPID is the pid of a host's first process.
+func (n *Net) InitPID(name string) int { return n.host(name).init.Process.Pid }

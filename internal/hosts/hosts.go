@@ -36,19 +36,19 @@ const MaxHosts = 254
 // network is that of the bridge; the hosts have its addresses from 1 on.
 var network = netip.MustParsePrefix("10.80.0.0/24")
 
-// endTime bounds how long the end of a host's processes is waited for.
-const endTime = 10 * time.Second
+// exitTimeout bounds how long the end of a host's processes is waited for.
+const exitTimeout = 10 * time.Second
 
 // Net is some hosts on one bridge. Its methods may be called from any goroutine. An unknown host is a panic.
 type Net struct {
-	// first is the command of a host's first process, without the host's name.
-	first []string
+	// initArgv is the command of a host's first process, without the host's name.
+	initArgv []string
 	// number tells it from others of this process.
 	number int64
-	// fabric is the namespace of the bridge, and links works in it.
-	fabric netns.NsHandle
-	links  *netlink.Handle
-	bridge int
+	// bridgeNS is the namespace of the bridge, and links works in it.
+	bridgeNS netns.NsHandle
+	links    *netlink.Handle
+	bridge   int
 
 	mu     sync.Mutex
 	hosts  map[string]*host
@@ -60,7 +60,7 @@ type host struct {
 	name string
 	// addr changes with SetAddress; card is the hardware address of its eth0, which stays.
 	addr netip.Prefix
-	card net.HardwareAddr
+	mac  net.HardwareAddr
 	// port is the name of its link's end at the bridge; the other one is its eth0.
 	port string
 	// cut and drop say what becomes of its packets.
@@ -70,12 +70,12 @@ type host struct {
 	// The rest is of one boot. init, nil without power, is its first process, which lives as long as life is
 	// open.
 	init  *exec.Cmd
-	life  io.Closer
+	stdin io.Closer
 	ended chan struct{}
 	// pidfd is init's, net its network namespace, and pids the inode of its PID namespace.
 	pidfd int
 	net   netns.NsHandle
-	pids  uint64
+	pidNS uint64
 	// groups are its cgroups; none where this process may not make any.
 	groups cgroups
 }
@@ -99,14 +99,14 @@ func Possible() error {
 
 // New makes a bridge, and hosts of these names for it, without power yet: Boot gives it. They are 10.80.0.1, 10.80.0.2, … in that
 // order. first and a host's name are the command of its first process, which has to call First and nothing else. Close must follow.
-func New(first []string, names ...string) (*Net, error) {
+func New(initArgv []string, names ...string) (*Net, error) {
 	if len(names) > MaxHosts {
 		return nil, fmt.Errorf("%d hosts: at most %d", len(names), MaxHosts)
 	}
 	if err := Sweep(); err != nil {
 		return nil, fmt.Errorf("remove what a killed process has left: %w", err)
 	}
-	n := &Net{first: first, number: nets.Add(1), hosts: map[string]*host{}, oneWay: map[[2]string]bool{}}
+	n := &Net{initArgv: initArgv, number: nets.Add(1), hosts: map[string]*host{}, oneWay: map[[2]string]bool{}}
 	addr := network.Addr()
 	for i, name := range names {
 		if n.hosts[name] != nil {
@@ -114,10 +114,10 @@ func New(first []string, names ...string) (*Net, error) {
 		}
 		addr = addr.Next()
 		n.hosts[name] = &host{
-			name: name, addr: netip.PrefixFrom(addr, network.Bits()), card: append(net.HardwareAddr{2, 0}, addr.AsSlice()...), port: fmt.Sprintf("port%d", i+1),
+			name: name, addr: netip.PrefixFrom(addr, network.Bits()), mac: append(net.HardwareAddr{2, 0}, addr.AsSlice()...), port: fmt.Sprintf("port%d", i+1),
 		}
 	}
-	if err := n.weave(); err != nil {
+	if err := n.createBridge(); err != nil {
 		return nil, fmt.Errorf("make a bridge in a network namespace: %w", err)
 	}
 	return n, nil
@@ -146,12 +146,12 @@ func (n *Net) Boot(name string) error {
 	if h.init != nil {
 		return nil
 	}
-	groups, err := makeCgroups(fmt.Sprintf("%s%d-%d-%s", cgroupPrefix, os.Getpid(), n.number, name))
+	groups, err := createCgroups(fmt.Sprintf("%s%d-%d-%s", cgroupPrefix, os.Getpid(), n.number, name))
 	if err != nil && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.EACCES) && !errors.Is(err, unix.EPERM) {
 		return fmt.Errorf("make cgroups for %s: %w", name, err)
 	}
 	h.groups = groups
-	if err := h.start(n.first); err != nil {
+	if err := h.start(n.initArgv); err != nil {
 		return fmt.Errorf("boot %s: %w", name, errors.Join(err, h.groups.remove()))
 	}
 	if err := n.plug(h); err != nil {
@@ -161,8 +161,8 @@ func (n *Net) Boot(name string) error {
 }
 
 // start runs the host's first process and enters its namespaces.
-func (h *host) start(first []string) error {
-	cmd := exec.Command(first[0], append(first[1:len(first):len(first)], h.name)...) //nolint:gosec // it is the caller's own
+func (h *host) start(initArgv []string) error {
+	cmd := exec.Command(initArgv[0], append(initArgv[1:len(initArgv):len(initArgv)], h.name)...) //nolint:gosec // it is the caller's own
 	cmd.Env, cmd.Stderr = []string{}, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
@@ -187,15 +187,15 @@ func (h *host) start(first []string) error {
 	if err != nil {
 		return err
 	}
-	said, err := io.ReadAll(io.LimitReader(ready, 4096))
+	output, err := io.ReadAll(io.LimitReader(ready, 4096))
 	ready.Close()
-	h.init, h.life, h.ended = cmd, life, make(chan struct{})
+	h.init, h.stdin, h.ended = cmd, life, make(chan struct{})
 	go func() { // ends with the process, for which stop waits
 		_ = cmd.Wait() // however it ended
 		close(h.ended)
 	}()
-	if err == nil && string(said) != initReady {
-		err = fmt.Errorf("its first process says: %s", said)
+	if err == nil && string(output) != initReady {
+		err = fmt.Errorf("its first process says: %s", output)
 	}
 	if err == nil {
 		err = h.open(cmd.Process.Pid)
@@ -214,7 +214,7 @@ func (h *host) open(pid int) (err error) {
 	if err := unix.Stat(fmt.Sprintf("/proc/%d/ns/pid", pid), &st); err != nil {
 		return err
 	}
-	h.pids = st.Ino
+	h.pidNS = st.Ino
 	if h.net, err = netns.GetFromPid(pid); err != nil {
 		return err
 	}
@@ -246,10 +246,10 @@ func (h *host) stop() error {
 	}
 	select {
 	case <-h.ended:
-	case <-time.After(endTime):
-		return fmt.Errorf("its processes have not ended after %v: does somebody wait for those that Start started?", endTime)
+	case <-time.After(exitTimeout):
+		return fmt.Errorf("its processes have not ended after %v: does somebody wait for those that Start started?", exitTimeout)
 	}
-	h.life.Close()
+	h.stdin.Close()
 	unix.Close(h.pidfd)
 	h.net.Close()
 	groups := h.groups
@@ -274,5 +274,5 @@ func (n *Net) Close() error {
 	}
 	err := all.Wait()
 	n.links.Close()
-	return errors.Join(err, n.fabric.Close())
+	return errors.Join(err, n.bridgeNS.Close())
 }

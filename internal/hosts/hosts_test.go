@@ -592,7 +592,7 @@ func beVictim(t *testing.T) {
 		}
 		processes, err := n.Processes(name)
 		n.check(err, "list")
-		fmt.Println("pid", n.FirstOf(name))
+		fmt.Println("pid", n.InitPID(name))
 		for _, p := range processes {
 			fmt.Println("pid", p.PID)
 		}

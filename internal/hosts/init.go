@@ -13,19 +13,19 @@ import (
 // initReady is all that a host's first process says when it is ready; anything else is an error.
 const initReady = "ready"
 
-// First is a host's first process, and returns its exit status. It sets the host up, reaps its orphans, and ends with the
+// Init is a host's first process, and returns its exit status. It sets the host up, reaps its orphans, and ends with the
 // process that has made it, which holds the other end of stdin. The kernel kills what is left then.
-func First(hostname string) (status int) {
-	if err := settle(hostname); err != nil {
+func Init(hostname string) (status int) {
+	if err := setUp(hostname); err != nil {
 		fmt.Print(err)
 		return 1
 	}
 	children := make(chan os.Signal, 1)
 	signal.Notify(children, unix.SIGCHLD)
-	maker := make(chan struct{})
+	creator := make(chan struct{})
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin) // nothing comes but the end
-		close(maker)
+		close(creator)
 	}()
 	fmt.Print(initReady)
 	os.Stdout.Close()
@@ -37,15 +37,15 @@ func First(hostname string) (status int) {
 		}
 		select {
 		case <-children:
-		case <-maker:
+		case <-creator:
 			return 0
 		}
 	}
 }
 
-// settle makes what is the machine's own in a host: its name, its mainboard's id, its processes' /proc, the boot's id, its cgroups, and
+// setUp makes what is the machine's own in a host: its name, its mainboard's id, its processes' /proc, the boot's id, its cgroups, and
 // an empty /run.
-func settle(hostname string) error {
+func setUp(hostname string) error {
 	for _, m := range []struct {
 		source, target, kind string
 		flags                uintptr
@@ -70,11 +70,11 @@ func settle(hostname string) error {
 	if err := os.WriteFile(mainboard+"/product_uuid", []byte(hostname+"\n"), 0o400); err != nil {
 		return err
 	}
-	return errors.Join(boot(), mountOwn(), unix.Sethostname([]byte(hostname)))
+	return errors.Join(setBootID(), remountCgroups(), unix.Sethostname([]byte(hostname)))
 }
 
-// boot gives this boot of the host an id.
-func boot() error {
+// setBootID gives this boot of the host an id.
+func setBootID() error {
 	const random = "/proc/sys/kernel/random/"
 	id, err := os.ReadFile(random + "uuid")
 	if err != nil {

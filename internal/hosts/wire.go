@@ -16,11 +16,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// weave makes the bridge in a network namespace of its own.
-func (n *Net) weave() (err error) {
+// createBridge makes the bridge in a network namespace of its own.
+func (n *Net) createBridge() (err error) {
 	err = onThread(func() (err error) {
 		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
-			n.fabric, err = netns.Get()
+			n.bridgeNS, err = netns.Get()
 		}
 		return err
 	})
@@ -28,7 +28,7 @@ func (n *Net) weave() (err error) {
 		return err
 	}
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "bridge"}}
-	if n.links, err = netlink.NewHandleAt(n.fabric); err == nil {
+	if n.links, err = netlink.NewHandleAt(n.bridgeNS); err == nil {
 		if err = n.links.LinkAdd(bridge); err == nil {
 			err = n.links.LinkSetUp(bridge)
 		}
@@ -37,7 +37,7 @@ func (n *Net) weave() (err error) {
 		}
 	}
 	if err != nil {
-		return errors.Join(err, n.fabric.Close())
+		return errors.Join(err, n.bridgeNS.Close())
 	}
 	n.bridge = bridge.Index
 	return nil
@@ -48,7 +48,7 @@ func (n *Net) plug(h *host) error {
 	veth := &netlink.Veth{
 		LinkAttrs: netlink.LinkAttrs{Name: h.port, MasterIndex: n.bridge},
 		PeerName:  "eth0", PeerNamespace: netlink.NsFd(h.net),
-		PeerHardwareAddr: h.card,
+		PeerHardwareAddr: h.mac,
 	}
 	if err := n.links.LinkAdd(veth); err != nil {
 		return fmt.Errorf("add its link: %w", err)
@@ -69,14 +69,14 @@ func (n *Net) plug(h *host) error {
 	if err := errors.Join(in.LinkSetUp(lo), in.AddrAdd(eth0, inet(h.addr)), in.LinkSetUp(eth0)); err != nil {
 		return err
 	}
-	if err := n.meetAll(h, in, eth0); err != nil {
+	if err := n.addNeighbours(h, in, eth0); err != nil {
 		return err
 	}
-	return n.cable(h)
+	return n.syncPort(h)
 }
 
-// meetAll tells a host where all others are.
-func (n *Net) meetAll(h *host, in *netlink.Handle, eth0 netlink.Link) error {
+// addNeighbours tells a host where all others are.
+func (n *Net) addNeighbours(h *host, in *netlink.Handle, eth0 netlink.Link) error {
 	for _, other := range n.hosts {
 		if other == h {
 			continue
@@ -98,20 +98,20 @@ func (n *Net) SetAddress(name, to string) error {
 	if err != nil || !network.Contains(addr) {
 		return fmt.Errorf("give %s the address %q: want one of %s", name, to, network)
 	}
-	return n.eth0(name, "change the address of", func(in *netlink.Handle, eth0 netlink.Link) error {
+	return n.withEth0(name, "change the address of", func(in *netlink.Handle, eth0 netlink.Link) error {
 		h, was := n.host(name), n.host(name).addr
 		h.addr = netip.PrefixFrom(addr, was.Bits())
 		if err := errors.Join(in.AddrDel(eth0, inet(was)), in.AddrAdd(eth0, inet(h.addr))); err != nil {
 			return err
 		}
-		if err := n.meetAll(h, in, eth0); err != nil { // the kernel forgets them with the last address
+		if err := n.addNeighbours(h, in, eth0); err != nil { // the kernel forgets them with the last address
 			return err
 		}
 		for _, other := range n.hosts {
 			if other == h || other.init == nil {
 				continue
 			}
-			if err := other.meet(h, was.Addr()); err != nil {
+			if err := other.updateNeighbour(h, was.Addr()); err != nil {
 				return fmt.Errorf("tell %s: %w", other.name, err)
 			}
 		}
@@ -119,8 +119,8 @@ func (n *Net) SetAddress(name, to string) error {
 	})
 }
 
-// meet replaces what a host knows of another one, which had the address was before.
-func (h *host) meet(other *host, was netip.Addr) error {
+// updateNeighbour replaces what a host knows of another one, which had the address was before.
+func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
 		return err
@@ -140,7 +140,7 @@ func (h *host) meet(other *host, was netip.Addr) error {
 // namespaces together, which thirty hosts exceed.
 func neighbour(eth0 netlink.Link, other *host) *netlink.Neigh {
 	return &netlink.Neigh{
-		LinkIndex: eth0.Attrs().Index, Family: unix.AF_INET, State: unix.NUD_PERMANENT, IP: other.addr.Addr().AsSlice(), HardwareAddr: other.card,
+		LinkIndex: eth0.Attrs().Index, Family: unix.AF_INET, State: unix.NUD_PERMANENT, IP: other.addr.Addr().AsSlice(), HardwareAddr: other.mac,
 	}
 }
 
@@ -153,8 +153,8 @@ func (n *Net) unplug(h *host) error {
 	return n.links.LinkDel(link)
 }
 
-// carrierTime bounds how long a link may take to be in use.
-const carrierTime = 5 * time.Second
+// carrierTimeout bounds how long a link may take to be in use.
+const carrierTimeout = 5 * time.Second
 
 // Cut pulls a host's cable: nothing comes or goes, its own network works. Heal puts it back.
 func (n *Net) Cut(name string) error {
@@ -162,7 +162,7 @@ func (n *Net) Cut(name string) error {
 	defer n.mu.Unlock()
 	h := n.host(name)
 	h.cut = true
-	if err := n.cable(h); err != nil {
+	if err := n.syncPort(h); err != nil {
 		return fmt.Errorf("cut %s off: %w", name, err)
 	}
 	return nil
@@ -179,14 +179,14 @@ func (n *Net) Heal(name string) error {
 			delete(n.oneWay, way)
 		}
 	}
-	if err := errors.Join(n.cable(h), n.rules()); err != nil {
+	if err := errors.Join(n.syncPort(h), n.syncRules()); err != nil {
 		return fmt.Errorf("heal %s: %w", name, err)
 	}
 	return nil
 }
 
-// cable makes the bridge's end of the host's link what it should be.
-func (n *Net) cable(h *host) error {
+// syncPort makes the bridge's end of the host's link what it should be.
+func (n *Net) syncPort(h *host) error {
 	if h.init == nil {
 		return nil // plug will
 	}
@@ -200,18 +200,18 @@ func (n *Net) cable(h *host) error {
 	if err := n.links.LinkSetUp(link); err != nil {
 		return err
 	}
-	return n.carrier(h)
+	return n.waitForCarrier(h)
 }
 
-// carrier waits until both ends of a host's link are in use: what is sent before that is lost, and sent again after a
+// waitForCarrier waits until both ends of a host's link are in use: what is sent before that is lost, and sent again after a
 // second. A link whose other end is down stays as it is.
-func (n *Net) carrier(h *host) error {
+func (n *Net) waitForCarrier(h *host) error {
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
-	for deadline := time.Now().Add(carrierTime); ; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(carrierTimeout); ; time.Sleep(time.Millisecond) {
 		eth0, err := in.LinkByName("eth0")
 		if err != nil {
 			return err
@@ -225,7 +225,7 @@ func (n *Net) carrier(h *host) error {
 		case a.Flags&b.Flags&net.FlagUp == 0, a.OperState == netlink.OperUp && b.OperState == netlink.OperUp:
 			return nil
 		case time.Now().After(deadline):
-			return fmt.Errorf("after %v its link is %v inside and %v at the bridge", carrierTime, a.OperState, b.OperState)
+			return fmt.Errorf("after %v its link is %v inside and %v at the bridge", carrierTimeout, a.OperState, b.OperState)
 		}
 	}
 }
@@ -233,15 +233,15 @@ func (n *Net) carrier(h *host) error {
 // LinkDown takes a host's eth0 down from inside, as an administrator would: the kernel forgets every route through it.
 // LinkUp, which brings it up, brings only the one to its own network back.
 func (n *Net) LinkDown(name string) error {
-	return n.eth0(name, "take down", (*netlink.Handle).LinkSetDown)
+	return n.withEth0(name, "take down", (*netlink.Handle).LinkSetDown)
 }
 
 // LinkUp undoes LinkDown.
 func (n *Net) LinkUp(name string) error {
-	return n.eth0(name, "bring up", (*netlink.Handle).LinkSetUp)
+	return n.withEth0(name, "bring up", (*netlink.Handle).LinkSetUp)
 }
 
-func (n *Net) eth0(name, what string, do func(*netlink.Handle, netlink.Link) error) (err error) {
+func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link) error) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("%s eth0 of %s: %w", what, name, err)
@@ -262,7 +262,7 @@ func (n *Net) eth0(name, what string, do func(*netlink.Handle, netlink.Link) err
 	if err != nil {
 		return err
 	}
-	return errors.Join(do(in, link), n.carrier(h))
+	return errors.Join(do(in, link), n.waitForCarrier(h))
 }
 
 // Drop loses this share, 0 to 1, of the packets to a host and of those from it, at random. The last word counts.
@@ -273,7 +273,7 @@ func (n *Net) Drop(name string, share float64) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.host(name).drop = share
-	if err := n.rules(); err != nil {
+	if err := n.syncRules(); err != nil {
 		return fmt.Errorf("drop packets of %s: %w", name, err)
 	}
 	return nil
@@ -287,18 +287,18 @@ func (n *Net) CutOneWay(from, to string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.oneWay[[2]string{from, to}] = true
-	if err := n.rules(); err != nil {
+	if err := n.syncRules(); err != nil {
 		return fmt.Errorf("cut the way from %s to %s: %w", from, to, err)
 	}
 	return nil
 }
 
-// grain is the parts that the share of lost packets is counted in.
-const grain = 10000
+// dropResolution is the parts that the share of lost packets is counted in.
+const dropResolution = 10000
 
-// rules writes the bridge's rules anew, all at once.
-func (n *Net) rules() error {
-	conn, err := nftables.New(nftables.WithNetNSFd(int(n.fabric)))
+// syncRules writes the bridge's rules anew, all at once.
+func (n *Net) syncRules() error {
+	conn, err := nftables.New(nftables.WithNetNSFd(int(n.bridgeNS)))
 	if err != nil {
 		return err
 	}
@@ -346,9 +346,9 @@ func notARP() []expr.Any {
 // random is true for this share of the packets.
 func random(share float64) []expr.Any {
 	return []expr.Any{
-		&expr.Numgen{Register: 1, Modulus: grain, Type: unix.NFT_NG_RANDOM},
+		&expr.Numgen{Register: 1, Modulus: dropResolution, Type: unix.NFT_NG_RANDOM},
 		// Registers are compared as bytes.
 		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 4, Size: 4},
-		&expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: binary.BigEndian.AppendUint32(nil, uint32(share*grain))},
+		&expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: binary.BigEndian.AppendUint32(nil, uint32(share*dropResolution))},
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-// first says to a test's program that it is a host's first process.
-const first = "muster-test-host"
+// initArg says to a test's program that it is a host's first process.
+const initArg = "muster-test-host"
 
 // Such a process goes its own way before main, so that no test's author has to think of it: a test binary that ran its tests in
 // there would make hosts without end.
 func init() {
-	if len(os.Args) == 3 && os.Args[1] == first {
-		os.Exit(hosts.First(os.Args[2]))
+	if len(os.Args) == 3 && os.Args[1] == initArg {
+		os.Exit(hosts.Init(os.Args[2]))
 	}
 }
 
@@ -41,7 +41,7 @@ func New(t testing.TB, names ...string) *Net {
 	if err != nil {
 		t.Fatal(err)
 	}
-	net, err := hosts.New([]string{program, first}, names...)
+	net, err := hosts.New([]string{program, initArg}, names...)
 	if err != nil {
 		t.Fatal(err)
 	}
