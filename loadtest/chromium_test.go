@@ -24,7 +24,7 @@ import (
 // The browser's window, in which the whole of a page has place, and how long it may take from its start to its end.
 const (
 	windowWidth, windowHeight = 1200, 2600
-	browserLimit              = 90 * time.Second
+	browserTimeout            = 90 * time.Second
 )
 
 // browser is Chromium's program; the test is skipped where there is none.
@@ -40,8 +40,8 @@ func browser(t *testing.T) string {
 	return program
 }
 
-// drawn is a part of a page, by what it is meant for, and where it is, in pixels.
-type drawn struct {
+// element is a part of a page, by what it is meant for, and where it is, in pixels.
+type element struct {
 	ID  string
 	Box box
 	// Canvases are the plots in it.
@@ -54,19 +54,19 @@ func (b box) rectangle() image.Rectangle {
 	return image.Rect(int(b.X), int(b.Y), int(b.X+b.Width), int(b.Y+b.Height))
 }
 
-// opened is what a browser made of a page.
-type opened struct {
-	// said are the lines of its console: a page says nothing unless something is wrong.
-	said []string
+// renderedPage is what a browser made of a page.
+type renderedPage struct {
+	// console are the lines of its console: a page says nothing unless something is wrong.
+	console []string
 	// parts are its plots and meters, in the page's order.
-	parts []drawn
-	// wide is how wide all of it is.
-	wide  float64
+	parts []element
+	// width is how wide all of it is.
+	width float64
 	image image.Image
 }
 
-// ruler is added to a page's end: it writes down where its parts are. What is wrong before it does not keep it from running.
-const ruler = `<script>
+// measureScript is added to a page's end: it writes down where its parts are. What is wrong before it does not keep it from running.
+const measureScript = `<script>
 addEventListener("load", () => setTimeout(() => {
   const box = e => { const b = e.getBoundingClientRect(); return {X: b.x, Y: b.y, Width: b.width, Height: b.height}; };
   const parts = [...document.querySelectorAll(".plot, meter")].map(e => ({ID: e.id || e.localName, Box: box(e), Canvases: [...e.querySelectorAll(".uplot canvas")].map(box)}));
@@ -81,7 +81,7 @@ var (
 )
 
 // open shows a page to a browser as a file, and returns what it made of it. Nothing of the browser is left then.
-func open(t *testing.T, page string) *opened {
+func open(t *testing.T, page string) *renderedPage {
 	t.Helper()
 	program := browser(t)
 	dir, err := os.MkdirTemp("", "muster-page-") // not t.TempDir: its long names do not fit into the address of a unix socket
@@ -89,12 +89,12 @@ func open(t *testing.T, page string) *opened {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	page = strings.Replace(page, "</body>", ruler, 1)
+	page = strings.Replace(page, "</body>", measureScript, 1)
 	file, shot := filepath.Join(dir, "page.html"), filepath.Join(dir, "page.png")
 	if err := os.WriteFile(file, []byte(page), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), browserLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), browserTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, "--headless", "--no-sandbox", "--no-zygote", "--disable-gpu", "--disable-dev-shm-usage", "--disable-breakpad",
 		"--disable-extensions", "--disable-background-networking", "--no-first-run", "--hide-scrollbars", "--force-device-scale-factor=1", "--force-color-profile=srgb",
@@ -110,18 +110,18 @@ func open(t *testing.T, page string) *opened {
 	if cmd.Process != nil {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // its helpers, where some are left: the directory is theirs too
 	}
-	for end := time.Now().Add(5 * time.Second); len(mentioning(t, dir)) > 0; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(5 * time.Second); len(processesWith(t, dir)) > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("processes of the browser are left: %v", mentioning(t, dir))
+			t.Fatalf("processes of the browser are left: %v", processesWith(t, dir))
 		}
 	}
 	if err != nil {
 		t.Fatalf("chromium: %v, %v\n%s", err, ctx.Err(), tailOf(&stderr))
 	}
-	o := &opened{}
+	o := &renderedPage{}
 	for line := range strings.Lines(stderr.String()) {
 		if m := console.FindStringSubmatch(line); m != nil {
-			o.said = append(o.said, strings.TrimSpace(m[1]))
+			o.console = append(o.console, strings.TrimSpace(m[1]))
 		}
 	}
 	m := measured.FindStringSubmatch(stdout.String())
@@ -129,13 +129,13 @@ func open(t *testing.T, page string) *opened {
 		t.Fatalf("chromium has not shown the page: %d bytes of it\n%s", stdout.Len(), tailOf(&stderr))
 	}
 	var all struct {
-		Parts []drawn
+		Parts []element
 		Wide  float64
 	}
 	if err := json.Unmarshal([]byte(html.UnescapeString(m[1])), &all); err != nil {
 		t.Fatal(err)
 	}
-	o.parts, o.wide = all.Parts, all.Wide
+	o.parts, o.width = all.Parts, all.Wide
 	b, err := os.ReadFile(shot)
 	if err == nil {
 		o.image, err = png.Decode(bytes.NewReader(b))
@@ -151,15 +151,15 @@ func open(t *testing.T, page string) *opened {
 
 func tailOf(b *bytes.Buffer) []byte { return b.Bytes()[max(0, b.Len()-4096):] }
 
-// wrong is what is not as it has to be on a page: these are its plots, and so many meters.
-func (o *opened) wrong(plots []string, meters int) error {
+// check is what is not as it has to be on a page: these are its plots, and so many meters.
+func (o *renderedPage) check(plots []string, meters int) error {
 	var all []error
 	add := func(format string, args ...any) { all = append(all, fmt.Errorf(format, args...)) }
-	for _, line := range o.said {
+	for _, line := range o.console {
 		add("the console says %s", line)
 	}
-	if o.wide > windowWidth {
-		add("it is %v pixels wide", o.wide)
+	if o.width > windowWidth {
+		add("it is %v pixels wide", o.width)
 	}
 	found := map[string]int{}
 	for _, p := range o.parts {
@@ -200,7 +200,7 @@ type ink struct {
 	coloured int
 }
 
-func (o *opened) ink(at image.Rectangle) ink {
+func (o *renderedPage) ink(at image.Rectangle) ink {
 	i := ink{outside: at.Empty() || !at.In(o.image.Bounds())}
 	colours, drawn := map[color.RGBA]bool{}, 0
 	at = at.Intersect(o.image.Bounds())
@@ -229,9 +229,9 @@ var reports = []struct {
 }{
 	{"probes", func(w io.Writer) error { return Report(w, aResult()) }, []string{"curve", "rate", "lag", "cpu", "memory"}, 0},
 	{"closed loop", func(w io.Writer) error { return Report(w, aClosedLoop()) }, []string{"curve", "rate", "cpu", "memory"}, 0},
-	{"failover", func(w io.Writer) error { return FailoverReport(w, aFailoverResult()) }, []string{"ready"}, 5},
+	{"failover", func(w io.Writer) error { return ReportFailover(w, aFailoverResult()) }, []string{"ready"}, 5},
 	{"ingest", func(w io.Writer) error { return ReportIngest(w, anIngestResult()) }, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
-	{"given", func(w io.Writer) error { return ReportIngest(w, aGivenIngestResult()) }, []string{"rate", "curve", "watcher"}, 0},
+	{"given", func(w io.Writer) error { return ReportIngest(w, anExternalIngestResult()) }, []string{"rate", "curve", "watcher"}, 0},
 	{"fleet", func(w io.Writer) error { return ReportFleet(w, aFleetResult()) }, []string{"rate", "curve", "watcher", "cpu", "memory"}, 0},
 }
 
@@ -246,7 +246,7 @@ func TestABrowserShowsEveryReport(t *testing.T) {
 			if err := r.write(&page); err != nil {
 				t.Fatal(err)
 			}
-			if err := open(t, page.String()).wrong(r.plots, r.meters); err != nil {
+			if err := open(t, page.String()).check(r.plots, r.meters); err != nil {
 				t.Error(err)
 			}
 		})
@@ -276,7 +276,7 @@ func TestABrokenReportIsNoticed(t *testing.T) {
 			if err := Report(&page, c.result); err != nil {
 				t.Fatal(err)
 			}
-			wrong := open(t, strings.Replace(page.String(), c.old, c.new, 1)).wrong(reports[0].plots, 0)
+			wrong := open(t, strings.Replace(page.String(), c.old, c.new, 1)).check(reports[0].plots, 0)
 			for _, want := range c.want {
 				if wrong == nil || !strings.Contains(wrong.Error(), want) {
 					t.Errorf("%v, want %q", wrong, want)

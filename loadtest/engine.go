@@ -25,16 +25,16 @@ import (
 )
 
 const (
-	// leastPeriod is the shortest that the API allows: probes of a closed loop have it.
-	leastPeriod = 100 * time.Millisecond
-	// timeout is that of every probe: Kubernetes' default.
-	timeout = time.Second
-	// sampleEvery is how often an engine tells how it goes.
-	sampleEvery = time.Second
+	// minPeriod is the shortest that the API allows: probes of a closed loop have it.
+	minPeriod = 100 * time.Millisecond
+	// probeTimeout is that of every probe: Kubernetes' default.
+	probeTimeout = time.Second
+	// sampleInterval is how often an engine tells how it goes.
+	sampleInterval = time.Second
 )
 
-// job is what an engine process is told: a line of JSON on its stdin, whose end ends it.
-type job struct {
+// engineJob is what an engine process is told: a line of JSON on its stdin, whose end ends it.
+type engineJob struct {
 	Kind    string
 	Targets int
 	// Period is 0 for a closed loop.
@@ -52,10 +52,10 @@ type job struct {
 	Profile string
 }
 
-// said is a line that an engine process writes: one of the two.
-type said struct {
-	Sample *Sample `json:",omitempty"`
-	Run    *run    `json:",omitempty"`
+// engineMessage is a line that an engine process writes: one of the two.
+type engineMessage struct {
+	Sample *Sample    `json:",omitempty"`
+	Run    *engineRun `json:",omitempty"`
 }
 
 // Sample is how an engine does, told once a second.
@@ -76,18 +76,18 @@ type Sample struct {
 	Anon       int64   `json:"anon_bytes"`
 }
 
-// run is what one run has measured.
-type run struct {
+// engineRun is what one run has measured.
+type engineRun struct {
 	// Seconds is how long the window was: 0 where the run ended before it.
 	Seconds                  float64
-	Ended                    bool
+	Complete                 bool
 	Attempts, Failed, Missed int64
-	// All are the attempts from the start to the end of the engine, Connections what its targets have seen of them; negative where
+	// TotalAttempts are the attempts from the start to the end of the engine, Connections what its targets have seen of them; negative where
 	// that is unknown.
-	All, Connections int64
-	CPU, Commands    time.Duration
-	// Pods is what supervisors and containers used, the commands among it; negative where that is unknown.
-	Pods                 time.Duration
+	TotalAttempts, Connections int64
+	CPU, CommandCPU            time.Duration
+	// PodCPU is what supervisors and containers used, the commands among it; negative where that is unknown.
+	PodCPU               time.Duration
 	RSS, Anon, AnonEmpty int64
 	Spread               float64
 	Lag, Latency         quantiles
@@ -103,18 +103,18 @@ type Point struct {
 	Lag        float64 `json:"lag_ms"`
 }
 
-// Engine is the process that probes: it reads its job from in, writes what it measures to out, and returns when it is done or
+// RunEngine is the process that probes: it reads its job from in, writes what it measures to out, and returns when it is done or
 // in has ended. It is not for people to call.
-func Engine(ctx context.Context, in io.Reader, out io.Writer) error {
+func RunEngine(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: there are pods to take away nevertheless
-	var j job
-	ctx, cancel, _, err := told(ctx, in, &j)
+	var j engineJob
+	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
 		return err
 	}
 	defer cancel()
 	var exec probe.Execer
-	var pods *pods
+	var pods *execPods
 	if j.Kind == KindExec {
 		if pods, err = startPods(ctx, &j); err != nil {
 			ended := ctx.Err() != nil
@@ -128,18 +128,18 @@ func Engine(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	enc := json.NewEncoder(out)
 	attempter := probe.New(exec)
-	e := &engine{job: &j, pods: pods, attempt: attempter.Attempt, begin: attempter.Begin, tell: func(s said) error { return enc.Encode(s) }}
+	e := &engine{job: &j, pods: pods, attempt: attempter.Attempt, begin: attempter.Begin, send: func(s engineMessage) error { return enc.Encode(s) }}
 	return e.run(ctx)
 }
 
 // engine is an agent's probing, and what is counted of it.
 type engine struct {
-	job     *job
-	pods    *pods
+	job     *engineJob
+	pods    *execPods
 	attempt func(context.Context, *probe.Request) probe.Result
 	// begin may be nil.
 	begin func(context.Context, *probe.Request, probe.Callback) (probe.Result, probe.Progress)
-	tell  func(said) error
+	send  func(engineMessage) error
 }
 
 // rows are the probes: each with a pod, an address and a spec of its own. They are made as they are asked for: what has been
@@ -148,7 +148,7 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 	j := e.job
 	period := j.Period
 	if period == 0 {
-		period = leastPeriod
+		period = minPeriod
 	}
 	return func(yield func(prober.Row) bool) {
 		address := j.Base
@@ -160,12 +160,12 @@ func (e *engine) rows(now time.Time) iter.Seq[prober.Row] {
 			case i < j.Slow+j.Failing:
 				port = int32(j.FailingPort)
 			}
-			id := uid(i, j.Seed)
+			id := podUID(i, j.Seed)
 			row := prober.Row{
 				ID:  spec.ProbeID{PodUID: id, Container: "main", Kind: spec.Readiness},
 				Pod: spec.ObjectName{Namespace: "loadtest", Name: fmt.Sprintf("pod-%d", i)},
 				Probe: &spec.Probe{
-					Handler: handler(j.Kind, port, i), Period: period, Timeout: timeout, SuccessThreshold: 1, FailureThreshold: 3,
+					Handler: handler(j.Kind, port, i), Period: period, Timeout: probeTimeout, SuccessThreshold: 1, FailureThreshold: 3,
 				},
 				Address: address.String(), Instance: container.ContainerID("loadtest://" + id + "/main/0"), StartedAt: now, Running: true, Started: true,
 				// An agent's own start spreads probes at once; pods that start together drift apart over ten periods.
@@ -216,7 +216,7 @@ func (e *engine) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, empty := memory()
+	_, empty := selfMemory()
 	probes, stop := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
 	go func() {
@@ -225,19 +225,19 @@ func (e *engine) run(ctx context.Context) error {
 	}()
 	defer func() { stop(); <-ended }()
 
-	w := &watch{rec: rec, start: time.Now(), tell: e.tell}
-	w.since, w.cpu = w.start, processorTime()
+	w := &sampler{rec: rec, start: time.Now(), send: e.send}
+	w.since, w.cpu = w.start, selfCPUTime()
 	for r := range e.rows(w.start) {
 		probing.Prober.Set(r)
 	}
 	set := time.Now()
-	if !w.until(ctx, w.start.Add(j.Warmup), true) {
-		return e.tell(said{Run: &run{}})
+	if !w.sampleUntil(ctx, w.start.Add(j.Warmup), true) {
+		return e.send(engineMessage{Run: &engineRun{}})
 	}
 	if err := w.sample(true); err != nil {
 		return err
 	}
-	pods := e.spent(ctx)
+	pods := e.podCPU(ctx)
 	if j.Profile != "" {
 		f, err := os.Create(j.Profile)
 		if err != nil {
@@ -248,24 +248,24 @@ func (e *engine) run(ctx context.Context) error {
 			return err
 		}
 	}
-	from, cpu := time.Now(), processorTime()
+	from, cpu := time.Now(), selfCPUTime()
 	rec.begin(from)
-	whole := w.until(ctx, from.Add(j.Duration), false)
+	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
 	to := time.Now()
 	rec.end(to)
-	r := &run{Seconds: to.Sub(from).Seconds(), Ended: whole, CPU: processorTime() - cpu, AnonEmpty: empty}
+	r := &engineRun{Seconds: to.Sub(from).Seconds(), Complete: whole, CPU: selfCPUTime() - cpu, AnonEmpty: empty}
 	if j.Profile != "" {
 		pprof.StopCPUProfile()
 	}
 	if err := w.sample(false); err != nil && whole {
 		return err
 	}
-	r.Pods = -1
-	if after := e.spent(context.WithoutCancel(ctx)); pods >= 0 && after >= 0 {
-		r.Pods = after - pods
+	r.PodCPU = -1
+	if after := e.podCPU(context.WithoutCancel(ctx)); pods >= 0 && after >= 0 {
+		r.PodCPU = after - pods
 	}
 	if j.Period > 0 && whole { // attempts that began in time are still to tell so
-		sleep(ctx, timeout)
+		sleep(ctx, probeTimeout)
 	}
 	if j.Period > 0 {
 		r.Spread = rec.spread(prober.Slot(j.Period))
@@ -274,24 +274,24 @@ func (e *engine) run(ctx context.Context) error {
 	r.RSS, r.Anon = w.rss, w.anon
 	stop()
 	<-ended
-	r.All = rec.total()
-	return e.tell(said{Run: r})
+	r.TotalAttempts = rec.total()
+	return e.send(engineMessage{Run: r})
 }
 
-// spent is the processor time of the pods so far; negative where it is unknown, or there are none.
-func (e *engine) spent(ctx context.Context) time.Duration {
+// podCPU is the processor time of the pods so far; negative where it is unknown, or there are none.
+func (e *engine) podCPU(ctx context.Context) time.Duration {
 	if e.pods == nil {
 		return -1
 	}
-	return e.pods.spent(ctx)
+	return e.pods.cpuTime(ctx)
 }
 
 // fill puts what was counted into the run.
-func (e *engine) fill(r *run, t totals) {
-	r.Attempts, r.Failed, r.Missed, r.Commands = t.attempts, t.failed, t.missed, t.commands
+func (e *engine) fill(r *engineRun, t totals) {
+	r.Attempts, r.Failed, r.Missed, r.CommandCPU = t.attempts, t.failed, t.missed, t.commands
 	latency := t.latency
 	if e.job.Period == 0 { // each place for an attempt would have had another one after the mean
-		latency = corrected(latency, int64(latency.Mean()))
+		latency = correctOmission(latency, int64(latency.Mean()))
 	}
 	for _, q := range percentiles {
 		r.Curve = append(r.Curve, Point{q, ms(latency.ValueAtQuantile(q)), ms(t.lag.ValueAtQuantile(q))})
@@ -303,10 +303,10 @@ func (e *engine) fill(r *run, t totals) {
 // percentiles are the points of a distribution, in percent.
 var percentiles = []float64{1, 5, 10, 20, 30, 40, 50, 60, 70, 75, 80, 85, 90, 92.5, 95, 96, 97, 98, 99, 99.5, 99.8, 99.9, 99.95, 99.99, 100}
 
-// watch takes samples.
-type watch struct {
+// sampler takes samples.
+type sampler struct {
 	rec   *recorder
-	tell  func(said) error
+	send  func(engineMessage) error
 	start time.Time
 	since time.Time
 	cpu   time.Duration
@@ -314,28 +314,28 @@ type watch struct {
 	rss, anon int64
 }
 
-// until samples until then, and reports false when ctx ended before, or nobody listens any more.
-func (w *watch) until(ctx context.Context, then time.Time, warmUp bool) bool {
+// sampleUntil samples until then, and reports false when ctx ended before, or nobody listens any more.
+func (w *sampler) sampleUntil(ctx context.Context, then time.Time, warmUp bool) bool {
 	for {
 		left := time.Until(then)
 		if left <= 0 {
 			return ctx.Err() == nil
 		}
-		if !sleep(ctx, min(left, sampleEvery)) {
+		if !sleep(ctx, min(left, sampleInterval)) {
 			return false
 		}
-		if time.Since(w.since) >= sampleEvery && w.sample(warmUp) != nil {
+		if time.Since(w.since) >= sampleInterval && w.sample(warmUp) != nil {
 			return false
 		}
 	}
 }
 
 // sample tells of the time since the last one.
-func (w *watch) sample(warmUp bool) error {
-	now, cpu := time.Now(), processorTime()
+func (w *sampler) sample(warmUp bool) error {
+	now, cpu := time.Now(), selfCPUTime()
 	s := Sample{At: now.Sub(w.start).Seconds(), Seconds: now.Sub(w.since).Seconds(), WarmUp: warmUp, CPU: (cpu - w.cpu).Seconds()}
 	w.since, w.cpu = now, cpu
-	s.RSS, s.Anon = memory()
+	s.RSS, s.Anon = selfMemory()
 	if !warmUp {
 		w.rss, w.anon = max(w.rss, s.RSS), max(w.anon, s.Anon)
 	}
@@ -343,7 +343,7 @@ func (w *watch) sample(warmUp bool) error {
 	if s.Seconds < 0.01 {
 		return nil // too short to say anything
 	}
-	return w.tell(said{Sample: &s})
+	return w.send(engineMessage{Sample: &s})
 }
 
 // sleep waits, or returns false when ctx ends.

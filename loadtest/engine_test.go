@@ -12,13 +12,13 @@ import (
 )
 
 // measure runs an engine in a bubble, with attempts that take so long.
-func measure(t *testing.T, j job, attempt func(n int) time.Duration) (r *run, samples []Sample) {
+func measure(t *testing.T, j engineJob, attempt func(n int) time.Duration) (r *engineRun, samples []Sample) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := make(chan int, 1)
 		n <- 0
 		j.Kind, j.Base, j.Port = KindHTTP, netip.MustParseAddr("127.80.0.1"), 80
-		e := &engine{job: &j, tell: func(s said) error {
+		e := &engine{job: &j, send: func(s engineMessage) error {
 			if s.Run != nil {
 				r = s.Run
 			} else {
@@ -44,9 +44,9 @@ func measure(t *testing.T, j job, attempt func(n int) time.Duration) (r *run, sa
 func always(d time.Duration) func(int) time.Duration { return func(int) time.Duration { return d } }
 
 func TestAnEngineThatKeepsUpMissesNothingAndHasNoLag(t *testing.T) {
-	j := job{Targets: 50, Period: time.Second, Warmup: 3 * time.Second, Duration: 20 * time.Second}
+	j := engineJob{Targets: 50, Period: time.Second, Warmup: 3 * time.Second, Duration: 20 * time.Second}
 	r, samples := measure(t, j, always(5*time.Millisecond))
-	if r.Attempts < 999 || r.Attempts > 1001 || r.Missed != 0 || r.Failed != 0 || r.Lag.Max > 1 || !r.Ended {
+	if r.Attempts < 999 || r.Attempts > 1001 || r.Missed != 0 || r.Failed != 0 || r.Lag.Max > 1 || !r.Complete {
 		t.Errorf("%+v, want 1000 attempts in time", r)
 	}
 	if r.Latency.P50 < 4.9 || r.Latency.Max > 5.1 {
@@ -61,7 +61,7 @@ func TestAnEngineThatKeepsUpMissesNothingAndHasNoLag(t *testing.T) {
 }
 
 func TestAnAttemptLongerThanThePeriodMissesThoseThatItHoldsUp(t *testing.T) {
-	j := job{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
+	j := engineJob{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
 	r, _ := measure(t, j, always(2500*time.Millisecond))
 	if r.Attempts < 39 || r.Attempts > 41 || r.Missed < 58 || r.Missed > 62 {
 		t.Errorf("%d attempts, %d missed of 100, want 40 and 60", r.Attempts, r.Missed)
@@ -72,7 +72,7 @@ func TestAnAttemptLongerThanThePeriodMissesThoseThatItHoldsUp(t *testing.T) {
 }
 
 func TestOneStallIsLagForAllThatWereDueMeanwhile(t *testing.T) {
-	j := job{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
+	j := engineJob{Targets: 1, Period: time.Second, Warmup: 5 * time.Second, Duration: 100 * time.Second}
 	r, _ := measure(t, j, func(n int) time.Duration {
 		if n == 50 {
 			return 10500 * time.Millisecond
@@ -89,7 +89,7 @@ func TestOneStallIsLagForAllThatWereDueMeanwhile(t *testing.T) {
 }
 
 func TestAWindowShorterThanThePeriodHasItsMissesToo(t *testing.T) {
-	j := job{Targets: 1, Period: time.Second, Warmup: 10 * time.Second, Duration: 500 * time.Millisecond}
+	j := engineJob{Targets: 1, Period: time.Second, Warmup: 10 * time.Second, Duration: 500 * time.Millisecond}
 	missed := int64(0)
 	for phase := range uint64(8) {
 		j.Seed = phase
@@ -107,14 +107,14 @@ func TestAWindowShorterThanThePeriodHasItsMissesToo(t *testing.T) {
 }
 
 func TestProbesThatWereNotAskedYetMakeNoSlotFull(t *testing.T) {
-	j := job{Targets: 1000, Period: 10 * time.Second, Duration: 5 * time.Second}
+	j := engineJob{Targets: 1000, Period: 10 * time.Second, Duration: 5 * time.Second}
 	if r, _ := measure(t, j, always(time.Millisecond)); r.Attempts < 400 || r.Spread > 10 {
 		t.Errorf("%d attempts in half a period, %v times the mean in the fullest slot", r.Attempts, r.Spread)
 	}
 }
 
 func TestInAClosedLoopAllAttemptsAreUnderWayAllTheTime(t *testing.T) {
-	r, _ := measure(t, job{Targets: 2000, Duration: 10 * time.Second, Warmup: time.Second}, always(100*time.Millisecond))
+	r, _ := measure(t, engineJob{Targets: 2000, Duration: 10 * time.Second, Warmup: time.Second}, always(100*time.Millisecond))
 	if rate := r.rate(); rate < 2300 || rate > 2600 {
 		t.Errorf("%v attempts a second, want 256 each 100 ms", rate)
 	}
@@ -125,12 +125,12 @@ func TestInAClosedLoopAllAttemptsAreUnderWayAllTheTime(t *testing.T) {
 
 func TestAnEngineThatIsToldToEndTellsWhatItHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var r *run
+		var r *engineRun
 		ctx, cancel := context.WithTimeout(t.Context(), 5500*time.Millisecond)
 		defer cancel()
 		e := &engine{
-			job: &job{Kind: KindTCP, Targets: 10, Period: time.Second, Warmup: 2 * time.Second, Duration: time.Hour, Base: base, Port: 80},
-			tell: func(s said) error {
+			job: &engineJob{Kind: KindTCP, Targets: 10, Period: time.Second, Warmup: 2 * time.Second, Duration: time.Hour, Base: baseAddress, Port: 80},
+			send: func(s engineMessage) error {
 				if s.Run != nil {
 					r = s.Run
 				}
@@ -143,7 +143,7 @@ func TestAnEngineThatIsToldToEndTellsWhatItHas(t *testing.T) {
 		if err := e.run(ctx); err != nil {
 			t.Fatal(err)
 		}
-		if r == nil || r.Ended || r.Seconds < 3.4 || r.Seconds > 3.6 || r.Attempts < 30 || r.Failed != r.Attempts {
+		if r == nil || r.Complete || r.Seconds < 3.4 || r.Seconds > 3.6 || r.Attempts < 30 || r.Failed != r.Attempts {
 			t.Errorf("%+v, want 3.5 s of failures", r)
 		}
 	})

@@ -17,18 +17,18 @@ import (
 
 // The bounds of a test of failover.
 const (
-	LeastFailoverAgents = 3
-	MaxFailoverAgents   = 100
-	MaxFailoverPods     = 100
-	MaxFailoverRounds   = 100
+	MinFailoverAgents = 3
+	MaxFailoverAgents = 100
+	MaxFailoverPods   = 100
+	MaxFailoverRounds = 100
 )
 
-// Losses are the kinds of losses that are made. LossCut takes hosts, as hosts.Possible has it.
-var Losses = []string{LossKill, LossHang, LossCut}
+// LossKinds are the kinds of losses that are made. LossCut takes hosts, as hosts.Possible has it.
+var LossKinds = []string{LossKill, LossHang, LossCut}
 
 // FailoverConfig is a test of how pods move off nodes that are lost.
 type FailoverConfig struct {
-	// Agents is LeastFailoverAgents to MaxFailoverAgents.
+	// Agents is MinFailoverAgents to MaxFailoverAgents.
 	Agents int
 	// Pods are so many of each class, 1 to MaxFailoverPods; 0: as many as agents.
 	Pods int
@@ -37,7 +37,7 @@ type FailoverConfig struct {
 	Kinds  []string
 	// Seed makes other moments and other nodes.
 	Seed uint64
-	// Argv starts the process that has the cluster; see FailoverPart. WriterArgv is what its pods run; see Write.
+	// Argv starts the process that has the cluster; see RunFailoverCluster. WriterArgv is what its pods run; see Write.
 	Argv, WriterArgv []string
 	// Discard takes away all that a cluster in a directory has left, and the directory.
 	Discard func(ctx context.Context, dir string) error
@@ -57,8 +57,8 @@ func (c *FailoverConfig) check() error {
 		return nil
 	}
 	for i, k := range c.Kinds {
-		if !slices.Contains(Losses, k) || slices.Contains(c.Kinds[:i], k) {
-			return fmt.Errorf("kinds %s: want each of %s once at most", k, strings.Join(Losses, ", "))
+		if !slices.Contains(LossKinds, k) || slices.Contains(c.Kinds[:i], k) {
+			return fmt.Errorf("kinds %s: want each of %s once at most", k, strings.Join(LossKinds, ", "))
 		}
 	}
 	impossible := hosts.Possible()
@@ -68,15 +68,15 @@ func (c *FailoverConfig) check() error {
 	case impossible != nil && len(c.Kinds) == 0:
 		c.Kinds = []string{LossKill, LossHang}
 	case len(c.Kinds) == 0:
-		c.Kinds = Losses
+		c.Kinds = LossKinds
 	}
-	return errors.Join(within("agents", c.Agents, LeastFailoverAgents, MaxFailoverAgents), within("pods", c.Pods, 1, MaxFailoverPods),
+	return errors.Join(within("agents", c.Agents, MinFailoverAgents, MaxFailoverAgents), within("pods", c.Pods, 1, MaxFailoverPods),
 		within("rounds", c.Rounds, 1, MaxFailoverRounds))
 }
 
 // FailoverProgress is how a test goes.
 type FailoverProgress struct {
-	Doing string
+	Activity string
 	// Round is from 1, of Rounds in all; 0 before the first.
 	Round, Rounds int
 }
@@ -91,7 +91,7 @@ func NewFailover(cfg FailoverConfig) (*FailoverTest, error) {
 }
 
 // Run measures, and tells progress. The end of ctx ends it early: the result then has the rounds so far, or the error is
-// ErrNothing. An error after the first round comes with the result of those before it. When Run returns, nothing that it has started is
+// ErrNoData. An error after the first round comes with the result of those before it. When Run returns, nothing that it has started is
 // left; that goes for a caller that is killed too.
 func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress)) (result *FailoverResult, err error) {
 	cfg := &t.cfg
@@ -101,7 +101,7 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, cfg.Discard(ctx, dir)) }() // what a part that was killed has left
-	p, err := startPart(cfg.Argv, nil)
+	p, err := startChild(cfg.Argv, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -110,36 +110,36 @@ func (t *FailoverTest) Run(ctx context.Context, progress func(FailoverProgress))
 			err = fmt.Errorf("the cluster: %w", stopped)
 		}
 	}()
-	defer context.AfterFunc(ctx, p.ask)()
-	if err := p.say(failoverJob{dir, cfg.Agents, cfg.Pods, cfg.Rounds, cfg.Kinds, cfg.Seed, cfg.WriterArgv}); err != nil {
-		return nil, fmt.Errorf("start the cluster: %w", p.died())
+	defer context.AfterFunc(ctx, p.closeStdin)()
+	if err := p.send(failoverJob{dir, cfg.Agents, cfg.Pods, cfg.Rounds, cfg.Kinds, cfg.Seed, cfg.WriterArgv}); err != nil {
+		return nil, fmt.Errorf("start the cluster: %w", p.exitError())
 	}
 	result = &FailoverResult{
 		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods, Rounds: cfg.Rounds, Lease: failoverLease.Seconds(), Seed: cfg.Seed,
-		Hosts: onHosts(cfg.Kinds),
+		Hosts: needsHosts(cfg.Kinds),
 	}
 	all := cfg.Rounds * len(cfg.Kinds)
-	failed := result.hear(p, all, progress)
+	failed := result.collect(p, all, progress)
 	switch {
 	case ctx.Err() != nil: // it was told to end
 		failed = nil
 	case errors.Is(failed, io.EOF):
-		failed = fmt.Errorf("the cluster ended early: %w", p.died())
+		failed = fmt.Errorf("the cluster ended early: %w", p.exitError())
 	}
 	if len(result.Losses) == 0 {
-		return nil, cmp.Or(failed, ErrNothing)
+		return nil, cmp.Or(failed, ErrNoData)
 	}
-	machine.LoadAfter = load()
+	machine.LoadAfter = loadAverage()
 	result.Machine, result.Interrupted = machine, len(result.Losses) < all
-	result.account(cfg.Kinds)
+	result.summarize(cfg.Kinds)
 	return result, failed
 }
 
-// hear takes what the cluster's process tells until it has told of so many losses.
-func (r *FailoverResult) hear(p *part, losses int, progress func(FailoverProgress)) error {
+// collect takes what the cluster's process tells until it has told of so many losses.
+func (r *FailoverResult) collect(p *child, losses int, progress func(FailoverProgress)) error {
 	for len(r.Losses) < losses {
 		line, err := p.lines.ReadBytes('\n')
-		var s failoverSaid
+		var s failoverMessage
 		if err == nil {
 			err = json.Unmarshal(line, &s)
 		}
@@ -150,7 +150,7 @@ func (r *FailoverResult) hear(p *part, losses int, progress func(FailoverProgres
 			r.Losses = append(r.Losses, *s.Loss)
 			continue
 		}
-		progress(FailoverProgress{s.Doing, s.Round, losses})
+		progress(FailoverProgress{s.Activity, s.Round, losses})
 	}
 	return nil
 }

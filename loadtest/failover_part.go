@@ -29,16 +29,16 @@ import (
 const (
 	// failoverLease is the lease that Machines give their coordinator.
 	failoverLease = 5 * time.Second
-	// readyLimit is how long all nodes and pods may take to be Ready, moveLimit how long a lost node's pods may take to be it
+	// readyTimeout is how long all nodes and pods may take to be Ready, moveTimeout how long a lost node's pods may take to be it
 	// elsewhere.
-	readyLimit = 2 * time.Minute
-	moveLimit  = time.Minute
-	// podsAtOnce are as many of each class as start at a time.
-	podsAtOnce = 5
-	// wokenFor is how long an old instance that was woken with its node is looked out for, once all is Ready.
-	wokenFor = 500 * time.Millisecond
-	// lookEvery is how often files and what watches have told are looked at.
-	lookEvery = 10 * time.Millisecond
+	readyTimeout = 2 * time.Minute
+	moveTimeout  = time.Minute
+	// podBatchSize are as many of each class as start at a time.
+	podBatchSize = 5
+	// staleWriteWindow is how long an old instance that was woken with its node is looked out for, once all is Ready.
+	staleWriteWindow = 500 * time.Millisecond
+	// pollInterval is how often files and what watches have told are looked at.
+	pollInterval = 10 * time.Millisecond
 )
 
 // Machines is a cluster on this machine, node-1 and so on, whose nodes can be lost.
@@ -68,38 +68,38 @@ type failoverJob struct {
 	Writer               []string
 }
 
-// failoverSaid is a line that it writes.
-type failoverSaid struct {
-	Doing string `json:",omitempty"`
-	Round int    `json:",omitempty"`
-	Loss  *Loss  `json:",omitempty"`
+// failoverMessage is a line that it writes.
+type failoverMessage struct {
+	Activity string `json:",omitempty"`
+	Round    int    `json:",omitempty"`
+	Loss     *Loss  `json:",omitempty"`
 }
 
-// onHosts tells whether nodes need hosts to be lost in these ways.
-func onHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
+// needsHosts tells whether nodes need hosts to be lost in these ways.
+func needsHosts(kinds []string) bool { return slices.Contains(kinds, LossCut) }
 
-// FailoverPart is the process that has the cluster and loses its nodes. It ends with in, and takes everything with it, its directory
+// RunFailoverCluster is the process that has the cluster and loses its nodes. It ends with in, and takes everything with it, its directory
 // too. It is not for people to call.
-func FailoverPart(ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error), discard func(context.Context, string) error) (err error) {
+func RunFailoverCluster(ctx context.Context, in io.Reader, out io.Writer, machines func(dir string, agents int, hosts bool, log io.Writer) (Machines, error), discard func(context.Context, string) error) (err error) {
 	pipe := make(chan os.Signal, 1)
 	// Who listens may be gone: there is a cluster to take away nevertheless. Not ignored, which its processes would inherit.
 	signal.Notify(pipe, syscall.SIGPIPE)
 	var j failoverJob
-	ctx, cancel, _, err := told(ctx, in, &j)
+	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
 		return err
 	}
 	defer cancel()
 	defer func() { err = errors.Join(err, discard(ctx, j.Dir)) }()
 	log := &lockedTail{}
-	m, err := machines(j.Dir, j.Agents, onHosts(j.Kinds), log)
+	m, err := machines(j.Dir, j.Agents, needsHosts(j.Kinds), log)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.Stop(ctx)) }()
 	enc := json.NewEncoder(out)
-	f := &failover{job: &j, machines: m, tell: func(s failoverSaid) error { return enc.Encode(s) }, pods: map[string]*watched{}, nodes: map[string]*musterv1.Node{}}
-	busy, err := busySince()
+	f := &failover{job: &j, machines: m, send: func(s failoverMessage) error { return enc.Encode(s) }, pods: map[string]*watchedPod{}, nodes: map[string]*musterv1.Node{}}
+	busy, err := trackUtilization()
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func FailoverPart(ctx context.Context, in io.Reader, out io.Writer, machines fun
 		return nil //nolint:nilerr // it was told to end: what it has measured is told
 	}
 	why := ""
-	if used, unknown := busy(); unknown == nil && used > tooBusy {
+	if used, unknown := busy(); unknown == nil && used > overloadThreshold {
 		why = fmt.Sprintf("; %.0f%% of the processors' time was used: this machine may be too small, or too busy, for %d agents", 100*used, j.Agents)
 	}
 	return fmt.Errorf("%w%s; the cluster's log ends with\n%s", err, why, log.text())
@@ -117,13 +117,13 @@ func FailoverPart(ctx context.Context, in io.Reader, out io.Writer, machines fun
 // lockedTail is a tail for several writers.
 type lockedTail struct {
 	mu sync.Mutex
-	tail
+	tailBuffer
 }
 
 func (t *lockedTail) Write(b []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.tail.Write(b)
+	return t.tailBuffer.Write(b)
 }
 
 // text is its last lines, so few that the process that hears of an error has room for them.
@@ -133,8 +133,8 @@ func (t *lockedTail) text() string {
 	return string(t.last[max(0, len(t.last)-2048):])
 }
 
-// watched is a pod as watches and its own file tell of it.
-type watched struct {
+// watchedPod is a pod as watches and its own file tell of it.
+type watchedPod struct {
 	name, class, node string
 	epoch             int64
 	ready             bool
@@ -147,33 +147,33 @@ type watched struct {
 type failover struct {
 	job      *failoverJob
 	machines Machines
-	tell     func(failoverSaid) error
+	send     func(failoverMessage) error
 	conn     *grpc.ClientConn
 
 	mu sync.Mutex
 	// pods are by uid.
-	pods  map[string]*watched
+	pods  map[string]*watchedPod
 	nodes map[string]*musterv1.Node
 	// lost is the node that is lost, shown when it was first shown not to be Ready; 0: not yet.
-	lost  string
-	shown time.Duration
+	lost       string
+	detectedAt time.Duration
 	// doubled are the second writers of fenced pods that were told.
 	doubled int
 }
 
-func (f *failover) writers() string { return filepath.Join(f.job.Dir, "writers") }
+func (f *failover) journalDir() string { return filepath.Join(f.job.Dir, "writers") }
 
 func (f *failover) run(ctx context.Context) error {
 	if err := os.Chmod(f.job.Dir, 0o711); err != nil { //nolint:gosec // pods go through it
 		return err
 	}
-	if err := os.Mkdir(f.writers(), 0o777); err != nil { //nolint:gosec // any user's pod may write
+	if err := os.Mkdir(f.journalDir(), 0o777); err != nil { //nolint:gosec // any user's pod may write
 		return err
 	}
-	if err := os.Chmod(f.writers(), 0o777); err != nil { //nolint:gosec // whatever the umask
+	if err := os.Chmod(f.journalDir(), 0o777); err != nil { //nolint:gosec // whatever the umask
 		return err
 	}
-	if err := f.tell(failoverSaid{Doing: fmt.Sprintf("starting %d agents", f.job.Agents)}); err != nil {
+	if err := f.send(failoverMessage{Activity: fmt.Sprintf("starting %d agents", f.job.Agents)}); err != nil {
 		return err
 	}
 	var err error
@@ -193,16 +193,16 @@ func (f *failover) run(ctx context.Context) error {
 }
 
 func (f *failover) measure(ctx context.Context) error {
-	if err := f.tell(failoverSaid{Doing: fmt.Sprintf("starting %d pods", 2*f.job.Pods)}); err != nil {
+	if err := f.send(failoverMessage{Activity: fmt.Sprintf("starting %d pods", 2*f.job.Pods)}); err != nil {
 		return err
 	}
 	for n := 0; n < f.job.Pods; {
 		first := n
-		n = min(n+podsAtOnce, f.job.Pods)
-		if err := f.create(ctx, first, n); err != nil {
+		n = min(n+podBatchSize, f.job.Pods)
+		if err := f.createPods(ctx, first, n); err != nil {
 			return err
 		}
-		if err := f.settle(ctx, n); err != nil {
+		if err := f.waitReady(ctx, n); err != nil {
 			return err
 		}
 	}
@@ -215,7 +215,7 @@ func (f *failover) measure(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("round %d: %w", round, err)
 			}
-			if err := f.tell(failoverSaid{Loss: loss}); err != nil {
+			if err := f.send(failoverMessage{Loss: loss}); err != nil {
 				return err
 			}
 		}
@@ -223,35 +223,35 @@ func (f *failover) measure(ctx context.Context) error {
 	return nil
 }
 
-// pod is what all pods are.
-func (f *failover) pod() spec.PodSpec {
+// podSpec is what all pods are.
+func (f *failover) podSpec() spec.PodSpec {
 	program := f.job.Writer[0] // mounted because it may be below /tmp, and pods have their own /tmp
 	return spec.PodSpec{
 		Containers: []spec.Container{{
-			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.writers()),
-			Mounts: []spec.Mount{{Volume: "writers", Path: f.writers()}, {Volume: "program", Path: program}},
+			Name: "writer", Command: append(slices.Clone(f.job.Writer), f.journalDir()),
+			Mounts: []spec.Mount{{Volume: "writers", Path: f.journalDir()}, {Volume: "program", Path: program}},
 		}},
 		Volumes: []spec.Volume{
-			{Name: "writers", HostPath: f.writers(), HostPathType: "Directory"},
+			{Name: "writers", HostPath: f.journalDir(), HostPathType: "Directory"},
 			{Name: "program", HostPath: program, HostPathType: "File"},
 		},
 		TerminationGrace: time.Second,
 	}
 }
 
-// create makes more pods of each class, from the first on as many as n in all.
-func (f *failover) create(ctx context.Context, first, n int) error {
+// createPods makes more pods of each class, from the first on as many as n in all.
+func (f *failover) createPods(ctx context.Context, first, n int) error {
 	labels := map[string]string{"app": "fast"}
 	_, err := musterv1.NewDeploymentServiceClient(f.conn).UpdateDeployment(ctx, &musterv1.UpdateDeploymentRequest{AllowMissing: true, Deployment: wire.DeploymentToProto(&spec.Deployment{
 		Meta: spec.Meta{Namespace: "default", Name: "fast"},
-		Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.pod()}}, //nolint:gosec // within its bounds
+		Spec: spec.DeploymentSpec{Replicas: int32(n), Selector: spec.Selector{Labels: labels}, Template: spec.PodTemplate{Labels: labels, Spec: f.podSpec()}}, //nolint:gosec // within its bounds
 	})})
 	if err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
 	for i := first; i < n; i++ {
 		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(&spec.Pod{
-			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1)}, Spec: f.pod(),
+			Meta: spec.Meta{Namespace: "default", Name: fmt.Sprintf("fenced-%d", i+1)}, Spec: f.podSpec(),
 		})})
 		if err != nil {
 			return fmt.Errorf("create a pod: %w", err)
@@ -265,7 +265,7 @@ func (f *failover) watchNodes(ctx context.Context) error {
 	for err == nil {
 		var r *musterv1.WatchNodesResponse
 		if r, err = stream.Recv(); err == nil && r.GetNode() != nil {
-			f.nodeIs(r.GetNode(), monotonic())
+			f.updateNode(r.GetNode(), monotonic())
 		}
 	}
 	return watchEnded(ctx, "nodes", err)
@@ -276,7 +276,7 @@ func (f *failover) watchPods(ctx context.Context) error {
 	for err == nil {
 		var r *musterv1.WatchPodsResponse
 		if r, err = stream.Recv(); err == nil && r.GetPod() != nil {
-			f.podIs(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, monotonic())
+			f.updatePod(r.GetPod(), r.GetType() == musterv1.ChangeType_CHANGE_TYPE_DELETED, monotonic())
 		}
 	}
 	return watchEnded(ctx, "pods", err)
@@ -289,17 +289,17 @@ func watchEnded(ctx context.Context, what string, err error) error {
 	return fmt.Errorf("watch the %s: %w", what, err)
 }
 
-func (f *failover) nodeIs(n *musterv1.Node, at time.Duration) {
+func (f *failover) updateNode(n *musterv1.Node, at time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	name := n.GetMeta().GetName()
 	f.nodes[name] = n
-	if name == f.lost && f.shown == 0 && n.GetStatus().GetVerdict() != musterv1.NodeVerdict_NODE_VERDICT_READY {
-		f.shown = at
+	if name == f.lost && f.detectedAt == 0 && n.GetStatus().GetVerdict() != musterv1.NodeVerdict_NODE_VERDICT_READY {
+		f.detectedAt = at
 	}
 }
 
-func (f *failover) podIs(p *musterv1.Pod, deleted bool, at time.Duration) {
+func (f *failover) updatePod(p *musterv1.Pod, deleted bool, at time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	uid := p.GetMeta().GetUid()
@@ -309,7 +309,7 @@ func (f *failover) podIs(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 	w := f.pods[uid]
 	if w == nil {
-		w = &watched{name: p.GetMeta().GetName(), class: ClassFenced, journal: journal{path: filepath.Join(f.writers(), uid)}}
+		w = &watchedPod{name: p.GetMeta().GetName(), class: ClassFenced, journal: journal{path: filepath.Join(f.journalDir(), uid)}}
 		if p.GetFailoverClass() == musterv1.FailoverClass_FAILOVER_CLASS_FAST {
 			w.class = ClassFast
 		}
@@ -326,32 +326,32 @@ func (f *failover) podIs(p *musterv1.Pod, deleted bool, at time.Duration) {
 	}
 }
 
-// until looks again and again whether cond finds nothing amiss any more.
-func (f *failover) until(ctx context.Context, limit time.Duration, what string, cond func() (amiss string, err error)) error {
+// waitFor looks again and again whether cond finds nothing amiss any more.
+func (f *failover) waitFor(ctx context.Context, limit time.Duration, what string, cond func() (pending string, err error)) error {
 	end := time.Now().Add(limit)
 	for {
 		f.mu.Lock()
-		amiss, err := cond()
+		pending, err := cond()
 		f.mu.Unlock()
 		switch {
-		case err != nil || amiss == "":
+		case err != nil || pending == "":
 			return err
 		case time.Now().After(end):
 			why := ""
 			if s, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil && s.GetFrozen() {
 				why = "; failover is frozen: " + s.GetFrozenReason()
 			}
-			return fmt.Errorf("%s: not after %v: %s%s", what, limit, amiss, why)
-		case !sleep(ctx, lookEvery):
+			return fmt.Errorf("%s: not after %v: %s%s", what, limit, pending, why)
+		case !sleep(ctx, pollInterval):
 			return ctx.Err()
 		}
 	}
 }
 
-// settle waits until all nodes, and so many pods of each class, are Ready, and all that was written is read.
-func (f *failover) settle(ctx context.Context, pods int) error {
-	return f.until(ctx, readyLimit, "all nodes and pods are Ready", func() (string, error) {
-		var amiss []string
+// waitReady waits until all nodes, and so many pods of each class, are Ready, and all that was written is read.
+func (f *failover) waitReady(ctx context.Context, pods int) error {
+	return f.waitFor(ctx, readyTimeout, "all nodes and pods are Ready", func() (string, error) {
+		var pending []string
 		if err := f.machines.RestartExited(); err != nil {
 			return "", err
 		}
@@ -360,31 +360,31 @@ func (f *failover) settle(ctx context.Context, pods int) error {
 			if n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY {
 				ready++
 			} else {
-				amiss = append(amiss, "node "+name)
+				pending = append(pending, "node "+name)
 			}
 		}
 		if ready < f.job.Agents {
-			amiss = append(amiss, fmt.Sprintf("%d of %d nodes are", ready, f.job.Agents))
+			pending = append(pending, fmt.Sprintf("%d of %d nodes are", ready, f.job.Agents))
 		}
 		if len(f.pods) != 2*pods {
-			amiss = append(amiss, fmt.Sprintf("there are %d pods", len(f.pods)))
+			pending = append(pending, fmt.Sprintf("there are %d pods", len(f.pods)))
 		}
 		for _, p := range f.pods {
-			if len(amiss) == 0 { // their files come last, for there may be many
+			if len(pending) == 0 { // their files come last, for there may be many
 				if err := p.journal.read(); err != nil {
 					return "", err
 				}
 			}
-			if !p.ready || len(p.journal.past) == 0 {
-				amiss = append(amiss, "pod "+p.name)
+			if !p.ready || len(p.journal.seen) == 0 {
+				pending = append(pending, "pod "+p.name)
 			}
 		}
-		return strings.Join(amiss, ", "), nil
+		return strings.Join(pending, ", "), nil
 	})
 }
 
-// victim is a node that has pods of both classes, or else of one.
-func (f *failover) victim(r *rand.Rand) string {
+// pickVictim is a node that has pods of both classes, or else of one.
+func (f *failover) pickVictim(r *rand.Rand) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	classes := map[string]map[string]bool{}
@@ -407,19 +407,19 @@ func (f *failover) victim(r *rand.Rand) string {
 	return nodes[r.IntN(len(nodes))]
 }
 
-// writeOften has the pods of a node write often, whoever runs them, until seldom is called.
-func (f *failover) writeOften(node string) (seldom func(), err error) {
+// fastWriteInterval has the pods of a node write often, whoever runs them, until seldom is called.
+func (f *failover) speedUpWrites(node string) (restore func(), err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var told []string
+	var files []string
 	for _, p := range f.pods {
 		if p.node == node {
-			told = append(told, p.journal.path+oftenSuffix)
-			err = errors.Join(err, os.WriteFile(told[len(told)-1], nil, 0o644)) //nolint:gosec // any user's pod may look for it
+			files = append(files, p.journal.path+fastSuffix)
+			err = errors.Join(err, os.WriteFile(files[len(files)-1], nil, 0o644)) //nolint:gosec // any user's pod may look for it
 		}
 	}
 	return func() {
-		for _, file := range told {
+		for _, file := range files {
 			os.Remove(file) // the directory goes with the test
 		}
 	}, err
@@ -427,17 +427,17 @@ func (f *failover) writeOften(node string) (seldom func(), err error) {
 
 // round loses a node, follows its pods, and has it back.
 func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) (*Loss, error) {
-	node := f.victim(r)
+	node := f.pickVictim(r)
 	// Renewals come once a second: a loss is at any moment between them.
 	if !sleep(ctx, time.Duration(r.Int64N(int64(time.Second)))) {
 		return nil, ctx.Err()
 	}
-	if err := f.tell(failoverSaid{Doing: kind + " " + node, Round: n}); err != nil {
+	if err := f.send(failoverMessage{Activity: kind + " " + node, Round: n}); err != nil {
 		return nil, err
 	}
 	var begun time.Duration
 	type moving struct {
-		*watched
+		*watchedPod
 		was     int64
 		doubled int
 		started time.Duration
@@ -449,10 +449,10 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		for _, p := range f.pods {
 			if p.node == node {
 				p.journal.began = nil
-				moves = append(moves, &moving{watched: p, was: p.epoch, doubled: len(p.journal.double)})
+				moves = append(moves, &moving{watchedPod: p, was: p.epoch, doubled: len(p.journal.overlapping)})
 			}
 		}
-		f.lost, f.shown, begun = node, 0, monotonic()
+		f.lost, f.detectedAt, begun = node, 0, monotonic()
 	}
 	lose, back := f.machines.Kill, f.machines.Boot
 	switch kind {
@@ -461,20 +461,20 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	case LossCut:
 		lose, back = f.machines.Cut, f.machines.Heal
 	}
-	seldom, err := f.writeOften(node)
-	defer seldom()
+	restore, err := f.speedUpWrites(node)
+	defer restore()
 	if err != nil {
 		return nil, err
 	}
-	busy, err := busySince()
+	busy, err := trackUtilization()
 	if err != nil {
 		return nil, err
 	}
 	if err := lose(ctx, node, first); err != nil {
 		return nil, fmt.Errorf("%s %s: %w", kind, node, err)
 	}
-	err = f.until(ctx, moveLimit, "the pods of "+node+" run elsewhere", func() (string, error) {
-		var amiss []string
+	err = f.waitFor(ctx, moveTimeout, "the pods of "+node+" run elsewhere", func() (string, error) {
+		var pending []string
 		for _, m := range moves {
 			if err := m.journal.read(); err != nil {
 				return "", err
@@ -486,13 +486,13 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 			}
 			m.journal.began = nil
 			if m.epoch == m.was || m.started == 0 || !m.ready {
-				amiss = append(amiss, m.name)
+				pending = append(pending, m.name)
 			}
 		}
-		if f.shown == 0 {
-			amiss = append(amiss, node+" is shown Ready")
+		if f.detectedAt == 0 {
+			pending = append(pending, node+" is shown Ready")
 		}
-		return strings.Join(amiss, ", "), nil
+		return strings.Join(pending, ", "), nil
 	})
 	if err != nil {
 		return nil, err
@@ -503,7 +503,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		return nil, err
 	}
 	f.mu.Lock()
-	loss.Shown = since(f.shown)
+	loss.Detected = since(f.detectedAt)
 	f.lost = ""
 	for _, m := range moves {
 		loss.Moves = append(loss.Moves, Move{Pod: m.name, Class: m.class, To: m.node, Bound: since(m.bound), Started: since(m.started), Ready: since(m.readyAt)})
@@ -512,11 +512,11 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	if err := back(node); err != nil {
 		return nil, fmt.Errorf("have %s back: %w", node, err)
 	}
-	if err := f.settle(ctx, f.job.Pods); err != nil {
+	if err := f.waitReady(ctx, f.job.Pods); err != nil {
 		return nil, err
 	}
 	// An old instance that was woken has its time to write.
-	if !sleep(ctx, wokenFor) {
+	if !sleep(ctx, staleWriteWindow) {
 		return nil, ctx.Err()
 	}
 	f.mu.Lock()
@@ -527,12 +527,12 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 			return nil, err
 		}
 		if p.class == ClassFenced {
-			double += len(p.journal.double)
+			double += len(p.journal.overlapping)
 		}
 	}
 	loss.Doubled, f.doubled = double-f.doubled, double
 	for i, m := range moves {
-		loss.Moves[i].Doubled = len(m.journal.double) > m.doubled
+		loss.Moves[i].Doubled = len(m.journal.overlapping) > m.doubled
 	}
 	slices.SortFunc(loss.Moves, func(a, b Move) int { return cmp.Compare(a.Pod, b.Pod) })
 	return loss, nil

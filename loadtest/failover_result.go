@@ -19,8 +19,8 @@ const (
 	ClassFenced = "fenced"
 )
 
-// tooBusy is from which part of the processors' time on figures are those of the machine, not of muster.
-const tooBusy = 0.9
+// overloadThreshold is from which part of the processors' time on figures are those of the machine, not of muster.
+const overloadThreshold = 0.9
 
 // FailoverResult is what a test has measured: one JSON object, with the same keys always.
 type FailoverResult struct {
@@ -52,12 +52,12 @@ type FailoverFigure struct {
 	Kind  string `json:"kind"`
 	Class string `json:"class"`
 	Moves int    `json:"moves"`
-	// Shown is until the node was shown not to be Ready, Bound until the new binding was, Started until the new instance's own
+	// Detected is until the node was shown not to be Ready, Bound until the new binding was, Started until the new instance's own
 	// first write, Ready until it was shown to be Ready.
-	Shown   Quantiles `json:"shown"`
-	Bound   Quantiles `json:"bound"`
-	Started Quantiles `json:"started"`
-	Ready   Quantiles `json:"ready"`
+	Detected Quantiles `json:"shown"`
+	Bound    Quantiles `json:"bound"`
+	Started  Quantiles `json:"started"`
+	Ready    Quantiles `json:"ready"`
 }
 
 // Quantiles are of ms; null where nothing was measured.
@@ -71,8 +71,8 @@ type Quantiles struct {
 type Loss struct {
 	Kind string `json:"kind"`
 	Node string `json:"node"`
-	// Shown is in ms from the loss on.
-	Shown float64 `json:"shown_ms"`
+	// Detected is in ms from the loss on.
+	Detected float64 `json:"shown_ms"`
 	// Doubled are single-instance pods, whether they moved or not, that two instances of were seen to write at a time.
 	Doubled int `json:"doubled_writers"`
 	// Busy is the part of the processors' time that was used, by anybody, until the pods ran elsewhere: 0 to 1.
@@ -92,8 +92,8 @@ type Move struct {
 	Doubled bool `json:"doubled"`
 }
 
-// ranks takes the nearest rank, so that each is a value that was measured.
-func ranks(values []float64) Quantiles {
+// nearestRanks takes the nearest rank, so that each is a value that was measured.
+func nearestRanks(values []float64) Quantiles {
 	if len(values) == 0 {
 		return Quantiles{}
 	}
@@ -105,8 +105,8 @@ func ranks(values []float64) Quantiles {
 	return Quantiles{at(0.5), at(0.95), at(1)}
 }
 
-// account works the figures out of the losses.
-func (r *FailoverResult) account(kinds []string) {
+// summarize works the figures out of the losses.
+func (r *FailoverResult) summarize(kinds []string) {
 	for _, l := range r.Losses {
 		r.Doubled += l.Doubled
 	}
@@ -129,10 +129,10 @@ func (r *FailoverResult) account(kinds []string) {
 					}
 				}
 				if any {
-					shown = append(shown, l.Shown)
+					shown = append(shown, l.Detected)
 				}
 			}
-			r.Figures = append(r.Figures, FailoverFigure{kind, class, len(ready), ranks(shown), ranks(bound), ranks(started), ranks(ready)})
+			r.Figures = append(r.Figures, FailoverFigure{kind, class, len(ready), nearestRanks(shown), nearestRanks(bound), nearestRanks(started), nearestRanks(ready)})
 		}
 	}
 }
@@ -148,13 +148,13 @@ func (q Quantiles) text() string {
 func (r *FailoverResult) Table() [][]string {
 	rows := [][]string{{"LOSS", "CLASS", "MOVES", "SHOWN P50 P95 MAX", "BOUND P50 P95 MAX", "STARTED P50 P95 MAX", "READY P50 P95 MAX"}}
 	for _, f := range r.Figures {
-		rows = append(rows, []string{f.Kind, f.Class, strconv.Itoa(f.Moves), f.Shown.text(), f.Bound.text(), f.Started.text(), f.Ready.text()})
+		rows = append(rows, []string{f.Kind, f.Class, strconv.Itoa(f.Moves), f.Detected.text(), f.Bound.text(), f.Started.text(), f.Ready.text()})
 	}
 	return rows
 }
 
-// About are lines below the table.
-func (r *FailoverResult) About() string {
+// Notes are lines below the table.
+func (r *FailoverResult) Notes() string {
 	var b strings.Builder
 	where := "on loopback"
 	if r.Hosts {
@@ -164,30 +164,30 @@ func (r *FailoverResult) About() string {
 	fmt.Fprintf(&b, "writers doubled: %d of single-instance pods (must be 0); fast pods that ran twice for a moment, as they may: %d\n", r.Doubled, r.Overlapped)
 	busy := 0
 	for _, l := range r.Losses {
-		if l.Busy > tooBusy {
+		if l.Busy > overloadThreshold {
 			busy++
 		}
 	}
 	if busy > 0 {
 		fmt.Fprintf(&b, "this machine was too busy: in %d of %d rounds more than %.0f%% of its processors' time was used while pods moved, and muster waited\n"+
-			"for processors; see it with fewer agents\n", busy, len(r.Losses), 100*tooBusy)
+			"for processors; see it with fewer agents\n", busy, len(r.Losses), 100*overloadThreshold)
 	}
 	if r.Interrupted {
 		fmt.Fprintln(&b, "ended early")
 	}
-	for _, row := range about(&r.Machine, r.Version) {
+	for _, row := range machineRows(&r.Machine, r.Version) {
 		fmt.Fprintf(&b, "%s: %s\n", row[0], row[1])
 	}
 	return b.String()
 }
 
-// FailoverReport writes a result of failover as Report writes another's.
-func FailoverReport(w io.Writer, r *FailoverResult) error {
+// ReportFailover writes a result of failover as Report writes another's.
+func ReportFailover(w io.Writer, r *FailoverResult) error {
 	longest := 1.0
 	for _, l := range r.Losses {
 		for _, m := range l.Moves {
 			longest = max(longest, m.Started, m.Ready)
 		}
 	}
-	return writePage(w, "failover.html", map[string]any{"Result": r, "Table": r.Table(), "About": r.About(), "Longest": longest})
+	return writePage(w, "failover.html", map[string]any{"Result": r, "Table": r.Table(), "Notes": r.Notes(), "Longest": longest})
 }

@@ -16,30 +16,30 @@ import (
 func TestWritersThatTakeTurnsAreNotDoubledAndThoseThatInterleaveAre(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
-		lines []written
+		lines []journalEntry
 		// began are instances, double how many wrote beside another.
 		began  []uint64
 		double int
 	}{
 		{"nobody", nil, nil, 0},
-		{"one", []written{{1, 7, 0}, {1, 7, 1}}, []uint64{7}, 0},
-		{"one after the other", []written{{1, 7, 0}, {2, 8, 1}, {2, 8, 2}}, []uint64{7, 8}, 0},
-		{"restarted in its place", []written{{1, 7, 0}, {1, 8, 1}}, []uint64{7, 8}, 0},
-		{"the old one writes again", []written{{1, 7, 0}, {2, 8, 1}, {1, 7, 2}, {2, 8, 3}, {1, 7, 4}}, []uint64{7, 8}, 1},
-		{"two of one epoch", []written{{1, 7, 0}, {1, 8, 1}, {1, 7, 2}}, []uint64{7, 8}, 1},
-		{"an older epoch begins", []written{{2, 7, 0}, {1, 8, 1}}, []uint64{7, 8}, 1},
-		{"two old ones write again", []written{{1, 7, 0}, {2, 8, 1}, {3, 9, 2}, {1, 7, 3}, {2, 8, 4}}, []uint64{7, 8, 9}, 2},
+		{"one", []journalEntry{{1, 7, 0}, {1, 7, 1}}, []uint64{7}, 0},
+		{"one after the other", []journalEntry{{1, 7, 0}, {2, 8, 1}, {2, 8, 2}}, []uint64{7, 8}, 0},
+		{"restarted in its place", []journalEntry{{1, 7, 0}, {1, 8, 1}}, []uint64{7, 8}, 0},
+		{"the old one writes again", []journalEntry{{1, 7, 0}, {2, 8, 1}, {1, 7, 2}, {2, 8, 3}, {1, 7, 4}}, []uint64{7, 8}, 1},
+		{"two of one epoch", []journalEntry{{1, 7, 0}, {1, 8, 1}, {1, 7, 2}}, []uint64{7, 8}, 1},
+		{"an older epoch begins", []journalEntry{{2, 7, 0}, {1, 8, 1}}, []uint64{7, 8}, 1},
+		{"two old ones write again", []journalEntry{{1, 7, 0}, {2, 8, 1}, {3, 9, 2}, {1, 7, 3}, {2, 8, 4}}, []uint64{7, 8, 9}, 2},
 	} {
-		var w writers
+		var w overlapDetector
 		var began []uint64
 		for _, l := range tc.lines {
-			w.wrote(l)
+			w.add(l)
 		}
 		for _, b := range w.began {
 			began = append(began, b.instance)
 		}
-		if !slices.Equal(began, tc.began) || len(w.double) != tc.double {
-			t.Errorf("%s: began %v, %d doubled, want %v and %d", tc.name, began, len(w.double), tc.began, tc.double)
+		if !slices.Equal(began, tc.began) || len(w.overlapping) != tc.double {
+			t.Errorf("%s: began %v, %d doubled, want %v and %d", tc.name, began, len(w.overlapping), tc.began, tc.double)
 		}
 	}
 }
@@ -65,8 +65,8 @@ func TestAJournalTakesWholeLinesOnceAndRefusesOthers(t *testing.T) {
 		text  string
 		began int
 	}{{"1 7 10\n1 7", 1}, {" 20\n", 1}, {"2 8 30\n", 2}, {strings.Repeat("2 8 40\n", 20000), 2}} {
-		if err := write(step.text); err != nil || len(j.began) != step.began || len(j.double) != 0 {
-			t.Errorf("%.20q: %v, began %v, doubled %v", step.text, err, j.began, j.double)
+		if err := write(step.text); err != nil || len(j.began) != step.began || len(j.overlapping) != 0 {
+			t.Errorf("%.20q: %v, began %v, doubled %v", step.text, err, j.began, j.overlapping)
 		}
 	}
 	if err := write("junk\n"); err == nil {
@@ -85,7 +85,7 @@ func TestAPodWritesOftenWhileItIsToldTo(t *testing.T) {
 	j := journal{path: filepath.Join(t.TempDir(), "pod")}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- Write(ctx, filepath.Dir(j.path), "pod", "1") }()
+	go func() { done <- RunWriter(ctx, filepath.Dir(j.path), "pod", "1") }()
 	// pause is between the next two lines.
 	pause := func() time.Duration {
 		for from := j.last.at; ; time.Sleep(time.Millisecond) {
@@ -98,13 +98,13 @@ func TestAPodWritesOftenWhileItIsToldTo(t *testing.T) {
 			from = j.last.at
 		}
 	}
-	if got := pause(); got < writeSeldom {
-		t.Errorf("it writes after %v, want %v at least", got, writeSeldom)
+	if got := pause(); got < slowWriteInterval {
+		t.Errorf("it writes after %v, want %v at least", got, slowWriteInterval)
 	}
-	if err := os.WriteFile(j.path+oftenSuffix, nil, 0o600); err != nil {
+	if err := os.WriteFile(j.path+fastSuffix, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for limit := time.Now().Add(10 * time.Second); pause() >= writeSeldom; {
+	for limit := time.Now().Add(10 * time.Second); pause() >= slowWriteInterval; {
 		if time.Now().After(limit) {
 			t.Fatal("it does not write more often")
 		}
@@ -118,7 +118,7 @@ func TestAPodWritesOftenWhileItIsToldTo(t *testing.T) {
 func TestNodesAreLostInEveryWayThatThisUserCanMake(t *testing.T) {
 	cfg := FailoverConfig{Agents: 3, Rounds: 1}
 	all, err := cfg, hosts.Possible()
-	if problem := all.check(); problem != nil || onHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
+	if problem := all.check(); problem != nil || needsHosts(all.Kinds) != (err == nil) || !slices.Contains(all.Kinds, LossHang) {
 		t.Errorf("%v, kinds %v, where hosts are: %v", problem, all.Kinds, err)
 	}
 	cfg.Kinds = []string{LossCut}
@@ -129,25 +129,25 @@ func TestNodesAreLostInEveryWayThatThisUserCanMake(t *testing.T) {
 
 func TestATestOnABusyMachineSaysSo(t *testing.T) {
 	r := FailoverResult{Losses: []Loss{{Busy: 0.5}, {Busy: 0.95}}}
-	if got := r.About(); !strings.Contains(got, "in 1 of 2 rounds") {
+	if got := r.Notes(); !strings.Contains(got, "in 1 of 2 rounds") {
 		t.Errorf("it says %s", got)
 	}
 	r.Losses = r.Losses[:1]
-	if got := r.About(); strings.Contains(got, "busy") {
+	if got := r.Notes(); strings.Contains(got, "busy") {
 		t.Errorf("it says %s", got)
 	}
 }
 
 func TestFiguresAreOfTheMovesOfTheirKindAndClassOnly(t *testing.T) {
 	r := &FailoverResult{Losses: []Loss{
-		{Kind: LossKill, Shown: 100, Moves: []Move{
+		{Kind: LossKill, Detected: 100, Moves: []Move{
 			{Class: ClassFast, Bound: 1, Started: 2, Ready: 3, Doubled: true}, {Class: ClassFast, Bound: 5, Started: 6, Ready: 7},
 			{Class: ClassFenced, Bound: 50, Started: 60, Ready: 70},
 		}},
-		{Kind: LossKill, Shown: 200, Doubled: 1, Moves: []Move{{Class: ClassFast, Bound: 9, Started: 10, Ready: 11}}},
-		{Kind: LossHang, Shown: 300, Moves: []Move{{Class: ClassFenced, Bound: 400, Started: 500, Ready: 600}}},
+		{Kind: LossKill, Detected: 200, Doubled: 1, Moves: []Move{{Class: ClassFast, Bound: 9, Started: 10, Ready: 11}}},
+		{Kind: LossHang, Detected: 300, Moves: []Move{{Class: ClassFenced, Bound: 400, Started: 500, Ready: 600}}},
 	}}
-	r.account([]string{LossKill, LossHang})
+	r.summarize([]string{LossKill, LossHang})
 	type row struct {
 		kind, class     string
 		moves           int
@@ -161,7 +161,7 @@ func TestFiguresAreOfTheMovesOfTheirKindAndClassOnly(t *testing.T) {
 		return *v
 	}
 	for _, f := range r.Figures {
-		got = append(got, row{f.Kind, f.Class, f.Moves, value(f.Shown.Max), value(f.Bound.P50), value(f.Ready.Max)})
+		got = append(got, row{f.Kind, f.Class, f.Moves, value(f.Detected.Max), value(f.Bound.P50), value(f.Ready.Max)})
 	}
 	want := []row{
 		{LossKill, ClassFast, 3, 200, 5, 11}, {LossKill, ClassFenced, 1, 100, 50, 70}, {LossHang, ClassFast, 0, -1, -1, -1}, {LossHang, ClassFenced, 1, 300, 400, 600},
@@ -170,7 +170,7 @@ func TestFiguresAreOfTheMovesOfTheirKindAndClassOnly(t *testing.T) {
 		t.Errorf("got %v, doubled %d, overlapped %d, want %v, 1 and 1", got, r.Doubled, r.Overlapped, want)
 	}
 	var page strings.Builder
-	if err := FailoverReport(&page, r); err != nil || !strings.Contains(page.String(), "two writers") {
+	if err := ReportFailover(&page, r); err != nil || !strings.Contains(page.String(), "two writers") {
 		t.Errorf("%v in\n%s", err, page.String())
 	}
 }
@@ -181,7 +181,7 @@ func TestRanksAreValuesThatWereMeasured(t *testing.T) {
 		values = append(values, v)
 	}
 	for n, want := range map[int][3]float64{1: {20, 20, 20}, 2: {19, 20, 20}, 20: {10, 19, 20}} {
-		q := ranks(values[:n])
+		q := nearestRanks(values[:n])
 		if *q.P50 != want[0] || *q.P95 != want[1] || *q.Max != want[2] {
 			t.Errorf("of %v: %v %v %v, want %v", values[:n], *q.P50, *q.P95, *q.Max, want)
 		}

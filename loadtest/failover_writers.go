@@ -16,14 +16,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pod of a test of failover writes every writeSeldom, and every writeOften from when its node is about to be lost until all is well
+// A pod of a test of failover writes every slowWriteInterval, and every fastWriteInterval from when its node is about to be lost until all is well
 // again: an instance that lives on for less than that beside the next one may go unseen. Many that write often would take the
 // processors from what is measured.
 const (
-	writeSeldom = 200 * time.Millisecond
-	writeOften  = 20 * time.Millisecond
-	// oftenSuffix ends the name of the file that tells a pod to write often, beside its own.
-	oftenSuffix = ".often"
+	slowWriteInterval = 200 * time.Millisecond
+	fastWriteInterval = 20 * time.Millisecond
+	// fastSuffix ends the name of the file that tells a pod to write often, beside its own.
+	fastSuffix = ".often"
 )
 
 // monotonic is the clock that all processes of this machine share.
@@ -33,9 +33,9 @@ func monotonic() time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// Write is what a pod of a test of failover does until ctx ends: it appends a line to the file of its uid in dir again and again,
+// RunWriter is what a pod of a test of failover does until ctx ends: it appends a line to the file of its uid in dir again and again,
 // with its epoch, the instance, and the time. It is not for people to call.
-func Write(ctx context.Context, dir, uid, epoch string) error {
+func RunWriter(ctx context.Context, dir, uid, epoch string) error {
 	if filepath.Base(uid) != uid || uid == "." {
 		return fmt.Errorf("uid %q: this is no pod of a load test", uid)
 	}
@@ -53,9 +53,9 @@ func Write(ctx context.Context, dir, uid, epoch string) error {
 		if _, err := fmt.Fprintf(f, "%d %d %d\n", n, instance, monotonic()); err != nil {
 			return err
 		}
-		every := writeSeldom
-		if _, err := os.Stat(f.Name() + oftenSuffix); err == nil {
-			every = writeOften
+		every := slowWriteInterval
+		if _, err := os.Stat(f.Name() + fastSuffix); err == nil {
+			every = fastWriteInterval
 		}
 		if !sleep(ctx, every) {
 			return nil
@@ -63,14 +63,14 @@ func Write(ctx context.Context, dir, uid, epoch string) error {
 	}
 }
 
-// written is a line.
-type written struct {
+// journalEntry is a line.
+type journalEntry struct {
 	epoch    int64
 	instance uint64
 	at       time.Duration
 }
 
-func parseWritten(line []byte) (w written, err error) {
+func parseWritten(line []byte) (w journalEntry, err error) {
 	fields := bytes.Fields(line)
 	if len(fields) != 3 {
 		return w, fmt.Errorf("line %q: want an epoch, an instance and a time", line)
@@ -86,30 +86,30 @@ func parseWritten(line []byte) (w written, err error) {
 	return w, err
 }
 
-// writers tells from the lines of one pod's instances whether ever two of them were there at a time.
-type writers struct {
-	last   written
-	past   map[uint64]bool
-	double map[uint64]bool
+// overlapDetector tells from the lines of one pod's instances whether ever two of them were there at a time.
+type overlapDetector struct {
+	last        journalEntry
+	seen        map[uint64]bool
+	overlapping map[uint64]bool
 	// began is the first line of each instance that was not told yet.
-	began []written
+	began []journalEntry
 }
 
-// wrote takes the next line. An instance that writes after another one has begun, or with an older epoch, was a second writer.
-func (w *writers) wrote(l written) {
-	if w.past == nil {
-		w.past, w.double = map[uint64]bool{}, map[uint64]bool{}
+// add takes the next line. An instance that writes after another one has begun, or with an older epoch, was a second writer.
+func (w *overlapDetector) add(l journalEntry) {
+	if w.seen == nil {
+		w.seen, w.overlapping = map[uint64]bool{}, map[uint64]bool{}
 	}
-	if l.instance != w.last.instance && !w.past[l.instance] {
+	if l.instance != w.last.instance && !w.seen[l.instance] {
 		w.began = append(w.began, l)
 	} else if l.instance != w.last.instance {
-		w.double[l.instance] = true
+		w.overlapping[l.instance] = true
 	}
 	if l.epoch < w.last.epoch {
-		w.double[l.instance] = true
+		w.overlapping[l.instance] = true
 	}
-	w.past[l.instance] = true
-	if l.epoch >= w.last.epoch && !w.double[l.instance] {
+	w.seen[l.instance] = true
+	if l.epoch >= w.last.epoch && !w.overlapping[l.instance] {
 		w.last = l
 	}
 }
@@ -118,7 +118,7 @@ func (w *writers) wrote(l written) {
 type journal struct {
 	path   string
 	offset int64
-	writers
+	overlapDetector
 }
 
 // read takes what has been written since the last time. A line that is not whole yet waits.
@@ -140,7 +140,7 @@ func (j *journal) read() error {
 			if err != nil {
 				return fmt.Errorf("read %s: %w", j.path, err)
 			}
-			j.wrote(w)
+			j.add(w)
 		}
 		j.offset += int64(end)
 		if errors.Is(err, io.EOF) {

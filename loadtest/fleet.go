@@ -37,9 +37,9 @@ import (
 type fleetJob struct {
 	// Config is an admin's client config; Coordinator the coordinator's process. Given is a coordinator that is not the test's own, which
 	// the agents leave as they found it.
-	Config      string
-	Coordinator int
-	Given       *clientconfig.Context
+	Config         string
+	CoordinatorPID int
+	External       *clientconfig.Context
 	// Agents have Pods pods each, and those Probes probes, 1 to 3.
 	Agents, Pods, Probes     int
 	Period, Warmup, Duration time.Duration
@@ -53,26 +53,26 @@ type fleetJob struct {
 	Churn, Restart bool
 }
 
-// fleetTold is what it is told besides, after a kill: the coordinator's new process, once it serves, and that a watcher has seen every
+// fleetUpdate is what it is told besides, after a kill: the coordinator's new process, once it serves, and that a watcher has seen every
 // verdict right again.
-type fleetTold struct {
-	Coordinator int  `json:",omitempty"`
-	Seen        bool `json:",omitempty"`
+type fleetUpdate struct {
+	CoordinatorPID int  `json:",omitempty"`
+	Recovered      bool `json:",omitempty"`
 }
 
-// fleetSaid is a line that it writes: one of these.
-type fleetSaid struct {
-	// Doing says what goes on before anything is measured.
-	Doing string `json:",omitempty"`
-	// Met is said of a given coordinator, Refused instead of that when there can be no test with it.
-	Met     *Given        `json:",omitempty"`
-	Refused string        `json:",omitempty"`
-	Sample  *IngestSample `json:",omitempty"`
-	Run     *ingestRun    `json:",omitempty"`
+// fleetMessage is a line that it writes: one of these.
+type fleetMessage struct {
+	// Activity says what goes on before anything is measured.
+	Activity string `json:",omitempty"`
+	// External is said of a given coordinator, Refused instead of that when there can be no test with it.
+	External *ExternalCoordinator `json:",omitempty"`
+	Refused  string               `json:",omitempty"`
+	Sample   *IngestSample        `json:",omitempty"`
+	Run      *ingestRun           `json:",omitempty"`
 	// Churned is what came of it, Kill asks for the coordinator's end by force and its restart, and Restarted is what came of that.
-	Churned   *churned   `json:",omitempty"`
-	Kill      bool       `json:",omitempty"`
-	Restarted *restarted `json:",omitempty"`
+	Churned   *churnStats   `json:",omitempty"`
+	Kill      bool          `json:",omitempty"`
+	Restarted *restartStats `json:",omitempty"`
 }
 
 // IngestSample is how a coordinator does, told once a second.
@@ -94,9 +94,9 @@ type IngestSample struct {
 
 // ingestRun is what one run has measured. CPU, RSS and Anon are negative where they are unknown.
 type ingestRun struct {
-	Seconds        float64
-	Offered, Taken int64
-	CPU            time.Duration
+	Seconds           float64
+	Offered, Ingested int64
+	CPU               time.Duration
 	// CPUSeconds is how long CPU was measured.
 	CPUSeconds float64
 	RSS, Anon  int64
@@ -111,12 +111,12 @@ type coordinatorJob struct {
 	LeaseTTL    time.Duration
 }
 
-// CoordinatorPart is the process that takes results in: a coordinator in a directory of its own, which the first line of in names,
+// RunCoordinator is the process that takes results in: a coordinator in a directory of its own, which the first line of in names,
 // and which goes with it; heap is its Config.Heap. It writes a line once it serves, and ends with in. It is not for people to call.
-func CoordinatorPart(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
+func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coordinator.Heap) error {
 	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: there is a directory to take away nevertheless
 	var j coordinatorJob
-	ctx, cancel, _, err := told(ctx, in, &j)
+	ctx, cancel, _, err := readJob(ctx, in, &j)
 	if err != nil {
 		return err
 	}
@@ -143,9 +143,9 @@ func CoordinatorPart(ctx context.Context, in io.Reader, out io.Writer, heap coor
 	return errors.Join(g.Wait(), os.RemoveAll(dir))
 }
 
-// told reads what a part is told, one line of JSON, and returns a context that ends with in, and what else is said: one line is
+// readJob reads what a part is told, one line of JSON, and returns a context that ends with in, and what else is said: one line is
 // kept until somebody reads it, and those that come meanwhile are dropped.
-func told(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
+func readJob(ctx context.Context, in io.Reader, into any) (context.Context, context.CancelFunc, <-chan []byte, error) {
 	lines := bufio.NewReaderSize(in, 1<<16)
 	line, err := lines.ReadBytes('\n')
 	if err == nil {
@@ -172,51 +172,51 @@ func told(ctx context.Context, in io.Reader, into any) (context.Context, context
 	return ctx, cancel, more, nil
 }
 
-// agentsGC lets the heap of all simulated agents grow to five times of what is alive: they share the processors with the coordinator,
+// agentsGCPercent lets the heap of all simulated agents grow to five times of what is alive: they share the processors with the coordinator,
 // and real agents collect their garbage elsewhere.
-const agentsGC = 400
+const agentsGCPercent = 400
 
-// holdGarbage has none collected until release is called, unless it fills a third of the machine: collecting that of 5,000 agents makes their
+// pauseGC has none collected until release is called, unless it fills a third of the machine: collecting that of 5,000 agents makes their
 // renewals late by a second, and a steady fleet would write that nodes are unreachable.
-func holdGarbage() (release func()) {
+func pauseGC() (release func()) {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	was := debug.SetMemoryLimit(max(int64(m.Sys)*2, thisMachine().MemoryBytes/3)) //nolint:gosec // no machine has that much
 	debug.SetGCPercent(-1)
 	return func() {
-		debug.SetGCPercent(agentsGC)
+		debug.SetGCPercent(agentsGCPercent)
 		debug.SetMemoryLimit(was)
 	}
 }
 
-// Fleet is the process of the simulated agents. It is not for people to call.
-func Fleet(ctx context.Context, in io.Reader, out io.Writer) error {
+// RunAgents is the process of the simulated agents. It is not for people to call.
+func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // who listens may be gone: a given coordinator is left as it was nevertheless
 	var j fleetJob
-	ctx, cancel, more, err := told(ctx, in, &j)
+	ctx, cancel, more, err := readJob(ctx, in, &j)
 	if err != nil {
 		return err
 	}
 	defer cancel()
-	debug.SetGCPercent(agentsGC)
+	debug.SetGCPercent(agentsGCPercent)
 	enc := json.NewEncoder(out)
-	f := &fleet{job: &j, label: rand.Text(), more: more, tell: func(s fleetSaid) error { return enc.Encode(s) }}
+	f := &fleet{job: &j, label: rand.Text(), updates: more, send: func(s fleetMessage) error { return enc.Encode(s) }}
 	err = f.run(ctx)
 	if ctx.Err() != nil { // it was told to end: what it has measured is told
 		err = nil
 	}
 	switch {
-	case f.met:
-		err = errors.Join(err, f.clean(ctx))
-	case j.Given != nil && err != nil:
-		err = f.tell(fleetSaid{Refused: err.Error()})
+	case f.needsCleanup:
+		err = errors.Join(err, f.cleanUp(ctx))
+	case j.External != nil && err != nil:
+		err = f.send(fleetMessage{Refused: err.Error()})
 	}
-	f.end()
+	f.close()
 	return err
 }
 
-// end ends the agents' sessions.
-func (f *fleet) end() {
+// close ends the agents' sessions.
+func (f *fleet) close() {
 	all := slices.Concat(f.agents, f.lost)
 	for _, a := range all {
 		if a.stop != nil {
@@ -224,7 +224,7 @@ func (f *fleet) end() {
 		}
 	}
 	for _, a := range all {
-		a.end()
+		a.close()
 	}
 	if f.conn != nil {
 		f.conn.Close()
@@ -234,29 +234,29 @@ func (f *fleet) end() {
 // fleet is a coordinator's simulated agents.
 type fleet struct {
 	job     *fleetJob
-	more    <-chan []byte
+	updates <-chan []byte
 	watcher *watcher
 	unwatch context.CancelFunc
 	// changing are the probes whose verdicts change, by agent; they have no results.
-	changing map[*simulated]spec.ProbeID
-	order    []*simulated
-	quiet    atomic.Bool
-	tell     func(fleetSaid) error
-	conn     *grpc.ClientConn
-	target   clientconfig.Context
-	agents   []*simulated
+	changing       map[*simulatedAgent]spec.ProbeID
+	order          []*simulatedAgent
+	changesStopped atomic.Bool
+	send           func(fleetMessage) error
+	conn           *grpc.ClientConn
+	target         clientconfig.Context
+	agents         []*simulatedAgent
 	// lost are those that were.
-	lost []*simulated
+	lost []*simulatedAgent
 	// label is what simulatedLabel is on the nodes and pods: another one in each test.
 	label string
 	// tokens are those that the test has made.
 	tokens []string
 	// metrics are a given coordinator's; nil: unknown. met is whether what it has with the test's names is the test's.
-	metrics *scraped
-	met     bool
-	offered atomic.Int64
-	// foreign is how many results a second a given coordinator has of agents that are not the test's.
-	foreign float64
+	metrics      *metricsClient
+	needsCleanup bool
+	offered      atomic.Int64
+	// backgroundRate is how many results a second a given coordinator has of agents that are not the test's.
+	backgroundRate float64
 }
 
 // run joins the agents, gives them their pods, and measures.
@@ -264,13 +264,13 @@ func (f *fleet) run(ctx context.Context) error {
 	if err := f.dial(); err != nil {
 		return err
 	}
-	if f.job.Given != nil {
-		if err := f.meet(ctx); err != nil {
+	if f.job.External != nil {
+		if err := f.checkExternal(ctx); err != nil {
 			return err
 		}
-		f.met = true
+		f.needsCleanup = true
 	}
-	if err := f.tell(fleetSaid{Doing: fmt.Sprintf("joining %d agents", f.job.Agents)}); err != nil {
+	if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents", f.job.Agents)}); err != nil {
 		return err
 	}
 	if err := f.join(ctx); err != nil {
@@ -279,18 +279,18 @@ func (f *fleet) run(ctx context.Context) error {
 	for _, a := range f.agents {
 		a.start(ctx)
 	}
-	if f.job.Given != nil {
-		if err := f.fence(ctx); err != nil {
+	if f.job.External != nil {
+		if err := f.taintNodes(ctx); err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	f.watcher = &watcher{target: f.target, took: newHistogram(), lately: newHistogram()}
+	f.watcher = &watcher{target: f.target, took: newHistogram(), recent: newHistogram()}
 	g.Go(func() error {
 		defer cancel()
-		if err := f.tell(fleetSaid{Doing: fmt.Sprintf("placing %d pods", f.job.Agents*f.job.Pods)}); err != nil {
+		if err := f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods", f.job.Agents*f.job.Pods)}); err != nil {
 			return err
 		}
 		if err := f.place(ctx); err != nil {
@@ -304,10 +304,10 @@ func (f *fleet) run(ctx context.Context) error {
 		if err := f.settle(ctx); err != nil {
 			return err
 		}
-		if err := f.others(ctx); err != nil {
+		if err := f.measureBackground(ctx); err != nil {
 			return err
 		}
-		g.Go(func() error { return f.change(ctx) })
+		g.Go(func() error { return f.toggleVerdicts(ctx) })
 		for i, a := range f.agents {
 			var skip *spec.ProbeID
 			if id, ok := f.changing[a]; ok {
@@ -320,9 +320,9 @@ func (f *fleet) run(ctx context.Context) error {
 		}
 		release := func() {}
 		if f.job.Churn { // a fleet, which is steady before that
-			release = holdGarbage()
+			release = pauseGC()
 		}
-		if _, err := f.watch(ctx, f.job.Warmup, true); err != nil {
+		if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 			return err
 		}
 		for range f.job.Runs {
@@ -330,7 +330,7 @@ func (f *fleet) run(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if err := f.tell(fleetSaid{Run: r}); err != nil {
+			if err := f.send(fleetMessage{Run: r}); err != nil {
 				return err
 			}
 		}
@@ -350,8 +350,8 @@ func (f *fleet) run(ctx context.Context) error {
 
 // dial connects to the coordinator as its admin.
 func (f *fleet) dial() (err error) {
-	if f.job.Given != nil {
-		f.target = *f.job.Given
+	if f.job.External != nil {
+		f.target = *f.job.External
 	} else {
 		conf, err := clientconfig.Load(f.job.Config)
 		if err != nil {
@@ -368,23 +368,23 @@ func (f *fleet) dial() (err error) {
 // testNamespace has the pods.
 const testNamespace = "loadtest"
 
-// node is an agent's.
-func (f *fleet) node(i int) string { return fmt.Sprintf("loadtest-%d", i) }
+// nodeName is an agent's.
+func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
 
 // join gets each agent its certificate, as a node that comes with a token does.
 func (f *fleet) join(ctx context.Context) error {
-	for from := 0; from < f.job.Agents; from += tokenUses {
-		if err := f.joinSome(ctx, from, min(f.job.Agents, from+tokenUses)); err != nil {
+	for from := 0; from < f.job.Agents; from += maxTokenUses {
+		if err := f.joinBatch(ctx, from, min(f.job.Agents, from+maxTokenUses)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// tokenUses are the most that one token has.
-const tokenUses = 1000
+// maxTokenUses are the most that one token has.
+const maxTokenUses = 1000
 
-func (f *fleet) joinSome(ctx context.Context, from, to int) error {
+func (f *fleet) joinBatch(ctx context.Context, from, to int) error {
 	var made *musterv1.CreateTokenResponse
 	err := uninterrupted(ctx, func(ctx context.Context) (err error) {
 		made, err = musterv1.NewClusterServiceClient(f.conn).CreateToken(ctx, &musterv1.CreateTokenRequest{
@@ -407,11 +407,11 @@ func (f *fleet) joinSome(ctx context.Context, from, to int) error {
 	defer conn.Close()
 	for i := from; i < to; i++ {
 		if i > 0 && i%100 == 0 {
-			if err := f.tell(fleetSaid{Doing: fmt.Sprintf("joining %d agents: %d have", f.job.Agents, i)}); err != nil {
+			if err := f.send(fleetMessage{Activity: fmt.Sprintf("joining %d agents: %d have", f.job.Agents, i)}); err != nil {
 				return err
 			}
 		}
-		node := f.node(i)
+		node := f.nodeName(i)
 		key, err := identity.NewKey()
 		if err != nil {
 			return err
@@ -429,10 +429,10 @@ func (f *fleet) joinSome(ctx context.Context, from, to int) error {
 			return fmt.Errorf("join as %s: %w", node, err)
 		}
 		guard := f.job.Guard
-		if i >= f.job.Agents-f.losing() {
+		if i >= f.job.Agents-f.nodesToLose() {
 			guard = closedPort
 		}
-		f.agents = append(f.agents, newSimulated(node, f.label, f.room(), f.job.Given == nil, guard, f.target.Server, creds))
+		f.agents = append(f.agents, newSimulatedAgent(node, f.label, f.podCapacity(), f.job.External == nil, guard, f.target.Server, creds))
 	}
 	return nil
 }
@@ -441,13 +441,13 @@ func (f *fleet) joinSome(ctx context.Context, from, to int) error {
 func (f *fleet) pod(i int) *spec.Pod {
 	c := spec.Container{Name: "main", Command: []string{"sleep", "1000000"}}
 	for n, at := range []**spec.Probe{&c.Readiness, &c.Liveness, &c.Startup}[:f.job.Probes] {
-		*at = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: int32(80 + n)}}}, Period: f.job.Period, Timeout: timeout}
+		*at = &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: int32(80 + n)}}}, Period: f.job.Period, Timeout: probeTimeout}
 	}
 	p := &spec.Pod{
 		Meta: spec.Meta{Namespace: testNamespace, Name: fmt.Sprintf("pod-%d", i), Labels: map[string]string{simulatedLabel: f.label}},
 		Spec: spec.PodSpec{Containers: []spec.Container{c}},
 	}
-	if f.job.Given != nil { // it has other nodes
+	if f.job.External != nil { // it has other nodes
 		p.Spec.NodeSelector = map[string]string{simulatedLabel: f.label}
 		p.Spec.Tolerations = []spec.Toleration{{Key: simulatedLabel, Operator: spec.TolerationExists}}
 	}
@@ -457,23 +457,23 @@ func (f *fleet) pod(i int) *spec.Pod {
 // place makes the pods, and waits until the agents have them all.
 func (f *fleet) place(ctx context.Context) error {
 	all := f.job.Agents * f.job.Pods
-	telling, stop := context.WithCancel(ctx)
-	told := make(chan struct{})
+	reporting, stop := context.WithCancel(ctx)
+	done := make(chan struct{})
 	go func() {
-		defer close(told)
-		for sleep(telling, sampleEvery) {
-			_ = f.tell(fleetSaid{Doing: fmt.Sprintf("placing %d pods: %d are assigned", all, f.held())}) // who listens may be gone
+		defer close(done)
+		for sleep(reporting, sampleInterval) {
+			_ = f.send(fleetMessage{Activity: fmt.Sprintf("placing %d pods: %d are assigned", all, f.assigned())}) // who listens may be gone
 		}
 	}()
-	defer func() { stop(); <-told }()
+	defer func() { stop(); <-done }()
 	if err := f.deploy(ctx, "1"); err != nil {
 		return fmt.Errorf("create a Deployment: %w", err)
 	}
 	g, creating := errgroup.WithContext(ctx)
-	g.SetLimit(calls)
-	for i := range all - f.rolling() {
+	g.SetLimit(maxConcurrentCalls)
+	for i := range all - f.rolloutPods() {
 		g.Go(func() error {
-			if err := f.create(creating, i); err != nil {
+			if err := f.createPod(creating, i); err != nil {
 				return fmt.Errorf("create a pod: %w", err)
 			}
 			return nil
@@ -484,7 +484,7 @@ func (f *fleet) place(ctx context.Context) error {
 	}
 	limit := time.Now().Add(time.Minute + time.Duration(all)*20*time.Millisecond)
 	for {
-		held := f.held()
+		held := f.assigned()
 		switch {
 		case held == all:
 			return nil
@@ -496,8 +496,8 @@ func (f *fleet) place(ctx context.Context) error {
 	}
 }
 
-// create makes a pod.
-func (f *fleet) create(ctx context.Context, i int) error {
+// createPod makes a pod.
+func (f *fleet) createPod(ctx context.Context, i int) error {
 	return uninterrupted(ctx, func(ctx context.Context) error {
 		_, err := musterv1.NewPodServiceClient(f.conn).CreatePod(ctx, &musterv1.CreatePodRequest{Pod: wire.PodToProto(f.pod(i))})
 		return err
@@ -510,76 +510,76 @@ func uninterrupted(ctx context.Context, request func(context.Context) error) err
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 	return request(ctx)
 }
 
-// requestLimit is how long that may take.
-const requestLimit = 30 * time.Second
+// requestTimeout is how long that may take.
+const requestTimeout = 30 * time.Second
 
-// held is how many pods the agents have.
-func (f *fleet) held() (n int) {
+// assigned is how many pods the agents have.
+func (f *fleet) assigned() (n int) {
 	for _, a := range f.agents {
 		n += a.pods.count()
 	}
 	return n
 }
 
-// watch tells samples for so long, and returns the most memory that the coordinator had.
-func (f *fleet) watch(ctx context.Context, d time.Duration, warmUp bool) (most use, err error) {
-	most = unknownUse
+// sampleFor tells samples for so long, and returns the most memory that the coordinator had.
+func (f *fleet) sampleFor(ctx context.Context, d time.Duration, warmUp bool) (peak usage, err error) {
+	peak = unknownUsage
 	end := time.Now().Add(d)
 	at, offered := time.Now(), f.offered.Load()
-	before, err := f.used(ctx)
+	before, err := f.coordinatorUsage(ctx)
 	if err != nil {
-		return most, err
+		return peak, err
 	}
 	for left := d; left > 0; left = time.Until(end) {
-		if !sleep(ctx, min(left, sampleEvery)) {
-			return most, ctx.Err()
+		if !sleep(ctx, min(left, sampleInterval)) {
+			return peak, ctx.Err()
 		}
 		now, n := time.Now(), f.offered.Load()
-		u, err := f.used(ctx)
+		u, err := f.coordinatorUsage(ctx)
 		if err != nil {
-			return most, err
+			return peak, err
 		}
-		most.RSS, most.Anon = max(most.RSS, u.RSS), max(most.Anon, u.Anon)
-		s := &IngestSample{Offered: float64(n - offered), Seconds: now.Sub(at).Seconds(), CPU: u.since(before).Seconds(), RSS: u.RSS, WarmUp: warmUp}
+		peak.RSS, peak.Anon = max(peak.RSS, u.RSS), max(peak.Anon, u.Anon)
+		s := &IngestSample{Offered: float64(n - offered), Seconds: now.Sub(at).Seconds(), CPU: u.cpuSince(before).Seconds(), RSS: u.RSS, WarmUp: warmUp}
 		f.watcher.sample(s)
-		if err := f.tell(fleetSaid{Sample: s}); err != nil {
-			return most, err
+		if err := f.send(fleetMessage{Sample: s}); err != nil {
+			return peak, err
 		}
 		at, offered, before = now, n, u
 	}
-	return most, nil
+	return peak, nil
 }
 
 // measure makes one run.
 func (f *fleet) measure(ctx context.Context) (*ingestRun, error) {
-	f.watcher.begin()
-	revision, taken, err := f.stand(ctx)
+	f.watcher.reset()
+	revision, taken, err := f.counters(ctx)
 	if err != nil {
 		return nil, err
 	}
 	began, offered := time.Now(), f.offered.Load()
-	was, err := f.used(ctx)
+	was, err := f.coordinatorUsage(ctx)
 	if err != nil {
 		return nil, err
 	}
 	from := time.Now()
-	most, err := f.watch(ctx, f.job.Duration, false)
+	peak, err := f.sampleFor(ctx, f.job.Duration, false)
 	if err != nil {
 		return nil, err
 	}
-	is, err := f.used(ctx)
+	is, err := f.coordinatorUsage(ctx)
 	if err != nil {
 		return nil, err
 	}
-	r := &ingestRun{CPU: is.since(was), CPUSeconds: time.Since(from).Seconds(), RSS: most.RSS, Anon: most.Anon}
-	revisionNow, takenNow, err := f.stand(ctx)
+	r := &ingestRun{CPU: is.cpuSince(was), CPUSeconds: time.Since(from).Seconds(), RSS: peak.RSS, Anon: peak.Anon}
+	revisionNow, takenNow, err := f.counters(ctx)
 	r.Seconds, r.Watcher = time.Since(began).Seconds(), f.watcher.times()
 	r.Writes, r.Offered = revisionNow-revision, f.offered.Load()-offered
-	r.Taken = max(0, takenNow-taken-int64(f.foreign*r.Seconds))
+	r.Ingested = max(0, takenNow-taken-int64(f.backgroundRate*r.Seconds))
 	return r, err
 }

@@ -29,9 +29,9 @@ func TestAVerdictThatWasRightAndIsNotIsAFlip(t *testing.T) {
 		"right after more than a period": {saw: []musterv1.ProbeResult{unknown, unknown, success}, each: 4 * time.Second, late: 1},
 		"only unknown":                   {saw: []musterv1.ProbeResult{unknown, unknown}, missing: 1, wrong: 1},
 	} {
-		j := newJudge(10*time.Second, 1)
+		j := newRecoveryTracker(10*time.Second, 1)
 		for i, v := range c.saw {
-			j.saw(probeKey{uid: "a"}, v, time.Duration(i+1)*c.each)
+			j.observe(probeKey{uid: "a"}, v, time.Duration(i+1)*c.each)
 		}
 		if j.late != c.late || j.flips != c.flips || j.missing() != c.missing || j.wrong() != c.wrong {
 			t.Errorf("%s: late %d, flips %d, missing %d, wrong %d", name, j.late, j.flips, j.missing(), j.wrong())
@@ -53,7 +53,7 @@ func TestAnAgentWithoutAnAcknowledgementWithinTheLeaseIsLate(t *testing.T) {
 		"none at all":         {[]time.Time{{}}, 0, 1},
 		"there are no agents": {nil, 0, 0},
 	} {
-		if last, late := acknowledged(c.first, killed, 10*time.Second); last != c.last || late != c.late {
+		if last, late := ackStats(c.first, killed, 10*time.Second); last != c.last || late != c.late {
 			t.Errorf("%s: last %v, late %d", name, last, late)
 		}
 	}
@@ -65,17 +65,17 @@ func TestWhatChurnRollsOutAndLosesIsBounded(t *testing.T) {
 		job                   fleetJob
 		rolling, losing, room int
 	}{
-		"the largest":         {fleetJob{Agents: MaxFleetAgents, Pods: 30, Churn: true}, mostDeployed, 100, 33},
+		"the largest":         {fleetJob{Agents: MaxFleetAgents, Pods: 30, Churn: true}, maxDeployed, 100, 33},
 		"the smallest":        {fleetJob{Agents: 1, Pods: 1, Churn: true}, 1, 0, 1},
 		"a few":               {fleetJob{Agents: 20, Pods: 3, Churn: true}, 6, 1, 4},
 		"two":                 {fleetJob{Agents: 2, Pods: 30, Churn: true}, 6, 1, 60},
 		"ten":                 {fleetJob{Agents: 10, Pods: 30, Churn: true}, 30, 1, 34},
 		"without churn":       {fleetJob{Agents: 20, Pods: 3}, 0, 0, 3},
-		"given a coordinator": {fleetJob{Agents: 20, Pods: 3, Churn: true, Given: given}, 0, 0, 3},
+		"given a coordinator": {fleetJob{Agents: 20, Pods: 3, Churn: true, External: given}, 0, 0, 3},
 	} {
 		f := &fleet{job: &c.job}
-		if f.rolling() != c.rolling || f.losing() != c.losing || f.room() != c.room {
-			t.Errorf("%s: rolls out %d, loses %d, takes %d each", name, f.rolling(), f.losing(), f.room())
+		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
+			t.Errorf("%s: rolls out %d, loses %d, takes %d each", name, f.rolloutPods(), f.nodesToLose(), f.podCapacity())
 		}
 	}
 }
@@ -83,14 +83,14 @@ func TestWhatChurnRollsOutAndLosesIsBounded(t *testing.T) {
 func TestAnAcknowledgementOfASessionFromBeforeTheKillDoesNotCount(t *testing.T) {
 	l := &simulatedLease{}
 	_, _ = l.Hello()
-	l.expect()
+	l.markRestart()
 	l.Acked(1, 5, fence.DefaultTTL)
-	if !l.again().IsZero() {
+	if !l.firstAck().IsZero() {
 		t.Error("the old session's counts")
 	}
 	_, _ = l.Hello()
 	l.Acked(2, 0, fence.DefaultTTL)
-	if l.again().IsZero() {
+	if l.firstAck().IsZero() {
 		t.Error("the new session's does not count")
 	}
 }
@@ -98,19 +98,19 @@ func TestAnAcknowledgementOfASessionFromBeforeTheKillDoesNotCount(t *testing.T) 
 func TestWhoAsksCountsVerdictsThatFailOrAreLostAgain(t *testing.T) {
 	for name, c := range map[string]struct {
 		answers []map[string]int32
-		want    asked
+		want    pollResult
 	}{
-		"right at once":          {[]map[string]int32{{"success": 9}, {"success": 9}}, asked{Right: time.Second}},
-		"unknown at first":       {[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, asked{Right: 3 * time.Second}},
-		"not there at first":     {[]map[string]int32{{}, {"success": 9}}, asked{Right: 2 * time.Second}},
-		"failure at first":       {[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, asked{Right: 2 * time.Second, Wrong: 2}},
-		"unknown again":          {[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, asked{Right: time.Second, Wrong: 4}},
-		"gone again, never back": {[]map[string]int32{{"success": 9}, {"success": 6}}, asked{Right: time.Second, Wrong: 3}},
-		"never":                  {[]map[string]int32{{"success": 8}}, asked{}},
+		"right at once":          {[]map[string]int32{{"success": 9}, {"success": 9}}, pollResult{CorrectAfter: time.Second}},
+		"unknown at first":       {[]map[string]int32{{"unknown": 9}, {"success": 8, "unknown": 1}, {"success": 9}}, pollResult{CorrectAfter: 3 * time.Second}},
+		"not there at first":     {[]map[string]int32{{}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second}},
+		"failure at first":       {[]map[string]int32{{"success": 7, "failure": 2}, {"success": 9}}, pollResult{CorrectAfter: 2 * time.Second, Wrong: 2}},
+		"unknown again":          {[]map[string]int32{{"success": 9}, {"success": 5, "unknown": 4}, {"success": 9}}, pollResult{CorrectAfter: time.Second, Wrong: 4}},
+		"gone again, never back": {[]map[string]int32{{"success": 9}, {"success": 6}}, pollResult{CorrectAfter: time.Second, Wrong: 3}},
+		"never":                  {[]map[string]int32{{"success": 8}}, pollResult{}},
 	} {
-		var got asked
+		var got pollResult
 		for i, a := range c.answers {
-			got.saw(a, 9, time.Duration(i+1)*time.Second)
+			got.observe(a, 9, time.Duration(i+1)*time.Second)
 		}
 		if got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
@@ -127,7 +127,7 @@ func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 		"deleted": {func(a *runner.Assignment) { a.Pod.DeleteTime = time.Now() }, true},
 		"stopped": {func(a *runner.Assignment) { a.Stop = true }, true},
 	} {
-		p := &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), believe: func(spec.ProbeState) {}}
+		p := &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), setState: func(spec.ProbeState) {}}
 		assign := func(end func(*runner.Assignment)) {
 			a := runner.Assignment{Pod: &spec.Pod{Meta: spec.Meta{UID: "a"}}, Epoch: 1}
 			end(&a)
@@ -135,7 +135,7 @@ func TestASimulatedPodEndsWhenItIsDeletedOrStopped(t *testing.T) {
 		}
 		assign(func(*runner.Assignment) {})
 		assign(c.end)
-		if s := p.held["a"]; s.Stopped != c.stopped {
+		if s := p.statuses["a"]; s.Stopped != c.stopped {
 			t.Errorf("%s: stopped %v, want %v", name, s.Stopped, c.stopped)
 		}
 	}
@@ -163,7 +163,7 @@ func TestASteadyFleetWritesNothingAndComesBackWithoutFlips(t *testing.T) {
 	cfg := ingestConfig()
 	cfg.Agents, cfg.Period, cfg.TempDir = 20, 2*time.Second, t.TempDir()
 	cfg.Pods = 3
-	thrice(t, func() string {
+	retry(t, func() string {
 		r := measureFleet(t, cfg)
 		for _, row := range r.Table() {
 			t.Log(strings.Join(row, " | "))
@@ -174,7 +174,7 @@ func TestASteadyFleetWritesNothingAndComesBackWithoutFlips(t *testing.T) {
 		if c := r.Churn; c == nil || c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 || c.Writes <= 0 {
 			return fmt.Sprintf("churn: %+v", c)
 		}
-		if c := r.Churn; c.Rolled != 6 || c.RolledIn == nil || *c.RolledIn <= 0 || c.Lost != 1 || c.Left < 1 || c.LeftIn == nil || *c.LeftIn < 500 {
+		if c := r.Churn; c.RolloutPods != 6 || c.RolloutTime == nil || *c.RolloutTime <= 0 || c.Lost != 1 || c.MovedPods < 1 || c.MoveTime == nil || *c.MoveTime < 500 {
 			return fmt.Sprintf("rollout and losses: %+v", c)
 		}
 		s := r.Restart

@@ -48,21 +48,21 @@ type ChurnResult struct {
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
 	// After that Rolled pods of a Deployment were replaced, a quarter at a time, and Lost nodes went, and with them Left pods: how long
 	// until the last new pod was ready, and until the last of those left was assigned to another node. Null for a given coordinator.
-	Rolled   int      `json:"rollout_pods"`
-	RolledIn *float64 `json:"rollout_ms"`
-	Lost     int      `json:"nodes_lost"`
-	Left     int      `json:"pods_of_lost_nodes"`
-	LeftIn   *float64 `json:"pods_elsewhere_after_ms"`
+	RolloutPods int      `json:"rollout_pods"`
+	RolloutTime *float64 `json:"rollout_ms"`
+	Lost        int      `json:"nodes_lost"`
+	MovedPods   int      `json:"pods_of_lost_nodes"`
+	MoveTime    *float64 `json:"pods_elsewhere_after_ms"`
 }
 
 // RestartResult is of a coordinator that was killed and started anew. Times are since the kill, in ms.
 type RestartResult struct {
-	Serves  float64 `json:"serves_after_ms"`
-	LastAck float64 `json:"last_ack_after_ms"`
-	// Right is when who asked was told that every verdict is what it has to be; null: never. LastVerdict is when a client that watches every
+	ServingAfter float64 `json:"serves_after_ms"`
+	LastAck      float64 `json:"last_ack_after_ms"`
+	// CorrectAfter is when who asked was told that every verdict is what it has to be; null: never. LastVerdict is when a client that watches every
 	// probe had been told of all.
-	Right       *float64 `json:"verdicts_right_after_ms"`
-	LastVerdict float64  `json:"last_verdict_after_ms"`
+	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
+	LastVerdict  float64  `json:"last_verdict_after_ms"`
 	// LateAcks are agents without an acknowledgement within the lease, LateVerdicts probes of which the watching client was told only after
 	// a period, Missing those of which it never was, Flips verdicts that were wrong or unknown again, for it or who asked, NodeFlips nodes
 	// that were not Ready.
@@ -88,9 +88,9 @@ func NewFleet(cfg IngestConfig) (*FleetTest, error) {
 
 // Run measures, and tells progress. The end of ctx ends it early, as IngestTest's.
 func (t *FleetTest) Run(ctx context.Context, progress func(IngestProgress)) (*FleetResult, error) {
-	o, err := t.run(ctx, fleetJob{Churn: true, Restart: t.cfg.Given == nil}, progress)
+	o, err := t.run(ctx, fleetJob{Churn: true, Restart: t.cfg.External == nil}, progress)
 	if len(o.runs) == 0 {
-		return nil, cmp.Or(err, ErrNothing)
+		return nil, cmp.Or(err, ErrNoData)
 	}
 	return t.fleetResult(o), err
 }
@@ -102,7 +102,7 @@ func (r *ingestRun) writes() float64 { return float64(r.Writes) / r.Seconds }
 func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 	r := &FleetResult{IngestResult: t.result(o), Failures: []string{}}
 	r.Test, r.CPUCores, r.Writes = "fleet", r.Busy, median(o.runs, (*ingestRun).writes)
-	if r.Given == nil {
+	if r.External == nil {
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 	}
 	writes := spreadOf(o.runs, (*ingestRun).writes)
@@ -113,7 +113,7 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 		}
 	}
 	for i := range o.runs {
-		if r.Given != nil {
+		if r.External != nil {
 			break
 		}
 		fail(int(o.runs[i].Writes), fmt.Sprintf("writes to the store in run %d, though the fleet was steady", i+1))
@@ -121,27 +121,27 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 	if c := o.churned; c != nil {
 		r.Churn = &ChurnResult{
 			Offered: c.Offered, Replaced: c.Replaced, Cuts: c.Cuts, Settled: msOf(c.Settled), Writes: c.Run.writes(), CPUCores: c.Run.busy(), RSS: c.Run.rss(),
-			ChangeToWatcher: latencyOf([]ingestRun{c.Run}), Rolled: c.Rolled, Lost: c.Lost, Left: c.Left,
+			ChangeToWatcher: latencyOf([]ingestRun{c.Run}), RolloutPods: c.RolloutPods, Lost: c.Lost, MovedPods: c.MovedPods,
 		}
-		if c.Rolled > 0 {
-			in := msOf(c.RolledIn)
-			r.Churn.RolledIn = &in
+		if c.RolloutPods > 0 {
+			in := msOf(c.RolloutTime)
+			r.Churn.RolloutTime = &in
 		}
 		if c.Lost > 0 {
-			in := msOf(c.LeftIn)
-			r.Churn.LeftIn = &in
+			in := msOf(c.MoveTime)
+			r.Churn.MoveTime = &in
 		}
 	}
-	if met, s := o.restarted, o.observed; met != nil {
-		s.Flips = max(s.Flips, s.Asked.Wrong)
+	if acks, s := o.restarted, o.observed; acks != nil {
+		s.Flips = max(s.Flips, s.Polled.Wrong)
 		r.Restart = &RestartResult{
-			msOf(s.Serves), msOf(met.LastAck), nil, msOf(s.LastVerdict), met.LateAcks, s.LateVerdicts, s.Missing, s.Flips, s.NodeFlips, s.Causes, s.Watches,
+			msOf(s.ServingAfter), msOf(acks.LastAck), nil, msOf(s.LastVerdict), acks.LateAcks, s.LateVerdicts, s.Missing, s.Flips, s.NodeFlips, s.Causes, s.Watches,
 		}
 		r.LastAck = &r.Restart.LastAck
-		fail(met.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
-		if right := s.Asked.Right; right > 0 {
+		fail(acks.LateAcks, fmt.Sprintf("agents had no acknowledgement within %v of the kill", t.cfg.LeaseTTL))
+		if right := s.Polled.CorrectAfter; right > 0 {
 			in := msOf(right)
-			r.Restart.Right = &in
+			r.Restart.CorrectAfter = &in
 			if right > t.cfg.Period {
 				r.Failures = append(r.Failures, fmt.Sprintf("verdicts were right %v after the kill, not within a period of %v", right.Round(time.Millisecond), t.cfg.Period))
 			}
@@ -159,9 +159,9 @@ func (t *FleetTest) fleetResult(o *outcome) *FleetResult {
 // Table is the result for people: rows of cells, the header first.
 func (r *FleetResult) Table() [][]string {
 	rows := r.IngestResult.Table()
-	end := len(rows) - len(about(&r.Machine, r.Version))
+	end := len(rows) - len(machineRows(&r.Machine, r.Version))
 	whose := ""
-	if r.Given != nil {
+	if r.External != nil {
 		whose = ", whoever made them"
 	}
 	mine := [][]string{{"writes to the store", fmt.Sprintf("%.2f/s while steady%s", r.Writes, whose), ""}}
@@ -172,21 +172,21 @@ func (r *FleetResult) Table() [][]string {
 		}
 		mine = append(mine, []string{"churn", fmt.Sprintf("%d of %d pods replaced, %d connections cut: %s, %.0f writes/s, change to watcher %s, settled after %.0fms",
 			c.Replaced, c.Offered, c.Cuts, busy, c.Writes, c.ChangeToWatcher.text(), c.Settled), ""})
-		if c.RolledIn != nil {
-			mine = append(mine, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.Rolled, *c.RolledIn), ""})
+		if c.RolloutTime != nil {
+			mine = append(mine, []string{"rollout", fmt.Sprintf("%d pods of a Deployment replaced in %.0fms", c.RolloutPods, *c.RolloutTime), ""})
 		}
-		if c.LeftIn != nil {
-			mine = append(mine, []string{"nodes lost", fmt.Sprintf("%d; their %d pods were all elsewhere after %.0fms", c.Lost, c.Left, *c.LeftIn), ""})
+		if c.MoveTime != nil {
+			mine = append(mine, []string{"nodes lost", fmt.Sprintf("%d; their %d pods were all elsewhere after %.0fms", c.Lost, c.MovedPods, *c.MoveTime), ""})
 		}
 	}
 	if s := r.Restart; s != nil {
 		mine = append(mine,
 			[]string{"killed and restarted", fmt.Sprintf("serves after %.0fms, verdicts %s, all told to a watcher after %.0fms, last acknowledgement after %.0fms",
-				s.Serves, rightText(s.Right), s.LastVerdict, s.LastAck), ""},
+				s.ServingAfter, correctText(s.CorrectAfter), s.LastVerdict, s.LastAck), ""},
 			[]string{"flips", fmt.Sprintf("%d of verdicts, %d of nodes; late: %d acknowledgements, and %d verdicts for the watcher; %d missing",
 				s.Flips, s.NodeFlips, s.LateAcks, s.LateVerdicts, s.Missing), strconv.Itoa(s.Watches) + " watches"})
 	}
-	if r.Given != nil {
+	if r.External != nil {
 		mine = append(mine, []string{"left out", "connections cut, a rollout, nodes lost, and the coordinator killed and restarted: it was given", ""})
 	}
 	for _, f := range r.Failures {
@@ -196,7 +196,7 @@ func (r *FleetResult) Table() [][]string {
 	return slices.Concat(rows[:end], mine, rows[end:])
 }
 
-func rightText(after *float64) string {
+func correctText(after *float64) string {
 	if after == nil {
 		return "never all right"
 	}

@@ -28,17 +28,19 @@ const (
 	// simulatedLabel is on the nodes and pods of a test, and the taint of its nodes on a cluster that others use: no other pods are
 	// placed on them, and none of its own elsewhere.
 	simulatedLabel = "muster.dev/loadtest"
-	// calls are how many requests to the API are under way at most.
-	calls = 16
-	// cleanAPod is how long it may take to take away one more pod.
-	cleanAPod = 20 * time.Millisecond
+	// maxConcurrentCalls are how many requests to the API are under way at most.
+	maxConcurrentCalls = 16
+	// cleanupTimePerPod is how long it may take to take away one more pod.
+	cleanupTimePerPod = 20 * time.Millisecond
 )
 
-// cleanLimit is how long it may take to take so many pods and their nodes away.
-func cleanLimit(pods int) time.Duration { return time.Minute + time.Duration(pods)*cleanAPod }
+// cleanupTimeout is how long it may take to take so many pods and their nodes away.
+func cleanupTimeout(pods int) time.Duration {
+	return time.Minute + time.Duration(pods)*cleanupTimePerPod
+}
 
-// Given is a coordinator that a test did not start.
-type Given struct {
+// ExternalCoordinator is a coordinator that a test did not start.
+type ExternalCoordinator struct {
 	// Server is where it was reached, Version what it runs.
 	Server  string `json:"server"`
 	Version string `json:"version"`
@@ -46,23 +48,23 @@ type Given struct {
 	Unmeasured string `json:"unmeasured"`
 }
 
-// use is what a process has used, and has. What is unknown is negative.
-type use struct {
+// usage is what a process has used, and has. What is unknown is negative.
+type usage struct {
 	CPU       time.Duration
 	RSS, Anon int64
 }
 
-var unknownUse = use{-1, -1, -1}
+var unknownUsage = usage{-1, -1, -1}
 
-// since is the processor time that came after another look.
-func (u use) since(before use) time.Duration {
+// cpuSince is the processor time that came after another look.
+func (u usage) cpuSince(before usage) time.Duration {
 	if u.CPU < 0 || before.CPU < 0 {
 		return -1
 	}
 	return u.CPU - before.CPU
 }
 
-func useOf(pid int) (u use, err error) {
+func processUsage(pid int) (u usage, err error) {
 	if u.CPU, err = processorTimeOf(pid); err != nil {
 		return u, err
 	}
@@ -71,25 +73,25 @@ func useOf(pid int) (u use, err error) {
 	return u, err
 }
 
-// used is what the coordinator has used so far.
-func (f *fleet) used(ctx context.Context) (use, error) {
+// coordinatorUsage is what the coordinator has used so far.
+func (f *fleet) coordinatorUsage(ctx context.Context) (usage, error) {
 	switch {
-	case f.job.Given == nil:
-		return useOf(f.job.Coordinator)
+	case f.job.External == nil:
+		return processUsage(f.job.CoordinatorPID)
 	case f.metrics == nil:
-		return unknownUse, nil
+		return unknownUsage, nil
 	}
-	return f.metrics.use(ctx)
+	return f.metrics.usage(ctx)
 }
 
-// scraped are the metrics of a coordinator.
-type scraped struct {
+// metricsClient are the metrics of a coordinator.
+type metricsClient struct {
 	client *http.Client
 	url    string
 }
 
-// metricsOf are those of the target's coordinator, which says itself at which port they are.
-func metricsOf(target *clientconfig.Context, addresses map[string]string) (*scraped, error) {
+// newMetricsClient are those of the target's coordinator, which says itself at which port they are.
+func newMetricsClient(target *clientconfig.Context, addresses map[string]string) (*metricsClient, error) {
 	_, port, err := net.SplitHostPort(addresses["http"])
 	if err != nil {
 		return nil, errors.New("it does not say where its metrics are")
@@ -102,11 +104,11 @@ func metricsOf(target *clientconfig.Context, addresses map[string]string) (*scra
 	if err != nil {
 		return nil, err
 	}
-	return &scraped{&http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{TLSClientConfig: conf}}, "https://" + net.JoinHostPort(host, port) + "/metrics"}, nil
+	return &metricsClient{&http.Client{Timeout: scrapeTimeout, Transport: &http.Transport{TLSClientConfig: conf}}, "https://" + net.JoinHostPort(host, port) + "/metrics"}, nil
 }
 
-func (s *scraped) use(ctx context.Context) (use, error) {
-	u := unknownUse
+func (s *metricsClient) usage(ctx context.Context) (usage, error) {
+	u := unknownUsage
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url, nil)
 	if err != nil {
 		return u, err
@@ -140,22 +142,22 @@ func (s *scraped) use(ctx context.Context) (use, error) {
 	return u, nil
 }
 
-// meet finds out what can be known of a given coordinator, and makes sure that nothing on it has the names of what the test makes.
-func (f *fleet) meet(ctx context.Context) error {
+// checkExternal finds out what can be known of a given coordinator, and makes sure that nothing on it has the names of what the test makes.
+func (f *fleet) checkExternal(ctx context.Context) error {
 	r, err := musterv1.NewClusterServiceClient(f.conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if err != nil {
 		return fmt.Errorf("ask the coordinator how it is: %w", err)
 	}
-	met := &Given{Server: f.target.Server, Version: r.GetVersion()}
-	if f.metrics, err = metricsOf(&f.target, r.GetAddresses()); err == nil {
-		_, err = f.metrics.use(ctx)
+	met := &ExternalCoordinator{Server: f.target.Server, Version: r.GetVersion()}
+	if f.metrics, err = newMetricsClient(&f.target, r.GetAddresses()); err == nil {
+		_, err = f.metrics.usage(ctx)
 	}
 	if err != nil {
 		f.metrics, met.Unmeasured = nil, err.Error()
 	}
 	nodes := map[string]bool{}
 	for i := range f.job.Agents {
-		nodes[f.node(i)] = true
+		nodes[f.nodeName(i)] = true
 	}
 	for page := ""; ; {
 		r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{PageSize: 5000, PageToken: page})
@@ -179,16 +181,16 @@ func (f *fleet) meet(ctx context.Context) error {
 	case len(pods.GetPods()) > 0:
 		return fmt.Errorf("pod %s/%s is there already: the test needs this namespace for itself", testNamespace, pods.GetPods()[0].GetMeta().GetName())
 	}
-	return f.tell(fleetSaid{Met: met})
+	return f.send(fleetMessage{External: met})
 }
 
-// fence taints the nodes before they take pods: they come with room for none.
-func (f *fleet) fence(ctx context.Context) error {
+// taintNodes taints the nodes before they take pods: they come with room for none.
+func (f *fleet) taintNodes(ctx context.Context) error {
 	client := musterv1.NewNodeServiceClient(f.conn)
-	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanAPod)
-	err := f.each(ctx, func(ctx context.Context, i int, a *simulated) error {
+	limit := time.Now().Add(time.Minute + time.Duration(len(f.agents))*cleanupTimePerPod)
+	err := f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
 		for {
-			r, err := client.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.node(i)})
+			r, err := client.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
 			if err == nil {
 				n := r.GetNode()
 				n.Taints = wire.TaintsToProto([]spec.Taint{{Key: simulatedLabel, Effect: spec.NoSchedule}})
@@ -202,7 +204,7 @@ func (f *fleet) fence(ctx context.Context) error {
 				a.admit(ctx)
 				return nil
 			case code != codes.NotFound && code != codes.Aborted || time.Now().After(limit):
-				return fmt.Errorf("taint node %s: %w", f.node(i), err)
+				return fmt.Errorf("taint node %s: %w", f.nodeName(i), err)
 			case !sleep(ctx, 50*time.Millisecond):
 				return ctx.Err()
 			}
@@ -211,27 +213,27 @@ func (f *fleet) fence(ctx context.Context) error {
 	return err
 }
 
-// each does something for every agent, some at a time.
-func (f *fleet) each(ctx context.Context, do func(ctx context.Context, i int, a *simulated) error) error {
+// forEachAgent does something for every agent, some at a time.
+func (f *fleet) forEachAgent(ctx context.Context, do func(ctx context.Context, i int, a *simulatedAgent) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(calls)
+	g.SetLimit(maxConcurrentCalls)
 	for i, a := range f.agents {
 		g.Go(func() error { return do(ctx, i, a) })
 	}
 	return g.Wait()
 }
 
-// clean takes away what the test has made on a given cluster; ctx may have ended.
-func (f *fleet) clean(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanLimit(f.job.Agents*f.job.Pods))
+// cleanUp takes away what the test has made on a given cluster; ctx may have ended.
+func (f *fleet) cleanUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout(f.job.Agents*f.job.Pods))
 	defer cancel()
-	_ = f.tell(fleetSaid{Doing: "taking pods and nodes away"}) // who listens may be gone
+	_ = f.send(fleetMessage{Activity: "taking pods and nodes away"}) // who listens may be gone
 	err := f.deletePods(ctx)
 	var mu sync.Mutex
 	var left []error
-	_ = f.each(ctx, func(ctx context.Context, i int, a *simulated) error {
-		a.end()
-		if err := f.deleteNode(ctx, f.node(i)); err != nil {
+	_ = f.forEachAgent(ctx, func(ctx context.Context, i int, a *simulatedAgent) error {
+		a.close()
+		if err := f.deleteNode(ctx, f.nodeName(i)); err != nil {
 			mu.Lock()
 			defer mu.Unlock()
 			left = append(left, err)
@@ -239,7 +241,7 @@ func (f *fleet) clean(ctx context.Context) error {
 		return nil
 	})
 	if len(left) == 0 { // one whose session was about to open has come since
-		left = append(left, f.deleteLate(ctx)...)
+		left = append(left, f.deleteRemainingNodes(ctx)...)
 	}
 	if len(left) > 0 {
 		err = errors.Join(err, fmt.Errorf("%d nodes are left: %w", len(left), left[0]))
@@ -267,7 +269,7 @@ func (f *fleet) deletePods(ctx context.Context) error {
 			return nil
 		}
 		g, each := errgroup.WithContext(ctx)
-		g.SetLimit(calls)
+		g.SetLimit(maxConcurrentCalls)
 		for _, p := range r.GetPods() {
 			m := p.GetMeta()
 			if m.GetDeleteTime() != nil {
@@ -290,8 +292,8 @@ func (f *fleet) deletePods(ctx context.Context) error {
 	}
 }
 
-// deleteLate forgets the nodes that there still are.
-func (f *fleet) deleteLate(ctx context.Context) (left []error) {
+// deleteRemainingNodes forgets the nodes that there still are.
+func (f *fleet) deleteRemainingNodes(ctx context.Context) (left []error) {
 	r, err := musterv1.NewNodeServiceClient(f.conn).ListNodes(ctx, &musterv1.ListNodesRequest{LabelSelector: simulatedLabel + "=" + f.label, PageSize: 5000})
 	if err != nil {
 		return []error{fmt.Errorf("list nodes: %w", err)}

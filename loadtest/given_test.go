@@ -17,15 +17,15 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// someonesCoordinator is one that no test of ingest has started, with a pod that waits for a node.
-type someonesCoordinator struct {
+// externalFixture is one that no test of ingest has started, with a pod that waits for a node.
+type externalFixture struct {
 	target clientconfig.Context
 	pods   musterv1.PodServiceClient
 	nodes  musterv1.NodeServiceClient
 	tokens musterv1.ClusterServiceClient
 }
 
-func startSomeones(t *testing.T) *someonesCoordinator {
+func startExternal(t *testing.T) *externalFixture {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
 	test := &IngestTest{cfg: ingestConfig()}
@@ -42,7 +42,7 @@ func startSomeones(t *testing.T) *someonesCoordinator {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &someonesCoordinator{}
+	s := &externalFixture{}
 	if s.target, err = conf.Context(""); err != nil {
 		t.Fatal(err)
 	}
@@ -59,8 +59,8 @@ func startSomeones(t *testing.T) *someonesCoordinator {
 	return s
 }
 
-// leftAsFound fails the test where something of a test of ingest is there.
-func (s *someonesCoordinator) leftAsFound(t *testing.T) {
+// checkClean fails the test where something of a test of ingest is there.
+func (s *externalFixture) checkClean(t *testing.T) {
 	t.Helper()
 	pods, err := s.pods.ListPods(t.Context(), &musterv1.ListPodsRequest{})
 	if err != nil || len(pods.GetPods()) != 1 || pods.GetPods()[0].GetMeta().GetName() != "other" {
@@ -78,9 +78,9 @@ func (s *someonesCoordinator) leftAsFound(t *testing.T) {
 
 func TestAGivenCoordinatorIsMeasuredAndLeftAsItWasFound(t *testing.T) {
 	t.Parallel()
-	s := startSomeones(t)
+	s := startExternal(t)
 	cfg := ingestConfig()
-	cfg.Given, cfg.CoordinatorArgv, cfg.TempDir = &s.target, []string{"/no/such/coordinator"}, t.TempDir()
+	cfg.External, cfg.CoordinatorArgv, cfg.TempDir = &s.target, []string{"/no/such/coordinator"}, t.TempDir()
 	looked := false
 	r, err := ingest(t.Context(), cfg, func(p IngestProgress) {
 		if p.Sample == nil || looked {
@@ -104,37 +104,37 @@ func TestAGivenCoordinatorIsMeasuredAndLeftAsItWasFound(t *testing.T) {
 	if !looked || r.ResultsPerSecond < 100 || r.CPU == nil || *r.CPU <= 0 || r.RSS == nil || *r.RSS < 1<<20 || r.Anon != nil || r.ChangeToWatcher == nil {
 		t.Errorf("%+v", r)
 	}
-	if r.Given == nil || r.Given.Server != s.target.Server || r.Given.Version == "" || r.Given.Unmeasured != "" {
-		t.Errorf("given: %+v", r.Given)
+	if r.External == nil || r.External.Server != s.target.Server || r.External.Version == "" || r.External.Unmeasured != "" {
+		t.Errorf("given: %+v", r.External)
 	}
-	s.leftAsFound(t)
+	s.checkClean(t)
 }
 
 func TestATestThatIsEndedLeavesAGivenCoordinatorAsItWasFound(t *testing.T) {
 	t.Parallel()
-	s := startSomeones(t)
+	s := startExternal(t)
 	cfg := ingestConfig()
-	cfg.Given, cfg.Duration, cfg.TempDir = &s.target, time.Hour, t.TempDir()
+	cfg.External, cfg.Duration, cfg.TempDir = &s.target, time.Hour, t.TempDir()
 	for _, at := range []string{"joining", "placing", ""} {
 		ctx, cancel := context.WithCancel(t.Context())
 		_, err := ingest(ctx, cfg, func(p IngestProgress) {
-			if at == "" && p.Sample != nil || at != "" && strings.HasPrefix(p.Doing, at) {
+			if at == "" && p.Sample != nil || at != "" && strings.HasPrefix(p.Activity, at) {
 				cancel()
 			}
 		})
 		cancel()
-		if !errors.Is(err, ErrNothing) {
+		if !errors.Is(err, ErrNoData) {
 			t.Errorf("ended while %s: %v", at, err)
 		}
-		s.leftAsFound(t)
+		s.checkClean(t)
 	}
 }
 
 func TestAFleetOfAGivenCoordinatorIsNotRestarted(t *testing.T) {
 	t.Parallel()
-	s := startSomeones(t)
+	s := startExternal(t)
 	cfg := ingestConfig()
-	cfg.Given, cfg.TempDir = &s.target, t.TempDir()
+	cfg.External, cfg.TempDir = &s.target, t.TempDir()
 	r := measureFleet(t, cfg)
 	if r.Restart != nil || r.LastAck != nil || r.Churn == nil || r.Churn.Replaced < 1 || r.Churn.Cuts != 0 || r.CPUCores == nil || len(r.Failures) != 0 {
 		t.Errorf("%+v", r)
@@ -142,7 +142,7 @@ func TestAFleetOfAGivenCoordinatorIsNotRestarted(t *testing.T) {
 	if text := tableText(r.Table()); !strings.Contains(text, "a rollout, nodes lost, and the coordinator killed and restarted: it was given") {
 		t.Error(text)
 	}
-	s.leftAsFound(t)
+	s.checkClean(t)
 }
 
 func tableText(rows [][]string) string {
@@ -154,7 +154,7 @@ func tableText(rows [][]string) string {
 }
 
 func TestWhatIsNotKnownOfAGivenCoordinatorIsNullAndSaid(t *testing.T) {
-	r := aGivenIngestResult()
+	r := anExternalIngestResult()
 	b, err := json.Marshal(r)
 	if err != nil {
 		t.Fatal(err)
@@ -173,31 +173,31 @@ func TestWhatIsNotKnownOfAGivenCoordinatorIsNullAndSaid(t *testing.T) {
 }
 
 func TestMetricsThatCanNotBeReadAreAnError(t *testing.T) {
-	s := startSomeones(t)
+	s := startExternal(t)
 	status, err := s.tokens.GetStatus(t.Context(), &musterv1.GetStatusRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := metricsOf(&s.target, status.GetAddresses())
+	m, err := newMetricsClient(&s.target, status.GetAddresses())
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, err := m.use(t.Context())
+	before, err := m.usage(t.Context())
 	if err != nil || before.CPU <= 0 || before.RSS < 1<<20 || before.Anon >= 0 {
 		t.Errorf("%+v, %v", before, err)
 	}
-	for want, change := range map[string]func(*scraped){
-		"lack those":  func(m *scraped) { m.url = strings.TrimSuffix(m.url, "metrics") + "healthz" },
-		"404":         func(m *scraped) { m.url += "/no/such" },
-		"certificate": func(m *scraped) { m.client = http.DefaultClient },
+	for want, change := range map[string]func(*metricsClient){
+		"lack those":  func(m *metricsClient) { m.url = strings.TrimSuffix(m.url, "metrics") + "healthz" },
+		"404":         func(m *metricsClient) { m.url += "/no/such" },
+		"certificate": func(m *metricsClient) { m.client = http.DefaultClient },
 	} {
 		changed := *m
 		change(&changed)
-		if u, err := changed.use(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+		if u, err := changed.usage(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v, %v, want %q", u, err, want)
 		}
 	}
-	if _, err := metricsOf(&s.target, nil); err == nil {
+	if _, err := newMetricsClient(&s.target, nil); err == nil {
 		t.Error("metrics without an address")
 	}
 }

@@ -20,10 +20,10 @@ import (
 
 // The bounds of a test of ingest.
 const (
-	MaxAgents     = 1000
-	MaxAgentPods  = 1000
-	MaxAllProbes  = 100_000
-	maxPodsProbes = 3
+	MaxAgents       = 1000
+	MaxAgentPods    = 1000
+	MaxAllProbes    = 100_000
+	maxProbesPerPod = 3
 	// maxAgentResults is how many results a second an agent hands on: its session keeps so many between two renewals.
 	maxAgentResults = 15_000
 )
@@ -45,17 +45,17 @@ type IngestConfig struct {
 	Seed uint64
 	// LeaseTTL is that of a coordinator which is started, 3 s to 10 min; 0: fence.DefaultTTL.
 	LeaseTTL time.Duration
-	// CoordinatorArgv and FleetArgv start the processes; see CoordinatorPart and Fleet.
+	// CoordinatorArgv and FleetArgv start the processes; see RunCoordinator and Fleet.
 	CoordinatorArgv, FleetArgv []string
-	// Given is a coordinator to measure, as whose admin; nil: one is started. It is left as it was found.
-	Given *clientconfig.Context
+	// External is a coordinator to measure, as whose admin; nil: one is started. It is left as it was found.
+	External *clientconfig.Context
 	// TempDir is where the coordinator's data is kept; empty: the system's.
 	TempDir string
 }
 
 // IngestProgress is how a test goes: what is done before it measures, or a sample.
 type IngestProgress struct {
-	Doing     string
+	Activity  string
 	Run, Runs int
 	Sample    *IngestSample
 }
@@ -80,9 +80,9 @@ type IngestResult struct {
 	// ChangeToWatcher is how long it takes from an agent's word that a verdict has changed until a client that watches has it; null
 	// where none was told.
 	ChangeToWatcher *WatcherLatency `json:"change_to_watcher_ms"`
-	// Given is the coordinator where it was given; null where it was started. Machine is that of the agents then.
-	Given *Given `json:"given_coordinator"`
-	Cores int    `json:"cores"`
+	// External is the coordinator where it was given; null where it was started. Machine is that of the agents then.
+	External *ExternalCoordinator `json:"given_coordinator"`
+	Cores    int                  `json:"cores"`
 	// CoordinatorCPUs are those that it was pinned to.
 	CoordinatorCPUs []int   `json:"coordinator_cpus"`
 	Agents          int     `json:"agents"`
@@ -154,7 +154,7 @@ func NewIngest(cfg IngestConfig) (*IngestTest, error) {
 
 func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) {
 	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
-	cpus, err := processors()
+	cpus, err := allowedCPUs()
 	if err != nil {
 		return nil, err
 	}
@@ -170,8 +170,8 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 		}
 		return nil
 	}
-	switch err := errors.Join(within("agents", cfg.Agents, maxAgents), within("pods", cfg.Pods, MaxAgentPods), within("probes", cfg.Probes, maxPodsProbes),
-		within("runs", cfg.Runs, MaxRuns), between("period", cfg.Period, leastPeriod, MaxPeriod), between("duration", cfg.Duration, time.Second, MaxDuration),
+	switch err := errors.Join(within("agents", cfg.Agents, maxAgents), within("pods", cfg.Pods, MaxAgentPods), within("probes", cfg.Probes, maxProbesPerPod),
+		within("runs", cfg.Runs, MaxRuns), between("period", cfg.Period, minPeriod, MaxPeriod), between("duration", cfg.Duration, time.Second, MaxDuration),
 		between("warm-up", cfg.Warmup, 0, MaxDuration), between("lease", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL)); {
 	case err != nil:
 		return nil, err
@@ -179,14 +179,14 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 		return nil, fmt.Errorf("%d agents with %d pods with %d probes: must be %d probes at most", cfg.Agents, cfg.Pods, cfg.Probes, maxProbes)
 	case float64(cfg.Pods*cfg.Probes) > maxAgentResults*cfg.Period.Seconds():
 		return nil, fmt.Errorf("%d pods with %d probes, one each %v: must be %d results a second from an agent at most", cfg.Pods, cfg.Probes, cfg.Period, maxAgentResults)
-	case cfg.Cores > 0 && cfg.Given != nil:
+	case cfg.Cores > 0 && cfg.External != nil:
 		return nil, errors.New("cores: a given coordinator runs where it does")
 	case cfg.Cores > len(cpus):
 		return nil, fmt.Errorf("cores %d: must be 0 to %d, as many processors as this process may use", cfg.Cores, len(cpus))
 	}
 	if cfg.Cores < 0 {
 		cfg.Cores = 0
-		if cfg.Given == nil {
+		if cfg.External == nil {
 			cfg.Cores = len(cpus) / 2
 		}
 	}
@@ -198,12 +198,12 @@ func newIngest(cfg IngestConfig, maxAgents, maxProbes int) (*IngestTest, error) 
 }
 
 // Run measures, and tells progress. The end of ctx ends it early: the result then has the runs so far, or the error is
-// ErrNothing. An error after the first run comes with the result of those before it. When Run returns, nothing that it has started is
+// ErrNoData. An error after the first run comes with the result of those before it. When Run returns, nothing that it has started is
 // left.
 func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*IngestResult, error) {
 	o, err := t.run(ctx, fleetJob{}, progress)
 	if len(o.runs) == 0 {
-		return nil, cmp.Or(err, ErrNothing)
+		return nil, cmp.Or(err, ErrNoData)
 	}
 	return t.result(o), err
 }
@@ -211,11 +211,11 @@ func (t *IngestTest) Run(ctx context.Context, progress func(IngestProgress)) (*I
 // outcome is what the processes of a test have told.
 type outcome struct {
 	machine     Machine
-	met         *Given
+	external    *ExternalCoordinator
 	runs        []ingestRun
-	churned     *churned
-	restarted   *restarted
-	observed    observed
+	churned     *churnStats
+	restarted   *restartStats
+	observed    observations
 	series      []IngestSample
 	interrupted bool
 }
@@ -227,10 +227,10 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 	done := func() bool {
 		return len(o.runs) >= cfg.Runs && (!j.Churn || o.churned != nil) && (!j.Restart || o.restarted != nil)
 	}
-	defer func() { o.machine.LoadAfter, o.interrupted = load(), !done() }()
-	var c *part
+	defer func() { o.machine.LoadAfter, o.interrupted = loadAverage(), !done() }()
+	var c *child
 	dir, client := "", ""
-	if j.Given = cfg.Given; j.Given == nil {
+	if j.External = cfg.External; j.External == nil {
 		if dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
 		}
@@ -240,30 +240,30 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 		}
 		defer func() { _ = c.stop() }()
 		client = filepath.Join(dir, "client.yaml")
-		guards, err := guard()
+		guards, err := serveFakeGuard()
 		if err != nil {
 			return o, err
 		}
 		defer guards.Close()
 		j.Guard = guards.Addr().String()
-		j.Config, j.Coordinator, j.LeaseTTL = client, c.cmd.Process.Pid, cfg.LeaseTTL
+		j.Config, j.CoordinatorPID, j.LeaseTTL = client, c.cmd.Process.Pid, cfg.LeaseTTL
 	}
-	agents, err := startPart(cfg.FleetArgv, t.otherCPUs)
+	agents, err := startChild(cfg.FleetArgv, t.otherCPUs)
 	if err != nil {
 		return o, err
 	}
-	if cfg.Given != nil {
-		agents.patience += cleanLimit(cfg.Agents * cfg.Pods)
+	if cfg.External != nil {
+		agents.stopTimeout += cleanupTimeout(cfg.Agents * cfg.Pods)
 	}
 	defer func() {
 		if stopped := agents.stop(); stopped != nil && err == nil {
 			err = fmt.Errorf("the agents: %w", stopped)
 		}
 	}()
-	defer context.AfterFunc(ctx, agents.ask)()
+	defer context.AfterFunc(ctx, agents.closeStdin)()
 	j.Agents, j.Pods, j.Probes = cfg.Agents, cfg.Pods, cfg.Probes
 	j.Period, j.Warmup, j.Duration, j.Runs, j.Seed = cfg.Period, cfg.Warmup, cfg.Duration, cfg.Runs, cfg.Seed
-	if err := agents.say(j); err != nil {
+	if err := agents.send(j); err != nil {
 		return o, fmt.Errorf("start the agents: %w", err)
 	}
 	var seen *observers // once the coordinator was killed
@@ -274,17 +274,17 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 			if ctx.Err() != nil {
 				break
 			}
-			return o, fmt.Errorf("the agents ended early: %w", agents.died())
+			return o, fmt.Errorf("the agents ended early: %w", agents.exitError())
 		}
-		var s fleetSaid
+		var s fleetMessage
 		if err == nil {
 			err = json.Unmarshal(line, &s)
 		}
 		switch {
 		case err != nil:
 			return o, fmt.Errorf("hear from the agents: %w", err)
-		case s.Met != nil:
-			o.met = s.Met
+		case s.External != nil:
+			o.external = s.External
 		case s.Refused != "":
 			return o, errors.New(s.Refused)
 		case s.Run != nil:
@@ -293,7 +293,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 			o.churned = s.Churned
 		case s.Restarted != nil:
 			o.restarted = s.Restarted
-			o.observed = seen.end()
+			o.observed = seen.finish()
 		case s.Kill:
 			if seen, err = t.restart(agents, c, dir, client); err != nil {
 				if ctx.Err() != nil { // the agents end, and cannot be told
@@ -301,11 +301,11 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 				}
 				return o, err
 			}
-			defer seen.end()
+			defer seen.finish()
 		default:
 			if s.Sample != nil {
-				if seen != nil && seen.all() {
-					_ = agents.say(fleetTold{Seen: true}) // they may have ended
+				if seen != nil && seen.recovered() {
+					_ = agents.send(fleetUpdate{Recovered: true}) // they may have ended
 				}
 				s.Sample.At = at
 				at += s.Sample.Seconds
@@ -316,7 +316,7 @@ func (t *IngestTest) run(ctx context.Context, j fleetJob, progress func(IngestPr
 					o.series = append(o.series, *s.Sample)
 				}
 			}
-			progress(IngestProgress{Doing: s.Doing, Run: min(len(o.runs)+1, cfg.Runs), Runs: cfg.Runs, Sample: s.Sample})
+			progress(IngestProgress{Activity: s.Activity, Run: min(len(o.runs)+1, cfg.Runs), Runs: cfg.Runs, Sample: s.Sample})
 		}
 	}
 	return o, nil
@@ -341,38 +341,38 @@ func phase(done, runs int, churned bool, j *fleetJob, warmUp bool) string {
 }
 
 // startCoordinator returns once it serves.
-func (t *IngestTest) startCoordinator(j coordinatorJob) (*part, error) {
-	c, err := startPart(t.cfg.CoordinatorArgv, t.coordinatorCPUs)
+func (t *IngestTest) startCoordinator(j coordinatorJob) (*child, error) {
+	c, err := startChild(t.cfg.CoordinatorArgv, t.coordinatorCPUs)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.say(j); err != nil {
+	if err := c.send(j); err != nil {
 		return nil, fmt.Errorf("start the coordinator: %w", errors.Join(err, c.stop()))
 	}
-	if _, err := c.hear(); err != nil {
-		return nil, fmt.Errorf("start the coordinator: %w", c.died())
+	if _, err := c.receiveCounts(); err != nil {
+		return nil, fmt.Errorf("start the coordinator: %w", c.exitError())
 	}
 	return c, nil
 }
 
 // restart kills the coordinator, starts another with its data, at its address, before observers, and tells the agents. c is that one then.
-func (t *IngestTest) restart(agents, c *part, dir, client string) (_ *observers, err error) {
-	target, err := admin(client)
+func (t *IngestTest) restart(agents, c *child, dir, client string) (_ *observers, err error) {
+	target, err := loadContext(client)
 	if err != nil {
 		return nil, err
 	}
 	if len(t.otherCPUs) == 0 { // that they look for it would take thousands of machines, not a processor of its own
-		if err := agents.giveWay(); err != nil {
+		if err := agents.lowerPriority(); err != nil {
 			return nil, err
 		}
 	}
 	killed := time.Now()
 	_ = c.cmd.Process.Kill()
 	_ = c.stop() // it was killed
-	seen := observe(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
+	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
 	defer func() {
 		if err != nil {
-			seen.end()
+			seen.finish()
 		}
 	}()
 	if err := os.Remove(client); err != nil {
@@ -383,15 +383,15 @@ func (t *IngestTest) restart(agents, c *part, dir, client string) (_ *observers,
 		return nil, err
 	}
 	*c = *next
-	seen.served(time.Since(killed))
-	if err := agents.say(fleetTold{Coordinator: c.cmd.Process.Pid}); err != nil {
+	seen.setServingAfter(time.Since(killed))
+	if err := agents.send(fleetUpdate{CoordinatorPID: c.cmd.Process.Pid}); err != nil {
 		return nil, fmt.Errorf("tell the agents: %w", err)
 	}
 	return seen, nil
 }
 
-// admin is whom a client config makes of somebody.
-func admin(config string) (clientconfig.Context, error) {
+// loadContext is whom a client config makes of somebody.
+func loadContext(config string) (clientconfig.Context, error) {
 	conf, err := clientconfig.Load(config)
 	if err != nil {
 		return clientconfig.Context{}, err
@@ -399,24 +399,24 @@ func admin(config string) (clientconfig.Context, error) {
 	return conf.Context("")
 }
 
-func (r *ingestRun) rate() float64    { return float64(r.Taken) / r.Seconds }
+func (r *ingestRun) rate() float64    { return float64(r.Ingested) / r.Seconds }
 func (r *ingestRun) offered() float64 { return float64(r.Offered) / r.Seconds }
 func (r *ingestRun) busy() *float64 {
-	return known(r.CPU, r.CPU.Seconds()/r.CPUSeconds)
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds)
 }
 
 func (r *ingestRun) cpu() *float64 {
-	if r.Taken <= 0 {
+	if r.Ingested <= 0 {
 		return nil
 	}
-	return known(r.CPU, r.CPU.Seconds()/r.CPUSeconds*1e6/r.rate())
+	return ifKnown(r.CPU, r.CPU.Seconds()/r.CPUSeconds*1e6/r.rate())
 }
 
-func (r *ingestRun) rss() *int64  { return known(r.RSS, r.RSS) }
-func (r *ingestRun) anon() *int64 { return known(r.Anon, r.Anon) }
+func (r *ingestRun) rss() *int64  { return ifKnown(r.RSS, r.RSS) }
+func (r *ingestRun) anon() *int64 { return ifKnown(r.Anon, r.Anon) }
 
-// known is a figure of something that is negative where it is unknown; nil then.
-func known[N int64 | time.Duration, T any](of N, figure T) *T {
+// ifKnown is a figure of something that is negative where it is unknown; nil then.
+func ifKnown[N int64 | time.Duration, T any](of N, figure T) *T {
 	if of < 0 {
 		return nil
 	}
@@ -438,7 +438,7 @@ func (t *IngestTest) result(o *outcome) *IngestResult {
 	cfg, runs := &t.cfg, o.runs
 	r := &IngestResult{
 		Test: "ingest", Version: version.Version, Machine: o.machine, ResultsPerSecond: median(runs, (*ingestRun).rate), Offered: median(runs, (*ingestRun).offered),
-		ChangeToWatcher: latencyOf(runs), Given: o.met, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
+		ChangeToWatcher: latencyOf(runs), External: o.external, Cores: cfg.Cores, CoordinatorCPUs: t.coordinatorCPUs,
 		Agents: cfg.Agents, Pods: cfg.Pods, Probes: cfg.Probes, Period: cfg.Period.Seconds(),
 		Duration: median(runs, func(r *ingestRun) float64 { return r.Seconds }), WarmUp: cfg.Warmup.Seconds(), Seed: cfg.Seed, Interrupted: o.interrupted,
 		Series: o.series, Curve: runs[len(runs)-1].Watcher.Curve,
@@ -465,12 +465,12 @@ func (r *IngestResult) Table() [][]string {
 		if len(r.Runs) < 2 || r.Spread[key] == nil {
 			return ""
 		}
-		return fmt.Sprintf("%.1f to %.1f", r.Spread[key].Least, r.Spread[key].Most)
+		return fmt.Sprintf("%.1f to %.1f", r.Spread[key].Min, r.Spread[key].Max)
 	}
 	on := "unpinned"
 	switch {
-	case r.Given != nil:
-		on = fmt.Sprintf("at %s, muster %s", r.Given.Server, r.Given.Version)
+	case r.External != nil:
+		on = fmt.Sprintf("at %s, muster %s", r.External.Server, r.External.Version)
 	case r.Cores > 0:
 		on = fmt.Sprintf("pinned to processors %v", r.CoordinatorCPUs)
 	}
@@ -493,14 +493,14 @@ func (r *IngestResult) Table() [][]string {
 		{"change to watcher", r.ChangeToWatcher.text(), ""},
 		{"memory", memory, ""},
 	}
-	if r.Given != nil && r.Given.Unmeasured != "" {
-		rows = append(rows, []string{"note", "of the coordinator's process nothing is known: " + r.Given.Unmeasured, ""})
+	if r.External != nil && r.External.Unmeasured != "" {
+		rows = append(rows, []string{"note", "of the coordinator's process nothing is known: " + r.External.Unmeasured, ""})
 	}
-	if r.Given != nil {
+	if r.External != nil {
 		rows = append(rows, []string{"note", "the coordinator was given: its process does all else that it has to do, too; the machine is that of the agents", ""})
 	}
 	if r.Cores >= r.Machine.CPUs {
-		rows = append(rows, []string{"note", noneLeft, ""})
+		rows = append(rows, []string{"note", sharedCPUNote, ""})
 	}
 	if r.Saturated {
 		rows = append(rows, []string{"note", "not all was taken in that was offered", ""})
@@ -508,5 +508,5 @@ func (r *IngestResult) Table() [][]string {
 	if r.Interrupted {
 		rows = append(rows, []string{"note", "ended early", ""})
 	}
-	return slices.Concat(rows, about(&r.Machine, r.Version))
+	return slices.Concat(rows, machineRows(&r.Machine, r.Version))
 }

@@ -35,7 +35,7 @@ func TestACoordinatorTakesInWhatItsAgentsOffer(t *testing.T) {
 	cfg := ingestConfig()
 	cfg.TempDir, cfg.Cores, cfg.Runs = t.TempDir(), 1, 2
 	var r *IngestResult
-	thrice(t, func() string {
+	retry(t, func() string {
 		var err error
 		if r, err = ingest(t.Context(), cfg, func(IngestProgress) {}); err != nil {
 			t.Fatal(err)
@@ -46,7 +46,7 @@ func TestACoordinatorTakesInWhatItsAgentsOffer(t *testing.T) {
 		}
 		return ""
 	})
-	if *r.CPU <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.Given != nil || len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 {
+	if *r.CPU <= 0 || *r.Busy > 4 || *r.Anon < 1<<20 || *r.RSS < *r.Anon || r.External != nil || len(r.Runs) != 2 || len(r.CoordinatorCPUs) != 1 {
 		t.Errorf("implausible: %+v", r)
 	}
 	if n := len(r.Series); n < 5 || r.Series[0].Run != 0 || r.Series[n-1].Run != 2 || r.Series[n-1].Changes == 0 || len(r.Curve) == 0 {
@@ -77,7 +77,7 @@ func TestATestOfIngestThatIsEndedTellsTheRunsSoFar(t *testing.T) {
 		t.Errorf("%+v, %v", r, err)
 	}
 	ctx, cancel = context.WithCancel(t.Context())
-	if _, err := ingest(ctx, cfg, func(IngestProgress) { cancel() }); !errors.Is(err, ErrNothing) {
+	if _, err := ingest(ctx, cfg, func(IngestProgress) { cancel() }); !errors.Is(err, ErrNoData) {
 		t.Errorf("before the first: %v, want ErrNothing", err)
 	}
 	if left, err := os.ReadDir(cfg.TempDir); err != nil || len(left) != 0 {

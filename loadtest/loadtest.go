@@ -25,16 +25,16 @@ const (
 	MaxRuns     = 100
 	MaxPeriod   = time.Hour
 	MaxDuration = 24 * time.Hour
-	// closedTargets is how many targets a closed loop has for each processor of the engine: at leastPeriod they are 50,000 a
+	// closedLoopTargets is how many targets a closed loop has for each processor of the engine: at minPeriod they are 50,000 a
 	// second, far more than it can ask.
-	closedTargets = 5000
+	closedLoopTargets = 5000
 )
 
 // Kinds are those of probes.
 var Kinds = []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC, KindExec}
 
-// ErrNothing means that a test ended early, or that nothing was due in its time.
-var ErrNothing = errors.New("nothing was measured: it ended early, or no probe was due in its time")
+// ErrNoData means that a test ended early, or that nothing was due in its time.
+var ErrNoData = errors.New("nothing was measured: it ended early, or no probe was due in its time")
 
 // ErrUnsupported means that the test can't be made here; the text says why.
 var ErrUnsupported = errors.New("not supported")
@@ -84,16 +84,16 @@ func (c *Config) check(engineCPUs int) error {
 		return fmt.Errorf("kind %q: want %s", c.Kind, strings.Join(Kinds, ", "))
 	}
 	if c.Period != 0 {
-		if err := between("period", c.Period, leastPeriod, MaxPeriod); err != nil {
+		if err := between("period", c.Period, minPeriod, MaxPeriod); err != nil {
 			return fmt.Errorf("%w, or 0 for a closed loop", err)
 		}
 	}
 	if c.Targets == 0 {
 		switch {
 		case c.Period == 0 && c.Kind == KindExec:
-			c.Targets = closedTargets / 5 * engineCPUs
+			c.Targets = closedLoopTargets / 5 * engineCPUs
 		case c.Period == 0:
-			c.Targets = closedTargets * engineCPUs
+			c.Targets = closedLoopTargets * engineCPUs
 		case c.Kind == KindExec:
 			c.Targets = maxPods
 		default:
@@ -120,24 +120,24 @@ func (c *Config) check(engineCPUs int) error {
 		return errors.New("address: the port must be 1 to 65535")
 	case c.Address.Addr().Is6() && c.Address.Addr().IsLoopback() && c.Targets > 1:
 		return errors.New("address: there is one IPv6 loopback address only; use 127.0.0.1")
-	case c.Address.Addr().Is4() && c.Address.Addr().IsLoopback() && !last(c.Address.Addr(), c.Targets).IsLoopback():
+	case c.Address.Addr().Is4() && c.Address.Addr().IsLoopback() && !lastAddress(c.Address.Addr(), c.Targets).IsLoopback():
 		return fmt.Errorf("address %v: there are not %d addresses of 127.0.0.0/8 from it on", c.Address.Addr(), c.Targets)
 	}
 	return errors.Join(
-		between("duration", c.Duration, leastPeriod, MaxDuration), between("warm-up", c.Warmup, 0, MaxDuration), between("slow-by", c.SlowBy, 0, MaxDelay),
+		between("duration", c.Duration, minPeriod, MaxDuration), between("warm-up", c.Warmup, 0, MaxDuration), between("slow-by", c.SlowBy, 0, MaxDelay),
 	)
 }
 
-// last is the address of the last of n probes.
-func last(base netip.Addr, n int) netip.Addr {
+// lastAddress is the address of the last of n probes.
+func lastAddress(base netip.Addr, n int) netip.Addr {
 	b := base.As4()
 	v := uint32(b[0])<<24 | uint32(b[1])<<16 | uint32(b[2])<<8 | uint32(b[3])
 	v += uint32(n - 1)
 	return netip.AddrFrom4([4]byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)})
 }
 
-// base is the first probe's address where targets are started.
-var base = netip.MustParseAddr("127.80.0.1")
+// baseAddress is the first probe's address where targets are started.
+var baseAddress = netip.MustParseAddr("127.80.0.1")
 
 // Progress is how a test goes.
 type Progress struct {
@@ -155,7 +155,7 @@ type Test struct {
 
 // New checks the configuration, and that the test can be made here.
 func New(cfg Config) (*Test, error) {
-	cpus, err := processors()
+	cpus, err := allowedCPUs()
 	if err != nil {
 		return nil, err
 	}
@@ -177,21 +177,21 @@ func New(cfg Config) (*Test, error) {
 	return t, nil
 }
 
-// share is that percentage of n, rounded up.
-func share(n, percent int) int { return (n*percent + 99) / 100 }
+// percentOf is that percentage of n, rounded up.
+func percentOf(n, percent int) int { return (n*percent + 99) / 100 }
 
 // Run measures, and tells progress once a second. The end of ctx ends it early: the result then has what was measured so
-// far, or the error is ErrNothing. An error after the first run comes with the result of those before it. When Run returns, nothing
+// far, or the error is ErrNoData. An error after the first run comes with the result of those before it. When Run returns, nothing
 // that it has started is left.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error) {
 	cfg := &t.cfg
-	j := job{
+	j := engineJob{
 		Kind: cfg.Kind, Targets: cfg.Targets, Period: cfg.Period, Warmup: cfg.Warmup, Duration: cfg.Duration, Seed: cfg.Seed,
-		Base: base, Slow: share(cfg.Targets, cfg.Slow), Supervisor: cfg.Supervisor,
+		Base: baseAddress, Slow: percentOf(cfg.Targets, cfg.Slow), Supervisor: cfg.Supervisor,
 	}
-	j.Failing = min(share(cfg.Targets, cfg.Failing), cfg.Targets-j.Slow)
+	j.Failing = min(percentOf(cfg.Targets, cfg.Failing), cfg.Targets-j.Slow)
 	result := &Result{machine: thisMachine()}
-	var target *part
+	var target *child
 	switch {
 	case cfg.Address.IsValid():
 		j.Base, j.Port = cfg.Address.Addr(), int(cfg.Address.Port())
@@ -208,44 +208,44 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 	default:
 		var ports map[string]int64
 		var err error
-		if target, ports, err = t.target(); err != nil {
+		if target, ports, err = t.startTargets(); err != nil {
 			return nil, err
 		}
 		defer func() { _ = target.stop() }()
 		j.Port, j.SlowPort, j.FailingPort = int(ports[cfg.Kind]), int(ports[KindSlow]), int(ports[KindFailing])
 	}
-	var runs []run
+	var runs []engineRun
 	var series [][]Sample
 	var failed error
 	for i := 0; i < cfg.Runs && ctx.Err() == nil && failed == nil; i++ {
 		if i == cfg.Runs-1 {
 			j.Profile = cfg.Profile
 		}
-		var r *run
+		var r *engineRun
 		var samples []Sample
-		if r, samples, failed = t.counted(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) }); r == nil {
+		if r, samples, failed = t.runAndCount(ctx, &j, target, func(s Sample) { progress(Progress{i + 1, cfg.Runs, cfg.Warmup, s}) }); r == nil {
 			continue
 		}
 		// A run that was ended early counts only where there is no whole one, and none in which no probe was due.
-		if r.Attempts > 0 && (r.Ended || len(runs) == 0) {
+		if r.Attempts > 0 && (r.Complete || len(runs) == 0) {
 			runs, series = append(runs, *r), append(series, samples)
 		}
 	}
 	if len(runs) == 0 {
-		return nil, cmp.Or(failed, ErrNothing)
+		return nil, cmp.Or(failed, ErrNoData)
 	}
-	result.machine.LoadAfter = load()
+	result.machine.LoadAfter = loadAverage()
 	result.fill(t, runs, series, failed != nil || ctx.Err() != nil)
 	return result, failed
 }
 
-// counted makes one run, and counts the connections that the target has seen meanwhile.
-func (t *Test) counted(ctx context.Context, j *job, target *part, sampled func(Sample)) (r *run, samples []Sample, err error) {
+// runAndCount makes one run, and counts the connections that the target has seen meanwhile.
+func (t *Test) runAndCount(ctx context.Context, j *engineJob, target *child, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
 	before, err := connections(target)
 	if err != nil {
 		return nil, nil, err
 	}
-	if r, samples, err = t.once(ctx, j, sampled); r == nil {
+	if r, samples, err = t.runOnce(ctx, j, sampled); r == nil {
 		return nil, nil, err
 	}
 	after, unknown := connections(target)
@@ -255,49 +255,49 @@ func (t *Test) counted(ctx context.Context, j *job, target *part, sampled func(S
 	return r, samples, errors.Join(err, unknown)
 }
 
-// target starts the process that answers.
-func (t *Test) target() (*part, map[string]int64, error) {
+// startTargets starts the process that answers.
+func (t *Test) startTargets() (*child, map[string]int64, error) {
 	kinds := []string{t.cfg.Kind}
 	if t.cfg.Kind == KindHTTP {
 		kinds = append(kinds, KindSlow, KindFailing)
 	}
 	argv := append(slices.Clone(t.cfg.TargetArgv), "--kind", strings.Join(kinds, ","), "--delay", t.cfg.SlowBy.String(), "--body", strconv.Itoa(t.cfg.Body), "--driven")
-	p, err := startPart(argv, t.otherCPUs)
+	p, err := startChild(argv, t.otherCPUs)
 	if err != nil {
 		return nil, nil, err
 	}
-	ports, err := p.hear()
+	ports, err := p.receiveCounts()
 	if err != nil {
-		return nil, nil, fmt.Errorf("start the targets: %w", p.died())
+		return nil, nil, fmt.Errorf("start the targets: %w", p.exitError())
 	}
 	return p, ports, nil
 }
 
 // connections is how many the targets have seen; 0 where they are not ours.
-func connections(target *part) (n int64, err error) {
+func connections(target *child) (n int64, err error) {
 	if target == nil {
 		return 0, nil
 	}
 	if _, err := target.stdin.Write([]byte("\n")); err != nil {
 		return 0, fmt.Errorf("ask the targets: %w", err)
 	}
-	told, err := target.hear()
+	counts, err := target.receiveCounts()
 	if err != nil {
 		return 0, fmt.Errorf("ask the targets: %w", err)
 	}
-	for _, of := range told {
+	for _, of := range counts {
 		n += of
 	}
 	return n, nil
 }
 
-// once makes one run, with an engine of its own.
-func (t *Test) once(ctx context.Context, j *job, sampled func(Sample)) (r *run, samples []Sample, err error) {
-	p, err := startPart(t.cfg.EngineArgv, t.engineCPUs)
+// runOnce makes one run, with an engine of its own.
+func (t *Test) runOnce(ctx context.Context, j *engineJob, sampled func(Sample)) (r *engineRun, samples []Sample, err error) {
+	p, err := startChild(t.cfg.EngineArgv, t.engineCPUs)
 	if err != nil {
 		return nil, nil, err
 	}
-	defer context.AfterFunc(ctx, p.ask)()
+	defer context.AfterFunc(ctx, p.closeStdin)()
 	defer func() {
 		if stopped := p.stop(); stopped != nil && err == nil {
 			err = fmt.Errorf("the engine: %w", stopped)
@@ -306,21 +306,21 @@ func (t *Test) once(ctx context.Context, j *job, sampled func(Sample)) (r *run, 
 			err = errors.Join(err, removePods(j.DataDir, j.Supervisor))
 		}
 	}()
-	if p.say(j) != nil {
-		return nil, nil, fmt.Errorf("the engine ended early: %w", p.died())
+	if p.send(j) != nil {
+		return nil, nil, fmt.Errorf("the engine ended early: %w", p.exitError())
 	}
 	for {
 		line, err := p.lines.ReadBytes('\n')
 		if errors.Is(err, io.EOF) {
 			if ctx.Err() != nil { // before it had begun
-				return &run{}, samples, nil
+				return &engineRun{}, samples, nil
 			}
-			return nil, nil, fmt.Errorf("the engine ended early: %w", p.died())
+			return nil, nil, fmt.Errorf("the engine ended early: %w", p.exitError())
 		}
 		if err != nil {
 			return nil, nil, fmt.Errorf("hear from the engine: %w", err)
 		}
-		var s said
+		var s engineMessage
 		if err := json.Unmarshal(line, &s); err != nil {
 			return nil, nil, fmt.Errorf("hear from the engine: %w", err)
 		}

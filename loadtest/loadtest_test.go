@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 	var err error
 	switch part {
 	case "engine":
-		err = Engine(ctx, os.Stdin, os.Stdout)
+		err = RunEngine(ctx, os.Stdin, os.Stdout)
 	case "target":
 		f := flag.NewFlagSet("target", flag.ExitOnError)
 		kinds, delay, body := f.String("kind", "", ""), f.Duration("delay", 0, ""), f.Int("body", 0, "")
@@ -49,11 +49,11 @@ func TestMain(m *testing.M) {
 		for k := range strings.SplitSeq(*kinds, ",") {
 			targets = append(targets, Target{Kind: k, Delay: *delay, Body: *body})
 		}
-		err = Driven(ctx, targets, os.Stdin, os.Stdout)
+		err = RunTargets(ctx, targets, os.Stdin, os.Stdout)
 	case "coordinator":
-		err = CoordinatorPart(ctx, os.Stdin, os.Stdout, nil)
+		err = RunCoordinator(ctx, os.Stdin, os.Stdout, nil)
 	case "agents":
-		err = Fleet(ctx, os.Stdin, os.Stdout)
+		err = RunAgents(ctx, os.Stdin, os.Stdout)
 	case "ingester":
 		cfg := ingestConfig()
 		cfg.Duration, cfg.TempDir = time.Hour, os.Args[2]
@@ -64,9 +64,9 @@ func TestMain(m *testing.M) {
 		})
 	case "scrape":
 		runtime.LockOSThread()
-		err = Scrape(ctx, os.Stdin, os.Stdout)
+		err = RunScraper(ctx, os.Stdin, os.Stdout)
 	case "--config.file", "--version":
-		err = standInExporter(os.Args[1:])
+		err = fakeExporter(os.Args[1:])
 	case "tester":
 		cfg := config(os.Args[2])
 		cfg.Duration, cfg.TempDir, cfg.Supervisor = time.Hour, os.Args[3], os.Args[4:]
@@ -102,9 +102,9 @@ func start(ctx context.Context, cfg Config, progress func(Progress)) (*Result, e
 	return t.Run(ctx, progress)
 }
 
-// thrice runs something again, twice at most, that went wrong: other programs may have held the machine up for a second, while what
+// retry runs something again, twice at most, that went wrong: other programs may have held the machine up for a second, while what
 // is wrong with the product is so each time.
-func thrice(t *testing.T, run func() (wrong string)) {
+func retry(t *testing.T, run func() (wrong string)) {
 	t.Helper()
 	for n := 1; ; n++ {
 		wrong := run()
@@ -134,7 +134,7 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			var r *Result
-			thrice(t, func() string {
+			retry(t, func() string {
 				if r = probes(t, config(kind)); r.ProbesPerSecond < 50 || r.ProbesPerSecond > 220 || r.Failed != 0 {
 					return fmt.Sprintf("%v probes a second, %d failed; want about 200, none", r.ProbesPerSecond, r.Failed)
 				}
@@ -158,13 +158,13 @@ func TestAClosedLoopAsksMoreThanAnyPeriodWould(t *testing.T) {
 	cfg := config(KindTCP)
 	cfg.Period, cfg.Targets, cfg.Cores, cfg.Runs, cfg.Duration = 0, 0, 1, 3, 300*time.Millisecond
 	r := probes(t, cfg)
-	if r.ProbesPerSecond < 200 || !r.ClosedLoop || r.Targets != closedTargets || len(r.EngineCPUs) != 1 {
+	if r.ProbesPerSecond < 200 || !r.ClosedLoop || r.Targets != closedLoopTargets || len(r.EngineCPUs) != 1 {
 		t.Errorf("%+v", r)
 	}
 	if r.Missed != nil || r.Lag.P99 != nil || r.SlotMaxOverMean != nil {
 		t.Errorf("missed %v, lag %v: nothing is due in a closed loop", r.Missed, r.Lag)
 	}
-	if s := r.Spread["probes_per_second"]; len(r.Runs) != 3 || s.Least > r.ProbesPerSecond || s.Most < r.ProbesPerSecond || s.Least <= 0 {
+	if s := r.Spread["probes_per_second"]; len(r.Runs) != 3 || s.Min > r.ProbesPerSecond || s.Max < r.ProbesPerSecond || s.Min <= 0 {
 		t.Errorf("median %v of %d runs, spread %+v", r.ProbesPerSecond, len(r.Runs), s)
 	}
 }
@@ -195,7 +195,7 @@ func TestGivenTargetsAreProbedAtTheirAddresses(t *testing.T) {
 	cfg := config(KindTCP)
 	cfg.TargetArgv = []string{"/nonexistent"}
 	cfg.Address = netip.AddrPortFrom(netip.MustParseAddr("127.90.0.1"), uint16(target.Port))
-	thrice(t, func() string {
+	retry(t, func() string {
 		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 50 || r.ConnectionsPerAttempt != nil {
 			return fmt.Sprintf("%v probes a second, %d failed, connections %v", r.ProbesPerSecond, r.Failed, r.ConnectionsPerAttempt)
 		}
@@ -226,7 +226,7 @@ func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.Supervisor = []string{containertest.BuildSupervisor(t)}
-	thrice(t, func() string {
+	retry(t, func() string {
 		if r := probes(t, cfg); r.Failed != 0 || r.ProbesPerSecond < 5 || r.CPUCommands == nil || *r.CPUCommands < 10 {
 			return fmt.Sprintf("%v probes a second, %d failed, commands %v", r.ProbesPerSecond, r.Failed, r.CPUCommands)
 		}
@@ -235,7 +235,7 @@ func TestExecProbesRunInRealPodsThatAreGoneAfterwards(t *testing.T) {
 	if left, err := os.ReadDir(cfg.TempDir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
-	if left := mentioning(t, cfg.TempDir); len(left) != 0 {
+	if left := processesWith(t, cfg.TempDir); len(left) != 0 {
 		t.Errorf("processes are left: %v", left)
 	}
 }
@@ -276,7 +276,7 @@ func TestATestThatIsEndedInItsWarmUpHasMeasuredNothing(t *testing.T) {
 	cfg := config(KindHTTP)
 	cfg.Warmup = time.Hour
 	ctx, cancel := context.WithCancel(t.Context())
-	if _, err := start(ctx, cfg, func(Progress) { cancel() }); !errors.Is(err, ErrNothing) {
+	if _, err := start(ctx, cfg, func(Progress) { cancel() }); !errors.Is(err, ErrNoData) {
 		t.Errorf("%v, want ErrNothing", err)
 	}
 }
@@ -304,7 +304,7 @@ func TestNothingOutlivesATesterThatIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		parts := slices.Concat(children(t, cmd.Process.Pid, "engine"), children(t, cmd.Process.Pid, "target"), children(t, cmd.Process.Pid, "coordinator"),
-			children(t, cmd.Process.Pid, "agents"), mentioning(t, dir+"/muster-loadtest-"))
+			children(t, cmd.Process.Pid, "agents"), processesWith(t, dir+"/muster-loadtest-"))
 		if len(parts) < 2 {
 			t.Fatalf("%s: its processes are %v, want an engine and targets", kind, parts)
 		}
@@ -338,7 +338,7 @@ func alive(pid int) bool {
 // children are the processes that a process has started with that first argument.
 func children(t *testing.T, parent int, arg string) (pids []int) {
 	t.Helper()
-	each(t, func(pid int, argv []string) {
+	forEachProcess(t, func(pid int, argv []string) {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		_, rest, _ := strings.Cut(string(b), ") ")
 		if f := strings.Fields(rest); err == nil && len(f) > 1 && f[1] == strconv.Itoa(parent) && len(argv) > 1 && argv[1] == arg {
@@ -348,10 +348,10 @@ func children(t *testing.T, parent int, arg string) (pids []int) {
 	return pids
 }
 
-// mentioning are the processes that have a text in their command line.
-func mentioning(t *testing.T, text string) (pids []int) {
+// processesWith are the processes that have a text in their command line.
+func processesWith(t *testing.T, text string) (pids []int) {
 	t.Helper()
-	each(t, func(pid int, argv []string) {
+	forEachProcess(t, func(pid int, argv []string) {
 		if strings.Contains(strings.Join(argv, " "), text) && alive(pid) {
 			pids = append(pids, pid)
 		}
@@ -359,7 +359,7 @@ func mentioning(t *testing.T, text string) (pids []int) {
 	return pids
 }
 
-func each(t *testing.T, see func(pid int, argv []string)) {
+func forEachProcess(t *testing.T, see func(pid int, argv []string)) {
 	t.Helper()
 	all, err := os.ReadDir("/proc")
 	if err != nil {

@@ -20,19 +20,19 @@ import (
 // other nodes and pods, and is spared both.
 
 const (
-	// deployed is which part of the pods belongs to a Deployment, mostDeployed how many at most, lost which part of the agents is lost, spare which part more pods
+	// deployedDivisor is which part of the pods belongs to a Deployment, maxDeployed how many at most, lost which part of the agents is lost, spare which part more pods
 	// each agent takes than its share at least, for those of the others.
-	deployed, mostDeployed, lost, spare = 10, 5000, 100, 10
+	deployedDivisor, maxDeployed, lostDivisor, spareDivisor = 10, 5000, 100, 10
 	// deployment is its name, and that of its label.
 	deployment = "rolled"
-	// rolloutLimit is how long a rollout may take, and pods to leave nodes that are lost.
-	rolloutLimit = 5 * time.Minute
+	// rolloutTimeout is how long a rollout may take, and pods to leave nodes that are lost.
+	rolloutTimeout = 5 * time.Minute
 	// closedPort is one of loopback that refuses: a lost node's guard is asked there, and nothing is left of it.
 	closedPort = "127.0.0.1:1"
 )
 
-// guard answers for the guards of all nodes but those that are to be lost: their agents run.
-func guard() (net.Listener, error) {
+// serveFakeGuard answers for the guards of all nodes but those that are to be lost: their agents run.
+func serveFakeGuard() (net.Listener, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
@@ -53,33 +53,33 @@ func guard() (net.Listener, error) {
 	return l, nil
 }
 
-// rolling is how many pods belong to the Deployment, and losing how many agents are to be lost: the last ones.
-func (f *fleet) rolling() int {
-	if !f.job.Churn || f.job.Given != nil {
+// rolloutPods is how many pods belong to the Deployment, and losing how many agents are to be lost: the last ones.
+func (f *fleet) rolloutPods() int {
+	if !f.job.Churn || f.job.External != nil {
 		return 0
 	}
-	return min(mostDeployed, max(1, f.job.Agents*f.job.Pods/deployed))
+	return min(maxDeployed, max(1, f.job.Agents*f.job.Pods/deployedDivisor))
 }
 
-func (f *fleet) losing() int {
-	if !f.job.Churn || f.job.Given != nil || f.job.Agents < 2 {
+func (f *fleet) nodesToLose() int {
+	if !f.job.Churn || f.job.External != nil || f.job.Agents < 2 {
 		return 0
 	}
-	return max(1, f.job.Agents/lost)
+	return max(1, f.job.Agents/lostDivisor)
 }
 
-// room is how many pods each agent takes.
-func (f *fleet) room() int {
-	if f.losing() == 0 {
+// podCapacity is how many pods each agent takes.
+func (f *fleet) podCapacity() int {
+	if f.nodesToLose() == 0 {
 		return f.job.Pods
 	}
-	all, left := f.job.Agents*f.job.Pods, f.job.Agents-f.losing()
-	return max(f.job.Pods+max(1, f.job.Pods/spare), (all+left-1)/left)
+	all, left := f.job.Agents*f.job.Pods, f.job.Agents-f.nodesToLose()
+	return max(f.job.Pods+max(1, f.job.Pods/spareDivisor), (all+left-1)/left)
 }
 
 // deploy makes the Deployment, or has its pods replaced by others of that version.
 func (f *fleet) deploy(ctx context.Context, version string) error {
-	n := f.rolling()
+	n := f.rolloutPods()
 	if n == 0 {
 		return nil
 	}
@@ -99,14 +99,14 @@ func (f *fleet) deploy(ctx context.Context, version string) error {
 	})
 }
 
-// roll replaces the Deployment's pods, and returns how long it took until the last was ready.
-func (f *fleet) roll(ctx context.Context) (time.Duration, error) {
+// rollOut replaces the Deployment's pods, and returns how long it took until the last was ready.
+func (f *fleet) rollOut(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	if err := f.deploy(ctx, "2"); err != nil {
 		return 0, fmt.Errorf("roll the Deployment out: %w", err)
 	}
-	n := int32(f.rolling())
-	err := f.wait(ctx, "the Deployment's rollout", func() (string, error) {
+	n := int32(f.rolloutPods())
+	err := f.waitFor(ctx, "the Deployment's rollout", func() (string, error) {
 		r, err := musterv1.NewDeploymentServiceClient(f.conn).GetDeployment(ctx, &musterv1.GetDeploymentRequest{Namespace: testNamespace, Name: deployment})
 		s := r.GetDeployment().GetStatus()
 		if err != nil || s.GetObservedGeneration() == r.GetDeployment().GetMeta().GetGeneration() && s.GetUpdatedReplicas() == n && s.GetReadyReplicas() == n && s.GetReplicas() == n {
@@ -117,10 +117,10 @@ func (f *fleet) roll(ctx context.Context) (time.Duration, error) {
 	return time.Since(began), err
 }
 
-// lose has the last agents go without a word, and nothing be left of their machines but the kernel. It returns how long after that all their
+// loseNodes has the last agents go without a word, and nothing be left of their machines but the kernel. It returns how long after that all their
 // pods, and how many, were with others. The nodes are then taken away.
-func (f *fleet) lose(ctx context.Context) (pods int, took time.Duration, err error) {
-	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.losing()
+func (f *fleet) loseNodes(ctx context.Context) (pods int, took time.Duration, err error) {
+	all, first := f.job.Agents*f.job.Pods, len(f.agents)-f.nodesToLose()
 	gone := f.agents[first:]
 	f.agents = f.agents[:first:first]
 	f.lost = gone
@@ -129,8 +129,8 @@ func (f *fleet) lose(ctx context.Context) (pods int, took time.Duration, err err
 		pods += a.pods.count()
 		a.lose()
 	}
-	err = f.wait(ctx, "the pods of lost nodes to be placed again", func() (string, error) {
-		if held := f.held(); held != all {
+	err = f.waitFor(ctx, "the pods of lost nodes to be placed again", func() (string, error) {
+		if held := f.assigned(); held != all {
 			return fmt.Sprintf("%d of %d are assigned", held, all), nil
 		}
 		return "", nil
@@ -138,16 +138,16 @@ func (f *fleet) lose(ctx context.Context) (pods int, took time.Duration, err err
 	took = time.Since(began)
 	for i := range gone {
 		if err == nil {
-			err = f.deleteNode(ctx, f.node(first+i))
+			err = f.deleteNode(ctx, f.nodeName(first+i))
 		}
 	}
 	return pods, took, err
 }
 
-// wait asks until nothing is missing any more.
-func (f *fleet) wait(ctx context.Context, what string, missing func() (string, error)) error {
-	limit, told := rolloutLimit+f.job.LeaseTTL, time.Now()
-	for end := told.Add(limit); ; {
+// waitFor asks until nothing is missing any more.
+func (f *fleet) waitFor(ctx context.Context, what string, missing func() (string, error)) error {
+	limit, reported := rolloutTimeout+f.job.LeaseTTL, time.Now()
+	for end := reported.Add(limit); ; {
 		left, err := missing()
 		switch {
 		case err != nil:
@@ -156,9 +156,9 @@ func (f *fleet) wait(ctx context.Context, what string, missing func() (string, e
 			return nil
 		case time.Now().After(end):
 			return fmt.Errorf("wait for %s: %s after %v", what, left, limit)
-		case time.Since(told) >= sampleEvery:
-			told = time.Now()
-			if err := f.tell(fleetSaid{Doing: "waiting for " + what + ": " + left}); err != nil {
+		case time.Since(reported) >= sampleInterval:
+			reported = time.Now()
+			if err := f.send(fleetMessage{Activity: "waiting for " + what + ": " + left}); err != nil {
 				return err
 			}
 		case !sleep(ctx, 50*time.Millisecond):
@@ -171,15 +171,15 @@ func (f *fleet) wait(ctx context.Context, what string, missing func() (string, e
 var errLost = errors.New("the node is lost")
 
 // lose ends the agent's connection, and every other that it opens.
-func (a *simulated) lose() {
+func (a *simulatedAgent) lose() {
 	a.mu.Lock()
 	a.lost = true
 	a.mu.Unlock()
 	a.cut()
 }
 
-// dialed takes a connection in, unless the agent is lost.
-func (a *simulated) dialed(conn *grpc.ClientConn) (*grpc.ClientConn, error) {
+// setConn takes a connection in, unless the agent is lost.
+func (a *simulatedAgent) setConn(conn *grpc.ClientConn) (*grpc.ClientConn, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.lost {

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// processorTime is what this process has used, user and system time of all its threads.
-func processorTime() time.Duration {
+// selfCPUTime is what this process has used, user and system time of all its threads.
+func selfCPUTime() time.Duration {
 	var u unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {
 		return 0
@@ -49,8 +49,8 @@ const ticksPerSecond = 100
 // procMemory is what a process has in memory, in bytes, and how much of that is anonymous.
 type procMemory struct{ rss, anon int64 }
 
-// memory is what this process has.
-func memory() (rss, anon int64) {
+// selfMemory is what this process has.
+func selfMemory() (rss, anon int64) {
 	m, _ := memoryOf(os.Getpid()) // one's own can be read
 	return m.rss, m.anon
 }
@@ -91,7 +91,7 @@ type Machine struct {
 
 // thisMachine describes it, the load before among it.
 func thisMachine() Machine {
-	m := Machine{CPU: "unknown", CPUs: runtime.NumCPU(), Arch: runtime.GOARCH, Go: runtime.Version(), LoadBefore: load()}
+	m := Machine{CPU: "unknown", CPUs: runtime.NumCPU(), Arch: runtime.GOARCH, Go: runtime.Version(), LoadBefore: loadAverage()}
 	if b, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		for line := range strings.Lines(string(b)) {
 			if name, value, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(name) == "model name" {
@@ -111,15 +111,15 @@ func thisMachine() Machine {
 	return m
 }
 
-// busySince begins to look at the processors; busy is the part of their time, 0 to 1, that anybody has used since.
-func busySince() (busy func() (float64, error), err error) {
-	cpus, err := processors()
+// trackUtilization begins to look at the processors; busy is the part of their time, 0 to 1, that anybody has used since.
+func trackUtilization() (busy func() (float64, error), err error) {
+	cpus, err := allowedCPUs()
 	if err != nil {
 		return nil, err
 	}
 	used := func() (sum time.Duration, err error) {
 		for _, c := range cpus {
-			one, err := processorBusy(c)
+			one, err := cpuBusyTime(c)
 			if err != nil {
 				return 0, err
 			}
@@ -135,8 +135,8 @@ func busySince() (busy func() (float64, error), err error) {
 	}, err
 }
 
-// load is the load average of the last minute; 0 where it is unknown.
-func load() float64 {
+// loadAverage is the load average of the last minute; 0 where it is unknown.
+func loadAverage() float64 {
 	b, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
 		return 0

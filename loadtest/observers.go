@@ -21,19 +21,19 @@ type observers struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
-	mu    sync.Mutex
-	judge *judge
-	// told has what is not the judge's.
-	told observed
+	mu      sync.Mutex
+	tracker *recoveryTracker
+	// result has what is not the judge's.
+	result observations
 }
 
-// observed is what they were told. Times are since the kill.
-type observed struct {
-	// Serves is when the coordinator did.
-	Serves time.Duration
-	// Asked is what the one who asks was told, the others are what the one who watches the probes was: when the last verdict was right, how
+// observations is what they were told. Times are since the kill.
+type observations struct {
+	// ServingAfter is when the coordinator did.
+	ServingAfter time.Duration
+	// Polled is what the one who asks was told, the others are what the one who watches the probes was: when the last verdict was right, how
 	// many were so after a period, were not any more, never were, and are not at the end. Watches is how often that watch was opened.
-	Asked                               asked
+	Polled                              pollResult
 	LastVerdict                         time.Duration
 	LateVerdicts, Flips, Missing, Wrong int
 	Watches                             int
@@ -44,45 +44,45 @@ type observed struct {
 
 const maxCauses = 20
 
-// observe begins, with probes whose verdicts are all success in truth.
-func observe(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
+// startObservers begins, with probes whose verdicts are all success in truth.
+func startObservers(target clientconfig.Context, period time.Duration, probes int, killed time.Time) *observers {
 	ctx, cancel := context.WithCancel(context.Background())
-	o := &observers{target: target, killed: killed, stop: cancel, judge: newJudge(period, probes)}
-	for _, see := range []func(context.Context) error{o.ask, o.watchProbes, o.watchNodes} {
+	o := &observers{target: target, killed: killed, stop: cancel, tracker: newRecoveryTracker(period, probes)}
+	for _, see := range []func(context.Context) error{o.pollStatus, o.watchProbes, o.watchNodes} {
 		o.running.Go(func() { _ = see(ctx) }) // only a client config that does not parse fails, and this one has served before
 	}
 	return o
 }
 
-// end ends them, and returns what they were told. It may be called again.
-func (o *observers) end() observed {
+// finish ends them, and returns what they were told. It may be called again.
+func (o *observers) finish() observations {
 	o.stop()
 	o.running.Wait()
-	out, j := o.told, o.judge
+	out, j := o.result, o.tracker
 	out.LastVerdict, out.LateVerdicts, out.Flips, out.Missing, out.Wrong = j.last, j.late, j.flips, j.missing(), j.wrong()
 	return out
 }
 
-// served notes when the coordinator served.
-func (o *observers) served(after time.Duration) {
+// setServingAfter notes when the coordinator served.
+func (o *observers) setServingAfter(after time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.told.Serves = after
+	o.result.ServingAfter = after
 }
 
-// all tells whether every probe has been right for the one who watches.
-func (o *observers) all() bool {
+// recovered tells whether every probe has been right for the one who watches.
+func (o *observers) recovered() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.judge.missing() == 0
+	return o.tracker.missing() == 0
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
 	open := func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
-		stream, err := allProbes(ctx, conn)
+		stream, err := watchAllProbes(ctx, conn)
 		if err == nil {
 			o.mu.Lock()
-			o.told.Watches++
+			o.result.Watches++
 			o.mu.Unlock()
 		}
 		return stream, err
@@ -97,7 +97,7 @@ func (o *observers) watchProbes(ctx context.Context) error {
 		}
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.judge.saw(keyOf(m.GetProbe()), verdict, time.Since(o.killed))
+		o.tracker.observe(keyOf(m.GetProbe()), verdict, time.Since(o.killed))
 	})
 }
 
@@ -112,32 +112,32 @@ func (o *observers) watchNodes(ctx context.Context) error {
 		}
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.told.NodeFlips++
-		if o.told.Causes == nil {
-			o.told.Causes = map[string]int{}
+		o.result.NodeFlips++
+		if o.result.Causes == nil {
+			o.result.Causes = map[string]int{}
 		}
 		cause := s.GetVerdict().String() + ": " + s.GetCause()
-		if _, known := o.told.Causes[cause]; known || len(o.told.Causes) < maxCauses {
-			o.told.Causes[cause]++
+		if _, known := o.result.Causes[cause]; known || len(o.result.Causes) < maxCauses {
+			o.result.Causes[cause]++
 		}
 	})
 }
 
-// askEvery is the pause between two questions until all is right, checkEvery after that.
-const askEvery, checkEvery = 100 * time.Millisecond, time.Second
+// fastPollInterval is the pause between two questions until all is right, slowPollInterval after that.
+const fastPollInterval, slowPollInterval = 100 * time.Millisecond, time.Second
 
-func (o *observers) ask(ctx context.Context) error {
+func (o *observers) pollStatus(ctx context.Context) error {
 	conn, err := dialEagerly(o.target)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	for pause := askEvery; ; {
+	for pause := fastPollInterval; ; {
 		if r, err := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{}); err == nil {
-			o.told.Asked.saw(r.GetProbes(), o.judge.expected, time.Since(o.killed))
+			o.result.Polled.observe(r.GetProbes(), o.tracker.expected, time.Since(o.killed))
 		}
-		if o.told.Asked.Right > 0 {
-			pause = checkEvery
+		if o.result.Polled.CorrectAfter > 0 {
+			pause = slowPollInterval
 		}
 		if !sleep(ctx, pause) {
 			return nil
@@ -145,68 +145,68 @@ func (o *observers) ask(ctx context.Context) error {
 	}
 }
 
-// asked is what somebody is told who asks for the status again and again after a coordinator was killed.
-type asked struct {
-	// Right is how long after the kill every probe's verdict was success, as in truth; 0: it never was.
-	Right time.Duration
+// pollResult is what somebody is told who asks for the status again and again after a coordinator was killed.
+type pollResult struct {
+	// CorrectAfter is how long after the kill every probe's verdict was success, as in truth; 0: it never was.
+	CorrectAfter time.Duration
 	// Wrong is how many verdicts were failure in one answer, or not success after Right: the most of all answers.
 	Wrong int
 }
 
-// saw takes an answer, at so long after the kill. It knows no clock.
-func (a *asked) saw(probes map[string]int32, expected int, at time.Duration) {
+// observe takes an answer, at so long after the kill. It knows no clock.
+func (a *pollResult) observe(probes map[string]int32, expected int, at time.Duration) {
 	success, failure := int(probes[spec.ResultSuccess.String()]), int(probes[spec.ResultFailure.String()])
-	if a.Right > 0 {
+	if a.CorrectAfter > 0 {
 		a.Wrong = max(a.Wrong, expected-success)
 	} else if success == expected {
-		a.Right = at
+		a.CorrectAfter = at
 	}
 	a.Wrong = max(a.Wrong, failure)
 }
 
-// judge counts how verdicts come back after a coordinator was killed: all are success in truth. It knows no clock.
-type judge struct {
+// recoveryTracker counts how verdicts come back after a coordinator was killed: all are success in truth. It knows no clock.
+type recoveryTracker struct {
 	// period is how long after the kill a verdict may be unknown; expected is how many probes there are.
-	period   time.Duration
-	expected int
-	right    map[probeKey]bool
-	ever     map[probeKey]bool
+	period      time.Duration
+	expected    int
+	correct     map[probeKey]bool
+	everCorrect map[probeKey]bool
 	// last is when the last one was right for the first time; late are those that were so after period, flips are verdicts that
 	// were wrong, or unknown once they had been right.
 	last        time.Duration
 	late, flips int
 }
 
-func newJudge(period time.Duration, expected int) *judge {
-	return &judge{period: period, expected: expected, right: map[probeKey]bool{}, ever: map[probeKey]bool{}}
+func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
+	return &recoveryTracker{period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}}
 }
 
-// saw takes what a watcher is told of a probe, at so long after the kill. A probe that is gone is unknown.
-func (j *judge) saw(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
+// observe takes what a watcher is told of a probe, at so long after the kill. A probe that is gone is unknown.
+func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
-		j.right[k] = true
-		if !j.ever[k] {
-			j.ever[k], j.last = true, max(j.last, at)
+		j.correct[k] = true
+		if !j.everCorrect[k] {
+			j.everCorrect[k], j.last = true, max(j.last, at)
 			if at > j.period {
 				j.late++
 			}
 		}
 		return
 	}
-	if j.right[k] || verdict == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+	if j.correct[k] || verdict == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
 		j.flips++
 	}
-	j.right[k] = false
+	j.correct[k] = false
 }
 
 // missing are the probes that have never been right.
-func (j *judge) missing() int { return max(0, j.expected-len(j.ever)) }
+func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }
 
 // wrong are those that are not right now.
-func (j *judge) wrong() int {
+func (j *recoveryTracker) wrong() int {
 	n := j.missing()
-	for k := range j.ever {
-		if !j.right[k] {
+	for k := range j.everCorrect {
+		if !j.correct[k] {
 			n++
 		}
 	}

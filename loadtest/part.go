@@ -17,21 +17,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// stopLimit is how long most parts may take to end once they were asked to.
-const stopLimit = 2 * removeLimit
+// defaultStopTimeout is how long most parts may take to end once they were asked to.
+const defaultStopTimeout = 2 * removeTimeout
 
-// part is a process of the test. It ends when its stdin does, so none outlives this process, however that ends.
-type part struct {
+// child is a process of the test. It ends when its stdin does, so none outlives this process, however that ends.
+type child struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	lines  *bufio.Reader
-	stderr *tail
-	// patience is how long it may take to end once it was asked to.
-	patience time.Duration
+	stderr *tailBuffer
+	// stopTimeout is how long it may take to end once it was asked to.
+	stopTimeout time.Duration
 }
 
-// startPart starts one, on these processors; none: wherever it may run.
-func startPart(argv []string, cpus []int) (*part, error) {
+// startChild starts one, on these processors; none: wherever it may run.
+func startChild(argv []string, cpus []int) (*child, error) {
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // it is this program itself
 	// Ctrl-C is for this process alone: it asks the parts to end, and what they have measured by then is shown.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -40,7 +40,7 @@ func startPart(argv []string, cpus []int) (*part, error) {
 		cmd.Env = append(cmd.Env, fmt.Sprintf("GOMAXPROCS=%d", len(cpus)))
 	}
 	cmd.WaitDelay = time.Second // what it has left running may hold its stderr
-	p := &part{cmd: cmd, stderr: &tail{}, patience: stopLimit}
+	p := &child{cmd: cmd, stderr: &tailBuffer{}, stopTimeout: defaultStopTimeout}
 	cmd.Stderr = p.stderr
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
@@ -57,13 +57,13 @@ func startPart(argv []string, cpus []int) (*part, error) {
 	return p, nil
 }
 
-// giveWay has the part yield its processors to others from now on: its group is its own, and has all of its threads.
-func (p *part) giveWay() error {
-	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, yielding))
+// lowerPriority has the part yield its processors to others from now on: its group is its own, and has all of its threads.
+func (p *child) lowerPriority() error {
+	return os.NewSyscallError("setpriority", unix.Setpriority(unix.PRIO_PGRP, p.cmd.Process.Pid, lowPriorityNice))
 }
 
-// yielding is the niceness of who yields: it gets a tenth of what another wants, too.
-const yielding = 10
+// lowPriorityNice is the niceness of who yields: it gets a tenth of what another wants, too.
+const lowPriorityNice = 10
 
 // startOn starts a command that inherits these processors from the thread that starts it.
 func startOn(cpus []int, cmd *exec.Cmd) error {
@@ -86,8 +86,8 @@ func startOn(cpus []int, cmd *exec.Cmd) error {
 	return errors.Join(err, unix.SchedSetaffinity(0, &was))
 }
 
-// processors are those that this process may use.
-func processors() ([]int, error) {
+// allowedCPUs are those that this process may use.
+func allowedCPUs() ([]int, error) {
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &set); err != nil {
 		return nil, fmt.Errorf("find the processors: %w", err)
@@ -101,17 +101,17 @@ func processors() ([]int, error) {
 	return cpus, nil
 }
 
-// hear reads a line of numbers by name.
-func (p *part) hear() (told map[string]int64, err error) {
+// receiveCounts reads a line of numbers by name.
+func (p *child) receiveCounts() (counts map[string]int64, err error) {
 	line, err := p.lines.ReadBytes('\n')
 	if err == nil {
-		err = json.Unmarshal(line, &told)
+		err = json.Unmarshal(line, &counts)
 	}
-	return told, err
+	return counts, err
 }
 
-// say tells the part something, a line of JSON.
-func (p *part) say(v any) error {
+// send tells the part something, a line of JSON.
+func (p *child) send(v any) error {
 	line, err := json.Marshal(v)
 	if err == nil {
 		_, err = p.stdin.Write(append(line, '\n'))
@@ -119,29 +119,29 @@ func (p *part) say(v any) error {
 	return err
 }
 
-// ask ends the part's stdin, which ends it.
-func (p *part) ask() { p.stdin.Close() }
+// closeStdin ends the part's stdin, which ends it.
+func (p *child) closeStdin() { p.stdin.Close() }
 
 // stop ends the part and waits for it. An error has the end of what it said on stderr.
-func (p *part) stop() error {
-	p.ask()
-	kill := time.AfterFunc(p.patience, func() { _ = p.cmd.Process.Kill() })
+func (p *child) stop() error {
+	p.closeStdin()
+	kill := time.AfterFunc(p.stopTimeout, func() { _ = p.cmd.Process.Kill() })
 	defer kill.Stop()
 	_, _ = io.Copy(io.Discard, p.lines)
 	err := p.cmd.Wait()
-	if said := bytes.TrimSpace(p.stderr.last); err != nil && len(said) > 0 {
-		return fmt.Errorf("%w: %s", err, said)
+	if stderr := bytes.TrimSpace(p.stderr.last); err != nil && len(stderr) > 0 {
+		return fmt.Errorf("%w: %s", err, stderr)
 	}
 	return err
 }
 
-// died is why a part has ended that was not asked to.
-func (p *part) died() error { return cmp.Or(p.stop(), errors.New("it said nothing")) }
+// exitError is why a part has ended that was not asked to.
+func (p *child) exitError() error { return cmp.Or(p.stop(), errors.New("it said nothing")) }
 
-// tail keeps the end of what is written to it.
-type tail struct{ last []byte }
+// tailBuffer keeps the end of what is written to it.
+type tailBuffer struct{ last []byte }
 
-func (t *tail) Write(b []byte) (int, error) {
+func (t *tailBuffer) Write(b []byte) (int, error) {
 	t.last = append(t.last, b...)
 	t.last = t.last[max(0, len(t.last)-4096):]
 	return len(b), nil

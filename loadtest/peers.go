@@ -61,8 +61,8 @@ func (l Load) check() error {
 // String is what ParseLoad reads.
 func (l Load) String() string { return fmt.Sprintf("%s:%d:%s", l.Kind, l.Targets, l.Period) }
 
-// due is how many attempts a second are to be made.
-func (l Load) due() float64 { return float64(l.Targets) / l.Period.Seconds() }
+// wantRate is how many attempts a second are to be made.
+func (l Load) wantRate() float64 { return float64(l.Targets) / l.Period.Seconds() }
 
 // DefaultLoads are a large node and a smaller one, and more than most probers can ask on one processor.
 var DefaultLoads = []Load{
@@ -118,8 +118,8 @@ type PeersResult struct {
 // LoadFigures are one load's.
 type LoadFigures struct {
 	Load Load
-	// Of has each prober's figures by round: those with the same index were measured one after the other.
-	Of map[string][]PeerFigures
+	// ByProber has each prober's figures by round: those with the same index were measured one after the other.
+	ByProber map[string][]PeerFigures
 }
 
 // PeerFigures are those of one prober in one window.
@@ -131,9 +131,9 @@ type PeerFigures struct {
 	CPU, Others time.Duration
 	// RSS and Anon are the most of a look each second, in bytes.
 	RSS, Anon int64
-	// Told are the attempts from its start on by its own word, Failed those among them that were no success, Connections what its target
+	// Reported are the attempts from its start on by its own word, Failed those among them that were no success, Connections what its target
 	// has seen of them.
-	Told, Failed, Connections int64
+	Reported, Failed, Connections int64
 	// Missed and LagP99, in ms, are of muster only; negative for others.
 	Missed int64
 	LagP99 float64
@@ -163,7 +163,7 @@ type Peers struct {
 	cfg PeersConfig
 	// cpu is the probers' processor, others are those of what they probe.
 	cpu        int
-	others     []int
+	otherCPUs  []int
 	contenders []contender
 	result     PeersResult
 }
@@ -173,7 +173,7 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	cpus, err := processors()
+	cpus, err := allowedCPUs()
 	if err != nil {
 		return nil, err
 	}
@@ -181,7 +181,7 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 		return nil, fmt.Errorf("one processor: the probers need one of their own, beside those of what they probe: %w", ErrUnsupported)
 	}
 	n := len(cpus) - 1
-	p := &Peers{cfg: cfg, cpu: cpus[n], others: cpus[:n], result: PeersResult{
+	p := &Peers{cfg: cfg, cpu: cpus[n], otherCPUs: cpus[:n], result: PeersResult{
 		Machine: thisMachine(), Rounds: cfg.Rounds, Duration: cfg.Duration, Versions: map[string]string{}, Skipped: map[string]string{},
 	}}
 	if p.result.Versions[Kubelet], err = kubeletVersion(cfg.Kubelet); err != nil {
@@ -206,8 +206,8 @@ func NewPeers(cfg PeersConfig) (*Peers, error) {
 // Skipped says of the peers that will not be measured why not.
 func (p *Peers) Skipped() map[string]string { return p.result.Skipped }
 
-// Time is how long Run takes, about.
-func (p *Peers) Time() time.Duration {
+// EstimatedDuration is how long Run takes, about.
+func (p *Peers) EstimatedDuration() time.Duration {
 	var all time.Duration
 	for _, l := range p.cfg.Loads {
 		for _, of := range p.contenders {
@@ -220,38 +220,38 @@ func (p *Peers) Time() time.Duration {
 // Run measures, and tells of each window. When it returns, nothing that it has started is left.
 func (p *Peers) Run(ctx context.Context, progress func(PeersProgress)) (*PeersResult, error) {
 	for _, l := range p.cfg.Loads {
-		f, err := p.load(ctx, l, progress)
+		f, err := p.measureLoad(ctx, l, progress)
 		if err != nil {
 			return nil, err
 		}
 		p.result.Loads = append(p.result.Loads, *f)
 	}
-	p.result.Machine.LoadAfter = load()
+	p.result.Machine.LoadAfter = loadAverage()
 	return &p.result, nil
 }
 
-// load measures one load: in each round one prober after the other, each time another one first, so that what changes on the
+// measureLoad measures one load: in each round one prober after the other, each time another one first, so that what changes on the
 // machine meanwhile meets all alike.
-func (p *Peers) load(ctx context.Context, l Load, progress func(PeersProgress)) (*LoadFigures, error) {
-	f := &LoadFigures{Load: l, Of: map[string][]PeerFigures{}}
+func (p *Peers) measureLoad(ctx context.Context, l Load, progress func(PeersProgress)) (*LoadFigures, error) {
+	f := &LoadFigures{Load: l, ByProber: map[string][]PeerFigures{}}
 	// Each prober has a target of its own: connections that one leaves in TIME_WAIT are in no other's way.
-	targets, ports := map[string]*part{}, map[string]int{}
+	targets, ports := map[string]*child{}, map[string]int{}
 	for _, of := range p.contenders {
-		target, told, err := startTarget([]string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}, p.others)
+		target, counts, err := startTarget([]string{p.cfg.Muster, "loadtest", "target", "--kind", l.Kind, "--driven"}, p.otherCPUs)
 		if err != nil {
 			return nil, err
 		}
 		defer func() { _ = target.stop() }()
-		targets[of.name], ports[of.name] = target, int(told[l.Kind])
+		targets[of.name], ports[of.name] = target, int(counts[l.Kind])
 	}
 	for round := range p.cfg.Rounds {
 		for i := range p.contenders {
 			of := p.contenders[(i+round)%len(p.contenders)]
-			figures, err := p.once(ctx, of, l, targets[of.name], ports[of.name], round)
+			figures, err := p.measureWindow(ctx, of, l, targets[of.name], ports[of.name], round)
 			if err != nil {
 				return nil, fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
 			}
-			f.Of[of.name] = append(f.Of[of.name], *figures)
+			f.ByProber[of.name] = append(f.ByProber[of.name], *figures)
 			progress(PeersProgress{l, of.name, round + 1, p.cfg.Rounds, *figures})
 		}
 	}
@@ -259,20 +259,20 @@ func (p *Peers) load(ctx context.Context, l Load, progress func(PeersProgress)) 
 }
 
 // startTarget starts a process that answers, and returns its ports by kind.
-func startTarget(argv []string, cpus []int) (*part, map[string]int64, error) {
-	target, err := startPart(argv, cpus)
+func startTarget(argv []string, cpus []int) (*child, map[string]int64, error) {
+	target, err := startChild(argv, cpus)
 	if err != nil {
 		return nil, nil, err
 	}
-	ports, err := target.hear()
+	ports, err := target.receiveCounts()
 	if err != nil {
-		return nil, nil, fmt.Errorf("start the targets: %w", target.died())
+		return nil, nil, fmt.Errorf("start the targets: %w", target.exitError())
 	}
 	return target, ports, nil
 }
 
-// once starts a prober, waits until it goes evenly, and measures it from outside.
-func (p *Peers) once(ctx context.Context, of contender, l Load, target *part, port, round int) (f *PeerFigures, err error) {
+// measureWindow starts a prober, waits until it goes evenly, and measures it from outside.
+func (p *Peers) measureWindow(ctx context.Context, of contender, l Load, target *child, port, round int) (f *PeerFigures, err error) {
 	first, err := connections(target)
 	if err != nil {
 		return nil, err
@@ -281,12 +281,12 @@ func (p *Peers) once(ctx context.Context, of contender, l Load, target *part, po
 	if err != nil {
 		return nil, err
 	}
-	defer context.AfterFunc(ctx, r.part.ask)()
-	defer func() { err = errors.Join(err, r.part.stop()) }()
+	defer context.AfterFunc(ctx, r.child.closeStdin)()
+	defer func() { err = errors.Join(err, r.child.stop()) }()
 	if !sleep(ctx, warmUp(of.name, l)) {
 		return nil, ctx.Err()
 	}
-	from, err := p.look(target, r.pid)
+	from, err := p.snapshot(target, r.pid)
 	if err != nil {
 		return nil, err
 	}
@@ -295,13 +295,13 @@ func (p *Peers) once(ctx context.Context, of contender, l Load, target *part, po
 		left := p.cfg.Duration - to.at.Sub(from.at)
 		if left <= 0 {
 			f.Seconds, f.Attempts, f.CPU = to.at.Sub(from.at).Seconds(), to.connections-from.connections, to.cpu-from.cpu
-			f.Others = max(0, to.processor-from.processor-f.CPU)
+			f.Others = max(0, to.cpuBusy-from.cpuBusy-f.CPU)
 			break
 		}
-		if !sleep(ctx, min(left, sampleEvery)) {
+		if !sleep(ctx, min(left, sampleInterval)) {
 			return nil, ctx.Err()
 		}
-		if to, err = p.look(target, r.pid); err != nil {
+		if to, err = p.snapshot(target, r.pid); err != nil {
 			return nil, err
 		}
 		f.RSS, f.Anon = max(f.RSS, to.memory.rss), max(f.Anon, to.memory.anon)
@@ -314,32 +314,32 @@ func (p *Peers) once(ctx context.Context, of contender, l Load, target *part, po
 	return f, err
 }
 
-// looked is what was seen of a prober at one moment.
-type looked struct {
+// proberSnapshot is what was seen of a prober at one moment.
+type proberSnapshot struct {
 	at          time.Time
 	connections int64
 	// cpu is what the prober has used, processor what its processor has done, to 10 ms.
-	cpu, processor time.Duration
-	memory         procMemory
+	cpu, cpuBusy time.Duration
+	memory       procMemory
 }
 
-func (p *Peers) look(target *part, pid int) (l looked, err error) {
+func (p *Peers) snapshot(target *child, pid int) (l proberSnapshot, err error) {
 	if l.connections, err = connections(target); err != nil {
 		return l, err
 	}
 	l.at = time.Now()
-	if l.cpu, err = processorClock(pid); err != nil {
+	if l.cpu, err = processCPUTime(pid); err != nil {
 		return l, err
 	}
-	if l.processor, err = processorBusy(p.cpu); err != nil {
+	if l.cpuBusy, err = cpuBusyTime(p.cpu); err != nil {
 		return l, err
 	}
 	l.memory, err = memoryOf(pid)
 	return l, err
 }
 
-// processorClock is the processor time of all threads that another process has and had, by its clock, to the ns.
-func processorClock(pid int) (time.Duration, error) {
+// processCPUTime is the processor time of all threads that another process has and had, by its clock, to the ns.
+func processCPUTime(pid int) (time.Duration, error) {
 	const scheduled = 2 // the kernel's CPUCLOCK_SCHED: user and system time, as the scheduler has it
 	var t unix.Timespec
 	if err := unix.ClockGettime(int32(^pid<<3|scheduled), &t); err != nil {
@@ -348,16 +348,16 @@ func processorClock(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), nil
 }
 
-// processorBusy is how long a processor has not been idle.
-func processorBusy(cpu int) (time.Duration, error) {
+// cpuBusyTime is how long a processor has not been idle.
+func cpuBusyTime(cpu int) (time.Duration, error) {
 	b, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err
 	}
-	return busyIn(string(b), cpu)
+	return parseBusyTime(string(b), cpu)
 }
 
-func busyIn(stat string, cpu int) (time.Duration, error) {
+func parseBusyTime(stat string, cpu int) (time.Duration, error) {
 	name := fmt.Sprintf("cpu%d", cpu)
 	for line := range strings.Lines(stat) {
 		fields := strings.Fields(line)
@@ -398,6 +398,6 @@ func (r *PeersResult) names() []string {
 func (p PeersProgress) String() string {
 	f := &p.Figures
 	return fmt.Sprintf("%s  round %d/%d  %-17s  %4.0f µs a probe  %s of %s a second  %3.0f %% of a processor, %.0f %% others  %4.0f MiB  connections an attempt %.3f  failed %d",
-		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.due()), f.busy(), f.others(), f.anonMiB(),
-		float64(f.Connections)/float64(max(f.Told, 1)), f.Failed)
+		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
+		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
 }

@@ -13,16 +13,16 @@ import (
 // contender is a prober that is measured.
 type contender struct {
 	name  string
-	start func(l Load, port, round int) (*probing, error)
+	start func(l Load, port, round int) (*runningProber, error)
 }
 
-// probing is a prober at work.
-type probing struct {
-	// part ends it, pid is the process that probes.
-	part *part
-	pid  int
+// runningProber is a prober at work.
+type runningProber struct {
+	// child ends it, pid is the process that probes.
+	child *child
+	pid   int
 	// count takes the prober's own word, after the window, and how many connections its target had seen then, as nearly as can be.
-	count func(f *PeerFigures, target *part) (connections int64, err error)
+	count func(f *PeerFigures, target *child) (connections int64, err error)
 }
 
 // peerJob is what a peer's process is told, a line of JSON.
@@ -35,73 +35,73 @@ type peerJob struct {
 	Port int
 }
 
-// margin is by how much the window that muster's engine measures by itself goes beyond the one that is measured from outside.
-const margin = 500 * time.Millisecond
+// windowMargin is by how much the window that muster's engine measures by itself goes beyond the one that is measured from outside.
+const windowMargin = 500 * time.Millisecond
 
-func (p *Peers) startMuster(l Load, port, round int) (*probing, error) {
-	engine, err := startPart([]string{p.cfg.Muster, "loadtest", "engine"}, []int{p.cpu})
+func (p *Peers) startMuster(l Load, port, round int) (*runningProber, error) {
+	engine, err := startChild([]string{p.cfg.Muster, "loadtest", "engine"}, []int{p.cpu})
 	if err != nil {
 		return nil, err
 	}
-	err = engine.say(&job{
-		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(Muster, l) - margin, Duration: p.cfg.Duration + 2*margin,
+	err = engine.send(&engineJob{
+		Kind: l.Kind, Targets: l.Targets, Period: l.Period, Warmup: warmUp(Muster, l) - windowMargin, Duration: p.cfg.Duration + 2*windowMargin,
 		Seed: uint64(round + 1), Base: peersBase, Port: port,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("the engine ended early: %w", engine.died())
+		return nil, fmt.Errorf("the engine ended early: %w", engine.exitError())
 	}
-	return &probing{engine, engine.cmd.Process.Pid, func(f *PeerFigures, target *part) (int64, error) {
+	return &runningProber{engine, engine.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) {
 		for {
 			line, err := engine.lines.ReadBytes('\n')
 			if err != nil {
 				return 0, fmt.Errorf("hear from the engine: %w", err)
 			}
-			var s said
+			var s engineMessage
 			if err := json.Unmarshal(line, &s); err != nil {
 				return 0, fmt.Errorf("hear from the engine: %w", err)
 			}
 			if s.Run != nil { // it has ended by now
-				f.Told, f.Failed, f.Missed, f.LagP99 = s.Run.All, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
+				f.Reported, f.Failed, f.Missed, f.LagP99 = s.Run.TotalAttempts, s.Run.Failed, s.Run.Missed, s.Run.Lag.P99
 				return connections(target)
 			}
 		}
 	}}, nil
 }
 
-func (p *Peers) startKubelet(l Load, port, _ int) (*probing, error) {
+func (p *Peers) startKubelet(l Load, port, _ int) (*runningProber, error) {
 	kubelet, _, err := startPeer([]string{p.cfg.Kubelet}, []int{p.cpu}, &peerJob{l.Kind, l.Targets, l.Period, peersBase, port})
 	if err != nil {
 		return nil, err
 	}
-	return &probing{kubelet, kubelet.cmd.Process.Pid, func(f *PeerFigures, target *part) (int64, error) { return askPeer(kubelet, target, f) }}, nil
+	return &runningProber{kubelet, kubelet.cmd.Process.Pid, func(f *PeerFigures, target *child) (int64, error) { return queryPeer(kubelet, target, f) }}, nil
 }
 
-func (p *Peers) startBlackbox(l Load, port, _ int) (*probing, error) {
-	scraper, told, err := startPeer(p.cfg.ScrapeArgv, p.others, &scrapeJob{peerJob{l.Kind, l.Targets, l.Period, peersBase, port}, p.cfg.Blackbox, p.cpu})
+func (p *Peers) startBlackbox(l Load, port, _ int) (*runningProber, error) {
+	scraper, counts, err := startPeer(p.cfg.ScrapeArgv, p.otherCPUs, &scrapeJob{peerJob{l.Kind, l.Targets, l.Period, peersBase, port}, p.cfg.Blackbox, p.cpu})
 	if err != nil {
 		return nil, err
 	}
-	return &probing{scraper, int(told["pid"]), func(f *PeerFigures, target *part) (int64, error) { return askPeer(scraper, target, f) }}, nil
+	return &runningProber{scraper, int(counts["pid"]), func(f *PeerFigures, target *child) (int64, error) { return queryPeer(scraper, target, f) }}, nil
 }
 
 // startPeer starts a process that reads its job, and returns what it says once it is at work.
-func startPeer(argv []string, cpus []int, job any) (*part, map[string]int64, error) {
-	p, err := startPart(argv, cpus)
+func startPeer(argv []string, cpus []int, job any) (*child, map[string]int64, error) {
+	p, err := startChild(argv, cpus)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err = p.say(job); err == nil {
-		var told map[string]int64
-		if told, err = p.hear(); err == nil {
-			return p, told, nil
+	if err = p.send(job); err == nil {
+		var counts map[string]int64
+		if counts, err = p.receiveCounts(); err == nil {
+			return p, counts, nil
 		}
 	}
-	return nil, nil, fmt.Errorf("%s ended early: %w", argv[0], p.died())
+	return nil, nil, fmt.Errorf("%s ended early: %w", argv[0], p.exitError())
 }
 
-// askPeer has a peer count its attempts by their results. It goes on meanwhile, and to add them up may take it a while: the target is asked
+// queryPeer has a peer count its attempts by their results. It goes on meanwhile, and to add them up may take it a while: the target is asked
 // first.
-func askPeer(p, target *part, f *PeerFigures) (int64, error) {
+func queryPeer(p, target *child, f *PeerFigures) (int64, error) {
 	seen, err := connections(target)
 	if err != nil {
 		return 0, err
@@ -109,12 +109,12 @@ func askPeer(p, target *part, f *PeerFigures) (int64, error) {
 	if _, err := p.stdin.Write([]byte("\n")); err != nil {
 		return 0, fmt.Errorf("ask the prober: %w", err)
 	}
-	told, err := p.hear()
+	counts, err := p.receiveCounts()
 	if err != nil {
 		return 0, fmt.Errorf("ask the prober: %w", err)
 	}
-	for result, n := range told {
-		f.Told += n
+	for result, n := range counts {
+		f.Reported += n
 		if result != "successful" {
 			f.Failed += n
 		}

@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// busyOthers is from which share of the probers' processor on, in percent, that something else used a machine counts as busy.
-const busyOthers = 5
+// busyThreshold is from which share of the probers' processor on, in percent, that something else used a machine counts as busy.
+const busyThreshold = 5
 
-// within is how far a prober's count of attempts and its target's may be apart, short by how much of what is due a rate may fall short,
+// countTolerance is how far a prober's count of attempts and its target's may be apart, short by how much of what is due a rate may fall short,
 // before it is written.
-const within, short = 0.02, 0.05
+const countTolerance, rateTolerance = 0.02, 0.05
 
 // ratios are a figure of a prober over that of another by round, each of two windows that were measured one after the other.
 func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
@@ -24,22 +24,22 @@ func ratios(of, to []PeerFigures, figure func(*PeerFigures) float64) []float64 {
 	return all
 }
 
-// span is a median with the least and the most: "87 (83–93)", or just the figure where they are alike.
-func span(all []float64, format func(float64) string) string {
+// formatRange is a median with the least and the most: "87 (83–93)", or just the figure where they are alike.
+func formatRange(all []float64, format func(float64) string) string {
 	value := func(f *float64) float64 { return *f }
 	text, s := format(median(all, value)), spreadOf(all, value)
-	if least, most := format(s.Least), format(s.Most); least != most {
+	if least, most := format(s.Min), format(s.Max); least != most {
 		return fmt.Sprintf("%s (%s–%s)", text, least, most)
 	}
 	return text
 }
 
-func spanOf(runs []PeerFigures, figure func(*PeerFigures) float64, format func(float64) string) string {
+func formatRangeOf(runs []PeerFigures, figure func(*PeerFigures) float64, format func(float64) string) string {
 	all := make([]float64, len(runs))
 	for i := range runs {
 		all[i] = figure(&runs[i])
 	}
-	return span(all, format)
+	return formatRange(all, format)
 }
 
 // thousands writes a whole number as people read it: 12,345.
@@ -53,8 +53,8 @@ func thousands(v float64) string {
 
 func whole(v float64) string { return fmt.Sprintf("%.0f", v) }
 
-// times writes a ratio at two digits.
-func times(v float64) string {
+// formatRatio writes a ratio at two digits.
+func formatRatio(v float64) string {
 	if v >= 9.95 {
 		return whole(v) + "×"
 	}
@@ -74,9 +74,9 @@ func (r *PeersResult) Markdown(command string) string {
 	}
 	all := r.figures()
 	others := func(f *PeerFigures) float64 { return f.others() }
-	used, most := median(all, others), spreadOf(all, others).Most
+	used, most := median(all, others), spreadOf(all, others).Max
 	fmt.Fprintf(&b, "Beside a prober its processor was busy %.0f %% of a window in the median, %.0f %% at most.", used, most)
-	if used >= busyOthers {
+	if used >= busyThreshold {
 		b.WriteString("\n**These figures are from a busy machine**: processor times are too high, rates too low, and ratios rough.")
 	}
 	b.WriteString("\n\n| load | prober | CPU a probe, µs | to muster's | probes a second | of a processor, % | anonymous memory, MiB | to muster's |\n")
@@ -84,20 +84,20 @@ func (r *PeersResult) Markdown(command string) string {
 	for _, l := range r.Loads {
 		what := fmt.Sprintf("%s, %s at %gs", strings.ToUpper(l.Load.Kind), thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
 		for _, name := range r.names() {
-			runs, muster := l.Of[name], l.Of[Muster]
+			runs, muster := l.ByProber[name], l.ByProber[Muster]
 			cpu, memory := "1", "1"
 			if name != Muster {
-				cpu, memory = span(ratios(runs, muster, (*PeerFigures).perProbe), times), span(ratios(runs, muster, (*PeerFigures).anonMiB), times)
+				cpu, memory = formatRange(ratios(runs, muster, (*PeerFigures).perProbe), formatRatio), formatRange(ratios(runs, muster, (*PeerFigures).anonMiB), formatRatio)
 			}
-			rate := spanOf(runs, (*PeerFigures).rate, thousands)
-			if median(runs, (*PeerFigures).rate) < (1-short)*l.Load.due() {
-				rate += " of " + thousands(l.Load.due())
+			rate := formatRangeOf(runs, (*PeerFigures).rate, thousands)
+			if median(runs, (*PeerFigures).rate) < (1-rateTolerance)*l.Load.wantRate() {
+				rate += " of " + thousands(l.Load.wantRate())
 			}
 			if failed := failedPercent(runs); failed > 0 {
 				rate += fmt.Sprintf(", %.2g %% failed", failed)
 			}
-			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n", what, name, spanOf(runs, (*PeerFigures).perProbe, thousands), cpu, rate,
-				spanOf(runs, (*PeerFigures).busy, whole), spanOf(runs, (*PeerFigures).anonMiB, whole), memory)
+			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n", what, name, formatRangeOf(runs, (*PeerFigures).perProbe, thousands), cpu, rate,
+				formatRangeOf(runs, (*PeerFigures).busy, whole), formatRangeOf(runs, (*PeerFigures).anonMiB, whole), memory)
 			what = ""
 		}
 	}
@@ -118,7 +118,7 @@ func (r *PeersResult) rounds() string {
 func (r *PeersResult) figures() (all []PeerFigures) {
 	for _, l := range r.Loads {
 		for _, name := range r.names() {
-			all = append(all, l.Of[name]...)
+			all = append(all, l.ByProber[name]...)
 		}
 	}
 	return all
@@ -126,24 +126,24 @@ func (r *PeersResult) figures() (all []PeerFigures) {
 
 // failedPercent is how many of the attempts were no success, by the prober's own word.
 func failedPercent(runs []PeerFigures) float64 {
-	failed, told := int64(0), int64(0)
+	failed, counts := int64(0), int64(0)
 	for _, f := range runs {
-		failed, told = failed+f.Failed, told+f.Told
+		failed, counts = failed+f.Failed, counts+f.Reported
 	}
-	return float64(failed) / float64(max(told, 1)) * 100
+	return float64(failed) / float64(max(counts, 1)) * 100
 }
 
 // notes are what a reader has to know of single rows, a line each: how punctual muster was, and whose count was not its target's.
 func (r *PeersResult) notes() (notes []string) {
 	for _, l := range r.Loads {
-		missed, lag := int64(0), spanOf(l.Of[Muster], func(f *PeerFigures) float64 { return f.LagP99 }, func(v float64) string { return fmt.Sprintf("%.1f", v) })
-		for _, f := range l.Of[Muster] {
+		missed, lag := int64(0), formatRangeOf(l.ByProber[Muster], func(f *PeerFigures) float64 { return f.LagP99 }, func(v float64) string { return fmt.Sprintf("%.1f", v) })
+		for _, f := range l.ByProber[Muster] {
 			missed += f.Missed
 		}
 		notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
 		for _, name := range r.names() {
-			seen := median(l.Of[name], func(f *PeerFigures) float64 { return float64(f.Connections) / float64(max(f.Told, 1)) })
-			if seen < 1-within || seen > 1+within {
+			seen := median(l.ByProber[name], func(f *PeerFigures) float64 { return float64(f.Connections) / float64(max(f.Reported, 1)) })
+			if seen < 1-countTolerance || seen > 1+countTolerance {
 				notes = append(notes, fmt.Sprintf("- %s: %s tells of attempts that have ended; its target has seen %.2f connections for each of them.", l.Load, name, seen))
 			}
 		}
@@ -157,14 +157,14 @@ const (
 	PeersEnd   = "<!-- end: written by make bench-peers -->"
 )
 
-// ErrNoPlace means that a document has not exactly one place to write to.
-var ErrNoPlace = errors.New("want one line " + PeersBegin + " and one " + PeersEnd + " after it")
+// ErrNoMarkers means that a document has not exactly one place to write to.
+var ErrNoMarkers = errors.New("want one line " + PeersBegin + " and one " + PeersEnd + " after it")
 
 // Insert puts text into a document, in place of what is between the lines PeersBegin and PeersEnd.
 func Insert(document []byte, text string) ([]byte, error) {
 	begin, end := bytes.Index(document, []byte(PeersBegin+"\n")), bytes.Index(document, []byte(PeersEnd+"\n"))
 	if bytes.Count(document, []byte(PeersBegin)) != 1 || bytes.Count(document, []byte(PeersEnd)) != 1 || begin < 0 || end < begin {
-		return nil, ErrNoPlace
+		return nil, ErrNoMarkers
 	}
 	return slices.Concat(document[:begin+len(PeersBegin)+1], []byte("\n"+strings.TrimSpace(text)+"\n\n"), document[end:]), nil
 }

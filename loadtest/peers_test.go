@@ -16,20 +16,20 @@ import (
 )
 
 func window(attempts int64, cpu time.Duration, anonMiB int64) PeerFigures {
-	return PeerFigures{Seconds: 10, Attempts: attempts, CPU: cpu, Anon: anonMiB << 20, Told: attempts, Connections: attempts, Missed: -1, LagP99: -1}
+	return PeerFigures{Seconds: 10, Attempts: attempts, CPU: cpu, Anon: anonMiB << 20, Reported: attempts, Connections: attempts, Missed: -1, LagP99: -1}
 }
 
 func TestARatioIsOfTheWindowsOfOneRound(t *testing.T) {
 	// The machine is twice as slow in the second round: each round says 3, the medians of the figures alone would say otherwise.
 	muster := []PeerFigures{window(1000, 100*time.Millisecond, 10), window(1000, 200*time.Millisecond, 10), window(1000, 100*time.Millisecond, 10)}
 	peer := []PeerFigures{window(1000, 300*time.Millisecond, 40), window(1000, 600*time.Millisecond, 40), window(500, 300*time.Millisecond, 45)}
-	if got := span(ratios(peer, muster, (*PeerFigures).perProbe), times); got != "3.0× (3.0×–6.0×)" {
+	if got := formatRange(ratios(peer, muster, (*PeerFigures).perProbe), formatRatio); got != "3.0× (3.0×–6.0×)" {
 		t.Errorf("processor time: %s", got)
 	}
-	if got := span(ratios(peer, muster, (*PeerFigures).anonMiB), times); got != "4.0× (4.0×–4.5×)" {
+	if got := formatRange(ratios(peer, muster, (*PeerFigures).anonMiB), formatRatio); got != "4.0× (4.0×–4.5×)" {
 		t.Errorf("memory: %s", got)
 	}
-	if got := span([]float64{2.04, 2.01}, times); got != "2.0×" {
+	if got := formatRange([]float64{2.04, 2.01}, formatRatio); got != "2.0×" {
 		t.Errorf("alike as they are written: %s", got)
 	}
 }
@@ -41,14 +41,14 @@ func TestFiguresAreWrittenAsPeopleReadThem(t *testing.T) {
 		}
 	}
 	for v, want := range map[float64]string{0.84: "0.8×", 9.94: "9.9×", 9.96: "10×", 123.4: "123×"} {
-		if got := times(v); got != want {
+		if got := formatRatio(v); got != want {
 			t.Errorf("%v: %s, want %s", v, got, want)
 		}
 	}
 }
 
-// compared is a comparison as one might come out.
-func compared() *PeersResult {
+// aPeersResult is a comparison as one might come out.
+func aPeersResult() *PeersResult {
 	muster := func(missed int64, lag float64) PeerFigures {
 		f := window(10_000, 800*time.Millisecond, 40)
 		f.Missed, f.LagP99 = missed, lag
@@ -60,14 +60,14 @@ func compared() *PeersResult {
 		Machine: Machine{CPU: "A processor", CPUs: 2, Kernel: "6.1", Go: "go1.26"}, Rounds: 2, Duration: 10 * time.Second,
 		Versions: map[string]string{Kubelet: "v1.37.2"}, Skipped: map[string]string{Blackbox: "no such program"},
 		Loads: []LoadFigures{{
-			Load: Load{KindHTTP, 10_000, 10 * time.Second},
-			Of:   map[string][]PeerFigures{Muster: {muster(0, 4), muster(3, 6)}, Kubelet: {window(10_000, 2400*time.Millisecond, 320), failing}},
+			Load:     Load{KindHTTP, 10_000, 10 * time.Second},
+			ByProber: map[string][]PeerFigures{Muster: {muster(0, 4), muster(3, 6)}, Kubelet: {window(10_000, 2400*time.Millisecond, 320), failing}},
 		}},
 	}
 }
 
 func TestTheTableHasEveryProberAndSaysWhatIsMissing(t *testing.T) {
-	r := compared()
+	r := aPeersResult()
 	text := r.Markdown("make bench-peers")
 	for _, want := range []string{
 		"`make bench-peers`: medians of 2 rounds, in brackets the least and the most, windows of 10s.",
@@ -88,8 +88,8 @@ func TestTheTableHasEveryProberAndSaysWhatIsMissing(t *testing.T) {
 }
 
 func TestABusyMachineIsSaid(t *testing.T) {
-	r := compared()
-	for _, runs := range r.Loads[0].Of {
+	r := aPeersResult()
+	for _, runs := range r.Loads[0].ByProber {
 		for i := range runs {
 			runs[i].Others = time.Second
 		}
@@ -110,7 +110,7 @@ func TestATableGoesBetweenItsLinesAndNowhereElse(t *testing.T) {
 		t.Errorf("written twice: %v, %q", err, again)
 	}
 	for _, document := range []string{"", "before\n", PeersBegin + "\n", PeersEnd + "\n" + PeersBegin + "\n", place + place, PeersBegin + PeersEnd} {
-		if got, err := Insert([]byte(document), "new"); !errors.Is(err, ErrNoPlace) || got != nil {
+		if got, err := Insert([]byte(document), "new"); !errors.Is(err, ErrNoMarkers) || got != nil {
 			t.Errorf("%q: %q, %v, want ErrNoPlace", document, got, err)
 		}
 	}
@@ -151,10 +151,10 @@ func TestAComparisonThatMakesNoSenseIsRefused(t *testing.T) {
 
 func TestAProcessorIsBusyWithAllButIdleness(t *testing.T) {
 	const stat = "cpu  9 9 9 9 9 9 9 9 9 9\ncpu0 9 9 9 9 9 9 9 9 9 9\ncpu1 100 20 3 70000 5000 40 5 600 0 0\nintr 5\n"
-	if got, err := busyIn(stat, 1); err != nil || got != 7680*time.Millisecond {
+	if got, err := parseBusyTime(stat, 1); err != nil || got != 7680*time.Millisecond {
 		t.Errorf("%v, %v; want 768 ticks", got, err)
 	}
-	if _, err := busyIn(stat, 2); err == nil {
+	if _, err := parseBusyTime(stat, 2); err == nil {
 		t.Error("there is no third processor")
 	}
 }
@@ -164,12 +164,12 @@ func TestAnotherProcessesClockAgreesWithItsOwn(t *testing.T) {
 	for n := 0; time.Now().Before(end); n++ {
 		_ = strconv.Itoa(n)
 	}
-	own := processorTime()
-	got, err := processorClock(os.Getpid())
-	if err != nil || got < own-5*time.Millisecond || got > own+time.Second {
-		t.Errorf("%v, %v; this process itself says %v", got, err, own)
+	supervisor := selfCPUTime()
+	got, err := processCPUTime(os.Getpid())
+	if err != nil || got < supervisor-5*time.Millisecond || got > supervisor+time.Second {
+		t.Errorf("%v, %v; this process itself says %v", got, err, supervisor)
 	}
-	if _, err := processorClock(1 << 22); err == nil {
+	if _, err := processCPUTime(1 << 22); err == nil {
 		t.Error("there is no such process")
 	}
 }
@@ -183,10 +183,10 @@ func self(t *testing.T) string {
 	return program
 }
 
-// pinned is a comparison of muster and a stand-in for the exporter.
-func pinned(t *testing.T) *Peers {
+// testPeers is a comparison of muster and a stand-in for the exporter.
+func testPeers(t *testing.T) *Peers {
 	t.Helper()
-	cpus, err := processors()
+	cpus, err := allowedCPUs()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -194,7 +194,7 @@ func pinned(t *testing.T) *Peers {
 		t.Skip("one processor")
 	}
 	n := len(cpus) - 1
-	p := &Peers{cpu: cpus[n], others: cpus[:n], cfg: PeersConfig{
+	p := &Peers{cpu: cpus[n], otherCPUs: cpus[:n], cfg: PeersConfig{
 		Loads: []Load{{KindHTTP, 50, time.Second}}, Rounds: 2, Duration: time.Second,
 		Muster: self(t), Blackbox: self(t), ScrapeArgv: []string{self(t), "scrape"},
 	}}
@@ -207,7 +207,7 @@ func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
 		t.Skip("takes 12 s")
 	}
 	t.Parallel()
-	p := pinned(t)
+	p := testPeers(t)
 	var order []string
 	r, err := p.Run(t.Context(), func(p PeersProgress) { order = append(order, p.Prober) })
 	if err != nil {
@@ -216,7 +216,7 @@ func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
 	if got := strings.Join(order, " "); got != "muster blackbox_exporter blackbox_exporter muster" {
 		t.Errorf("measured %s: want another one first in each round", got)
 	}
-	for name, runs := range r.Loads[0].Of {
+	for name, runs := range r.Loads[0].ByProber {
 		if len(runs) != 2 {
 			t.Fatalf("%s: %d windows, want 2", name, len(runs))
 		}
@@ -224,8 +224,8 @@ func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
 			if f.Seconds < 1 || f.rate() < 20 || f.rate() > 100 || f.CPU <= 0 || f.Anon < 1<<20 || f.RSS < f.Anon {
 				t.Errorf("%s: implausible: %+v", name, f)
 			}
-			if seen := float64(f.Connections) / float64(f.Told); seen < 0.9 || seen > 1.2 || f.Failed != 0 {
-				t.Errorf("%s: %d connections of %d attempts, %d failed", name, f.Connections, f.Told, f.Failed)
+			if seen := float64(f.Connections) / float64(f.Reported); seen < 0.9 || seen > 1.2 || f.Failed != 0 {
+				t.Errorf("%s: %d connections of %d attempts, %d failed", name, f.Connections, f.Reported, f.Failed)
 			}
 			if punctual := f.Missed >= 0 && f.LagP99 >= 0; punctual != (name == Muster) {
 				t.Errorf("%s: missed %d, lag %v", name, f.Missed, f.LagP99)
@@ -236,7 +236,7 @@ func TestProbersAreMeasuredInTurnFromOutside(t *testing.T) {
 
 func TestTheExporterIsAskedForEachTargetAndEndsWithWhoAsks(t *testing.T) {
 	t.Parallel()
-	p := pinned(t)
+	p := testPeers(t)
 	// Nothing listens at the odd addresses' port: the exporter says that half the probes fail.
 	l, err := net.Listen("tcp4", "127.93.0.1:0")
 	if err != nil {
@@ -244,18 +244,18 @@ func TestTheExporterIsAskedForEachTargetAndEndsWithWhoAsks(t *testing.T) {
 	}
 	defer l.Close()
 	job := scrapeJob{peerJob{KindTCP, 2, time.Second, netip.MustParseAddr("127.93.0.1"), l.Addr().(*net.TCPAddr).Port}, self(t), p.cpu}
-	scraper, told, err := startPeer([]string{self(t), "scrape"}, p.others, &job)
+	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
 	}
-	pid := int(told["pid"])
+	pid := int(counts["pid"])
 	if err := syscall.Kill(pid, 0); err != nil {
 		t.Errorf("the exporter, process %d: %v", pid, err)
 	}
 	var f PeerFigures
-	for deadline := time.Now().Add(30 * time.Second); f.Failed < 2 || f.Told-f.Failed < 2; time.Sleep(50 * time.Millisecond) {
+	for deadline := time.Now().Add(30 * time.Second); f.Failed < 2 || f.Reported-f.Failed < 2; time.Sleep(50 * time.Millisecond) {
 		f = PeerFigures{}
-		if _, err := askPeer(scraper, nil, &f); err != nil {
+		if _, err := queryPeer(scraper, nil, &f); err != nil {
 			t.Fatal(err)
 		}
 		if time.Now().After(deadline) {
@@ -272,30 +272,30 @@ func TestTheExporterIsAskedForEachTargetAndEndsWithWhoAsks(t *testing.T) {
 
 func TestNoExporterOutlivesAScraperThatIsKilled(t *testing.T) {
 	t.Parallel()
-	p := pinned(t)
+	p := testPeers(t)
 	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, self(t), p.cpu}
-	scraper, told, err := startPeer([]string{self(t), "scrape"}, p.others, &job)
+	scraper, counts, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_ = scraper.cmd.Process.Kill()
 	_ = scraper.stop()
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", told["pid"]))
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", counts["pid"]))
 		if err != nil || strings.Contains(string(stat), ") Z ") { // whoever collects orphans may be slow
 			break
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the exporter, process %d, is left", told["pid"])
+			t.Fatalf("the exporter, process %d, is left", counts["pid"])
 		}
 	}
 }
 
 func TestAnExporterThatEndsIsToldWithItsWords(t *testing.T) {
 	t.Parallel()
-	p := pinned(t)
+	p := testPeers(t)
 	job := scrapeJob{peerJob{KindTCP, 1, time.Second, netip.MustParseAddr("127.93.0.1"), 9}, "/bin/ls", p.cpu} // it does not know the flags
-	_, _, err := startPeer([]string{self(t), "scrape"}, p.others, &job)
+	_, _, err := startPeer([]string{self(t), "scrape"}, p.otherCPUs, &job)
 	if err == nil || !strings.Contains(err.Error(), "config.file") {
 		t.Errorf("%v, want what ls says of --config.file", err)
 	}
@@ -310,8 +310,8 @@ func TestTheExportersVersionIsItsOwnWord(t *testing.T) {
 	}
 }
 
-// standInExporter does what a blackbox_exporter does, as far as a scraper sees it: it connects to what it is asked to probe.
-func standInExporter(args []string) error {
+// fakeExporter does what a blackbox_exporter does, as far as a scraper sees it: it connects to what it is asked to probe.
+func fakeExporter(args []string) error {
 	if args[0] == "--version" {
 		_, err := fmt.Println("blackbox_exporter, version 0.0.1 (branch: b, revision: r)\n  go version:       go1.19")
 		return err

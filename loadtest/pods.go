@@ -20,22 +20,22 @@ import (
 const (
 	// maxPods bounds the pods that exec probes run in: more probes share them.
 	maxPods = 100
-	// removeLimit bounds the removal of all of them.
-	removeLimit = time.Minute
-	// nobody is the user that containers run as.
-	nobody = 65534
+	// removeTimeout bounds the removal of all of them.
+	removeTimeout = time.Minute
+	// containerUID is the user that containers run as.
+	containerUID = 65534
 )
 
-// pods are those that exec probes run in: real ones, of the process runtime, one container each.
-type pods struct {
+// execPods are those that exec probes run in: real ones, of the process runtime, one container each.
+type execPods struct {
 	dir       string
 	argv      []string
 	runtime   *process.Runtime
 	instances []container.ContainerID
 }
 
-func openRuntime(ctx context.Context, dir string, own []string) (*process.Runtime, *cgroup.Manager, error) {
-	argv, note, err := process.SupervisorArgv(dir, own)
+func openRuntime(ctx context.Context, dir string, supervisor []string) (*process.Runtime, *cgroup.Manager, error) {
+	argv, note, err := process.SupervisorArgv(dir, supervisor)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -54,7 +54,7 @@ func openRuntime(ctx context.Context, dir string, own []string) (*process.Runtim
 }
 
 // startPods starts them.
-func startPods(ctx context.Context, j *job) (*pods, error) {
+func startPods(ctx context.Context, j *engineJob) (*execPods, error) {
 	if err := os.MkdirAll(j.DataDir, 0o711); err != nil { // an earlier run took it away
 		return nil, err
 	}
@@ -62,18 +62,18 @@ func startPods(ctx context.Context, j *job) (*pods, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open the process runtime: %w", err)
 	}
-	p := &pods{dir: j.DataDir, argv: j.Supervisor, runtime: r, instances: make([]container.ContainerID, min(j.Targets, maxPods))}
+	p := &execPods{dir: j.DataDir, argv: j.Supervisor, runtime: r, instances: make([]container.ContainerID, min(j.Targets, maxPods))}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(4)
 	for i := range p.instances {
 		g.Go(func() error {
-			ref := container.PodRef{UID: uid(i, j.Seed), Epoch: 1}
+			ref := container.PodRef{UID: podUID(i, j.Seed), Epoch: 1}
 			name := fmt.Sprintf("pod-%d", i)
 			if _, err := r.EnsurePod(ctx, container.PodConfig{PodRef: ref, Namespace: "loadtest", Name: name, Hostname: name, IP: "127.0.0.1", HostNetwork: true}); err != nil {
 				return fmt.Errorf("start pod %s: %w", name, err)
 			}
 			c, err := r.StartContainer(ctx, ref, container.ContainerConfig{
-				Name: "main", Argv: []string{"sleep", "1000000"}, Env: []string{"PATH=" + os.Getenv("PATH")}, WorkingDir: "/", UID: nobody, GID: nobody,
+				Name: "main", Argv: []string{"sleep", "1000000"}, Env: []string{"PATH=" + os.Getenv("PATH")}, WorkingDir: "/", UID: containerUID, GID: containerUID,
 			})
 			if err != nil {
 				return fmt.Errorf("start pod %s: %w", name, err)
@@ -90,11 +90,11 @@ func startPods(ctx context.Context, j *job) (*pods, error) {
 }
 
 // instance is the container that probe i's command runs in.
-func (p *pods) instance(i int) container.ContainerID { return p.instances[i%len(p.instances)] }
+func (p *execPods) instance(i int) container.ContainerID { return p.instances[i%len(p.instances)] }
 
-// spent is the processor time of all supervisors and containers so far, of what was run in them too; negative where it is
+// cpuTime is the processor time of all supervisors and containers so far, of what was run in them too; negative where it is
 // unknown.
-func (p *pods) spent(ctx context.Context) time.Duration {
+func (p *execPods) cpuTime(ctx context.Context) time.Duration {
 	sum, err := p.runtime.Overhead(ctx)
 	if err != nil {
 		return -1
@@ -109,7 +109,7 @@ func (p *pods) spent(ctx context.Context) time.Duration {
 	return sum
 }
 
-func (p *pods) close() {
+func (p *execPods) close() {
 	p.runtime.Close()
 	if removePods(p.dir, p.argv) == nil { // else whoever made the directory tries again, and tells
 		os.RemoveAll(p.dir)
@@ -117,13 +117,13 @@ func (p *pods) close() {
 }
 
 // removePods takes away every pod of a directory, with its control groups.
-func removePods(dir string, own []string) error {
+func removePods(dir string, supervisor []string) error {
 	if _, err := os.Stat(filepath.Join(dir, "pods")); err != nil {
 		return nil // there never was one
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), removeLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), removeTimeout)
 	defer cancel()
-	r, groups, err := openRuntime(ctx, dir, own)
+	r, groups, err := openRuntime(ctx, dir, supervisor)
 	if err != nil {
 		return fmt.Errorf("remove the pods in %s: %w", dir, err)
 	}
@@ -138,7 +138,7 @@ func removePods(dir string, own []string) error {
 		g.Go(func() error { return r.RemovePod(ctx, pod.PodRef) })
 	}
 	removed := g.Wait()
-	_, swept := groups.Sweep(func(string) bool { return false }, removeLimit)
+	_, swept := groups.Sweep(func(string) bool { return false }, removeTimeout)
 	groups.Close()
 	if err := errors.Join(removed, swept); err != nil {
 		return fmt.Errorf("remove the pods in %s: %w", dir, err)

@@ -21,35 +21,35 @@ const (
 	maxIdle = 100 * time.Millisecond
 )
 
-// raw is a target made of system calls, on one thread: it has to cost far less than what probes it. It answers a request as
+// rawServer is a target made of system calls, on one thread: it has to cost far less than what probes it. It answers a request as
 // soon as its head is there, and closes; a TCP target closes what it has accepted.
-type raw struct {
+type rawServer struct {
 	kind        string
 	port        int
 	connections *atomic.Int64
-	answer      []byte
+	response    []byte
 	delay       time.Duration
 	listen      int
 	epoll       int
 	// heads has the beginnings of requests that came in parts.
 	heads map[int][]byte
 	// waiting are the connections that are answered later, soonest first.
-	waiting []waiting
+	waiting []delayedConn
 	buf     [maxRequest]byte
 }
 
-type waiting struct {
+type delayedConn struct {
 	fd int
 	at time.Time
 }
 
-func listenRaw(t Target, connections *atomic.Int64) (_ *raw, err error) {
+func listenRaw(t Target, connections *atomic.Int64) (_ *rawServer, err error) {
 	status := "200 OK"
 	if t.Kind == KindFailing {
 		status = "500 Internal Server Error"
 	}
-	r := &raw{kind: t.Kind, connections: connections, heads: map[int][]byte{}, listen: -1, epoll: -1}
-	r.answer = fmt.Appendf(nil, "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", status, t.Body, t.body())
+	r := &rawServer{kind: t.Kind, connections: connections, heads: map[int][]byte{}, listen: -1, epoll: -1}
+	r.response = fmt.Appendf(nil, "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", status, t.Body, t.body())
 	if t.Kind == KindSlow {
 		r.delay = t.Delay
 	}
@@ -84,11 +84,11 @@ func listenRaw(t Target, connections *atomic.Int64) (_ *raw, err error) {
 	return r, r.watch(r.listen)
 }
 
-func (r *raw) watch(fd int) error {
+func (r *rawServer) watch(fd int) error {
 	return unix.EpollCtl(r.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)})
 }
 
-func (r *raw) close() {
+func (r *rawServer) close() {
 	for _, fd := range []int{r.listen, r.epoll} {
 		if fd >= 0 {
 			unix.Close(fd)
@@ -97,13 +97,13 @@ func (r *raw) close() {
 }
 
 // run answers until ctx ends. Connections that are open then end with the process.
-func (r *raw) run(ctx context.Context) error {
+func (r *rawServer) run(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer r.close()
 	events := make([]unix.EpollEvent, 256)
 	for ctx.Err() == nil {
-		n, err := unix.EpollWait(r.epoll, events, r.patience())
+		n, err := unix.EpollWait(r.epoll, events, r.waitMillis())
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("wait for connections: %w", err)
 		}
@@ -114,13 +114,13 @@ func (r *raw) run(ctx context.Context) error {
 				r.read(fd)
 			}
 		}
-		r.answerWaiting()
+		r.sendDelayed()
 	}
 	return nil
 }
 
-// patience is how long to wait for something to come, in ms.
-func (r *raw) patience() int {
+// waitMillis is how long to wait for something to come, in ms.
+func (r *rawServer) waitMillis() int {
 	wait := maxIdle
 	if len(r.waiting) > 0 {
 		wait = min(wait, max(0, time.Until(r.waiting[0].at))+time.Millisecond)
@@ -128,7 +128,7 @@ func (r *raw) patience() int {
 	return int(wait.Milliseconds())
 }
 
-func (r *raw) accept() {
+func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
@@ -142,7 +142,7 @@ func (r *raw) accept() {
 }
 
 // read takes what has come of a request.
-func (r *raw) read(fd int) {
+func (r *rawServer) read(fd int) {
 	n, err := unix.Read(fd, r.buf[:])
 	if errors.Is(err, unix.EAGAIN) {
 		return
@@ -160,10 +160,10 @@ func (r *raw) read(fd int) {
 		if r.delay > 0 {
 			_ = unix.EpollCtl(r.epoll, unix.EPOLL_CTL_DEL, fd, nil)
 			delete(r.heads, fd)
-			r.waiting = append(r.waiting, waiting{fd, time.Now().Add(r.delay)})
+			r.waiting = append(r.waiting, delayedConn{fd, time.Now().Add(r.delay)})
 			return
 		}
-		_, _ = unix.Write(fd, r.answer) // whoever does not take it has gone
+		_, _ = unix.Write(fd, r.response) // whoever does not take it has gone
 		r.hangUp(fd)
 	case len(head) > maxRequest:
 		r.hangUp(fd)
@@ -172,18 +172,18 @@ func (r *raw) read(fd int) {
 	}
 }
 
-func (r *raw) hangUp(fd int) {
+func (r *rawServer) hangUp(fd int) {
 	if len(r.heads) > 0 {
 		delete(r.heads, fd)
 	}
 	unix.Close(fd)
 }
 
-// answerWaiting answers those whose delay is over.
-func (r *raw) answerWaiting() {
+// sendDelayed answers those whose delay is over.
+func (r *rawServer) sendDelayed() {
 	now := time.Now()
 	for len(r.waiting) > 0 && !r.waiting[0].at.After(now) {
-		_, _ = unix.Write(r.waiting[0].fd, r.answer)
+		_, _ = unix.Write(r.waiting[0].fd, r.response)
 		r.hangUp(r.waiting[0].fd)
 		r.waiting = r.waiting[1:]
 	}

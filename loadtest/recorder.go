@@ -11,19 +11,19 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// longest is the longest lag and latency that histograms tell apart, in µs; longer ones count as this.
-const longest = int64(time.Hour / time.Microsecond)
+// histogramMax is the longest lag and latency that histograms tell apart, in µs; longer ones count as this.
+const histogramMax = int64(time.Hour / time.Microsecond)
 
-func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, longest, 3) }
+func newHistogram() *hdrhistogram.Histogram { return hdrhistogram.New(1, histogramMax, 3) }
 
 // newTotals counts with as many digits.
 func newTotals(digits int) totals {
-	return totals{lag: hdrhistogram.New(1, longest, digits), latency: hdrhistogram.New(1, longest, digits)}
+	return totals{lag: hdrhistogram.New(1, histogramMax, digits), latency: hdrhistogram.New(1, histogramMax, digits)}
 }
 
 // record takes a value in ns.
 func record(h *hdrhistogram.Histogram, ns int64) {
-	_ = h.RecordValue(min(max(ns/1000, 0), longest)) // within the bounds: it can't fail
+	_ = h.RecordValue(min(max(ns/1000, 0), histogramMax)) // within the bounds: it can't fail
 }
 
 // totals are what has been counted since some moment.
@@ -38,32 +38,32 @@ type totals struct {
 // attempt was due, and misses in the one in which it was so for a period: a window shorter than that has its misses too.
 type recorder struct {
 	// period is in ns; 0 in a closed loop, where nothing is due.
-	period int64
-	made   time.Time
+	period  int64
+	created time.Time
 
 	mu        sync.Mutex
 	schedules []schedule
 	// from and to bound the window; 0: not yet.
 	from, to int64
 	window   totals
-	// over is whether the result was taken: what is still under way does not change it.
-	over bool
-	// lately is since the last sample. It is read and emptied each second, by the engine that is measured: so it has a digit less, and
+	// finished is whether the result was taken: what is still under way does not change it.
+	finished bool
+	// recent is since the last sample. It is read and emptied each second, by the engine that is measured: so it has a digit less, and
 	// takes a tenth of the memory.
-	lately totals
+	recent totals
 	// all counts attempts from the start to the end.
 	all int64
 }
 
 func newRecorder(probes int, period time.Duration) *recorder {
-	return &recorder{period: int64(period), made: time.Now(), schedules: make([]schedule, probes), window: newTotals(3), lately: newTotals(2)}
+	return &recorder{period: int64(period), created: time.Now(), schedules: make([]schedule, probes), window: newTotals(3), recent: newTotals(2)}
 }
 
-// at is a time in ns since 1970 by a clock that goes on evenly, as the engine's does: who sets the wall's makes nothing late.
-func (r *recorder) at(t time.Time) int64 { return r.made.UnixNano() + int64(t.Sub(r.made)) }
+// nanos is a time in ns since 1970 by a clock that goes on evenly, as the engine's does: who sets the wall's makes nothing late.
+func (r *recorder) nanos(t time.Time) int64 { return r.created.UnixNano() + int64(t.Sub(r.created)) }
 
-// uid is the uid of the pod of probe i; it has the form of one. The seed makes other phases.
-func uid(i int, seed uint64) string {
+// podUID is the uid of the pod of probe i; it has the form of one. The seed makes other phases.
+func podUID(i int, seed uint64) string {
 	b := make([]byte, 0, 36)
 	b = append(b, hex8(uint32(i))...)
 	b = append(b, "-6d75-4573-8465-"...)
@@ -73,8 +73,8 @@ func uid(i int, seed uint64) string {
 
 func hex8(v uint32) string { return strconv.FormatUint(1<<32|uint64(v), 16)[1:] }
 
-// number is the probe that a uid was made for; -1 for another's.
-func number(uid string) int {
+// probeIndex is the probe that a uid was made for; -1 for another's.
+func probeIndex(uid string) int {
 	if len(uid) < 8 {
 		return -1
 	}
@@ -87,22 +87,22 @@ func number(uid string) int {
 
 // observe takes an attempt that has just ended.
 func (r *recorder) observe(id spec.ProbeID, a *spec.Attempt) {
-	now, start := r.at(time.Now()), r.at(a.Start)
-	i := number(id.PodUID)
+	now, start := r.nanos(time.Now()), r.nanos(a.Start)
+	i := probeIndex(id.PodUID)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all++
-	if r.over {
+	if r.finished {
 		return
 	}
 	if r.period > 0 && i >= 0 && i < len(r.schedules) && (r.to == 0 || start < r.to) {
-		r.schedules[i].began(start, int64(a.Lag), r.period, r.lateLocked)
+		r.schedules[i].began(start, int64(a.Lag), r.period, r.addLagLocked)
 	}
 	if r.to != 0 && now >= r.to {
 		return
 	}
 	failed := a.Outcome != spec.OutcomeSuccess && a.Outcome != spec.OutcomeWarning
-	r.lately.add(a, failed)
+	r.recent.add(a, failed)
 	if r.from != 0 {
 		r.window.add(a, failed)
 	}
@@ -117,14 +117,14 @@ func (t *totals) add(a *spec.Attempt, failed bool) {
 	record(t.latency, int64(a.Duration))
 }
 
-func (r *recorder) lateLocked(l late) {
+func (r *recorder) addLagLocked(l dueAttempt) {
 	within := func(at int64) bool { return r.from != 0 && at > r.from && (r.to == 0 || at <= r.to) }
-	record(r.lately.lag, l.lag)
+	record(r.recent.lag, l.lag)
 	if within(l.due) {
 		record(r.window.lag, l.lag)
 	}
 	if l.missed {
-		r.lately.missed++
+		r.recent.missed++
 		if within(l.due + r.period) {
 			r.window.missed++
 		}
@@ -135,27 +135,27 @@ func (r *recorder) lateLocked(l late) {
 func (r *recorder) begin(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.from = r.at(at)
+	r.from = r.nanos(at)
 }
 
 // end closes the window: what began before may still be told of.
 func (r *recorder) end(at time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.to = r.at(at)
+	r.to = r.nanos(at)
 }
 
 // result is what the window has come to. Probes that have never been asked were due by latest, a period after they were set.
 func (r *recorder) result(latest time.Time) totals {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.over = true
+	r.finished = true
 	if r.period > 0 {
 		for i := range r.schedules {
 			if r.schedules[i].due == 0 {
-				r.schedules[i].due = r.at(latest)
+				r.schedules[i].due = r.nanos(latest)
 			}
-			r.schedules[i].ended(r.to, r.period, r.lateLocked)
+			r.schedules[i].ended(r.to, r.period, r.addLagLocked)
 		}
 	}
 	return r.window
@@ -172,7 +172,7 @@ func (r *recorder) total() int64 {
 func (r *recorder) sample(s *Sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t := &r.lately
+	t := &r.recent
 	s.Attempts, s.Failed, s.Missed = t.attempts, t.failed, t.missed
 	s.LatencyP99, s.LagP99, s.LagMax = ms(t.latency.ValueAtQuantile(99)), ms(t.lag.ValueAtQuantile(99)), ms(t.lag.Max())
 	t.attempts, t.failed, t.missed = 0, 0, 0
@@ -205,9 +205,9 @@ func (r *recorder) spread(slot time.Duration) float64 {
 	return float64(slices.Max(counts)) * float64(slots) / float64(asked)
 }
 
-// corrected is a histogram of latencies of a closed loop as a steady one would have had it: an attempt that lasts longer than
+// correctOmission is a histogram of latencies of a closed loop as a steady one would have had it: an attempt that lasts longer than
 // interval (in µs) held up others that would have begun meanwhile.
-func corrected(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
+func correctOmission(h *hdrhistogram.Histogram, interval int64) *hdrhistogram.Histogram {
 	out := newHistogram()
 	for _, bar := range h.Distribution() {
 		if bar.Count == 0 {

@@ -32,13 +32,13 @@ func ReportFleet(w io.Writer, r *FleetResult) error {
 }
 
 // writePage writes a page that has plots.
-func writePage(w io.Writer, name string, facts map[string]any) error {
+func writePage(w io.Writer, name string, data map[string]any) error {
 	page, err := template.ParseFS(assets, "assets/"+name, "assets/parts.html")
 	if err != nil {
 		return err
 	}
-	facts["Licence"] = embedded("uplot-LICENSE.txt")
-	facts["Script"] = template.JS(embedded("uplot-1.6.32.iife.min.js")) //nolint:gosec // it is ours
-	facts["Style"] = template.CSS(embedded("uplot-1.6.32.min.css"))     //nolint:gosec // it is ours
-	return page.Execute(w, facts)
+	data["Licence"] = embedded("uplot-LICENSE.txt")
+	data["Script"] = template.JS(embedded("uplot-1.6.32.iife.min.js")) //nolint:gosec // it is ours
+	data["Style"] = template.CSS(embedded("uplot-1.6.32.min.css"))     //nolint:gosec // it is ours
+	return page.Execute(w, data)
 }

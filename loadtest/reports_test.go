@@ -32,7 +32,7 @@ func aResult() *Result     { return aResultOf(10 * time.Second) }
 func aClosedLoop() *Result { return aResultOf(0) }
 
 func aResultOf(period time.Duration) *Result {
-	var runs []run
+	var runs []engineRun
 	var series [][]Sample
 	for n := range 2 {
 		var samples []Sample
@@ -42,8 +42,8 @@ func aResultOf(period time.Duration) *Result {
 				LagMax: wave(9, i+2*n), RSS: int64(wave(60<<20, i)), Anon: int64(wave(40<<20, i+n)),
 			})
 		}
-		runs = append(runs, run{
-			Seconds: 20, Ended: true, Attempts: 20_000, All: 32_000, Connections: 32_000, CPU: time.Duration(1800+n) * time.Millisecond, RSS: 62 << 20, Anon: 41 << 20,
+		runs = append(runs, engineRun{
+			Seconds: 20, Complete: true, Attempts: 20_000, TotalAttempts: 32_000, Connections: 32_000, CPU: time.Duration(1800+n) * time.Millisecond, RSS: 62 << 20, Anon: 41 << 20,
 			AnonEmpty: 6 << 20, Spread: 1.4, Lag: quantiles{1, 4, 9}, Latency: quantiles{0.4, 3, 12}, Curve: aCurve(12 + float64(n)),
 		})
 		series = append(series, samples)
@@ -57,23 +57,23 @@ func aResultOf(period time.Duration) *Result {
 // aFailoverResult has moves of every sort.
 func aFailoverResult() *FailoverResult {
 	r := &FailoverResult{Test: "failover", Version: "v0.0.0", Machine: aMachine(), Agents: 3, Pods: 3, Rounds: 2, Lease: 5, Seed: 1, Losses: []Loss{
-		{Kind: LossKill, Node: "node-2", Shown: 590, Doubled: 1, Moves: []Move{
+		{Kind: LossKill, Node: "node-2", Detected: 590, Doubled: 1, Moves: []Move{
 			{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-1", Bound: 800, Started: 1290, Ready: 920},
 			{Pod: "fast-7d9c5b7f6c-q8s1z", Class: ClassFast, To: "node-3", Bound: 810, Started: 1370, Ready: 1230, Doubled: true},
 			{Pod: "single-2", Class: ClassFenced, To: "node-1", Bound: 5440, Started: 5760, Ready: 5670, Doubled: true},
 		}},
-		{Kind: LossHang, Node: "node-1", Shown: 1450, Moves: []Move{
+		{Kind: LossHang, Node: "node-1", Detected: 1450, Moves: []Move{
 			{Pod: "fast-7d9c5b7f6c-x2k4v", Class: ClassFast, To: "node-2", Bound: 1940, Started: 2250, Ready: 2060},
 			{Pod: "single-2", Class: ClassFenced, To: "node-3", Bound: 5820, Started: 6270, Ready: 5940},
 		}},
 	}}
-	r.account(Losses)
+	r.summarize(LossKinds)
 	return r
 }
 
 // aRun is a coordinator's.
 var aRun = ingestRun{
-	Seconds: 20, Offered: 180_000, Taken: 179_000, CPU: 6 * time.Second, CPUSeconds: 20, RSS: 751 << 20, Anon: 700 << 20,
+	Seconds: 20, Offered: 180_000, Ingested: 179_000, CPU: 6 * time.Second, CPUSeconds: 20, RSS: 751 << 20, Anon: 700 << 20,
 	Watcher: watcherTimes{P50: 0.9, P99: 51, N: 200, Curve: aCurve(60)},
 }
 
@@ -85,18 +85,18 @@ func aSample(i int) IngestSample {
 	}
 }
 
-// anIngestResult is one of two runs, aGivenIngestResult of a coordinator whose process nothing is known of.
+// anIngestResult is one of two runs, anExternalIngestResult of a coordinator whose process nothing is known of.
 func anIngestResult() *IngestResult { return anIngestResultOf(nil, aRun.CPU) }
-func aGivenIngestResult() *IngestResult {
-	return anIngestResultOf(&Given{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"}, -1)
+func anExternalIngestResult() *IngestResult {
+	return anIngestResultOf(&ExternalCoordinator{Server: "10.0.0.1:7400", Version: "0.1.0", Unmeasured: "read the coordinator's metrics: refused"}, -1)
 }
 
-func anIngestResultOf(met *Given, cpu time.Duration) *IngestResult {
+func anIngestResultOf(met *ExternalCoordinator, cpu time.Duration) *IngestResult {
 	t := &IngestTest{cfg: IngestConfig{
 		Agents: 100, Pods: 30, Probes: 3, Period: time.Second, Warmup: 10 * time.Second, Duration: 20 * time.Second, Runs: 2, Seed: 1,
 	}}
-	o := &outcome{machine: aMachine(), met: met, runs: []ingestRun{aRun, aRun}}
-	o.runs[1].Taken -= 20_000
+	o := &outcome{machine: aMachine(), external: met, runs: []ingestRun{aRun, aRun}}
+	o.runs[1].Ingested -= 20_000
 	for i := range o.runs {
 		if o.runs[i].CPU = cpu; cpu < 0 {
 			o.runs[i].RSS, o.runs[i].Anon = -1, -1
@@ -118,10 +118,10 @@ func aFleetResult() *FleetResult {
 		Agents: 1000, Pods: 30, Probes: 3, Period: 10 * time.Second, Warmup: 10 * time.Second, Duration: 20 * time.Second, Runs: 1, Seed: 1,
 	}}}
 	o := &outcome{
-		machine: aMachine(), runs: []ingestRun{aRun}, churned: &churned{Run: aRun, Replaced: 600, Cuts: 20, Settled: 300 * time.Millisecond},
-		restarted: &restarted{LastAck: 7600 * time.Millisecond},
-		observed: observed{
-			Serves: 5200 * time.Millisecond, Asked: asked{Right: 5900 * time.Millisecond}, LastVerdict: 21_700 * time.Millisecond, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
+		machine: aMachine(), runs: []ingestRun{aRun}, churned: &churnStats{Run: aRun, Replaced: 600, Cuts: 20, Settled: 300 * time.Millisecond},
+		restarted: &restartStats{LastAck: 7600 * time.Millisecond},
+		observed: observations{
+			ServingAfter: 5200 * time.Millisecond, Polled: pollResult{CorrectAfter: 5900 * time.Millisecond}, LastVerdict: 21_700 * time.Millisecond, LateVerdicts: 90_000, NodeFlips: 647, Watches: 2,
 		},
 	}
 	for i := range 80 {

@@ -96,8 +96,8 @@ type RunFigures struct {
 
 // Spread is of one figure over the runs.
 type Spread struct {
-	Least float64 `json:"min"`
-	Most  float64 `json:"max"`
+	Min float64 `json:"min"`
+	Max float64 `json:"max"`
 }
 
 // median is that of what of gives; the mean of the two in the middle where there are two.
@@ -111,50 +111,52 @@ func median[R any, T int64 | float64](runs []R, of func(*R) T) T {
 	return (all[(n-1)/2] + all[n/2]) / 2
 }
 
-func (r *run) rate() float64 { return float64(r.Attempts) / max(r.Seconds, 1e-9) }
+func (r *engineRun) rate() float64 { return float64(r.Attempts) / max(r.Seconds, 1e-9) }
 
 // perProbe is a processor time in µs an attempt.
-func (r *run) perProbe(ns int64) float64 { return float64(ns) / 1000 / float64(max(r.Attempts, 1)) }
+func (r *engineRun) perProbe(ns int64) float64 {
+	return float64(ns) / 1000 / float64(max(r.Attempts, 1))
+}
 
-func (r *run) cpu() float64 { return r.perProbe(int64(r.CPU)) }
+func (r *engineRun) cpu() float64 { return r.perProbe(int64(r.CPU)) }
 
 // fill makes the result of the runs, of which there is one at least.
-func (r *Result) fill(t *Test, runs []run, series [][]Sample, interrupted bool) {
+func (r *Result) fill(t *Test, runs []engineRun, series [][]Sample, interrupted bool) {
 	cfg := &t.cfg
 	closed := cfg.Period == 0
 	r.Test, r.Kind, r.Version, r.Machine = "probes", cfg.Kind, version.Version, &r.machine
-	r.ProbesPerSecond, r.CPU = median(runs, (*run).rate), median(runs, (*run).cpu)
-	r.RSS = median(runs, func(r *run) int64 { return r.RSS })
-	r.Anon = median(runs, func(r *run) int64 { return r.Anon })
-	r.AnonEmpty = median(runs, func(r *run) int64 { return r.AnonEmpty })
-	r.Latency = medians(runs, func(r *run) quantiles { return r.Latency })
-	r.Duration = median(runs, func(r *run) float64 { return r.Seconds })
+	r.ProbesPerSecond, r.CPU = median(runs, (*engineRun).rate), median(runs, (*engineRun).cpu)
+	r.RSS = median(runs, func(r *engineRun) int64 { return r.RSS })
+	r.Anon = median(runs, func(r *engineRun) int64 { return r.Anon })
+	r.AnonEmpty = median(runs, func(r *engineRun) int64 { return r.AnonEmpty })
+	r.Latency = medians(runs, func(r *engineRun) quantiles { return r.Latency })
+	r.Duration = median(runs, func(r *engineRun) float64 { return r.Seconds })
 	r.Targets, r.Period, r.WarmUp, r.ClosedLoop = cfg.Targets, cfg.Period.Seconds(), cfg.Warmup.Seconds(), closed
-	r.EnginePeriod, r.InFlight = max(cfg.Period, leastPeriod).Seconds(), prober.MaxInFlight
-	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r run) bool {
+	r.EnginePeriod, r.InFlight = max(cfg.Period, minPeriod).Seconds(), prober.MaxInFlight
+	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r engineRun) bool {
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period) // else few were due
 	}))
 	r.Cores, r.EngineCPUs, r.Slow, r.Failing, r.Seed, r.Interrupted = cfg.Cores, append([]int{}, t.engineCPUs...), cfg.Slow, cfg.Failing, cfg.Seed, interrupted
 	r.Body = cfg.Body
 	if cfg.Kind == KindExec {
-		commands := median(runs, func(r *run) float64 { return r.perProbe(int64(r.Commands)) })
+		commands := median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.CommandCPU)) })
 		r.CPUCommands = &commands
-		if !slices.ContainsFunc(runs, func(r run) bool { return r.Pods < 0 }) {
-			pods := median(runs, func(r *run) float64 { return r.perProbe(int64(r.Pods)) })
+		if !slices.ContainsFunc(runs, func(r engineRun) bool { return r.PodCPU < 0 }) {
+			pods := median(runs, func(r *engineRun) float64 { return r.perProbe(int64(r.PodCPU)) })
 			r.CPUPods = &pods
 		}
 	}
 	if runs[0].Connections >= 0 {
-		seen := median(runs, func(r *run) float64 { return float64(r.Connections) / float64(max(r.All, 1)) })
+		seen := median(runs, func(r *engineRun) float64 { return float64(r.Connections) / float64(max(r.TotalAttempts, 1)) })
 		r.ConnectionsPerAttempt = &seen
 	}
 	if !closed {
-		missed, spread := int64(0), median(runs, func(r *run) float64 { return r.Spread })
+		missed, spread := int64(0), median(runs, func(r *engineRun) float64 { return r.Spread })
 		for i := range runs {
 			missed += runs[i].Missed
 		}
 		r.Missed, r.SlotMaxOverMean = &missed, &spread
-		r.Lag = medians(runs, func(r *run) quantiles { return r.Lag })
+		r.Lag = medians(runs, func(r *engineRun) quantiles { return r.Lag })
 	}
 	for i := range runs {
 		at := &runs[i]
@@ -169,22 +171,22 @@ func (r *Result) fill(t *Test, runs []run, series [][]Sample, interrupted bool) 
 	}
 	r.Series = series
 	r.Spread = map[string]Spread{
-		"probes_per_second": spreadOf(runs, (*run).rate), "cpu_us_per_probe": spreadOf(runs, (*run).cpu),
-		"anon_bytes": spreadOf(runs, func(r *run) float64 { return float64(r.Anon) }),
+		"probes_per_second": spreadOf(runs, (*engineRun).rate), "cpu_us_per_probe": spreadOf(runs, (*engineRun).cpu),
+		"anon_bytes": spreadOf(runs, func(r *engineRun) float64 { return float64(r.Anon) }),
 	}
 }
 
-func medians(runs []run, of func(*run) quantiles) latencies {
-	p50 := median(runs, func(r *run) float64 { return of(r).P50 })
-	p99 := median(runs, func(r *run) float64 { return of(r).P99 })
-	most := spreadOf(runs, func(r *run) float64 { return of(r).Max }).Most
+func medians(runs []engineRun, of func(*engineRun) quantiles) latencies {
+	p50 := median(runs, func(r *engineRun) float64 { return of(r).P50 })
+	p99 := median(runs, func(r *engineRun) float64 { return of(r).P99 })
+	most := spreadOf(runs, func(r *engineRun) float64 { return of(r).Max }).Max
 	return latencies{&p50, &p99, &most}
 }
 
 func spreadOf[R any](runs []R, of func(*R) float64) Spread {
 	s := Spread{of(&runs[0]), of(&runs[0])}
 	for i := range runs {
-		s.Least, s.Most = min(s.Least, of(&runs[i])), max(s.Most, of(&runs[i]))
+		s.Min, s.Max = min(s.Min, of(&runs[i])), max(s.Max, of(&runs[i]))
 	}
 	return s
 }

@@ -15,35 +15,35 @@ type schedule struct {
 	due int64
 }
 
-// grain is how exactly the due time of a first attempt is known, in ns: engines start attempts at multiples of it.
-const grain = int64(prober.FineSlot)
+// dueResolution is how exactly the due time of a first attempt is known, in ns: engines start attempts at multiples of it.
+const dueResolution = int64(prober.FineSlot)
 
-// late is an attempt that was due, and how late it began; one that had not begun a period later is missed.
-type late struct {
+// dueAttempt is an attempt that was due, and how late it began; one that had not begun a period later is missed.
+type dueAttempt struct {
 	due, lag int64
 	missed   bool
 }
 
 // began takes an attempt that began at that time, when by its engine's word it was to begin lag earlier, and tells tell of every
 // attempt that was due until then.
-func (s *schedule) began(at, lag, period int64, tell func(late)) {
+func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	early := s.due - at
 	if early > int64(prober.Slot(time.Duration(period))) {
 		return
 	}
 	if s.due == 0 || early > 0 { // within a slot: periods are no multiples of slots
-		s.due = (at - max(lag, 0) + grain/2) / grain * grain // by another clock: nearly a multiple
+		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // by another clock: nearly a multiple
 	}
 	for ; at-s.due >= period; s.due += period {
-		tell(late{s.due, at - s.due, true})
+		emit(dueAttempt{s.due, at - s.due, true})
 	}
-	tell(late{s.due, max(at-s.due, 0), false})
+	emit(dueAttempt{s.due, max(at-s.due, 0), false})
 	s.due += period
 }
 
 // ended tells of every attempt that was due before the end and has not begun by then.
-func (s *schedule) ended(end, period int64, tell func(late)) {
+func (s *schedule) ended(end, period int64, emit func(dueAttempt)) {
 	for ; s.due != 0 && s.due < end; s.due += period {
-		tell(late{s.due, end - s.due, end-s.due >= period})
+		emit(dueAttempt{s.due, end - s.due, end-s.due >= period})
 	}
 }

@@ -37,7 +37,7 @@ func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
 			var s schedule
 			var lags []float64
 			missed := 0
-			tell := func(l late) {
+			emit := func(l dueAttempt) {
 				lags = append(lags, float64(l.lag)/float64(second))
 				if l.missed {
 					missed++
@@ -48,9 +48,9 @@ func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
 				if i == 0 {
 					lag = int64(c.word * float64(second))
 				}
-				s.began(at(start), lag, second, tell)
+				s.began(at(start), lag, second, emit)
 			}
-			s.ended(at(c.end), second, tell)
+			s.ended(at(c.end), second, emit)
 			if !slices.Equal(lags, c.lags) || missed != c.missed {
 				t.Errorf("lags %v, %d missed; want %v, %d", lags, missed, c.lags, c.missed)
 			}
@@ -60,24 +60,24 @@ func TestASchedulesTimesDoNotMoveWithTheAttempts(t *testing.T) {
 
 func TestEveryDueAttemptIsToldOnceAndTheLateOnesAreMissed(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		period := rapid.Int64Range(grain, 10*second).Draw(t, "period")
+		period := rapid.Int64Range(dueResolution, 10*second).Draw(t, "period")
 		first := 1000 * second
 		now, dues := first, []int64{}
 		s := schedule{}
-		tell := func(l late) {
+		emit := func(l dueAttempt) {
 			dues = append(dues, l.due)
 			if l.lag < 0 || l.missed != (l.lag >= period) {
 				t.Fatalf("%+v with a period of %d", l, period)
 			}
 		}
-		s.began(now, 0, period, tell)
+		s.began(now, 0, period, emit)
 		for range rapid.IntRange(0, 20).Draw(t, "attempts") {
 			// An attempt comes no sooner than the one that is due.
 			now = max(now, s.due) + rapid.Int64Range(0, 3*period).Draw(t, "late")
-			s.began(now, 0, period, tell)
+			s.began(now, 0, period, emit)
 		}
 		end := now + rapid.Int64Range(0, 5*period).Draw(t, "rest")
-		s.ended(end, period, tell)
+		s.ended(end, period, emit)
 		for i, due := range dues {
 			if want := first + int64(i)*period; due != want {
 				t.Fatalf("attempt %d was due at %d, want %d", i, due, want)
@@ -98,7 +98,7 @@ func TestALatencyOfAClosedLoopCountsForThoseThatItHeldUp(t *testing.T) {
 	if p99 := ms(h.ValueAtQuantile(99)); p99 > 2 {
 		t.Fatalf("p99 %v ms before", p99)
 	}
-	c := corrected(h, 1000)
+	c := correctOmission(h, 1000)
 	if p99, most := ms(c.ValueAtQuantile(99)), ms(c.Max()); p99 < 900 || most < 999 || most > 1001 {
 		t.Errorf("p99 %v, most %v ms: a stall of a second is hidden", p99, most)
 	}

@@ -27,10 +27,10 @@ const (
 	maxScrapes = 256
 	// scrapeTimeout bounds one, the exporter's own time-out of a probe among it.
 	scrapeTimeout = 3 * time.Second
-	// scrapeEvery is how often what is due is asked for.
-	scrapeEvery = time.Millisecond
-	// exporterStart bounds how long the exporter may take to answer at all.
-	exporterStart = 10 * time.Second
+	// scrapeTick is how often what is due is asked for.
+	scrapeTick = time.Millisecond
+	// exporterStartTimeout bounds how long the exporter may take to answer at all.
+	exporterStartTimeout = 10 * time.Second
 )
 
 // exporterConfig has the modules by kind. Its time-out is that of all probers.
@@ -55,12 +55,12 @@ type scrapeJob struct {
 	CPU      int
 }
 
-// Scrape is the process that starts a blackbox_exporter and asks it for probes, each once a period, evenly spread: it reads its job from
+// RunScraper is the process that starts a blackbox_exporter and asks it for probes, each once a period, evenly spread: it reads its job from
 // in, says the exporter's process id, answers each further line of in by what came of the probes, and ends with in, and the
 // exporter with it. It does what a Prometheus would, but asks for no compression, which is to the exporter's favour. The
 // calling goroutine has to be locked to the process's first thread: whichever way that ends, the kernel ends the exporter. It is not
 // for people to call.
-func Scrape(ctx context.Context, in io.Reader, out io.Writer) error {
+func RunScraper(ctx context.Context, in io.Reader, out io.Writer) error {
 	lines := bufio.NewReader(in)
 	line, err := lines.ReadBytes('\n')
 	if err != nil {
@@ -116,10 +116,10 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 	e := &exporter{ended: make(chan struct{}), base: "http://" + address, client: &http.Client{
 		Timeout: scrapeTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: maxScrapes, DisableCompression: true},
 	}}
-	said := &tail{}
+	stderr := &tailBuffer{}
 	e.cmd = exec.Command(j.Exporter, "--config.file", "/dev/stdin", "--web.listen-address", address, "--log.level", "error") //nolint:gosec // the user has named it
 	e.cmd.Env = append(os.Environ(), "GOMAXPROCS=1")
-	e.cmd.Stdin, e.cmd.Stderr, e.cmd.WaitDelay = strings.NewReader(exporterConfig), said, time.Second
+	e.cmd.Stdin, e.cmd.Stderr, e.cmd.WaitDelay = strings.NewReader(exporterConfig), stderr, time.Second
 	e.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := startOn([]int{j.CPU}, e.cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", j.Exporter, err)
@@ -128,7 +128,7 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		defer close(e.ended)
 		_ = e.cmd.Wait()
 	}()
-	for limit := time.Now().Add(exporterStart); ; {
+	for limit := time.Now().Add(exporterStartTimeout); ; {
 		resp, err := e.client.Get(e.base + "/-/healthy")
 		if err == nil {
 			resp.Body.Close()
@@ -139,12 +139,12 @@ func startExporter(ctx context.Context, j *scrapeJob) (*exporter, error) {
 		}
 		select {
 		case <-e.ended:
-			return nil, fmt.Errorf("%s has ended: %v: %s", j.Exporter, e.cmd.ProcessState, said.last)
+			return nil, fmt.Errorf("%s has ended: %v: %s", j.Exporter, e.cmd.ProcessState, stderr.last)
 		default:
 		}
 		if time.Now().After(limit) || !sleep(ctx, 20*time.Millisecond) {
 			e.stop() // what it said is whole then
-			return nil, fmt.Errorf("%s does not answer: %w: %s", j.Exporter, err, said.last)
+			return nil, fmt.Errorf("%s does not answer: %w: %s", j.Exporter, err, stderr.last)
 		}
 	}
 }
@@ -188,7 +188,7 @@ func (s *scraper) run(ctx context.Context) {
 	}
 	interval := float64(s.job.Period) / float64(len(urls))
 	start := time.Now()
-	for asked := 0; sleep(ctx, scrapeEvery); {
+	for asked := 0; sleep(ctx, scrapeTick); {
 		for due := int(float64(time.Since(start)) / interval); asked < due; asked++ {
 			select {
 			case work <- asked % len(urls):
@@ -215,8 +215,8 @@ func (s *scraper) urls() []string {
 	return urls
 }
 
-// succeeded is the line by which the exporter says so.
-var succeeded = []byte("\nprobe_success 1\n")
+// successLine is the line by which the exporter says so.
+var successLine = []byte("\nprobe_success 1\n")
 
 func (s *scraper) scrape(ctx context.Context, url string) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
@@ -232,7 +232,7 @@ func (s *scraper) scrape(ctx context.Context, url string) {
 	}
 	switch {
 	case ctx.Err() != nil:
-	case err == nil && bytes.Contains(body, succeeded):
+	case err == nil && bytes.Contains(body, successLine):
 		s.successful.Add(1)
 	default:
 		s.failed.Add(1)

@@ -22,9 +22,9 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// simulated is an agent that holds pods without running them: its session is a real one, and says of every pod that it runs and is
+// simulatedAgent is an agent that holds pods without running them: its session is a real one, and says of every pod that it runs and is
 // ready, and of its probes whatever feed makes.
-type simulated struct {
+type simulatedAgent struct {
 	maxPods int32
 	session *session.Session
 	results *session.Results
@@ -37,8 +37,8 @@ type simulated struct {
 
 	mu   sync.Mutex
 	conn *grpc.ClientConn
-	// room is how many pods it takes.
-	room int32
+	// capacity is how many pods it takes.
+	capacity int32
 	// lost agents connect no more.
 	lost bool
 	// changed is what is believed of probes whose verdicts were changed.
@@ -46,7 +46,7 @@ type simulated struct {
 }
 
 // start opens the agent's session, which outlives ctx: end ends it.
-func (a *simulated) start(ctx context.Context) {
+func (a *simulatedAgent) start(ctx context.Context) {
 	ctx, a.stop = context.WithCancel(context.WithoutCancel(ctx))
 	a.ended = make(chan struct{})
 	go func() {
@@ -55,8 +55,8 @@ func (a *simulated) start(ctx context.Context) {
 	}()
 }
 
-// end ends the session in an orderly way, and waits for it.
-func (a *simulated) end() {
+// close ends the session in an orderly way, and waits for it.
+func (a *simulatedAgent) close() {
 	if a.stop != nil {
 		a.stop()
 		<-a.ended
@@ -65,16 +65,16 @@ func (a *simulated) end() {
 
 // admit lets it take its pods, with a new session, which says so. The old one ends in an orderly way: where there are real agents, which
 // are asked and do not hear this one, a node whose session breaks off is lost in less than a second.
-func (a *simulated) admit(ctx context.Context) {
+func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
-	a.room = a.maxPods
+	a.capacity = a.maxPods
 	a.mu.Unlock()
-	a.end()
+	a.close()
 	a.start(ctx)
 }
 
 // cut ends the agent's connection as a loss of its network would, without a word; its session opens anew at once.
-func (a *simulated) cut() {
+func (a *simulatedAgent) cut() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.conn != nil {
@@ -83,7 +83,7 @@ func (a *simulated) cut() {
 }
 
 // States are what is believed of its probes.
-func (a *simulated) States() []spec.ProbeState {
+func (a *simulatedAgent) States() []spec.ProbeState {
 	ids, _ := a.pods.probes()
 	out := make([]spec.ProbeState, len(ids))
 	a.mu.Lock()
@@ -97,8 +97,8 @@ func (a *simulated) States() []spec.ProbeState {
 	return out
 }
 
-// change changes what is believed of a probe, and says so.
-func (a *simulated) change(s spec.ProbeState) {
+// setState changes what is believed of a probe, and says so.
+func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.mu.Lock()
 	if a.changed == nil {
 		a.changed = map[spec.ProbeID]spec.ProbeState{}
@@ -108,50 +108,50 @@ func (a *simulated) change(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// newSimulated is the agent of a node that has its certificate; it takes at most so many pods, and none before it is admitted.
+// newSimulatedAgent is the agent of a node that has its certificate; it takes at most so many pods, and none before it is admitted.
 // The run is the test's, and its nodes' label. guard is where the node's guard is asked; empty for none.
-func newSimulated(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulated {
+func newSimulatedAgent(node, run string, maxPods int, admitted bool, guard, server string, creds *identity.Credentials) *simulatedAgent {
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	tls := credentials.NewTLS(identity.AgentTLS(creds.CA, holder))
-	a := &simulated{maxPods: int32(maxPods), pods: &simulatedPods{held: map[string]spec.ReportedStatus{}, more: make(chan struct{}, 1), since: time.Now()}, lease: &simulatedLease{sessions: time.Now().UnixMilli()}}
-	facts := spec.NodeInfo{
+	a := &simulatedAgent{maxPods: int32(maxPods), pods: &simulatedPods{statuses: map[string]spec.ReportedStatus{}, notify: make(chan struct{}, 1), since: time.Now()}, lease: &simulatedLease{sessions: time.Now().UnixMilli()}}
+	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50}, Runtimes: []string{"process"},
 		Isolation: "full", Images: "ignore", BootID: node, Instance: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: run},
 	}
 	if admitted {
-		a.room = a.maxPods
+		a.capacity = a.maxPods
 	}
 	a.results = session.NewResults()
 	a.session = session.New(session.Config{
 		Node: node, Incarnation: fence.Incarnation{Instance: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
-			facts.MaxPods = a.room
-			return facts
+			info.MaxPods = a.capacity
+			return info
 		},
 		Dial: func(context.Context, error) (*grpc.ClientConn, error) {
 			conn, err := grpc.NewClient("passthrough:///"+server, append(session.DialOptions(1), grpc.WithTransportCredentials(tls))...)
 			if err != nil {
 				return nil, err
 			}
-			return a.dialed(conn)
+			return a.setConn(conn)
 		},
 		Welcomed: func(session.Welcome) {},
 	}, session.Deps{
 		Lease: a.lease, Pods: a.pods, Probes: simulatedProbes{states: a.States}, Results: a.results,
 		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
 	})
-	a.pods.believe = a.results.SetState
+	a.pods.setState = a.results.SetState
 	return a
 }
 
 // feed observes each probe but skip once a period, at moments that seed spreads over it, until ctx ends. The order of the probes
 // has nothing to do with that of their pods. told is told how many attempts each step had.
-func (a *simulated) feed(ctx context.Context, skip *spec.ProbeID, period time.Duration, seed uint64, told func(int)) {
+func (a *simulatedAgent) feed(ctx context.Context, skip *spec.ProbeID, period time.Duration, seed uint64, count func(int)) {
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // it is to be the same each time
-	every := min(max(period/10, leastFeed), mostFeed)
+	every := min(max(period/10, minFeedInterval), maxFeedInterval)
 	sleep(ctx, time.Duration(r.Int64N(int64(every)))) // agents do not wake together
 	var ids []spec.ProbeID
 	known, start, done := 0, time.Now(), 0
@@ -169,7 +169,7 @@ func (a *simulated) feed(ctx context.Context, skip *spec.ProbeID, period time.Du
 			start, done = time.Now(), 0
 		}
 		due := int(time.Since(start).Seconds() / period.Seconds() * float64(len(ids)))
-		told(due - done)
+		count(due - done)
 		for ; done < due; done++ {
 			a.results.AddAttempt(ids[done%len(ids)], spec.Attempt{
 				Start: time.Now(), Outcome: spec.OutcomeSuccess, Result: spec.ResultSuccess, Duration: time.Millisecond, CPU: -1, Lag: time.Millisecond,
@@ -179,7 +179,7 @@ func (a *simulated) feed(ctx context.Context, skip *spec.ProbeID, period time.Du
 }
 
 // A simulated agent makes what is due ten times a period, within these bounds: it goes with a renewal, once a second, anyway.
-const leastFeed, mostFeed = 50 * time.Millisecond, time.Second
+const minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 
 // simulatedLease numbers sessions and notes when each was first acknowledged: there is no pod to keep from running on.
 type simulatedLease struct {
@@ -210,15 +210,15 @@ func (l *simulatedLease) Acked(session int64, _ uint64, _ time.Duration) {
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
 
-// expect makes only an acknowledgement of a session later than all so far count.
-func (l *simulatedLease) expect() {
+// markRestart makes only an acknowledgement of a session later than all so far count.
+func (l *simulatedLease) markRestart() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mark, l.first = l.sessions, time.Time{}
 }
 
-// again is when that came; zero: not yet.
-func (l *simulatedLease) again() time.Time {
+// firstAck is when that came; zero: not yet.
+func (l *simulatedLease) firstAck() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.first
@@ -226,17 +226,17 @@ func (l *simulatedLease) again() time.Time {
 
 // simulatedPods are pods that run as soon as they are assigned.
 type simulatedPods struct {
-	mu   sync.Mutex
-	held map[string]spec.ReportedStatus
+	mu       sync.Mutex
+	statuses map[string]spec.ReportedStatus
 	// ids are the held pods' probes; version rises with each change of them.
 	ids     []spec.ProbeID
 	version int
 	// since is when all verdicts were reached; believe tells them.
-	since   time.Time
-	believe func(spec.ProbeState)
-	// fresh are statuses that were not told yet, more is signalled when there are some.
-	fresh []spec.ReportedStatus
-	more  chan struct{}
+	since    time.Time
+	setState func(spec.ProbeState)
+	// unsent are statuses that were not told yet, more is signalled when there are some.
+	unsent []spec.ReportedStatus
+	notify chan struct{}
 }
 
 func (p *simulatedPods) Assign(a runner.Assignments) {
@@ -248,7 +248,7 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 		for _, at := range a.Assigned {
 			wanted[at.Pod.UID] = true
 		}
-		for uid := range p.held {
+		for uid := range p.statuses {
 			if !wanted[uid] {
 				p.dropLocked(uid)
 			}
@@ -256,36 +256,36 @@ func (p *simulatedPods) Assign(a runner.Assignments) {
 	}
 	for _, at := range a.Assigned {
 		stop := at.Stop || at.Pod.Deleting()
-		if was, known := p.held[at.Pod.UID]; known && was.Epoch == at.Epoch && was.Stopped == stop {
+		if was, known := p.statuses[at.Pod.UID]; known && was.Epoch == at.Epoch && was.Stopped == stop {
 			continue // it runs on as it did
 		}
-		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: running(at.Pod, now)}
-		if _, known := p.held[at.Pod.UID]; !known {
+		status := spec.ReportedStatus{UID: at.Pod.UID, Epoch: at.Epoch, Stopped: stop, Status: runningStatus(at.Pod, now)}
+		if _, known := p.statuses[at.Pod.UID]; !known {
 			for _, c := range at.Pod.Spec.AllContainers() {
 				for kind, probe := range map[spec.ProbeKind]*spec.Probe{spec.Liveness: c.Liveness, spec.Readiness: c.Readiness, spec.Startup: c.Startup} {
 					if probe != nil {
 						id := spec.ProbeID{PodUID: at.Pod.UID, Container: c.Name, Kind: kind}
 						p.ids = append(p.ids, id)
-						p.believe(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since}) // without an attempt: the first one counts
+						p.setState(spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: p.since}) // without an attempt: the first one counts
 					}
 				}
 			}
 		}
-		p.held[at.Pod.UID] = status
-		p.fresh = append(p.fresh, status)
+		p.statuses[at.Pod.UID] = status
+		p.unsent = append(p.unsent, status)
 	}
 	for _, gone := range a.Removed {
 		p.dropLocked(gone.UID)
 	}
 	p.version++
 	select {
-	case p.more <- struct{}{}:
+	case p.notify <- struct{}{}:
 	default:
 	}
 }
 
 func (p *simulatedPods) dropLocked(uid string) {
-	delete(p.held, uid)
+	delete(p.statuses, uid)
 	p.ids = slices.DeleteFunc(p.ids, func(id spec.ProbeID) bool { return id.PodUID == uid })
 }
 
@@ -303,8 +303,8 @@ func (p *simulatedPods) NextRestarts(ctx context.Context, all bool) ([]spec.Rest
 	return nil, ctx.Err()
 }
 
-// running is the status of a pod all of whose containers are ready.
-func running(p *spec.Pod, since time.Time) spec.PodStatus {
+// runningStatus is the status of a pod all of whose containers are ready.
+func runningStatus(p *spec.Pod, since time.Time) spec.PodStatus {
 	s := spec.PodStatus{Phase: spec.PhaseRunning, PodIP: "127.0.0.1", HostIP: "127.0.0.1", StartTime: since}
 	for _, t := range []string{"PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"} {
 		s.Conditions = append(s.Conditions, spec.Condition{Type: t, Status: spec.ConditionTrue, TransitionTime: since})
@@ -321,9 +321,9 @@ func running(p *spec.Pod, since time.Time) spec.PodStatus {
 func (p *simulatedPods) All(context.Context) ([]spec.ReportedStatus, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.fresh = nil
+	p.unsent = nil
 	var all []spec.ReportedStatus
-	for _, s := range p.held {
+	for _, s := range p.statuses {
 		all = append(all, s)
 	}
 	return all, true
@@ -332,8 +332,8 @@ func (p *simulatedPods) All(context.Context) ([]spec.ReportedStatus, bool) {
 func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus, error) {
 	for {
 		p.mu.Lock()
-		out := p.fresh[:min(n, len(p.fresh))]
-		p.fresh = p.fresh[len(out):]
+		out := p.unsent[:min(n, len(p.unsent))]
+		p.unsent = p.unsent[len(out):]
 		p.mu.Unlock()
 		if len(out) > 0 {
 			return out, nil
@@ -341,7 +341,7 @@ func (p *simulatedPods) Next(ctx context.Context, n int) ([]spec.ReportedStatus,
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-p.more:
+		case <-p.notify:
 		}
 	}
 }
@@ -364,7 +364,7 @@ func (p *simulatedPods) probes() (ids []spec.ProbeID, version int) {
 func (p *simulatedPods) count() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.held {
+	for _, s := range p.statuses {
 		if !s.Stopped {
 			n++
 		}

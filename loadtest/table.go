@@ -14,7 +14,7 @@ func (r *Result) Table() [][]string {
 			return ""
 		}
 		s := r.Spread[key]
-		return format(s.Least) + " to " + format(s.Most)
+		return format(s.Min) + " to " + format(s.Max)
 	}
 	whole := func(v float64) string { return fmt.Sprintf("%.0f", v) }
 	tenth := func(v float64) string { return fmt.Sprintf("%.1f", v) }
@@ -56,19 +56,19 @@ func (r *Result) Table() [][]string {
 		add("note", "too few targets: the engine had time left", "")
 	}
 	if r.Cores >= r.Machine.CPUs && r.ConnectionsPerAttempt != nil {
-		add("note", noneLeft, "")
+		add("note", sharedCPUNote, "")
 	}
 	if r.Interrupted {
 		add("note", "ended early", "")
 	}
-	return append(rows, about(r.Machine, r.Version)...)
+	return append(rows, machineRows(r.Machine, r.Version)...)
 }
 
-// noneLeft is said where all processors are pinned to what is measured.
-const noneLeft = "no processor was left for the other side: it took time from what was measured"
+// sharedCPUNote is said where all processors are pinned to what is measured.
+const sharedCPUNote = "no processor was left for the other side: it took time from what was measured"
 
-// about are the rows of where it was measured.
-func about(m *Machine, version string) [][]string {
+// machineRows are the rows of where it was measured.
+func machineRows(m *Machine, version string) [][]string {
 	return [][]string{
 		{"machine", fmt.Sprintf("%s, %d processors, Linux %s, %s, load %.1f to %.1f", m.CPU, m.CPUs, m.Kernel, m.Go, m.LoadBefore, m.LoadAfter), ""},
 		{"muster", version, ""},

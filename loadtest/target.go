@@ -88,7 +88,7 @@ func (t Target) Listen() (*Listening, error) {
 	default:
 		return nil, fmt.Errorf("no such kind of target: %q", t.Kind)
 	}
-	cert, err := certificate()
+	cert, err := selfSignedCert()
 	if err != nil {
 		return nil, err
 	}
@@ -97,7 +97,7 @@ func (t Target) Listen() (*Listening, error) {
 		return nil, fmt.Errorf("listen for %s: %w", t.Kind, err)
 	}
 	l.Port = plain.Addr().(*net.TCPAddr).Port
-	counted := &counted{plain, l.connections}
+	counted := &countingListener{plain, l.connections}
 	l.run = func(ctx context.Context) error { return serveHTTPS(ctx, counted, cert, t.body()) }
 	if t.Kind == KindGRPC {
 		l.run = func(ctx context.Context) error { return serveGRPC(ctx, counted) }
@@ -105,13 +105,13 @@ func (t Target) Listen() (*Listening, error) {
 	return l, nil
 }
 
-// counted counts what it accepts.
-type counted struct {
+// countingListener counts what it accepts.
+type countingListener struct {
 	net.Listener
 	n *atomic.Int64
 }
 
-func (c *counted) Accept() (net.Conn, error) {
+func (c *countingListener) Accept() (net.Conn, error) {
 	conn, err := c.Listener.Accept()
 	if err == nil {
 		c.n.Add(1)
@@ -149,8 +149,8 @@ func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body 
 	return nil
 }
 
-// certificate makes one that nobody has a reason to trust: probes do not ask.
-func certificate() (tls.Certificate, error) {
+// selfSignedCert makes one that nobody has a reason to trust: probes do not ask.
+func selfSignedCert() (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return tls.Certificate{}, err
@@ -161,7 +161,7 @@ func certificate() (tls.Certificate, error) {
 }
 
 // Serve opens all targets, tells of them, and answers until ctx ends.
-func Serve(ctx context.Context, targets []Target, told func([]*Listening) error) error {
+func Serve(ctx context.Context, targets []Target, ready func([]*Listening) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	var all []*Listening
 	for _, t := range targets {
@@ -171,7 +171,7 @@ func Serve(ctx context.Context, targets []Target, told func([]*Listening) error)
 		}
 		all = append(all, l)
 	}
-	if err := told(all); err != nil {
+	if err := ready(all); err != nil {
 		return err
 	}
 	for _, l := range all {
@@ -180,19 +180,19 @@ func Serve(ctx context.Context, targets []Target, told func([]*Listening) error)
 	return g.Wait()
 }
 
-// Driven serves targets for a test: it writes their ports by kind, a line of JSON, answers each line of in by how many connections
+// RunTargets serves targets for a test: it writes their ports by kind, a line of JSON, answers each line of in by how many connections
 // there have been by kind, and ends with in.
-func Driven(ctx context.Context, targets []Target, in io.Reader, out io.Writer) error {
+func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	return Serve(ctx, targets, func(all []*Listening) error {
 		enc := json.NewEncoder(out)
 		say := func(of func(*Listening) int64) error {
-			told := map[string]int64{}
+			counts := map[string]int64{}
 			for _, l := range all {
-				told[l.Kind] = of(l)
+				counts[l.Kind] = of(l)
 			}
-			return enc.Encode(told)
+			return enc.Encode(counts)
 		}
 		go func() { // ends with the process: a read of stdin can't be ended
 			defer cancel()

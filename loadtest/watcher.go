@@ -32,8 +32,8 @@ type watcher struct {
 	// sent are changes that no watcher has been told of yet, took how long it was until one was.
 	sent map[probeKey]sentChange
 	took *hdrhistogram.Histogram
-	// lately are those since the last sample.
-	lately *hdrhistogram.Histogram
+	// recent are those since the last sample.
+	recent *hdrhistogram.Histogram
 	synced bool
 }
 
@@ -44,7 +44,7 @@ type sentChange struct {
 
 // run watches until ctx ends.
 func (w *watcher) run(ctx context.Context) error {
-	return follow(ctx, w.target, allProbes, func(m *musterv1.WatchProbesResponse) {
+	return follow(ctx, w.target, watchAllProbes, func(m *musterv1.WatchProbesResponse) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if m.GetType() == musterv1.ChangeType_CHANGE_TYPE_SYNCED {
@@ -56,16 +56,16 @@ func (w *watcher) run(ctx context.Context) error {
 			delete(w.sent, k)
 			took := int64(time.Since(s.at))
 			record(w.took, took)
-			record(w.lately, took)
+			record(w.recent, took)
 		}
 	})
 }
 
-// opening opens a watch of the API.
-type opening[M any] func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[M], error)
+// openWatch opens a watch of the API.
+type openWatch[M any] func(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[M], error)
 
 // follow takes what a watch tells until ctx ends. One that breaks off is opened anew.
-func follow[M any](ctx context.Context, target clientconfig.Context, open opening[M], take func(*M)) error {
+func follow[M any](ctx context.Context, target clientconfig.Context, open openWatch[M], take func(*M)) error {
 	conn, err := dialEagerly(target)
 	if err != nil {
 		return err
@@ -101,13 +101,13 @@ func dialEagerly(target clientconfig.Context) (*grpc.ClientConn, error) {
 	)
 }
 
-// allProbes opens a watch of every probe of the test.
-func allProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
+// watchAllProbes opens a watch of every probe of the test.
+func watchAllProbes(ctx context.Context, conn *grpc.ClientConn) (grpc.ServerStreamingClient[musterv1.WatchProbesResponse], error) {
 	return musterv1.NewProbeServiceClient(conn).WatchProbes(ctx, &musterv1.WatchProbesRequest{Filter: &musterv1.ProbeFilter{Namespace: testNamespace}})
 }
 
 // change makes the agent say that a probe's verdict is another one now.
-func (w *watcher) change(a *simulated, id spec.ProbeID, verdict spec.Result) {
+func (w *watcher) change(a *simulatedAgent, id spec.ProbeID, verdict spec.Result) {
 	kind, v := wire.ProbeKindToProto(id.Kind), musterv1.ProbeResult_PROBE_RESULT_SUCCESS
 	if verdict == spec.ResultFailure {
 		v = musterv1.ProbeResult_PROBE_RESULT_FAILURE
@@ -119,31 +119,31 @@ func (w *watcher) change(a *simulated, id spec.ProbeID, verdict spec.Result) {
 	}
 	w.sent[probeKey{id.PodUID, kind}] = sentChange{v, now}
 	w.mu.Unlock()
-	a.change(spec.ProbeState{ID: id, Verdict: verdict, Since: now, RunLength: 1})
+	a.setState(spec.ProbeState{ID: id, Verdict: verdict, Since: now, RunLength: 1})
 }
 
-// waits tells whether a change of the probe's verdict has not come yet.
-func (w *watcher) waits(id spec.ProbeID) bool {
+// pending tells whether a change of the probe's verdict has not come yet.
+func (w *watcher) pending(id spec.ProbeID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, waits := w.sent[probeKey{id.PodUID, wire.ProbeKindToProto(id.Kind)}]
 	return waits
 }
 
-// begin forgets the times so far.
-func (w *watcher) begin() {
+// reset forgets the times so far.
+func (w *watcher) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.took.Reset()
-	w.lately.Reset()
+	w.recent.Reset()
 }
 
 // sample puts what came since the last one into s.
 func (w *watcher) sample(s *IngestSample) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Changes, s.WatcherP50, s.WatcherMax = w.lately.TotalCount(), ms(w.lately.ValueAtQuantile(50)), ms(w.lately.Max())
-	w.lately.Reset()
+	s.Changes, s.WatcherP50, s.WatcherMax = w.recent.TotalCount(), ms(w.recent.ValueAtQuantile(50)), ms(w.recent.Max())
+	w.recent.Reset()
 }
 
 // times are the median and the 99th percentile since, in ms, and the curve. What has not come yet counts with the time that it has taken

@@ -10,7 +10,7 @@ import (
 
 func TestAChangeThatNobodyWasToldOfCountsWithItsAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &watcher{took: newHistogram(), lately: newHistogram(), sent: map[probeKey]sentChange{}}
+		w := &watcher{took: newHistogram(), recent: newHistogram(), sent: map[probeKey]sentChange{}}
 		for range 99 {
 			record(w.took, int64(time.Millisecond))
 		}

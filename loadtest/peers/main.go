@@ -37,7 +37,7 @@ func main() {
 	defer cancel()
 	var err error
 	if len(os.Args) == 2 && os.Args[1] == scrape {
-		err = loadtest.Scrape(ctx, os.Stdin, os.Stdout)
+		err = loadtest.RunScraper(ctx, os.Stdin, os.Stdout)
 	} else {
 		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	}
@@ -105,7 +105,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	for name, why := range peers.Skipped() {
 		fmt.Fprintf(stderr, "%s is left out: %s\n", name, why)
 	}
-	fmt.Fprintf(stderr, "about %v\n", peers.Time().Round(10*time.Second))
+	fmt.Fprintf(stderr, "about %v\n", peers.EstimatedDuration().Round(10*time.Second))
 	result, err := peers.Run(ctx, func(p loadtest.PeersProgress) { fmt.Fprintln(stderr, p) })
 	if err != nil {
 		return err

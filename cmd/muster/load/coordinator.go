@@ -76,7 +76,7 @@ A running coordinator is not killed, no connections are cut, and store writes do
 			if err := o.selectCoordinator(&cfg); err != nil {
 				return err
 			}
-			if cfg.Given != nil && cmd.Flags().Changed("lease-ttl") {
+			if cfg.External != nil && cmd.Flags().Changed("lease-ttl") {
 				return cli.Usagef("--lease-ttl: cannot be set for a running coordinator")
 			}
 			test, err := loadtest.NewFleet(cfg)
@@ -99,7 +99,7 @@ A running coordinator is not killed, no connections are cut, and store writes do
 func ingestProgress(cfg *loadtest.IngestConfig, p loadtest.IngestProgress) string {
 	s := p.Sample
 	if s == nil {
-		return p.Doing
+		return p.Activity
 	}
 	text := ""
 	if s.WarmUp || s.Run > 0 { // the later phases of the fleet test have no known duration
@@ -140,6 +140,6 @@ func (o *options) selectCoordinator(cfg *loadtest.IngestConfig) error {
 		return err
 	}
 	target, err := o.config.Target(o.env)
-	cfg.Given = &target
+	cfg.External = &target
 	return err
 }

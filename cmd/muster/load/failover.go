@@ -17,7 +17,7 @@ import (
 )
 
 func failoverCommand(o *options) *cobra.Command {
-	cfg := loadtest.FailoverConfig{Agents: loadtest.LeastFailoverAgents, Rounds: 5, Seed: 1}
+	cfg := loadtest.FailoverConfig{Agents: loadtest.MinFailoverAgents, Rounds: 5, Seed: 1}
 	cmd := &cobra.Command{
 		Use: "failover", Args: cobra.NoArgs, Short: "Measure how fast pods move off lost nodes",
 		Long: `Measure the downtime of pods whose node is lost. The test starts a temporary cluster like "muster dev" (lease and
@@ -40,11 +40,11 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	}
 	f := cmd.Flags()
 	f.IntVar(&cfg.Agents, "agents", cfg.Agents,
-		fmt.Sprintf("number of agents, %d to %d", loadtest.LeastFailoverAgents, loadtest.MaxFailoverAgents))
+		fmt.Sprintf("number of agents, %d to %d", loadtest.MinFailoverAgents, loadtest.MaxFailoverAgents))
 	f.IntVar(&cfg.Pods, "pods", 0,
 		fmt.Sprintf("number of Deployment replicas and of single-instance pods, 1 to %d (default: --agents)", loadtest.MaxFailoverPods))
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", loadtest.MaxFailoverRounds))
-	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "kinds of loss: "+strings.Join(loadtest.Losses, ", ")+" (default: all; cut only as root)")
+	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds, "kinds of loss: "+strings.Join(loadtest.LossKinds, ", ")+" (default: all; cut only as root)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	o.reportFlag(cmd)
 	o.outputFlag(cmd)
@@ -64,15 +64,15 @@ func runFailover(cmd *cobra.Command, o *options, cfg loadtest.FailoverConfig) er
 	}
 	result, err := measure(cmd, o, test.Run, func(p loadtest.FailoverProgress) string {
 		if p.Round == 0 {
-			return p.Doing
+			return p.Activity
 		}
-		return bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Doing)
-	}, loadtest.FailoverReport)
+		return bar(float64(p.Round-1), p.Rounds) + fmt.Sprintf("round %d/%d  %s", p.Round, p.Rounds, p.Activity)
+	}, loadtest.ReportFailover)
 	if result == nil {
 		return err
 	}
 	if o.output != "json" {
-		_, writeErr := io.WriteString(o.env.Stdout, result.About())
+		_, writeErr := io.WriteString(o.env.Stdout, result.Notes())
 		err = errors.Join(err, writeErr)
 	}
 	if result.Doubled > 0 {
@@ -88,7 +88,7 @@ func machinesCommand(o *options) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return loadtest.FailoverPart(ctx, in, out, func(dir string, agents int, hosts bool, log io.Writer) (loadtest.Machines, error) {
+		return loadtest.RunFailoverCluster(ctx, in, out, func(dir string, agents int, hosts bool, log io.Writer) (loadtest.Machines, error) {
 			cfg := dev.Config{Program: program, Dir: dir, Nodes: agents}
 			if hosts {
 				cfg.Host = []string{program, "loadtest", "host"}
@@ -103,7 +103,7 @@ func hostCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "host NAME", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			if status := hosts.First(args[0]); status != 0 {
+			if status := hosts.Init(args[0]); status != 0 {
 				return cli.ExitCode(status)
 			}
 			return nil
@@ -116,7 +116,7 @@ func writerCommand(env cli.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "writer DIR", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return loadtest.Write(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
+			return loadtest.RunWriter(cmd.Context(), args[0], env.Getenv("MUSTER_POD_UID"), env.Getenv("MUSTER_EPOCH"))
 		},
 	}
 }

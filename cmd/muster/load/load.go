@@ -25,11 +25,11 @@ func Command(env cli.Env) *cobra.Command {
 		childCommand(o.env, "engine", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			tuning.ReduceGCPercent(o.env) // same tuning as in an agent
 			tuning.RaiseTimerSlack(o.env)
-			return loadtest.Engine(ctx, in, out)
+			return loadtest.RunEngine(ctx, in, out)
 		}),
 		childCommand(o.env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			return loadtest.CoordinatorPart(ctx, in, out, &tuning.Heap{Env: o.env})
-		}), childCommand(o.env, "agents", loadtest.Fleet))
+			return loadtest.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.env})
+		}), childCommand(o.env, "agents", loadtest.RunAgents))
 	c.AddCommand(failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(o.env))
 	return c
 }

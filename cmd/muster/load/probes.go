@@ -139,7 +139,7 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 				return cli.Usagef("--body %d: must be 0 to %d", body, loadtest.MaxBody)
 			}
 			if driven {
-				return loadtest.Driven(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
+				return loadtest.RunTargets(cmd.Context(), targets, o.env.Stdin, o.env.Stdout)
 			}
 			return loadtest.Serve(cmd.Context(), targets, func(all []*loadtest.Listening) error { return showPorts(o, all) })
 		},
