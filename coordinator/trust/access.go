@@ -199,12 +199,15 @@ func Access(log *slog.Logger) (grpc.UnaryServerInterceptor, grpc.StreamServerInt
 		}
 		return resp, err
 	}
-	// Streaming handlers that change state call Audit themselves.
 	streams := func(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 		ctx, err := authorize(ss.Context(), info.FullMethod)
 		if err != nil {
 			failed(ctx, info.FullMethod, nil, err)
 			return err
+		}
+		// Handlers of client streams call Audit themselves, because the first message names the target.
+		if c := classOf(info.FullMethod); !info.IsClientStream && (c == write || c == administer) {
+			Audit(ctx, log, info.FullMethod, nil, nil)
 		}
 		return handler(srv, &stream{ss, ctx})
 	}

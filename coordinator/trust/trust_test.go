@@ -343,7 +343,8 @@ func TestTokensAreBounded(t *testing.T) {
 func TestTheNumberOfTokensIsBoundedAndExpiredOnesMakeRoom(t *testing.T) {
 	a, c := authority(t, memory.New())
 	for i := range MaxTokens - 1 {
-		if err := a.putToken(t.Context(), fmt.Sprint(i), 0, &tokenRecord{Role: identity.RoleNode, Expires: c.now().Add(time.Hour), Uses: 1}, store.Txn{}); err != nil {
+		if err := a.putToken(t.Context(), fmt.Sprint(i), 0, &tokenRecord{Role: identity.RoleNode, Expires: c.now().Add(time.Hour), Uses: 1},
+			store.Txn{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -580,8 +581,10 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 	}{
 		{ada, "/muster.v1.PodService/GetPod", &musterv1.GetPodRequest{Name: "web"}, nil, ""},
 		{
-			ada, "/muster.v1.PodService/DeletePod", &musterv1.DeletePodRequest{Namespace: "prod", Name: "web", AllowSecondCopy: true}, errors.New("boom"),
-			`who="user/ada (editor)" remote=192.0.2.7:5 method=/muster.v1.PodService/DeletePod kind=Pod namespace=prod name=web allow_second_copy=true err=boom`,
+			ada, "/muster.v1.PodService/DeletePod", &musterv1.DeletePodRequest{Namespace: "prod", Name: "web", AllowSecondCopy: true},
+			errors.New("boom"),
+			`who="user/ada (editor)" remote=192.0.2.7:5 method=/muster.v1.PodService/DeletePod kind=Pod namespace=prod name=web ` +
+				`allow_second_copy=true err=boom`,
 		},
 		{
 			ada, "/muster.v1.PodService/CreatePod", &musterv1.CreatePodRequest{Pod: pod}, nil,
@@ -593,7 +596,8 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 		},
 		{
 			ada, "/muster.v1.ClusterService/CreateToken", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_ADMIN}, nil,
-			`who="user/ada (editor)" remote=192.0.2.7:5 method=/muster.v1.ClusterService/CreateToken role=ROLE_ADMIN err="/muster.v1.ClusterService/CreateToken: denied to user/ada (editor)" left_out=0`,
+			`who="user/ada (editor)" remote=192.0.2.7:5 method=/muster.v1.ClusterService/CreateToken role=ROLE_ADMIN ` +
+				`err="/muster.v1.ClusterService/CreateToken: denied to user/ada (editor)" left_out=0`,
 		},
 		{
 			identity.Principal{}, "/muster.agent.v1.AgentService/Join", &agentv1.JoinRequest{TokenId: "abc", Secret: "hidden", Node: "n2"}, nil,
@@ -620,6 +624,21 @@ func TestCallsThatChangeSomethingAreAudited(t *testing.T) {
 	}
 }
 
+func TestStreamsThatRevealSecretsAreAudited(t *testing.T) {
+	ctx := context.WithValue(t.Context(), principalKey{}, identity.Principal{Kind: identity.KindUser, Name: "ada", Role: identity.RoleAdmin})
+	for method, want := range map[string]bool{
+		"/muster.v1.ClusterService/SaveSnapshot": true, "/muster.v1.SecretService/WatchSecrets": true, "/muster.v1.PodService/WatchPods": false,
+	} {
+		var log strings.Builder
+		_, access := Access(slog.New(slog.NewTextHandler(&log, nil)))
+		err := access(nil, anonymousStream{ctx: ctx}, &grpc.StreamServerInfo{FullMethod: method},
+			func(any, grpc.ServerStream) error { return nil })
+		if got := strings.Contains(log.String(), method); err != nil || got != want {
+			t.Errorf("%s: audited = %v, error %v; want %v", method, got, err, want)
+		}
+	}
+}
+
 // words sorts the attributes of a log line.
 func words(line string) string {
 	all := strings.Fields(line)
@@ -632,9 +651,10 @@ func TestLogOfDeniedCallsIsRateLimited(t *testing.T) {
 		var b strings.Builder
 		unary, streams := Access(slog.New(slog.NewTextHandler(&b, nil)))
 		for range 100 {
-			_, _ = unary(t.Context(), &agentv1.JoinRequest{}, &grpc.UnaryServerInfo{FullMethod: "/muster.agent.v1.AgentService/Join"}, func(context.Context, any) (any, error) {
-				return nil, ErrTokenUnknown
-			})
+			_, _ = unary(t.Context(), &agentv1.JoinRequest{}, &grpc.UnaryServerInfo{FullMethod: "/muster.agent.v1.AgentService/Join"},
+				func(context.Context, any) (any, error) {
+					return nil, ErrTokenUnknown
+				})
 			_, _ = unary(t.Context(), &musterv1.GetPodRequest{}, &grpc.UnaryServerInfo{FullMethod: "/muster.v1.PodService/GetPod"}, nil)
 			_ = streams(nil, anonymousStream{ctx: t.Context()}, &grpc.StreamServerInfo{FullMethod: "/muster.agent.v1.AgentService/Connect"}, nil)
 		}
