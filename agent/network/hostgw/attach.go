@@ -79,7 +79,7 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 		if err := k.handle.LinkSetUp(outer); err != nil {
 			return false, fmt.Errorf("set link %s up: %w", name, err)
 		}
-		return true, nil
+		return true, network.InNamespace(pod, func() error { return routeViaNode(own) }) // an older agent may have attached the pod
 	default: // the setup did not finish, or the address has changed
 		if err := k.handle.LinkDel(outer); err != nil {
 			return false, fmt.Errorf("delete link %s: %w", name, err)
@@ -187,7 +187,7 @@ func configurePodNetNS(ip netip.Prefix, gateway netip.Addr) error {
 			return err
 		}
 	}
-	return nil
+	return routeViaNode(ip.Masked())
 }
 
 // writeSysctl writes a file in /proc/sys. It is faster than os.WriteFile, which registers the file with the poller.

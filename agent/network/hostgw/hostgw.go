@@ -403,7 +403,7 @@ func (n *Network) reconcileLocked() error {
 			return fmt.Errorf("read the network configuration: %w", err)
 		}
 		n.trackUnclaimed(s)
-		n.ports = w.ports
+		n.ports, w.attached = w.ports, n.attachedLocked()
 		s.stale = n.stale
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })
@@ -541,13 +541,14 @@ func (n *Network) Attach(ctx context.Context, ref container.PodRef, netNS, ip st
 			if err := n.kernel.remove(other); err != nil {
 				return fmt.Errorf("attach pod %s: %w", ref.UID, err)
 			}
+			delete(n.links, other)
 		}
 	}
 	if err := n.kernel.attach(a, name, netNS, own, bridge); err != nil {
 		return fmt.Errorf("attach pod %s: %w", ref.UID, err)
 	}
 	n.links[name] = a
-	return nil
+	return n.kernel.rules.setAttached(n.names.table, a.ip, true)
 }
 
 // Detach deletes a pod's link if it exists. The kernel would also delete it with the network namespace, but only after a delay.
@@ -558,8 +559,12 @@ func (n *Network) Detach(ref container.PodRef) error {
 	if err := n.kernel.remove(name); err != nil {
 		return fmt.Errorf("detach pod %s: %w", ref.UID, err)
 	}
+	a, ok := n.links[name]
+	if !ok {
+		return nil
+	}
 	delete(n.links, name)
-	return nil
+	return n.kernel.rules.setAttached(n.names.table, a.ip, false)
 }
 
 func podName(uid string, epoch int64) string { return fmt.Sprintf("%s %d", uid, epoch) }

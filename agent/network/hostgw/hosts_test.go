@@ -660,7 +660,7 @@ func TestRestartedAgentDeletesStaleFlows(t *testing.T) {
 	h.allocator.Release("a") // the pod keeps running, so it would still reply to a stale flow
 	table := &tableClient{ns: h.ns}
 	defer table.close()
-	if err := table.set(h.net.names.table, h.net.desired().rules()); err != nil {
+	if err := table.set(h.net.names.table, h.desired().rules()); err != nil {
 		t.Fatal(err)
 	}
 	must(t, client.answered) // the stale flow still works
@@ -773,7 +773,7 @@ func (h *host) settled() error {
 	if err != nil {
 		return err
 	}
-	if steps, problems := plan(h.net.desired(), s); len(steps)+len(problems) > 0 {
+	if steps, problems := plan(h.desired(), s); len(steps)+len(problems) > 0 {
 		return fmt.Errorf("left to do: %v, %q", steps, problems)
 	}
 	return nil
@@ -965,4 +965,47 @@ func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
 	if len(got.inside) != 5000 || len(got.ports) != 1000 || fmt.Sprint(got.inside) != fmt.Sprint(want.inside) || fmt.Sprint(got.ports) != fmt.Sprint(want.ports) || fmt.Sprint(got.tags) != fmt.Sprint(want.tags()) {
 		t.Errorf("read %d ranges, %d ports, tags %q", len(got.inside), len(got.ports), got.tags)
 	}
+}
+
+func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
+	t.Parallel()
+	hosts, _ := segment(t, 2)
+	setCluster(t, hosts)
+	server := hosts[0].pod("server")
+	target := server.ip + ":8080"
+	server.answer(target)
+	clients := map[string]*space{
+		"pod on the same node": hosts[0].pod("near").space, "pod on another node": hosts[1].pod("far").space,
+		"same node": hosts[0].space, "another node": hosts[1].space,
+	}
+	expect := func(address string, want error) {
+		t.Helper()
+		for name, client := range clients {
+			must(t, func() error {
+				for range 20 { // more than the burst of the kernel's ICMP rate limit
+					if _, err := client.ask(address); !errors.Is(err, want) {
+						return fmt.Errorf("%s to %s: got %w, want %w", name, address, err, want)
+					}
+				}
+				return nil
+			})
+		}
+	}
+	expect(target, nil)
+	expect(server.ip[:strings.LastIndex(server.ip, ".")]+".200:8080", unix.ECONNREFUSED)
+	if err := hosts[0].net.Detach(server.ref); err != nil {
+		t.Fatal(err)
+	}
+	expect(target, unix.ECONNREFUSED)
+	hosts[0].attach(server)
+	expect(target, nil)
+}
+
+// desired returns the state that reconciliation aims for.
+func (h *host) desired() *desired {
+	h.net.kernelMu.Lock()
+	defer h.net.kernelMu.Unlock()
+	w := h.net.desired()
+	w.attached = h.net.attachedLocked()
+	return w
 }

@@ -152,22 +152,28 @@ type rules struct {
 	inside []span
 	// ports is sorted by comparePorts.
 	ports []portMapping
+	// attached is the sorted content of attachedSet.
+	attached []netip.Addr
 }
 
 // tags returns the comments of the table's rules, in order. A table with different comments is outdated or was modified.
 func (r *rules) tags() []string {
 	var out []string
-	for _, rule := range []string{"prerouting ports", "output ports", "postrouting hairpin", "postrouting masquerade"} {
-		out = append(out, fmt.Sprintf("muster 1: %s of %s", rule, r.own))
+	for _, rule := range []string{
+		"prerouting ports", "output ports", "postrouting hairpin", "postrouting masquerade",
+		"forward reset", "forward reject", "local reset", "local reject", "local redirects",
+	} {
+		out = append(out, fmt.Sprintf("muster 2: %s of %s", rule, r.own))
 	}
 	return out
 }
 
 // table is the observed content of the nftables table.
 type table struct {
-	tags   []string
-	inside []span
-	ports  []portMapping
+	tags     []string
+	inside   []span
+	ports    []portMapping
+	attached []netip.Addr
 }
 
 // desired is the state that the kernel should have.
@@ -181,6 +187,8 @@ type desired struct {
 	ports []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
+	// attached is the sorted content of attachedSet.
+	attached []netip.Addr
 }
 
 // observed is the state that was read from the kernel.
@@ -300,7 +308,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 	steps = append(steps, more...)
 	stale := s.stale
 	if r := w.rules(); s.table == nil || !slices.Equal(s.table.tags, r.tags()) || !slices.Equal(s.table.inside, r.inside) ||
-		!slices.Equal(s.table.ports, r.ports) {
+		!slices.Equal(s.table.ports, r.ports) || !slices.Equal(s.table.attached, r.attached) {
 		steps = append(steps, step{do: setRules})
 		stale = stale || s.table == nil || !slices.Equal(udpOf(s.table.ports), udpOf(r.ports))
 	}
@@ -449,7 +457,7 @@ func (w *desired) rules() *rules {
 	for _, n := range w.cluster.Nodes {
 		spans = append(spans, spanOf(n.Pods), span{n.Address, n.Address})
 	}
-	r := &rules{own: w.cluster.Own, inside: merge(spans), ports: slices.Clone(w.ports)}
+	r := &rules{own: w.cluster.Own, inside: merge(spans), ports: slices.Clone(w.ports), attached: w.attached}
 	slices.SortFunc(r.ports, comparePorts)
 	return r
 }

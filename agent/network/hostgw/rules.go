@@ -100,6 +100,14 @@ func readTable(c *nft.Conn, name string) (*table, error) {
 		}
 	}
 	slices.SortFunc(out.ports, comparePorts)
+	if elements, err = c.GetSetElements(&nftables.Set{Table: t, Name: attachedSet}); err != nil {
+		return nil, err
+	}
+	for _, e := range elements {
+		ip, _ := netip.AddrFromSlice(e.Key)
+		out.attached = append(out.attached, ip)
+	}
+	slices.SortFunc(out.attached, netip.Addr.Compare)
 	return out, nil
 }
 
@@ -112,6 +120,8 @@ func chainsOf(t *nftables.Table) []*nftables.Chain {
 		chain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest),
 		chain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest),
 		chain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource),
+		{Table: t, Name: "forward", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter},
+		{Table: t, Name: "local", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter},
 	}
 }
 
@@ -132,10 +142,11 @@ func writeTable(c *nft.Conn, name string, want *rules) error {
 		KeyType:  nftables.MustConcatSetType(nftables.TypeInetProto, nftables.TypeInetService),
 		DataType: nftables.MustConcatSetType(nftables.TypeIPAddr, nftables.TypeInetService),
 	}
+	attached := &nftables.Set{Table: t, ID: 3, Name: attachedSet, KeyType: nftables.TypeIPAddr}
 	for _, s := range []struct {
 		set      *nftables.Set
 		elements []nftables.SetElement
-	}{{within, intervals(want.inside)}, {ports, portElements(want.ports)}} {
+	}{{within, intervals(want.inside)}, {ports, portElements(want.ports)}, {attached, addressElements(want.attached...)}} {
 		if err := c.AddSet(s.set, nil); err != nil {
 			return err
 		}
@@ -168,6 +179,12 @@ func writeTable(c *nft.Conn, name string, want *rules) error {
 		nft.Address(nft.Destination, nft.Register),
 		&expr.Lookup{SourceRegister: nft.Register, SetName: within.Name, SetID: within.ID, Invert: true},
 	}, masquerade)
+	reset, reject := refuseRules(own, attached)
+	add(4, chains[3], reset)
+	add(5, chains[3], reject)
+	add(6, chains[4], reset)
+	add(7, chains[4], reject)
+	add(8, chains[4], dropRedirects(own))
 	return c.Flush()
 }
 

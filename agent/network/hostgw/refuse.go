@@ -1,0 +1,101 @@
+package hostgw
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/agent/network/nft"
+)
+
+// attachedSet contains the addresses of the pods on the bridge. The node refuses connections to the rest of its pod CIDR, so a client
+// that still uses a deleted pod's address fails immediately instead of waiting for a timeout.
+const attachedSet = "attached"
+
+// ICMP numbers from RFC 792.
+const icmpHostUnreachable, icmpRedirect = 1, 5
+
+// refuseRules returns the rules that reject packets for unused addresses in own. TCP gets a reset, because ICMP is rate-limited.
+func refuseRules(own netip.Prefix, attached *nftables.Set) (tcp, other []expr.Any) {
+	unused := append(nft.InNet(nft.Destination, own, expr.CmpOpEq),
+		nft.Address(nft.Destination, nft.Register),
+		&expr.Lookup{SourceRegister: nft.Register, SetName: attached.Name, SetID: attached.ID, Invert: true},
+		&expr.Fib{Register: nft.Register, FlagDADDR: true, ResultADDRTYPE: true}, // excludes the gateway and the broadcast address
+		&expr.Cmp{Register: nft.Register, Data: binaryutil.NativeEndian.PutUint32(unix.RTN_UNICAST)})
+	return slices.Concat(isProtocol(unix.IPPROTO_TCP), unused, []expr.Any{&expr.Reject{Type: unix.NFT_REJECT_TCP_RST}}),
+		append(unused, &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpHostUnreachable})
+}
+
+// dropRedirects returns the rule that drops the ICMP redirects caused by routing between two pods on the same bridge.
+func dropRedirects(own netip.Prefix) []expr.Any {
+	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), nft.InNet(nft.Destination, own, expr.CmpOpEq), []expr.Any{
+		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Len: 1},
+		&expr.Cmp{Register: nft.Register, Data: []byte{icmpRedirect}},
+		&expr.Verdict{Kind: expr.VerdictDrop},
+	})
+}
+
+func isProtocol(number byte) []expr.Any {
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: []byte{number}}}
+}
+
+// routeViaNode makes a pod send traffic for its neighbors to the gateway, because bridged packets would bypass refuseRules.
+// The calling thread must be in the pod's network namespace.
+func routeViaNode(own netip.Prefix) error {
+	s, err := openSocket()
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	eth, err := s.index(podLink)
+	if err != nil {
+		return err
+	}
+	direct, routed := nl.NewRtMsg(), nl.NewRtMsg()
+	direct.Family, direct.Dst_len, direct.Scope = unix.AF_INET, 32, unix.RT_SCOPE_LINK
+	routed.Family, routed.Dst_len = unix.AF_INET, uint8(own.Bits())
+	link, gateway := uint32Attr(unix.RTA_OIF, uint32(eth)), gatewayOf(own).AsSlice()
+	const replace = unix.NLM_F_CREATE | unix.NLM_F_REPLACE
+	return s.do(
+		newRequest("add the pod's route to its gateway", unix.RTM_NEWROUTE, replace, direct, link, nl.NewRtAttr(unix.RTA_DST, gateway)),
+		newRequest("add the pod's route to its neighbors", unix.RTM_NEWROUTE, replace, routed, link,
+			nl.NewRtAttr(unix.RTA_DST, own.Addr().AsSlice()), nl.NewRtAttr(unix.RTA_GATEWAY, gateway)))
+}
+
+// attachedLocked returns the sorted addresses of the pods' links. The caller must hold kernelMu.
+func (n *Network) attachedLocked() (ips []netip.Addr) {
+	for _, a := range n.links {
+		ips = append(ips, a.ip)
+	}
+	slices.SortFunc(ips, netip.Addr.Compare)
+	return slices.Compact(ips)
+}
+
+// setAttached adds ip to attachedSet or removes it. A missing table is not an error, because the next reconciliation recreates it.
+func (r *tableClient) setAttached(table string, ip netip.Addr, attached bool) error {
+	set := &nftables.Set{Table: &nftables.Table{Family: nftables.TableFamilyIPv4, Name: table}, Name: attachedSet}
+	err := r.with(func(c *nft.Conn) error {
+		change := c.SetDeleteElements
+		if attached {
+			change = c.SetAddElements
+		}
+		return errors.Join(change(set, addressElements(ip)), c.Flush())
+	})
+	if errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return err
+}
+
+func addressElements(ips ...netip.Addr) (out []nftables.SetElement) {
+	for _, ip := range ips {
+		out = append(out, nftables.SetElement{Key: ip.AsSlice()})
+	}
+	return out
+}
