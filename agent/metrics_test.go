@@ -1,14 +1,17 @@
 package agent
 
 import (
+	"fmt"
 	"log/slog"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
+	"github.com/musterhq/muster/internal/telemetry/collectortest"
 )
 
 func newTestMetrics(t testing.TB) (*metrics, *telemetry.Metrics) {
@@ -87,4 +90,20 @@ func BenchmarkARunIsCounted(b *testing.B) {
 	for b.Loop() {
 		m.Run(pod, id, spec.ResultSuccess, time.Millisecond)
 	}
+}
+
+// BenchmarkScrape measures a compressed scrape of an agent that has 30 pods with two probes each.
+func BenchmarkScrape(b *testing.B) {
+	m, all := newTestMetrics(b)
+	if err := all.ObserveServer(&identity.Holder{}, b.TempDir()); err != nil {
+		b.Fatal(err)
+	}
+	m.Lag(time.Millisecond)
+	for i := range 30 {
+		pod := spec.ObjectName{Namespace: "production", Name: fmt.Sprintf("checkout-6d4cf56db6-%05d", i)}
+		for _, kind := range []spec.ProbeKind{spec.Liveness, spec.Readiness} {
+			m.Run(pod, spec.ProbeID{PodUID: fmt.Sprintf("%036d", i), Container: "main", Kind: kind}, spec.ResultSuccess, time.Millisecond)
+		}
+	}
+	collectortest.BenchmarkScrape(b, all.Handler(), 5*time.Millisecond, 2e6)
 }

@@ -93,7 +93,7 @@ func TestSystemdNotificationsNeedNotifySocket(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	if got := strings.Count(b.String(), "systemd not told"); got != 1 {
+	if got := strings.Count(b.String(), "systemd not notified"); got != 1 {
 		t.Errorf("the log has it %d times, want once:\n%s", got, b.String())
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/klauspost/compress/gzhttp"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -101,7 +102,9 @@ func (m *Metrics) Registerer() prometheus.Registerer { return m.registry }
 
 // Handler serves the metrics in the Prometheus or OpenMetrics format.
 func (m *Metrics) Handler() http.Handler {
-	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{EnableOpenMetrics: true, MaxRequestsInFlight: 8})
+	// gzhttp needs much less CPU time than the standard library's gzip, which promhttp would use.
+	opts := promhttp.HandlerOpts{EnableOpenMetrics: true, MaxRequestsInFlight: 8, DisableCompression: true}
+	return gzhttp.GzipHandler(promhttp.HandlerFor(m.registry, opts))
 }
 
 // Shutdown exports the metrics one last time if OTLP is on. Later measurements are lost.

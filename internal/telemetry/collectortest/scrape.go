@@ -1,0 +1,42 @@
+package collectortest
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// BenchmarkScrape reports the CPU time of a gzip-compressed scrape, including garbage collection, and the uncompressed size.
+// It fails if either exceeds its limit.
+func BenchmarkScrape(b *testing.B, h http.Handler, maxCPU time.Duration, maxBytes int) {
+	scrape := func(encoding string) int {
+		w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(b.Context(), http.MethodGet, "/metrics", nil)
+		r.Header.Set("Accept", "application/openmetrics-text;version=1.0.0")
+		r.Header.Set("Accept-Encoding", encoding)
+		if h.ServeHTTP(w, r); w.Code != http.StatusOK {
+			b.Fatal(w.Body)
+		}
+		return w.Body.Len()
+	}
+	size, compressed, start := scrape("identity"), 0, cpuTime(b)
+	for b.Loop() {
+		compressed = scrape("gzip")
+	}
+	cpu := (cpuTime(b) - start) / time.Duration(b.N)
+	b.ReportMetric(cpu.Seconds()*1000, "cpu-ms/op")
+	b.ReportMetric(float64(size), "bytes/op")
+	b.ReportMetric(float64(compressed), "gzip-bytes/op")
+	if cpu > maxCPU || size > maxBytes {
+		b.Errorf("a scrape takes %v of CPU time and has %d bytes, want at most %v and %d", cpu, size, maxCPU, maxBytes)
+	}
+}
+
+func cpuTime(b *testing.B) time.Duration {
+	var u syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
+		b.Fatal(err)
+	}
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+}
