@@ -1,0 +1,197 @@
+# Alert rules for muster. docs/monitoring.md has a runbook for each.
+groups:
+  - name: muster-cluster
+    rules:
+      - alert: MusterCoordinatorDown
+        expr: absent(up{job="muster-coordinator"} == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No muster coordinator is reachable.
+          description: "Without a coordinator there is no failover, and fenced pods stop."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercoordinatordown
+
+      - alert: MusterFailoverFrozen
+        expr: muster_failover_frozen == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: Failover is frozen.
+          description: "Too many nodes are unreachable at once, so their pods are not being moved."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterfailoverfrozen
+
+      - alert: MusterStoreAlmostFull
+        expr: muster_store_size_bytes / muster_store_quota_bytes > 0.8
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: The store is almost full.
+          description: "The embedded etcd uses {{ $value | humanizePercentage }} of its quota, and becomes read-only at 100%."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterstorealmostfull
+
+      - alert: MusterSnapshotTooOld
+        expr: time() - muster_snapshot_last_success_timestamp_seconds > 2 * muster_snapshot_interval_seconds
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Scheduled snapshots are failing.
+          description: "Coordinator {{ $labels.instance }} has no snapshot from the last two intervals."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustersnapshottooold
+
+      - alert: MusterDiskAlmostFull
+        expr: muster_data_dir_available_bytes / muster_data_dir_size_bytes < 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of a data directory is almost full.
+          description: "{{ $labels.job }} on {{ or $labels.node $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdiskalmostfull
+
+      - alert: MusterCertificateExpiring
+        expr: muster_certificate_not_after_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A server has not renewed its certificate.
+          description: "The certificate of {{ $labels.job }} on {{ or $labels.node $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercertificateexpiring
+
+      - alert: MusterScraperCertificateExpiring
+        expr: min(muster_scraper_certificate_not_after_timestamp_seconds) - time() < 30 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The client certificate of Prometheus expires soon.
+          description: "Prometheus loses access to muster in {{ $value | humanizeDuration }}."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterscrapercertificateexpiring
+
+      - alert: MusterCAExpiring
+        expr: muster_ca_not_after_timestamp_seconds - time() < 180 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster's CA expires soon.
+          description: "All connections in the cluster will fail in {{ $value | humanizeDuration }}."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercaexpiring
+
+  - name: muster-nodes
+    rules:
+      - alert: MusterAgentDown
+        expr: up{job="muster-agent"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: An agent is not reachable.
+          description: "Prometheus cannot scrape the agent of node {{ $labels.node }}."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentdown
+
+      - alert: MusterNodeLost
+        expr: muster_node_status{verdict="Lost"}
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node is lost.
+          description: "The coordinator considers node {{ $labels.node }} lost."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodelost
+
+      - alert: MusterNodeNotReady
+        expr: max without (verdict) (muster_node_status{verdict!~"Ready|Lost"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node is not ready.
+          description: "Node {{ $labels.node }} is not ready, but its pods stay because it is not confirmed lost."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenotready
+
+      - alert: MusterNodeDiskPressure
+        expr: muster_node_disk_pressure == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node cannot start pods.
+          description: "The data directory of node {{ $labels.node }} is full or not writable."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodediskpressure
+
+      - alert: MusterProbesLate
+        expr: histogram_quantile(0.99, rate(muster_prober_lag_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Probes start late.
+          description: "The slowest 1% of the probes on node {{ $labels.node }} start at least {{ $value | humanizeDuration }} late."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterprobeslate
+
+  - name: muster-workloads
+    rules:
+      - alert: MusterPodCrashLooping
+        expr: max without (node, state) (max_over_time(muster_pod_unhealthy{state="CrashLooping"}[5m]))
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pod is crash-looping.
+          description: "A container of pod {{ $labels.namespace }}/{{ $labels.pod }} keeps restarting."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodcrashlooping
+
+      - alert: MusterPodNotReady
+        expr: max without (node, state) (muster_pod_unhealthy{state=~"Starting|NotReady|Unreachable|Terminating"})
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pod is not ready.
+          description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} has not been ready for 15 minutes."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodnotready
+
+      - alert: MusterPodUnschedulable
+        expr: muster_pod_unhealthy{state="Unschedulable"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pod cannot be scheduled.
+          description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} fits on no node."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodunschedulable
+
+      - alert: MusterDeploymentReplicasMissing
+        expr: muster_deployment_replicas_desired - muster_deployment_replicas_available > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A Deployment has too few available replicas.
+          description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is missing {{ $value }} of its replicas."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentreplicasmissing
+
+      - alert: MusterDeploymentUnavailable
+        expr: muster_deployment_replicas_available == 0 and muster_deployment_replicas_desired > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: A Deployment has no available replica.
+          description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is down."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
+
+      - alert: MusterRestartsDeferred
+        expr: muster_restart_guard_held{kind="deployments"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Liveness restarts are deferred.
+          description: "In {{ $value }} Deployment(s), too many pods fail their liveness probes at once."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterrestartsdeferred
