@@ -17,7 +17,7 @@ import (
 )
 
 // guardResult converts the response of a node's guard to the value that package failover uses.
-func guardResult(s membership.GuardSign) failover.GuardResult {
+func guardResult(s membership.GuardResult) failover.GuardResult {
 	switch s.State {
 	case membership.GuardRefused:
 		return failover.GuardRefused
@@ -35,7 +35,7 @@ func guardResult(s membership.GuardSign) failover.GuardResult {
 }
 
 func askGuard(ctx context.Context, address string) failover.GuardResult {
-	return guardResult(membership.AskGuard(ctx, address))
+	return guardResult(membership.QueryGuard(ctx, address))
 }
 
 // memberStates returns a function that lists the gossip state of each member by name.

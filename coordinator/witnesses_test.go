@@ -62,17 +62,17 @@ func TestLocalMemberIsNoWitnessForRemoteNodes(t *testing.T) {
 }
 
 func TestOnlyAnAnswerOrARefusalCountsAsGuardResult(t *testing.T) {
-	answer := func(agent fence.AgentState, supervisors int) membership.GuardSign {
-		return membership.GuardSign{State: membership.GuardAnswered, Answer: fence.GuardStatus{Agent: agent, Supervisors: supervisors}}
+	answer := func(agent fence.AgentState, supervisors int) membership.GuardResult {
+		return membership.GuardResult{State: membership.GuardAnswered, Answer: fence.GuardStatus{Agent: agent, Supervisors: supervisors}}
 	}
 	for _, c := range []struct {
 		name string
-		sign membership.GuardSign
+		sign membership.GuardResult
 		want failover.GuardResult
 	}{
-		{"silence", membership.GuardSign{State: membership.GuardSilent}, failover.GuardSilent},
-		{"nothing", membership.GuardSign{}, failover.GuardSilent},
-		{"a refusal", membership.GuardSign{State: membership.GuardRefused}, failover.GuardRefused},
+		{"silence", membership.GuardResult{State: membership.GuardSilent}, failover.GuardSilent},
+		{"nothing", membership.GuardResult{}, failover.GuardSilent},
+		{"a refusal", membership.GuardResult{State: membership.GuardRefused}, failover.GuardRefused},
 		{"the agent runs", answer(fence.AgentRunning, 0), failover.GuardAgentRuns},
 		{"the agent is stopped, with pods", answer(fence.AgentStopped, 1), failover.GuardAgentDown},
 		{"the agent is dead, with pods", answer(fence.AgentDead, 1), failover.GuardAgentDown},

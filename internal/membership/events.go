@@ -11,21 +11,21 @@ import (
 // events takes memberlist's news in. Its methods are called under memberlist's lock: they only note what has changed.
 type events Membership
 
-func (e *events) NotifyJoin(n *memberlist.Node) { (*Membership)(e).note(n, Alive) }
+func (e *events) NotifyJoin(n *memberlist.Node) { (*Membership)(e).record(n, Alive) }
 
-func (e *events) NotifyUpdate(n *memberlist.Node) { (*Membership)(e).note(n, Alive) }
+func (e *events) NotifyUpdate(n *memberlist.Node) { (*Membership)(e).record(n, Alive) }
 
 func (e *events) NotifyLeave(n *memberlist.Node) {
 	state := Dead
 	if meta, err := decodeMeta(n.Meta); err == nil && meta.Leaving {
 		state = Left
 	}
-	(*Membership)(e).note(n, state)
+	(*Membership)(e).record(n, state)
 }
 
-// note keeps a member's newest state and queues the change. The queue has each member once, so it is as bounded as the
+// record keeps a member's newest state and queues the change. The queue has each member once, so it is as bounded as the
 // members are.
-func (m *Membership) note(n *memberlist.Node, state State) {
+func (m *Membership) record(n *memberlist.Node, state State) {
 	meta, err := decodeMeta(n.Meta)
 	if err != nil {
 		m.deps.Log.Warn("gossip: a member says something of itself that is not understood", "node", n.Name, "err", err)
@@ -41,8 +41,8 @@ func (m *Membership) note(n *memberlist.Node, state State) {
 	if n.Name == m.cfg.Name || m.deps.Changed == nil {
 		return
 	}
-	if !slices.Contains(m.order, n.Name) {
-		m.order = append(m.order, n.Name)
+	if !slices.Contains(m.pending, n.Name) {
+		m.pending = append(m.pending, n.Name)
 	}
 	select {
 	case m.wake <- struct{}{}:
@@ -71,26 +71,26 @@ func (m *Membership) deliver(ctx context.Context) error {
 func (m *Membership) next() (Change, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.order) == 0 {
+	if len(m.pending) == 0 {
 		return Change{}, false
 	}
-	name := m.order[0]
-	m.order = m.order[1:]
+	name := m.pending[0]
+	m.pending = m.pending[1:]
 	return Change{m.members[name]}, true
 }
 
 const (
-	// clashGap is how long nothing may be seen of a clash before it counts as over.
-	clashGap = 2 * maxRejoin
-	// clashPatience is how long somebody else may have this member's name before a person should know: a former run of it
+	// conflictExpiry is how long nothing may be seen of a clash before it counts as over.
+	conflictExpiry = 2 * maxRejoin
+	// conflictGrace is how long somebody else may have this member's name before a person should know: a former run of it
 	// is forgotten by then.
-	clashPatience = time.Minute
+	conflictGrace = time.Minute
 )
 
-// clash is what is known of somebody else under this member's name.
-type clash struct {
+// nameConflict is what is known of somebody else under this member's name.
+type nameConflict struct {
 	// since and last are when it was first and last seen, told when a person was told.
-	since, last, told time.Time
+	since, last, logged time.Time
 }
 
 // NotifyConflict implements memberlist.ConflictDelegate: somebody at another address has a living member's name.
@@ -102,13 +102,13 @@ func (e *events) NotifyConflict(existing, other *memberlist.Node) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now, c := time.Now(), &m.clash
-	if now.Sub(c.last) > clashGap {
+	now, c := time.Now(), &m.conflict
+	if now.Sub(c.last) > conflictExpiry {
 		c.since = now
 	}
 	c.last = now
-	if now.Sub(c.since) > clashPatience && now.Sub(c.told) > clashPatience {
-		c.told = now
+	if now.Sub(c.since) > conflictGrace && now.Sub(c.logged) > conflictGrace {
+		c.logged = now
 		m.deps.Log.Error("gossip: another member has this one's name, so this one is not heard", "node", m.cfg.Name, "other", other.Address())
 	}
 }

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// guardLimit is how long a guard has to be reached and to answer.
-	guardLimit = 400 * time.Millisecond
-	// refusedAgain is when a port that refused is tried once more: an agent may be about to start a guard.
-	refusedAgain = 200 * time.Millisecond
+	// guardTimeout is how long a guard has to be reached and to answer.
+	guardTimeout = 400 * time.Millisecond
+	// refusedRetryDelay is when a port that refused is tried once more: an agent may be about to start a guard.
+	refusedRetryDelay = 200 * time.Millisecond
 )
 
 // GuardState is how a node's guard behaved.
@@ -32,49 +32,49 @@ const (
 	GuardSilent GuardState = "silent"
 )
 
-// GuardSign is what was heard of a node's guard.
-type GuardSign struct {
+// GuardResult is what was heard of a node's guard.
+type GuardResult struct {
 	State GuardState
 	// Answer is set when State is GuardAnswered.
 	Answer fence.GuardStatus
 }
 
-// AskGuard asks a node's guard at HOST:PORT over TCP. It takes at most 400 ms, and 200 ms more where the port refuses.
-func AskGuard(ctx context.Context, address string) GuardSign {
-	sign := askGuard(ctx, address)
+// QueryGuard asks a node's guard at HOST:PORT over TCP. It takes at most 400 ms, and 200 ms more where the port refuses.
+func QueryGuard(ctx context.Context, address string) GuardResult {
+	sign := queryGuardOnce(ctx, address)
 	if sign.State != GuardRefused {
 		return sign
 	}
 	select {
 	case <-ctx.Done():
-		return GuardSign{State: GuardSilent}
-	case <-time.After(refusedAgain):
-		return askGuard(ctx, address)
+		return GuardResult{State: GuardSilent}
+	case <-time.After(refusedRetryDelay):
+		return queryGuardOnce(ctx, address)
 	}
 }
 
-func askGuard(ctx context.Context, address string) GuardSign {
-	ctx, cancel := context.WithTimeout(ctx, guardLimit)
+func queryGuardOnce(ctx context.Context, address string) GuardResult {
+	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		return GuardSign{State: GuardRefused}
+		return GuardResult{State: GuardRefused}
 	}
 	if err != nil {
-		return GuardSign{State: GuardSilent}
+		return GuardResult{State: GuardSilent}
 	}
 	defer conn.Close()
 	deadline, _ := ctx.Deadline()
 	if err := conn.SetDeadline(deadline); err != nil {
-		return GuardSign{State: GuardSilent}
+		return GuardResult{State: GuardSilent}
 	}
 	line, err := bufio.NewReaderSize(io.LimitReader(conn, fence.MaxGuardStatusBytes), fence.MaxGuardStatusBytes).ReadString('\n')
 	if err != nil {
-		return GuardSign{State: GuardSilent}
+		return GuardResult{State: GuardSilent}
 	}
 	answer, err := fence.ParseGuardStatus(line)
 	if err != nil {
-		return GuardSign{State: GuardSilent}
+		return GuardResult{State: GuardSilent}
 	}
-	return GuardSign{State: GuardAnswered, Answer: answer}
+	return GuardResult{State: GuardAnswered, Answer: answer}
 }

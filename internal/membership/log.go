@@ -58,15 +58,15 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	if _, rest, ok := strings.Cut(text, "] "); ok && strings.HasPrefix(text, "[") {
 		text = rest
 	}
-	says := []any{"says", strings.TrimPrefix(text, "memberlist: ")}
+	attrs := []any{"says", strings.TrimPrefix(text, "memberlist: ")}
 	if level > slog.LevelDebug {
 		ok, left := w.admit(time.Now())
 		if !ok {
 			level = slog.LevelDebug
 		} else if left > 0 {
-			says = append(says, "left_out", left)
+			attrs = append(attrs, "left_out", left)
 		}
 	}
-	w.log.Log(context.Background(), level, "gossip", says...)
+	w.log.Log(context.Background(), level, "gossip", attrs...)
 	return len(line), nil
 }

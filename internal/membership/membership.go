@@ -38,9 +38,9 @@ const (
 	maxSeeds = 5
 	// leaveTimeout bounds each of the two steps of an orderly stop.
 	leaveTimeout = time.Second
-	// keepGone is how long members that are dead or left are listed, and maxGone how many.
-	keepGone = time.Hour
-	maxGone  = 10_000
+	// departedRetention is how long members that are dead or left are listed, and maxDeparted how many.
+	departedRetention = time.Hour
+	maxDeparted       = 10_000
 )
 
 // ErrNotMember means that there is no such member, or that it is not alive.
@@ -110,18 +110,18 @@ type Deps struct {
 	// Changed is called with every change, in order, by one goroutine. It may block: gossip goes on, and of the changes
 	// of one member that wait, only the newest is kept. May be nil. The member itself is never among them.
 	Changed func(Change)
-	// Guard asks a node's guard at HOST:PORT, for others that want to know; see AskGuard. nil means AskGuard over TCP.
-	Guard func(ctx context.Context, address string) GuardSign
+	// Guard asks a node's guard at HOST:PORT, for others that want to know; see QueryGuard. nil means QueryGuard over TCP.
+	Guard func(ctx context.Context, address string) GuardResult
 	Log   *slog.Logger
 }
 
 // Membership is this process's place in the gossip. Its methods may be called from any goroutine.
 type Membership struct {
-	cfg  Config
-	deps Deps
-	conf *memberlist.Config
-	addr string
-	asks *asks
+	cfg      Config
+	deps     Deps
+	conf     *memberlist.Config
+	addr     string
+	exchange *exchange
 
 	mu sync.Mutex
 	// list is nil before Run and after it.
@@ -130,11 +130,11 @@ type Membership struct {
 	members map[string]Member
 	// largest is the most members that there were before any were pruned.
 	largest int
-	// order names the members of which Changed has not been told, each once, in the order of their first change.
-	order []string
-	clash clash
-	wake  chan struct{} // capacity 1
-	again chan struct{} // capacity 1: Rejoin was called
+	// pending names the members of which Changed has not been told, each once, in the order of their first change.
+	pending  []string
+	conflict nameConflict
+	wake     chan struct{} // capacity 1
+	rejoin   chan struct{} // capacity 1: Rejoin was called
 }
 
 // New checks cfg. A Membership that is never Run must be Closed.
@@ -157,7 +157,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 		return nil, fmt.Errorf("gossip: role %q: want agent or coordinator", cfg.Meta.Role)
 	}
 	if deps.Guard == nil {
-		deps.Guard = AskGuard
+		deps.Guard = QueryGuard
 	}
 	var run [8]byte
 	_, _ = crand.Read(run[:]) // never fails
@@ -167,17 +167,17 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	if _, err := longest.encode(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
-	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, wake: make(chan struct{}, 1), again: make(chan struct{}, 1)}
-	m.asks = newAsks(m)
-	m.conf = m.settings()
-	if err := m.connect(); err != nil {
+	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, wake: make(chan struct{}, 1), rejoin: make(chan struct{}, 1)}
+	m.exchange = newExchange(m)
+	m.conf = m.memberlistConfig()
+	if err := m.setUpTransport(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	return m, nil
 }
 
-// settings are memberlist's.
-func (m *Membership) settings() *memberlist.Config {
+// memberlistConfig are memberlist's.
+func (m *Membership) memberlistConfig() *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.Label, c.SecretKey = m.cfg.Name, "muster/"+m.cfg.Cluster, m.cfg.Key
 	c.ProbeInterval, c.ProbeTimeout = 500*time.Millisecond, 250*time.Millisecond
@@ -192,8 +192,8 @@ func (m *Membership) settings() *memberlist.Config {
 	return c
 }
 
-// connect puts the network in place, or the transport that was given.
-func (m *Membership) connect() error {
+// setUpTransport puts the network in place, or the transport that was given.
+func (m *Membership) setUpTransport() error {
 	c := m.conf
 	if m.cfg.Transport != nil {
 		c.Transport = m.cfg.Transport
@@ -245,7 +245,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.deliver(ctx) })
 	g.Go(func() error { return m.keepJoined(ctx, list) })
-	g.Go(func() error { return m.asks.run(ctx, list) })
+	g.Go(func() error { return m.exchange.run(ctx, list) })
 	err = g.Wait()
 	m.leave(list)
 	return err
@@ -271,7 +271,7 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 // were out of touch for long consider each other dead.
 func (m *Membership) Rejoin() {
 	select {
-	case m.again <- struct{}{}:
+	case m.rejoin <- struct{}{}:
 	default:
 	}
 }
@@ -283,7 +283,7 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	pause, saw := minRejoin, false
 	for {
 		seeds := m.seeds()
-		sees := m.sees(seeds)
+		sees := m.hasLiveSeed(seeds)
 		if saw && !sees {
 			pause = minRejoin
 		}
@@ -302,7 +302,7 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 		case <-ctx.Done():
 			timer.Stop()
 			return nil
-		case <-m.again:
+		case <-m.rejoin:
 			timer.Stop()
 			pause = minRejoin
 		case <-timer.C:
@@ -318,8 +318,8 @@ func (m *Membership) seeds() []string {
 	return slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
 }
 
-// sees tells whether one of the seeds is among the living, or there is none.
-func (m *Membership) sees(seeds []string) bool {
+// hasLiveSeed tells whether one of the seeds is among the living, or there is none.
+func (m *Membership) hasLiveSeed(seeds []string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, member := range m.members {
@@ -393,7 +393,7 @@ func (m *Membership) ping(name, address string) (time.Duration, error) {
 	return list.Ping(name, net.UDPAddrFromAddrPort(at))
 }
 
-// prune forgets those that have been gone for an hour, and the oldest of them beyond maxGone.
+// prune forgets those that have been gone for an hour, and the oldest of them beyond maxDeparted.
 func (m *Membership) prune(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -406,7 +406,7 @@ func (m *Membership) prune(now time.Time) {
 	}
 	slices.SortFunc(gone, func(x, y Member) int { return y.Since.Compare(x.Since) }) // newest first
 	for i, member := range gone {
-		if i >= maxGone || now.Sub(member.Since) > keepGone {
+		if i >= maxDeparted || now.Sub(member.Since) > departedRetention {
 			delete(m.members, member.Name)
 		}
 	}

@@ -30,7 +30,7 @@ type cluster struct {
 	// asked counts the questions to guards.
 	asked atomic.Int32
 	// guard is what every member's guard question gets; by address.
-	guard map[string]GuardSign
+	guard map[string]GuardResult
 }
 
 // member is one of them.
@@ -46,7 +46,7 @@ type member struct {
 func newCluster(t *testing.T) *cluster {
 	// memberlist's last probes end by themselves; fake time goes on only while the test does.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
-	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardSign{}}
+	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
 
 func logger() *slog.Logger {
@@ -77,7 +77,7 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 			defer m.mu.Unlock()
 			m.changes = append(m.changes, ch)
 		},
-		Guard: func(_ context.Context, at string) GuardSign {
+		Guard: func(_ context.Context, at string) GuardResult {
 			c.asked.Add(1)
 			return c.guard[at]
 		},
@@ -137,8 +137,8 @@ func until(t *testing.T, within time.Duration, what string, ok func() bool) time
 	return time.Since(start)
 }
 
-// five starts a coordinator and four agents that see each other.
-func five(t *testing.T) (*cluster, []*member) {
+// startFive starts a coordinator and four agents that see each other.
+func startFive(t *testing.T) (*cluster, []*member) {
 	c := newCluster(t)
 	ms := []*member{c.start("c", c.seed, func(cfg *Config) { cfg.Meta.Role = Coordinator })}
 	for i := range 4 {
@@ -160,7 +160,7 @@ func five(t *testing.T) (*cluster, []*member) {
 
 func TestMembersFindEachOtherThroughASeed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, ms := five(t)
+		_, ms := startFive(t)
 		if got, _ := ms[1].Member("c"); got.Meta.Role != Coordinator || got.Address != "10.0.0.1:7702" || got.Meta.Run == "" {
 			t.Errorf("n1 sees the coordinator as %+v", got)
 		}
@@ -175,7 +175,7 @@ func TestMembersFindEachOtherThroughASeed(t *testing.T) {
 
 func TestACrashedMemberIsDeadWithinSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, ms := five(t)
+		_, ms := startFive(t)
 		ms[4].crash()
 		took := until(t, 15*time.Second, "n4 is dead", func() bool { return ms[0].state("n4") == Dead })
 		t.Logf("dead after %v", took)
@@ -193,7 +193,7 @@ func TestACrashedMemberIsDeadWithinSeconds(t *testing.T) {
 
 func TestALeavingMemberIsLeftAndNotDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, ms := five(t)
+		_, ms := startFive(t)
 		start := time.Now()
 		ms[4].stop()
 		if took := time.Since(start); took > 2*time.Second {
@@ -211,7 +211,7 @@ func TestALeavingMemberIsLeftAndNotDead(t *testing.T) {
 
 func TestAQuickRestartIsSeenByItsRunAndBoot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
+		c, ms := startFive(t)
 		before, _ := ms[0].Member("n4")
 		ms[4].crash()
 		c.start("n4", "10.0.0.5:7702", func(cfg *Config) { cfg.Meta.BootID = "boot-2" })
@@ -233,7 +233,7 @@ func TestARestartAtAnotherAddressIsTakenInOnceTheFormerRunIsDead(t *testing.T) {
 	for _, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second} {
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, ms := five(t)
+				c, ms := startFive(t)
 				ms[4].crash()
 				time.Sleep(pause)
 				n4 := c.start("n4", "10.0.0.99:7702")
@@ -259,7 +259,7 @@ func TestAPartitionHealsByItself(t *testing.T) {
 	for _, lasts := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 		t.Run(lasts.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, ms := five(t)
+				c, ms := startFive(t)
 				c.net.Isolate("10.0.0.5:7702")
 				until(t, 20*time.Second, "n4 is dead for the others", func() bool {
 					return ms[0].state("n4") == Dead && ms[1].state("n4") == Dead
@@ -319,7 +319,7 @@ func TestACoordinatorThatWasAwayShortlyFindsTheAgentsThatDidNotNotice(t *testing
 	for _, address := range []string{"10.0.0.1:7702", "10.0.0.77:7702"} {
 		t.Run(address, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, ms := five(t)
+				c, ms := startFive(t)
 				before, _ := ms[1].Member("c")
 				ms[0].crash()
 				time.Sleep(300 * time.Millisecond)
@@ -376,7 +376,7 @@ func TestOtherClustersAndOtherKeysAreNotHeard(t *testing.T) {
 
 func TestASecondMemberOfOneNameIsNotHeardAndComplains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
+		c, ms := startFive(t)
 		var log strings.Builder
 		var mu sync.Mutex
 		c.log = slog.New(slog.NewTextHandler(lockedWriter{&mu, &log}, &slog.HandlerOptions{Level: slog.LevelError}))
@@ -433,7 +433,7 @@ func TestASlowReaderDelaysNothingAndMissesNoMember(t *testing.T) {
 			t.Errorf("behind a reader that is stuck n1 is %+v, want dead", got)
 		}
 		m.mu.Lock()
-		if n := len(m.order); n > 21 {
+		if n := len(m.pending); n > 21 {
 			t.Errorf("%d changes wait for 21 members", n)
 		}
 		m.mu.Unlock()
@@ -450,22 +450,22 @@ func TestASlowReaderDelaysNothingAndMissesNoMember(t *testing.T) {
 }
 
 func TestAWitnessTellsAgentAndMachineApart(t *testing.T) {
-	answered := GuardSign{State: GuardAnswered, Answer: fence.GuardStatus{BootID: "b", Agent: fence.AgentDead, Supervisors: 2}}
+	answered := GuardResult{State: GuardAnswered, Answer: fence.GuardStatus{BootID: "b", Agent: fence.AgentDead, Supervisors: 2}}
 	for _, row := range []struct {
 		name  string
 		crash bool
-		guard GuardSign
-		want  Sight
+		guard GuardResult
+		want  Reachability
 	}{
-		{"all well", false, answered, Sight{Agent: true, Guard: answered}},
-		{"agent dead", true, answered, Sight{Guard: answered}},
-		{"machine refuses", true, GuardSign{State: GuardRefused}, Sight{Guard: GuardSign{State: GuardRefused}}},
-		{"machine dead", true, GuardSign{State: GuardSilent}, Sight{Guard: GuardSign{State: GuardSilent}}},
-		{"guard cut off", false, GuardSign{State: GuardSilent}, Sight{Agent: true, Guard: GuardSign{State: GuardSilent}}},
+		{"all well", false, answered, Reachability{Agent: true, Guard: answered}},
+		{"agent dead", true, answered, Reachability{Guard: answered}},
+		{"machine refuses", true, GuardResult{State: GuardRefused}, Reachability{Guard: GuardResult{State: GuardRefused}}},
+		{"machine dead", true, GuardResult{State: GuardSilent}, Reachability{Guard: GuardResult{State: GuardSilent}}},
+		{"guard cut off", false, GuardResult{State: GuardSilent}, Reachability{Agent: true, Guard: GuardResult{State: GuardSilent}}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c, ms := five(t)
+				c, ms := startFive(t)
 				c.guard["10.0.0.5:7704"] = row.guard
 				if row.crash {
 					ms[4].crash()
@@ -489,10 +489,10 @@ func TestAWitnessTellsAgentAndMachineApart(t *testing.T) {
 
 func TestAWitnessBehindTheCutSeesWhatTheAskerCannot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
+		c, ms := startFive(t)
 		c.net.Cut(func(a, b string) bool { return a == c.seed && b == "10.0.0.5:7702" })
 		r := Request{Node: "n4", Gossip: "10.0.0.5:7702"}
-		if s := ms[0].Look(t.Context(), r); s.Agent {
+		if s := ms[0].Check(t.Context(), r); s.Agent {
 			t.Errorf("the coordinator sees %+v across the cut", s)
 		}
 		s, err := ms[0].Ask(t.Context(), "n1", r)
@@ -504,7 +504,7 @@ func TestAWitnessBehindTheCutSeesWhatTheAskerCannot(t *testing.T) {
 
 func TestAWitnessThatIsCutOffGivesNoAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
+		c, ms := startFive(t)
 		c.net.Isolate("10.0.0.2:7702")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -514,7 +514,7 @@ func TestAWitnessThatIsCutOffGivesNoAnswer(t *testing.T) {
 		if _, err := ms[0].Ask(ctx, "nobody", Request{Node: "n4"}); !errors.Is(err, ErrNotMember) {
 			t.Errorf("err %v, want ErrNotMember", err)
 		}
-		if n := len(ms[0].asks.waiting); n != 0 {
+		if n := len(ms[0].exchange.waiting); n != 0 {
 			t.Errorf("%d questions are still open", n)
 		}
 	})
@@ -522,8 +522,8 @@ func TestAWitnessThatIsCutOffGivesNoAnswer(t *testing.T) {
 
 func TestALostQuestionIsPutAgainAndLookedIntoOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
-		c.guard["10.0.0.5:7704"] = GuardSign{State: GuardRefused}
+		c, ms := startFive(t)
+		c.guard["10.0.0.5:7704"] = GuardResult{State: GuardRefused}
 		c.net.Cut(func(a, b string) bool { return a == c.seed && b == "10.0.0.2:7702" })
 		time.AfterFunc(600*time.Millisecond, func() { c.net.Cut(nil) })
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || !s.Agent {
@@ -543,12 +543,12 @@ func TestALostQuestionIsPutAgainAndLookedIntoOnce(t *testing.T) {
 
 func TestQuestionsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ms := five(t)
+		c, ms := startFive(t)
 		c.net.Isolate("10.0.0.2:7702") // n1 never answers
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		var wg sync.WaitGroup
-		for range maxAsks {
+		for range maxRequests {
 			wg.Go(func() { _, _ = ms[0].Ask(ctx, "n1", Request{Node: "n4"}) })
 		}
 		synctest.Wait()
@@ -560,39 +560,39 @@ func TestQuestionsAreBounded(t *testing.T) {
 }
 
 func TestAWitnessWorksOnFewQuestionsAtOnce(t *testing.T) {
-	a := newAsks(&Membership{})
+	a := newExchange(&Membership{})
 	looks := 0
-	for i := range 2 * maxLooks {
-		if _, look := a.begin(message{ID: uint64(i), From: "n1"}); look {
+	for i := range 2 * maxChecks {
+		if _, check := a.begin(message{ID: uint64(i), From: "n1"}); check {
 			looks++
 		}
 	}
-	if looks != maxLooks {
-		t.Errorf("%d at once, want %d", looks, maxLooks)
+	if looks != maxChecks {
+		t.Errorf("%d at once, want %d", looks, maxChecks)
 	}
-	for i := range 4 * keepAnswers {
-		a.looking = 0
+	for i := range 4 * maxCachedResults {
+		a.checking = 0
 		a.begin(message{ID: uint64(i), From: "n2"})
 	}
-	if len(a.answers) > keepAnswers || len(a.recent) > keepAnswers {
-		t.Errorf("remembers %d answers, want at most %d", len(a.answers), keepAnswers)
+	if len(a.results) > maxCachedResults || len(a.recent) > maxCachedResults {
+		t.Errorf("remembers %d answers, want at most %d", len(a.results), maxCachedResults)
 	}
 }
 
 func TestMessagesFromOutsideAreBoundedAndHarmless(t *testing.T) {
 	m := &Membership{deps: Deps{Log: logger()}}
-	m.asks = newAsks(m)
+	m.exchange = newExchange(m)
 	for _, b := range []string{"", "{", "null", "{}", `{"id":1}`, `{"id":1,"see":{}}`, `{"id":-1,"ask":{}}`, `{"ask":{"Node":"` + strings.Repeat("x", maxMessage) + `"}}`} {
-		m.asks.receive([]byte(b))
+		m.exchange.receive([]byte(b))
 	}
-	if n := len(m.asks.inbox); n != 0 {
+	if n := len(m.exchange.inbox); n != 0 {
 		t.Errorf("%d questions came of garbage", n)
 	}
-	for i := range 2 * maxAsks {
-		m.asks.receive(fmt.Appendf(nil, `{"id":%d,"from":"n1","ask":{"Node":"n2"}}`, i))
+	for i := range 2 * maxRequests {
+		m.exchange.receive(fmt.Appendf(nil, `{"id":%d,"from":"n1","ask":{"Node":"n2"}}`, i))
 	}
-	if n := len(m.asks.inbox); n != maxAsks {
-		t.Errorf("%d questions wait, want %d", n, maxAsks)
+	if n := len(m.exchange.inbox); n != maxRequests {
+		t.Errorf("%d questions wait, want %d", n, maxRequests)
 	}
 }
 
@@ -719,30 +719,30 @@ func TestAGuardIsHeardSilentOrRefusing(t *testing.T) {
 	answer := fence.GuardStatus{BootID: "abc", Agent: fence.AgentStopped, Supervisors: 3}
 	for _, row := range []struct {
 		name, address string
-		want          GuardSign
+		want          GuardResult
 	}{
-		{"answers", serve(answer.String()+"\n", 0), GuardSign{GuardAnswered, answer}},
-		{"only accepts", serve("", time.Hour), GuardSign{State: GuardSilent}},
-		{"says something else", serve("HTTP/1.1 400 Bad Request\n", 0), GuardSign{State: GuardSilent}},
-		{"says too much", serve(strings.Repeat("x", 1<<16), 0), GuardSign{State: GuardSilent}},
-		{"closes", serve("", 0), GuardSign{State: GuardSilent}},
-		{"too late", serve(answer.String()+"\n", 2*time.Second), GuardSign{State: GuardSilent}},
-		{"refuses", refusing(), GuardSign{State: GuardRefused}},
-		{"no address", "nonsense", GuardSign{State: GuardSilent}},
+		{"answers", serve(answer.String()+"\n", 0), GuardResult{GuardAnswered, answer}},
+		{"only accepts", serve("", time.Hour), GuardResult{State: GuardSilent}},
+		{"says something else", serve("HTTP/1.1 400 Bad Request\n", 0), GuardResult{State: GuardSilent}},
+		{"says too much", serve(strings.Repeat("x", 1<<16), 0), GuardResult{State: GuardSilent}},
+		{"closes", serve("", 0), GuardResult{State: GuardSilent}},
+		{"too late", serve(answer.String()+"\n", 2*time.Second), GuardResult{State: GuardSilent}},
+		{"refuses", refusing(), GuardResult{State: GuardRefused}},
+		{"no address", "nonsense", GuardResult{State: GuardSilent}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
 			start := time.Now()
-			got := AskGuard(t.Context(), row.address)
+			got := QueryGuard(t.Context(), row.address)
 			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // this machine may have stood still
 				start = time.Now()
-				got = AskGuard(t.Context(), row.address)
+				got = QueryGuard(t.Context(), row.address)
 			}
 			if got != row.want {
 				t.Errorf("got %+v, want %+v", got, row.want)
 			}
 			took := time.Since(start)
-			if took > 5*guardLimit || row.want.State == GuardRefused && took < refusedAgain {
+			if took > 5*guardTimeout || row.want.State == GuardRefused && took < refusedRetryDelay {
 				t.Errorf("took %v", took)
 			}
 		})

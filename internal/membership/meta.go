@@ -57,7 +57,7 @@ func (d *delegate) NodeMeta(int) []byte {
 }
 
 // NotifyMsg implements memberlist.Delegate; b is only valid during the call.
-func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).asks.receive(b) }
+func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).exchange.receive(b) }
 
 // GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate: nothing rides along with the gossip.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }

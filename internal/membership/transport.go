@@ -23,9 +23,9 @@ const (
 	maxPacket = 1 << 16
 	// receiveBuffer is how much may wait for a process that has no processor for a moment; a kernel that allows less gives what it allows.
 	receiveBuffer = 2 << 20
-	// maxStreams limits what all incoming streams have sent and take, in bytes: memberlist stores a message before it can decrypt it, and
+	// maxStreamBytes limits what all incoming streams have sent and take, in bytes: memberlist stores a message before it can decrypt it, and
 	// takes up to three times its length. The state of 5,000 members takes 3.6 MB at most.
-	maxStreams = 12 << 20
+	maxStreamBytes = 12 << 20
 	// streamCost is what a stream takes besides.
 	streamCost = 16 << 10
 	// One incoming stream may send streamBase bytes, and streamPerMember for each member known here: it carries the sender's list of members.
@@ -125,7 +125,7 @@ func (t *transport) receive() {
 		at := time.Now()
 		switch {
 		case err != nil:
-			if !t.again(err) {
+			if !t.waitToRetry(err) {
 				return
 			}
 		case n > 0:
@@ -140,11 +140,11 @@ func (t *transport) receive() {
 
 // accept hands on connections until Shutdown.
 func (t *transport) accept() {
-	limited := (&connlimit.Limit{Total: maxStreams, Each: streamCost, Sent: true}).Listener(t.tcp)
+	limited := (&connlimit.Limit{Total: maxStreamBytes, Each: streamCost, Sent: true}).Listener(t.tcp)
 	for {
 		conn, err := limited.Accept()
 		if err != nil {
-			if !t.again(err) {
+			if !t.waitToRetry(err) {
 				return
 			}
 			continue
@@ -166,8 +166,8 @@ type limitedStream struct {
 
 func (s limitedStream) Read(b []byte) (int, error) { return s.limited.Read(b) }
 
-// again tells, after a pause, whether to go on after an error.
-func (t *transport) again(err error) bool {
+// waitToRetry tells, after a pause, whether to go on after an error.
+func (t *transport) waitToRetry(err error) bool {
 	if t.ctx.Err() == nil {
 		t.log.Printf("[ERR] network: %v", err) // as memberlist does, of whose lines a minute shows few
 	}

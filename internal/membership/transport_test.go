@@ -119,7 +119,7 @@ func TestUnfinishedStreamsAreLimitedAndALargeClustersStateFits(t *testing.T) {
 		}
 		return conn
 	}
-	const streams = 2 * maxStreams >> 20
+	const streams = 2 * maxStreamBytes >> 20
 	for range streams {
 		send(1 << 20)
 	}
