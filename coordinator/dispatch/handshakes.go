@@ -106,7 +106,7 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	}
 	if name := identity.FindAgentName(first[:n]); name != "" {
 		turns, maxWait := h.unknownSlots, h.maxWait
-		if name != identity.ToAgents && h.agents.Remove(name) {
+		if name != identity.AgentServerName && h.agents.Remove(name) {
 			conn.Release()
 			turns, maxWait = h.knownSlots, ConnectionTimeout
 		}

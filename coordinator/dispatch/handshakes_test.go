@@ -176,7 +176,7 @@ func TestWaitingPeersDoNotExhaustMemoryForKnownAgent(t *testing.T) {
 				defer waiting.Add(-1)
 				_, _, _ = server.ServerHandshake(ours)
 			}()
-			_, _ = theirs.Write([]byte(identity.ToAgents))
+			_, _ = theirs.Write([]byte(identity.AgentServerName))
 			synctest.Wait()
 		}
 		if n := waiting.Load(); n > room {

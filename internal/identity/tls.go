@@ -57,14 +57,14 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // AnyNode is a DNS name in every node's certificate, because Prometheus verifies one server name for all targets of a job.
 const AnyNode = "node.muster.internal"
 
-// ToAgents is the name by which agents ask for a coordinator (SNI): it can tell them from others before it has shaken hands.
-const ToAgents = "agents.muster"
+// AgentServerName is the name by which agents ask for a coordinator (SNI): it can tell them from others before it has shaken hands.
+const AgentServerName = "agents.muster"
 
 // AgentTLS is how agents reach a coordinator: like other clients, but for what they call it. An agent with a certificate has a name of its
 // own for the coordinator. The name is that of the certificate in h at the time of the call.
 func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c := ClientTLS(ca, h)
-	c.ServerName = ToAgents
+	c.ServerName = AgentServerName
 	if h != nil {
 		if cert := h.Get(); cert != nil {
 			c.ServerName = agentName(cert)
@@ -73,31 +73,31 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return c
 }
 
-// agentLabel is the length of an agent's own label.
-const agentLabel = 32
+// agentLabelLength is the length of an agent's own label.
+const agentLabelLength = 32
 
-// agentName is the name by which the agent with this certificate asks for a coordinator: ToAgents with a label in front. The label is
+// agentName is the name by which the agent with this certificate asks for a coordinator: AgentServerName with a label in front. The label is
 // derived from the private key, because the agent's HTTPS port shows the certificate to every caller.
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
-		return ToAgents // the handshake reports an unusable key
+		return AgentServerName // the handshake reports an unusable key
 	}
-	sum := sha256.Sum256(append([]byte(ToAgents), key...))
-	return hex.EncodeToString(sum[:agentLabel/2]) + "." + ToAgents
+	sum := sha256.Sum256(append([]byte(AgentServerName), key...))
+	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName finds the name that an agent asks for in the first bytes of its connection. It is "" for other clients, and ToAgents where
+// FindAgentName finds the name that an agent asks for in the first bytes of its connection. It is "" for other clients, and AgentServerName where
 // the agent has no label of its own.
 func FindAgentName(hello []byte) string {
-	at := bytes.Index(hello, []byte(ToAgents))
+	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {
 		return ""
 	}
-	if own := at - agentLabel - 1; own >= 0 && hello[at-1] == '.' {
-		return string(hello[own : at+len(ToAgents)])
+	if own := at - agentLabelLength - 1; own >= 0 && hello[at-1] == '.' {
+		return string(hello[own : at+len(AgentServerName)])
 	}
-	return ToAgents
+	return AgentServerName
 }
 
 // JoinTLS is how a newcomer reaches a coordinator with nothing but a token: the other side must be a coordinator of the
