@@ -176,7 +176,7 @@ func (a *Agent) startGuard(ctx context.Context) (err error) {
 }
 
 func (a *Agent) openLease(context.Context) error {
-	place, err := datadir.PlaceOf(a.dir.Path())
+	place, err := datadir.LocationOf(a.dir.Path())
 	if err != nil {
 		return err
 	}

@@ -53,7 +53,7 @@ func (r *run) prepareStore() (err error) {
 	}
 	r.codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
 	if r.cfg.Etcd == nil {
-		return r.dir.Room(minFreeBytes)
+		return r.dir.CheckSpace(minFreeBytes)
 	}
 	telemetry.NotifySystemdWaiting("for the etcd of --etcd-endpoints, and until no other coordinator serves there", r.log)
 	if err = r.claimExternalStore(r.starting); err != nil && r.starting.Err() != nil {
@@ -221,7 +221,7 @@ func directoryIdentity(dir, bootFile string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the boot ID: %w", err)
 	}
-	at, err := datadir.PlaceOf(dir)
+	at, err := datadir.LocationOf(dir)
 	if err != nil {
 		return "", err
 	}

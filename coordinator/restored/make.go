@@ -110,7 +110,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		return err
 	}
 	defer mark.Close()
-	if err := mark.Room(minFreeBytes); err != nil {
+	if err := mark.CheckSpace(minFreeBytes); err != nil {
 		return err
 	}
 	codec := wire.Codec{Kinds: kind.Records()}

@@ -37,8 +37,8 @@ const (
 // Format is the newest format of data directories that this build understands.
 const Format = 1
 
-// markFile marks a data directory.
-const markFile = "muster.json"
+// markerFile marks a data directory.
+const markerFile = "muster.json"
 
 // ErrInUse means that a living process holds the directory.
 var ErrInUse = errors.New("in use")
@@ -58,8 +58,8 @@ type Addresses struct {
 	Guard  string `json:"guard,omitempty"`
 }
 
-// mark is what DIR/muster.json has.
-type mark struct {
+// marker is what DIR/muster.json has.
+type marker struct {
 	Format int  `json:"format"`
 	Kind   Kind `json:"kind"`
 	// Name is the node's name; empty for the other kinds.
@@ -91,14 +91,14 @@ func Lock(dir string, kind Kind, name string) (*Dir, error) {
 		return nil, explain(path, err)
 	}
 	d := &Dir{path: path, lock: lock}
-	if err := d.take(kind, name); err != nil {
+	if err := d.acquire(kind, name); err != nil {
 		lock.Close()
 		return nil, err
 	}
 	return d, nil
 }
 
-func (d *Dir) take(kind Kind, name string) error {
+func (d *Dir) acquire(kind Kind, name string) error {
 	if err := unix.FcntlFlock(d.lock.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); err != nil {
 		if !errors.Is(err, syscall.EAGAIN) {
 			return explain(d.path, err)
@@ -109,34 +109,34 @@ func (d *Dir) take(kind Kind, name string) error {
 		}
 		return fmt.Errorf("data directory %s is %w by %s: stop that first, or choose another with --data-dir", d.path, ErrInUse, who)
 	}
-	if err := d.check(kind, name); err != nil {
+	if err := d.checkMarker(kind, name); err != nil {
 		return err
 	}
 	// What an earlier holder left says nothing about this one.
 	if err := atomicfile.Remove(filepath.Join(d.path, "addresses.json")); err != nil {
 		return explain(d.path, err)
 	}
-	if err := d.room(); err != nil {
+	if err := d.testWrite(); err != nil {
 		return explain(d.path, err)
 	}
 	return explain(d.path, d.write("pid", []byte(strconv.Itoa(os.Getpid())+"\n")))
 }
 
-// check compares the directory's mark, and writes it where there is none.
-func (d *Dir) check(kind Kind, name string) error {
-	file := filepath.Join(d.path, markFile)
+// checkMarker compares the directory's mark, and writes it where there is none.
+func (d *Dir) checkMarker(kind Kind, name string) error {
+	file := filepath.Join(d.path, markerFile)
 	b, err := os.ReadFile(file)
 	if errors.Is(err, os.ErrNotExist) {
-		b, err := json.Marshal(mark{Format: Format, Kind: kind, Name: name})
+		b, err := json.Marshal(marker{Format: Format, Kind: kind, Name: name})
 		if err != nil {
 			return err
 		}
-		return explain(d.path, d.write(markFile, append(b, '\n')))
+		return explain(d.path, d.write(markerFile, append(b, '\n')))
 	}
 	if err != nil {
 		return explain(d.path, err)
 	}
-	var m mark
+	var m marker
 	if err := json.Unmarshal(b, &m); err != nil {
 		return fmt.Errorf("%s is damaged (%w): choose another directory with --data-dir", file, err)
 	}
@@ -151,8 +151,8 @@ func (d *Dir) check(kind Kind, name string) error {
 	return nil
 }
 
-// room finds a full disk now rather than at the first write that matters.
-func (d *Dir) room() error {
+// testWrite finds a full disk now rather than at the first write that matters.
+func (d *Dir) testWrite() error {
 	f, err := os.CreateTemp(d.path, ".room-")
 	if err != nil {
 		return err
@@ -165,8 +165,8 @@ func (d *Dir) room() error {
 	return f.Sync()
 }
 
-// Room checks that so many bytes can still be written below the directory.
-func (d *Dir) Room(need int64) error {
+// CheckSpace checks that so many bytes can still be written below the directory.
+func (d *Dir) CheckSpace(need int64) error {
 	free, err := d.Free()
 	if err != nil {
 		return err

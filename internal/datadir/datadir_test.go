@@ -132,10 +132,10 @@ func TestADiskWithTooLittleRoomIsToldWithWhatIsNeeded(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if err := d.Room(1); err != nil {
+	if err := d.CheckSpace(1); err != nil {
 		t.Errorf("one byte: %v", err)
 	}
-	err = d.Room(1 << 62)
+	err = d.CheckSpace(1 << 62)
 	if !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), "the disk is full") || !strings.Contains(err.Error(), "MiB are needed") {
 		t.Errorf("2^62 bytes: %v", err)
 	}

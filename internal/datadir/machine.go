@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// home is where docs/operations.md has the data of all servers.
-const home = "/var/lib/muster"
+// defaultRoot is where docs/operations.md has the data of all servers.
+const defaultRoot = "/var/lib/muster"
 
-// lookEvery limits how often the machine's processes are searched for servers.
-const lookEvery = 10 * time.Second
+// scanInterval limits how often the machine's processes are searched for servers.
+const scanInterval = 10 * time.Second
 
 // Machine knows where the servers of this machine keep their data. It may be used from any goroutine.
 type Machine struct {
 	// Own is the caller's data directory, an absolute path.
 	Own string
 
-	mu     sync.Mutex
-	looked time.Time
-	known  []string
+	mu      sync.Mutex
+	scanned time.Time
+	known   []string
 }
 
 // Dirs returns the caller's data directory, /var/lib/muster, the data directories in both's surroundings, and those of servers that run,
@@ -30,26 +30,26 @@ type Machine struct {
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if time.Since(m.looked) < lookEvery {
+	if time.Since(m.scanned) < scanInterval {
 		return m.known
 	}
-	m.looked = time.Now()
-	found := append(slices.Clone(m.known), m.Own, home)
-	for _, around := range []string{filepath.Dir(m.Own), home} {
-		marks, _ := filepath.Glob(filepath.Join(around, "*", markFile))
+	m.scanned = time.Now()
+	found := append(slices.Clone(m.known), m.Own, defaultRoot)
+	for _, parent := range []string{filepath.Dir(m.Own), defaultRoot} {
+		marks, _ := filepath.Glob(filepath.Join(parent, "*", markerFile))
 		for _, mark := range marks {
 			found = append(found, filepath.Dir(mark))
 		}
 	}
-	found = append(found, held()...)
+	found = append(found, lockedDirs()...)
 	slices.Sort(found)
 	m.known = slices.Compact(found)
 	return m.known
 }
 
-// held finds the data directories that running servers hold, by their locks. A process of a container is no server, whatever its
+// lockedDirs finds the data directories that running servers hold, by their locks. A process of a container is no server, whatever its
 // command line says: it has a PID namespace of its own.
-func held() (dirs []string) {
+func lockedDirs() (dirs []string) {
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
 		return nil
@@ -80,6 +80,6 @@ func held() (dirs []string) {
 
 // Is reports whether a directory has a server's data.
 func Is(dir string) bool {
-	_, err := os.Lstat(filepath.Join(dir, markFile))
+	_, err := os.Lstat(filepath.Join(dir, markerFile))
 	return err == nil
 }

@@ -10,10 +10,10 @@ import (
 )
 
 func TestMachineKnowsItsServersDirectories(t *testing.T) {
-	around, elsewhere := t.TempDir(), t.TempDir()
-	own := filepath.Join(around, "agent")
-	beside, running, other := filepath.Join(around, "coordinator"), filepath.Join(elsewhere, "store"), filepath.Join(around, "other")
-	for dir, kind := range map[string]Kind{own: Agent, beside: Coordinator, running: Coordinator} {
+	parent, elsewhere := t.TempDir(), t.TempDir()
+	own := filepath.Join(parent, "agent")
+	sibling, running, other := filepath.Join(parent, "coordinator"), filepath.Join(elsewhere, "store"), filepath.Join(parent, "other")
+	for dir, kind := range map[string]Kind{own: Agent, sibling: Coordinator, running: Coordinator} {
 		d, err := Lock(dir, kind, "")
 		if err != nil {
 			t.Fatal(err)
@@ -48,7 +48,7 @@ func TestMachineKnowsItsServersDirectories(t *testing.T) {
 	m := Machine{Own: own}
 	for _, when := range []string{"while they run", "after their end"} {
 		got := m.Dirs()
-		for _, dir := range []string{own, beside, running, home} {
+		for _, dir := range []string{own, sibling, running, defaultRoot} {
 			if !slices.Contains(got, dir) {
 				t.Errorf("%s: %q lacks %s", when, got, dir)
 			}
@@ -58,6 +58,6 @@ func TestMachineKnowsItsServersDirectories(t *testing.T) {
 		}
 		in.Close()
 		_ = server.Wait() // "read" fails at the end of its input
-		m.looked = time.Time{}
+		m.scanned = time.Time{}
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Place identifies a data directory by what a copy of it does not share.
-type Place struct {
+// Location identifies a data directory by what a copy of it does not share.
+type Location struct {
 	// Directory identifies it among all directories of this boot: device, inode and time of creation.
 	Directory string
 	// Machine identifies the directory and its machine across boots. A copied disk has the same inodes, so the machine's hardware counts, too.
@@ -22,24 +22,24 @@ type Place struct {
 	Machine string
 }
 
-// PlaceOf returns where a data directory is.
-func PlaceOf(dir string) (Place, error) {
+// LocationOf returns where a data directory is.
+func LocationOf(dir string) (Location, error) {
 	var at unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_INO|unix.STATX_BTIME, &at); err != nil {
-		return Place{}, fmt.Errorf("identify data directory %s: %w", dir, err)
+		return Location{}, fmt.Errorf("identify data directory %s: %w", dir, err)
 	}
 	inode := fmt.Sprintf("%d@%d.%09d", at.Ino, at.Btime.Sec, at.Btime.Nsec)
-	p := Place{Directory: fmt.Sprintf("%d:%d:%s", at.Dev_major, at.Dev_minor, inode)}
-	if id := hardware("/"); id != "" {
+	p := Location{Directory: fmt.Sprintf("%d:%d:%s", at.Dev_major, at.Dev_minor, inode)}
+	if id := hardwareID("/"); id != "" {
 		sum := sha256.Sum256([]byte(id + inode))
 		p.Machine = hex.EncodeToString(sum[:16])
 	}
 	return p, nil
 }
 
-// hardware identifies the machine whose file system is at root by its mainboard and its network cards, together with its installation. It is
+// hardwareID identifies the machine whose file system is at root by its mainboard and its network cards, together with its installation. It is
 // empty where neither has an id of its own: virtual machines made of one image may look alike then.
-func hardware(root string) string {
+func hardwareID(root string) string {
 	read := func(path string) string {
 		b, _ := os.ReadFile(path) // what cannot be read identifies nothing
 		return strings.TrimSpace(string(b))

@@ -13,9 +13,9 @@ func TestACopyOfADirectoryIsAnotherPlaceAndARenamedOneIsNot(t *testing.T) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	place := func(dir string) Place {
+	place := func(dir string) Location {
 		t.Helper()
-		p, err := PlaceOf(dir)
+		p, err := LocationOf(dir)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -67,7 +67,7 @@ func TestOnlyHardwareWithAnIDOfItsOwnIdentifiesAMachine(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got := hardware(root); got != c.want {
+		if got := hardwareID(root); got != c.want {
 			t.Errorf("%s: %q, want %q", c.name, got, c.want)
 		}
 	}
