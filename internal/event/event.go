@@ -49,9 +49,9 @@ type Recorder struct {
 	objects map[spec.ObjectRef]*object
 	// fresh are the entries whose first occurrence waits for Next, oldest first.
 	fresh []*entry
-	// again are the entries that have happened again since they were written.
-	again   map[*entry]struct{}
-	dropped uint64
+	// repeated are the entries that have happened again since they were written.
+	repeated map[*entry]struct{}
+	dropped  uint64
 }
 
 type key struct {
@@ -81,7 +81,7 @@ type seen struct {
 
 // New returns a recorder for a source, agent or coordinator, on a node (empty for the coordinator).
 func New(source, node string) *Recorder {
-	return &Recorder{source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{}, again: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*object{}}
+	return &Recorder{source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{}, repeated: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*object{}}
 }
 
 // Record tells that something has happened now. kind is Normal or Warning. It never blocks.
@@ -92,7 +92,7 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	defer r.mu.Unlock()
 	k := key{ref, kind, reason, message}
 	o := r.objectLocked(ref, now)
-	if o.crowded([2]string{kind, reason}, message, now) {
+	if o.shouldCombine([2]string{kind, reason}, message, now) {
 		k.message = combined
 		message = combined + message
 	}
@@ -102,14 +102,14 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 			r.dropped++
 			return
 		}
-		r.makeRoomLocked()
+		r.evictLocked()
 		e = &entry{key: k, event: r.newEvent(k, now)}
 		r.events[k] = e
 		r.fresh = append(r.fresh, e)
 	} else {
 		e.event.Count++
 		if !e.dirty {
-			r.again[e] = struct{}{}
+			r.repeated[e] = struct{}{}
 		}
 	}
 	e.event.Message, e.event.LastTime = message, now.Round(0)
@@ -166,7 +166,7 @@ func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	if len(events) > 0 {
 		return events, time.Time{}
 	}
-	for e := range r.again {
+	for e := range r.repeated {
 		due := e.written.Add(WriteEvery)
 		switch {
 		case now.Before(due):
@@ -175,7 +175,7 @@ func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 			}
 		case len(events) < n:
 			e.written, e.dirty = now, false
-			delete(r.again, e)
+			delete(r.repeated, e)
 			events = append(events, e.event)
 		}
 	}
@@ -196,8 +196,8 @@ func (r *Recorder) newEvent(k key, now time.Time) spec.Event {
 	}
 }
 
-// makeRoomLocked forgets the events that were last heard of longest ago, an eighth at a time.
-func (r *Recorder) makeRoomLocked() {
+// evictLocked forgets the events that were last heard of longest ago, an eighth at a time.
+func (r *Recorder) evictLocked() {
 	if len(r.events) < MaxEvents {
 		return
 	}
@@ -209,7 +209,7 @@ func (r *Recorder) makeRoomLocked() {
 	gone := map[*entry]bool{}
 	for _, e := range all[:MaxEvents/8] {
 		delete(r.events, e.key)
-		delete(r.again, e)
+		delete(r.repeated, e)
 		gone[e] = true
 	}
 	before := len(r.fresh)
@@ -256,8 +256,8 @@ func (o *object) take(now time.Time) bool {
 	return true
 }
 
-// crowded notes a message and tells whether it is one too many among similar ones.
-func (o *object) crowded(group [2]string, message string, now time.Time) bool {
+// shouldCombine notes a message and tells whether it is one too many among similar ones.
+func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })
 	switch {
