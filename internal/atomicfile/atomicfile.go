@@ -33,7 +33,7 @@ func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 // still had the file open from two writes ago would see it change. The mode of a file that exists stays.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
-	err := fill(spare, 0, data, perm, durable)
+	err := writeContents(spare, 0, data, perm, durable)
 	if err == nil && unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE) != nil {
 		err = os.Rename(spare, path) // the first time, and where the file system cannot exchange
 	}
@@ -42,11 +42,11 @@ func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 
 // Remove removes the file and what a writer may have left beside it; where there is none, that is no error.
 func Remove(path string) error {
-	return errors.Join(removeIfThere(path+suffix), removeIfThere(path))
+	return errors.Join(removeIfExists(path+suffix), removeIfExists(path))
 }
 
 func replace(path string, data []byte, perm fs.FileMode, durable bool) error {
-	err := fill(path+suffix, os.O_TRUNC, data, perm, durable)
+	err := writeContents(path+suffix, os.O_TRUNC, data, perm, durable)
 	if err == nil {
 		err = os.Rename(path+suffix, path)
 	}
@@ -68,8 +68,8 @@ func finish(path string, err error, durable bool) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// fill makes data all that the file has. Nobody may have put a symbolic link there.
-func fill(path string, flags int, data []byte, perm fs.FileMode, durable bool) error {
+// writeContents makes data all that the file has. Nobody may have put a symbolic link there.
+func writeContents(path string, flags int, data []byte, perm fs.FileMode, durable bool) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|unix.O_NOFOLLOW|flags, perm)
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func fill(path string, flags int, data []byte, perm fs.FileMode, durable bool) e
 	return errors.Join(err, f.Close())
 }
 
-func removeIfThere(path string) error {
+func removeIfExists(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

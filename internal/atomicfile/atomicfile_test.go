@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// ways are the ways to replace a file.
-var ways = map[string]func(path string, data []byte) error{
+// writers are the ways to replace a file.
+var writers = map[string]func(path string, data []byte) error{
 	"Write":        func(path string, data []byte) error { return Write(path, data, 0o640) },
 	"WriteDurable": func(path string, data []byte) error { return WriteDurable(path, data, 0o640) },
 	"Rewrite":      func(path string, data []byte) error { return Rewrite(path, data, 0o640, false) },
@@ -20,7 +20,7 @@ var ways = map[string]func(path string, data []byte) error{
 	},
 }
 
-func have(t *testing.T, path string) []byte {
+func readFile(t *testing.T, path string) []byte {
 	t.Helper()
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -39,7 +39,7 @@ func inode(t *testing.T, path string) uint64 {
 }
 
 func TestAFileHasWhatWasWrittenLastAndNothingElse(t *testing.T) {
-	for name, write := range ways {
+	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
 			for _, n := range []int{10, 5000, 3, 0, 70_000, 1} {
@@ -47,7 +47,7 @@ func TestAFileHasWhatWasWrittenLastAndNothingElse(t *testing.T) {
 				if err := write(path, want); err != nil {
 					t.Fatal(err)
 				}
-				if got := have(t, path); !bytes.Equal(got, want) {
+				if got := readFile(t, path); !bytes.Equal(got, want) {
 					t.Fatalf("%d bytes, want %d", len(got), len(want))
 				}
 			}
@@ -59,7 +59,7 @@ func TestAFileHasWhatWasWrittenLastAndNothingElse(t *testing.T) {
 }
 
 func TestWhoHasTheFileOpenDoesNotSeeItChange(t *testing.T) {
-	for name, write := range ways {
+	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
 			if err := write(path, []byte("earlier")); err != nil {
@@ -82,7 +82,7 @@ func TestWhoHasTheFileOpenDoesNotSeeItChange(t *testing.T) {
 }
 
 func TestWhatAKilledWriterLeftIsTakenOver(t *testing.T) {
-	for name, write := range ways {
+	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
 			for _, left := range []string{"half of a longer text", ""} {
@@ -92,7 +92,7 @@ func TestWhatAKilledWriterLeftIsTakenOver(t *testing.T) {
 				if err := write(path, []byte("whole")); err != nil {
 					t.Fatal(err)
 				}
-				if got := have(t, path); string(got) != "whole" {
+				if got := readFile(t, path); string(got) != "whole" {
 					t.Errorf("%q", got)
 				}
 			}
@@ -101,7 +101,7 @@ func TestWhatAKilledWriterLeftIsTakenOver(t *testing.T) {
 }
 
 func TestWhatFailsLeavesTheFileAsItWas(t *testing.T) {
-	for name, write := range ways {
+	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			path := filepath.Join(dir, "file")
@@ -115,7 +115,7 @@ func TestWhatFailsLeavesTheFileAsItWas(t *testing.T) {
 			if err := write(path, []byte("later")); !errors.Is(err, syscall.ELOOP) {
 				t.Errorf("through a symbolic link: %v", err)
 			}
-			if got := have(t, path); string(got) != "earlier" {
+			if got := readFile(t, path); string(got) != "earlier" {
 				t.Errorf("%q", got)
 			}
 			if _, err := os.Lstat(filepath.Join(dir, "elsewhere")); !errors.Is(err, fs.ErrNotExist) {
