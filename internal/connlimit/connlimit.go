@@ -26,20 +26,20 @@ type Limit struct {
 // source is an address with silent connections.
 type source struct {
 	cost int
-	// silent has the connections in the order in which the server began to wait for their peers.
-	silent list.List
+	// idle has the connections in the order in which the server began to wait for their peers.
+	idle list.List
 }
 
 // Conn is a connection that counts until it is closed or released.
 type Conn struct {
 	net.Conn
-	limit *Limit
-	from  netip.Addr
-	free  atomic.Bool // set under limit.mu
+	limit    *Limit
+	from     netip.Addr
+	released atomic.Bool // set under limit.mu
 
 	// These belong to limit.mu.
 	cost   int
-	silent *list.Element // in the source's list, while the server waits for the peer
+	idle   *list.Element // in the source's list, while the server waits for the peer
 	cancel func()        // set during a pause
 }
 
@@ -61,13 +61,13 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // Add counts a connection from now on.
 func (l *Limit) Add(c net.Conn) *Conn {
-	conn := &Conn{Conn: c, limit: l, from: source64(c.RemoteAddr())}
+	conn := &Conn{Conn: c, limit: l, from: sourceOf(c.RemoteAddr())}
 	conn.Charge(l.Each)
 	return conn
 }
 
-// source64 is the address of a peer, or the network of an IPv6 one: a single machine has all addresses of a /64.
-func source64(a net.Addr) netip.Addr {
+// sourceOf is the address of a peer, or the network of an IPv6 one: a single machine has all addresses of a /64.
+func sourceOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {
 		return netip.Addr{}
@@ -82,9 +82,9 @@ func source64(a net.Addr) netip.Addr {
 // Charge adds to the cost of a connection.
 func (c *Conn) Charge(bytes int) {
 	c.limit.mu.Lock()
-	over := c.chargeLocked(bytes)
+	evicted := c.chargeLocked(bytes)
 	c.limit.mu.Unlock()
-	closeAll(over)
+	closeAll(evicted)
 }
 
 // Release ends the counting: the peer is known.
@@ -100,12 +100,12 @@ func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
 	c.cancel = cancel
-	c.waitLocked()
+	c.markIdleLocked()
 	return func() {
 		c.limit.mu.Lock()
 		defer c.limit.mu.Unlock()
 		c.cancel = nil
-		c.heardLocked()
+		c.markActiveLocked()
 	}
 }
 
@@ -117,26 +117,26 @@ func (c *Conn) Close() error {
 
 // Read implements net.Conn.
 func (c *Conn) Read(b []byte) (int, error) {
-	if c.free.Load() {
+	if c.released.Load() {
 		return c.Conn.Read(b)
 	}
 	c.limit.mu.Lock()
-	c.waitLocked()
+	c.markIdleLocked()
 	c.limit.mu.Unlock()
 	n, err := c.Conn.Read(b)
 	c.limit.mu.Lock()
-	c.heardLocked()
-	var over []*Conn
+	c.markActiveLocked()
+	var evicted []*Conn
 	if c.limit.Sent {
-		over = c.chargeLocked(n)
+		evicted = c.chargeLocked(n)
 	}
 	c.limit.mu.Unlock()
-	closeAll(over)
+	closeAll(evicted)
 	return n, err
 }
 
-func (c *Conn) waitLocked() {
-	if c.free.Load() || c.silent != nil {
+func (c *Conn) markIdleLocked() {
+	if c.released.Load() || c.idle != nil {
 		return
 	}
 	s := c.limit.sources[c.from]
@@ -147,59 +147,59 @@ func (c *Conn) waitLocked() {
 		}
 		c.limit.sources[c.from] = s
 	}
-	c.silent = s.silent.PushBack(c)
+	c.idle = s.idle.PushBack(c)
 	s.cost += c.cost
 }
 
-func (c *Conn) heardLocked() {
-	if c.silent == nil {
+func (c *Conn) markActiveLocked() {
+	if c.idle == nil {
 		return
 	}
 	s := c.limit.sources[c.from]
-	s.silent.Remove(c.silent)
+	s.idle.Remove(c.idle)
 	s.cost -= c.cost
-	c.silent = nil
-	if s.silent.Len() == 0 {
+	c.idle = nil
+	if s.idle.Len() == 0 {
 		delete(c.limit.sources, c.from)
 	}
 }
 
 func (c *Conn) releaseLocked() {
-	c.heardLocked()
+	c.markActiveLocked()
 	c.limit.used -= c.cost
 	c.cost = 0
-	c.free.Store(true)
+	c.released.Store(true)
 }
 
 // chargeLocked returns the connections to close. If the server waits for none of the peers, that is c itself.
-func (c *Conn) chargeLocked(bytes int) (over []*Conn) {
+func (c *Conn) chargeLocked(bytes int) (evicted []*Conn) {
 	l := c.limit
-	if c.free.Load() {
+	if c.released.Load() {
 		return nil
 	}
 	c.cost += bytes
 	l.used += bytes
-	if c.silent != nil {
+	if c.idle != nil {
 		l.sources[c.from].cost += bytes
 	}
-	for l.used > l.Total && !c.free.Load() {
-		most := &source{}
+	for l.used > l.Total && !c.released.Load() {
+		largest := &source{}
 		for _, s := range l.sources {
-			if s.cost > most.cost {
-				most = s
+			if s.cost > largest.cost {
+				largest = s
 			}
 		}
-		worst := c
-		if first := most.silent.Front(); first != nil {
-			worst = first.Value.(*Conn)
+		victim := c
+		if first := largest.idle.Front(); first != nil {
+			victim = first.Value.(*Conn)
 		}
-		worst.releaseLocked()
-		if worst.cancel != nil {
-			worst.cancel()
+		victim.releaseLocked()
+		if victim.cancel != nil {
+			victim.cancel()
 		}
-		over = append(over, worst)
+		evicted = append(evicted, victim)
 	}
-	return over
+	return evicted
 }
 
 func closeAll(conns []*Conn) {

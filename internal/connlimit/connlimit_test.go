@@ -19,8 +19,8 @@ type remote struct {
 
 func (r remote) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(r.at), Port: 1} }
 
-// crowd is a Limit with connections, of which the test knows when the server has read an error.
-type crowd struct {
+// fixture is a Limit with connections, of which the test knows when the server has read an error.
+type fixture struct {
 	limit *Limit
 	peers map[string]net.Conn
 
@@ -29,7 +29,7 @@ type crowd struct {
 }
 
 // connect adds a connection that the server reads from until it fails.
-func (c *crowd) connect(name, from string) *Conn {
+func (c *fixture) connect(name, from string) *Conn {
 	ours, theirs := net.Pipe()
 	if c.peers == nil {
 		c.peers = map[string]net.Conn{}
@@ -47,13 +47,13 @@ func (c *crowd) connect(name, from string) *Conn {
 	return conn
 }
 
-func (c *crowd) send(name string, bytes int) {
+func (c *fixture) send(name string, bytes int) {
 	_, _ = c.peers[name].Write(make([]byte, bytes))
 	synctest.Wait()
 }
 
 // end closes all connections and expects that nothing is counted any more.
-func (c *crowd) end(t *testing.T) {
+func (c *fixture) end(t *testing.T) {
 	t.Helper()
 	for _, p := range c.peers {
 		p.Close()
@@ -67,16 +67,16 @@ func (c *crowd) end(t *testing.T) {
 func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T) {
 	for name, row := range map[string]struct {
 		limit  *Limit
-		do     func(c *crowd)
+		do     func(c *fixture)
 		closed string
 	}{
-		"room for all": {&Limit{Total: 3, Each: 1}, func(c *crowd) {}, ""},
-		"one too many": {&Limit{Total: 3, Each: 1}, func(c *crowd) { c.connect("d", "10.0.0.1") }, "a"},
-		"who speaks is not silent": {&Limit{Total: 3, Each: 1}, func(c *crowd) {
+		"room for all": {&Limit{Total: 3, Each: 1}, func(c *fixture) {}, ""},
+		"one too many": {&Limit{Total: 3, Each: 1}, func(c *fixture) { c.connect("d", "10.0.0.1") }, "a"},
+		"who speaks is not silent": {&Limit{Total: 3, Each: 1}, func(c *fixture) {
 			c.send("a", 1)
 			c.connect("d", "10.0.0.1")
 		}, "b"},
-		"of the address with most connections": {&Limit{Total: 5, Each: 1}, func(c *crowd) {
+		"of the address with most connections": {&Limit{Total: 5, Each: 1}, func(c *fixture) {
 			for _, n := range []string{"d", "e", "f"} {
 				c.connect(n, "10.0.0.2")
 			}
@@ -84,18 +84,18 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 			c.connect("h", "10.0.0.2")
 			c.connect("i", "10.0.0.3")
 		}, "a d e f"},
-		"an IPv6 network counts as one address": {&Limit{Total: 7, Each: 1}, func(c *crowd) {
+		"an IPv6 network counts as one address": {&Limit{Total: 7, Each: 1}, func(c *fixture) {
 			for _, n := range []string{"1", "2", "3", "4", "5"} {
 				c.connect(n, "2001:db8::"+n)
 			}
 		}, "1"},
-		"what is sent counts": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *crowd) {
+		"what is sent counts": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
 			c.connect("d", "10.0.0.2")
 			c.send("d", 60)
 			c.send("b", 40)
 		}, "d"},
-		"what is sent does not count": {&Limit{Total: 100, Each: 1}, func(c *crowd) { c.send("b", 200) }, ""},
-		"one alone that sends too much": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *crowd) {
+		"what is sent does not count": {&Limit{Total: 100, Each: 1}, func(c *fixture) { c.send("b", 200) }, ""},
+		"one alone that sends too much": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
 			for _, n := range []string{"a", "b", "c"} {
 				c.peers[n].Close()
 			}
@@ -107,7 +107,7 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := &crowd{limit: row.limit}
+				c := &fixture{limit: row.limit}
 				for _, n := range []string{"a", "b", "c"} {
 					c.connect(n, "10.0.0.1")
 				}
@@ -123,7 +123,7 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 
 func TestAKnownPeerIsNeitherCountedNorClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &crowd{limit: &Limit{Total: 2, Each: 1, Sent: true}}
+		c := &fixture{limit: &Limit{Total: 2, Each: 1, Sent: true}}
 		c.connect("known", "10.0.0.1").Release()
 		for _, n := range []string{"a", "b", "c"} {
 			c.connect(n, "10.0.0.1")
