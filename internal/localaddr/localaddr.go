@@ -12,15 +12,15 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// bridges is what the names of the bridges begin with that agents make for their pods. No other machine reaches this one at their addresses.
-const bridges = "muster-"
+// bridgePrefix is what the names of the bridges begin with that agents make for their pods. No other machine reaches this one at their addresses.
+const bridgePrefix = "muster-"
 
-// ErrNotOne means that the machine has no address that others can reach it at, or several.
-var ErrNotOne = errors.New("no default route, and not exactly one address")
+// ErrNoUniqueAddress means that the machine has no address that others can reach it at, or several.
+var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
 // Find reports whether an address is this machine's, and whether the link that has it is connected. Where the kernel does not answer it
 // reports both.
-func Find(ip netip.Addr) (there, connected bool) {
+func Find(ip netip.Addr) (assigned, connected bool) {
 	family := netlink.FAMILY_V4
 	if ip.Is6() {
 		family = netlink.FAMILY_V6
@@ -40,7 +40,7 @@ func Find(ip netip.Addr) (there, connected bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Own returns the address that others reach this machine at: that of its default route, or without one its only address. ErrNotOne where it has
+// Own returns the address that others reach this machine at: that of its default route, or without one its only address. ErrNoUniqueAddress where it has
 // several or none.
 func Own() (netip.Addr, error) {
 	if ip, err := Routed(); err == nil {
@@ -52,7 +52,7 @@ func Own() (netip.Addr, error) {
 	}
 	var found []netip.Addr
 	for _, link := range links {
-		if link.Flags&net.FlagUp == 0 || strings.HasPrefix(link.Name, bridges) {
+		if link.Flags&net.FlagUp == 0 || strings.HasPrefix(link.Name, bridgePrefix) {
 			continue
 		}
 		addresses, err := link.Addrs()
@@ -65,7 +65,7 @@ func Own() (netip.Addr, error) {
 			}
 		}
 	}
-	return only(found)
+	return uniqueAddress(found)
 }
 
 // Routed returns the address of this machine's default route. It fails if there is none.
@@ -79,14 +79,14 @@ func Routed() (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// only chooses among the addresses of a machine: IPv4 if there is any.
-func only(all []netip.Addr) (netip.Addr, error) {
+// uniqueAddress chooses among the addresses of a machine: IPv4 if there is any.
+func uniqueAddress(all []netip.Addr) (netip.Addr, error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
 	if v4 := slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6); len(v4) > 0 {
 		all = v4
 	}
 	if len(all) != 1 {
-		return netip.Addr{}, fmt.Errorf("%w: %v", ErrNotOne, all)
+		return netip.Addr{}, fmt.Errorf("%w: %v", ErrNoUniqueAddress, all)
 	}
 	return all[0], nil
 }

@@ -24,8 +24,8 @@ func TestOnlyAddressThatOthersReachIsChosen(t *testing.T) {
 			for _, a := range tc.all {
 				all = append(all, netip.MustParseAddr(a))
 			}
-			switch got, err := only(all); {
-			case tc.want == "" && !errors.Is(err, ErrNotOne):
+			switch got, err := uniqueAddress(all); {
+			case tc.want == "" && !errors.Is(err, ErrNoUniqueAddress):
 				t.Errorf("got %v, %v, want ErrNotOne", got, err)
 			case tc.want != "" && (err != nil || got.String() != tc.want):
 				t.Errorf("got %v, %v, want %s", got, err, tc.want)
@@ -35,10 +35,10 @@ func TestOnlyAddressThatOthersReachIsChosen(t *testing.T) {
 }
 
 func TestFindsAddressesOfThisMachine(t *testing.T) {
-	if there, connected := Find(netip.MustParseAddr("127.0.0.1")); !there || !connected {
-		t.Errorf("127.0.0.1: there %v, connected %v", there, connected)
+	if assigned, connected := Find(netip.MustParseAddr("127.0.0.1")); !assigned || !connected {
+		t.Errorf("127.0.0.1: there %v, connected %v", assigned, connected)
 	}
-	if there, connected := Find(netip.MustParseAddr("192.0.2.7")); there || connected {
-		t.Errorf("192.0.2.7: there %v, connected %v", there, connected)
+	if assigned, connected := Find(netip.MustParseAddr("192.0.2.7")); assigned || connected {
+		t.Errorf("192.0.2.7: there %v, connected %v", assigned, connected)
 	}
 }
