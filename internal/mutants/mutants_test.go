@@ -18,7 +18,7 @@ type mutant struct {
 	// rule is the one of docs/probes.md that it breaks, or "fence".
 	rule string
 	// file has the text was exactly once, and the fault has is in its place.
-	file, was, is string
+	file, original, replacement string
 }
 
 // suites are the tests that have to notice, by the directory of the file: the package's own, and a pattern where some of them take long.
@@ -34,8 +34,8 @@ var suites = map[string]struct {
 	"coordinator/lease": {run: "Deleted"},
 }
 
-// perMutant bounds the tests of one mutant, its build included: a fault may have them hang.
-const perMutant = 2 * time.Minute
+// mutantTimeout bounds the tests of one mutant, its build included: a fault may have them hang.
+const mutantTimeout = 2 * time.Minute
 
 func TestTheTestsNoticeEveryFault(t *testing.T) {
 	if os.Getenv("MUSTER_MUTANTS") == "" {
@@ -43,14 +43,14 @@ func TestTheTestsNoticeEveryFault(t *testing.T) {
 	}
 	rulesBroken := map[string]bool{}
 	// Two at a time: each is a compiler and then a test.
-	room := make(chan struct{}, 2)
+	slots := make(chan struct{}, 2)
 	var wg sync.WaitGroup
 	began := time.Now()
 	for i, m := range mutants {
 		rulesBroken[chapter(m.rule)] = true
-		room <- struct{}{}
+		slots <- struct{}{}
 		wg.Go(func() {
-			defer func() { <-room }()
+			defer func() { <-slots }()
 			m.run(t, i)
 		})
 	}
@@ -86,13 +86,13 @@ func (m *mutant) run(t *testing.T, n int) {
 		t.Error(err)
 		return
 	}
-	if c := strings.Count(string(source), m.was); c != 1 {
-		t.Errorf("%s (%s): the text to change is there %d times: %s", m.file, m.rule, c, m.was)
+	if c := strings.Count(string(source), m.original); c != 1 {
+		t.Errorf("%s (%s): the text to change is there %d times: %s", m.file, m.rule, c, m.original)
 		return
 	}
 	dir := t.TempDir()
 	faulty, overlay := filepath.Join(dir, filepath.Base(m.file)), filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(faulty, []byte(strings.Replace(string(source), m.was, m.is, 1)), 0o600); err != nil {
+	if err := os.WriteFile(faulty, []byte(strings.Replace(string(source), m.original, m.replacement, 1)), 0o600); err != nil {
 		t.Error(err)
 		return
 	}
@@ -111,7 +111,7 @@ func (m *mutant) run(t *testing.T, n int) {
 		t.Errorf("no tests are named for %s", pkg)
 		return
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), perMutant)
+	ctx, cancel := context.WithTimeout(t.Context(), mutantTimeout)
 	defer cancel()
 	args := []string{"test", "-short", "-failfast", "-vet=off", "-overlay", overlay, "-timeout", "60s", "-run", suite.run, "./" + pkg}
 	if suite.rapid {
@@ -123,7 +123,7 @@ func (m *mutant) run(t *testing.T, n int) {
 	var exit *exec.ExitError
 	switch {
 	case err == nil:
-		t.Errorf("fault %d (%s, %s) is not noticed: %s", n, m.rule, m.file, m.is)
+		t.Errorf("fault %d (%s, %s) is not noticed: %s", n, m.rule, m.file, m.replacement)
 	case !errors.As(err, &exit):
 		t.Errorf("fault %d (%s, %s): %v", n, m.rule, m.file, err)
 	case strings.Contains(string(out), "[build failed]"), !strings.Contains(string(out), "FAIL"):

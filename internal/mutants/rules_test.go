@@ -40,13 +40,13 @@ var rules = strings.Fields(`
 const root = "../.."
 
 var (
-	number = regexp.MustCompile(`[0-9]+(\.[0-9]+)+|\b13\b`)
-	leads  = regexp.MustCompile(`^[0-9]+(\.[0-9]+)*\b`)
+	number        = regexp.MustCompile(`[0-9]+(\.[0-9]+)+|\b13\b`)
+	leadingNumber = regexp.MustCompile(`^[0-9]+(\.[0-9]+)*\b`)
 )
 
-// named are the rules that the tests of a file name: in a line above a test that begins with "Rule", or at the beginning of a
+// citedRules are the rules that the tests of a file name: in a line above a test that begins with "Rule", or at the beginning of a
 // row's name or of what a failing test says.
-func named(t *testing.T, path string) (all []string) {
+func citedRules(t *testing.T, path string) (all []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)
 	if err != nil {
@@ -65,7 +65,7 @@ func named(t *testing.T, path string) (all []string) {
 		ast.Inspect(f, func(n ast.Node) bool {
 			if l, ok := n.(*ast.BasicLit); ok && l.Kind == token.STRING {
 				if text, err := strconv.Unquote(l.Value); err == nil {
-					all = append(all, leads.FindString(text))
+					all = append(all, leadingNumber.FindString(text))
 				}
 			}
 			return true
@@ -75,14 +75,14 @@ func named(t *testing.T, path string) (all []string) {
 }
 
 func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
-	held := map[string][]string{}
+	testsByRule := map[string][]string{}
 	for _, dir := range []string{"agent", "internal/spec", "internal/event"} {
 		err := filepath.WalkDir(filepath.Join(root, dir), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, "_test.go") {
 				return err
 			}
-			for _, rule := range named(t, path) {
-				held[rule] = append(held[rule], path)
+			for _, rule := range citedRules(t, path) {
+				testsByRule[rule] = append(testsByRule[rule], path)
 			}
 			return nil
 		})
@@ -91,7 +91,7 @@ func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
 		}
 	}
 	for _, rule := range rules {
-		if len(held[rule]) == 0 {
+		if len(testsByRule[rule]) == 0 {
 			t.Errorf("no test names rule %s", rule)
 		}
 	}
