@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// greets says "ok" to everybody who connects to port 8080, wherever its node is.
-const greets = `apiVersion: v1
+// greeterPod says "ok" to everybody who connects to port 8080, wherever its node is.
+const greeterPod = `apiVersion: v1
 kind: Pod
 metadata: {name: %s}
 spec:
@@ -24,15 +24,15 @@ spec:
     command: [perl, -MIO::Socket::INET, -e, '$l = IO::Socket::INET->new(LocalPort => 8080, Listen => 256, ReuseAddr => 1) or die $!; while (1) { $c = $l->accept or next; print $c "ok"; close $c }']
 `
 
-// visits are connections to a pod's address from a node, a hundred a second.
-type visits struct {
+// traffic are connections to a pod's address from a node, a hundred a second.
+type traffic struct {
 	mu        sync.Mutex
 	all, lost int
 	// last is when the newest one began that failed.
 	last time.Time
 }
 
-func (v *visits) run(ctx context.Context, c *Cluster, from, to string) {
+func (v *traffic) run(ctx context.Context, c *Cluster, from, to string) {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	tick := time.NewTicker(10 * time.Millisecond)
@@ -45,7 +45,7 @@ func (v *visits) run(ctx context.Context, c *Cluster, from, to string) {
 		}
 		waiting.Go(func() {
 			begun := time.Now()
-			err := c.net.Do(from, func() error { return greeted(to + ":8080") })
+			err := c.net.Do(from, func() error { return readGreeting(to + ":8080") })
 			v.mu.Lock()
 			defer v.mu.Unlock()
 			if v.all++; err != nil {
@@ -58,7 +58,7 @@ func (v *visits) run(ctx context.Context, c *Cluster, from, to string) {
 	}
 }
 
-func greeted(address string) error {
+func readGreeting(address string) error {
 	conn, err := net.DialTimeout("tcp4", address, time.Second)
 	if err != nil {
 		return err
@@ -71,8 +71,8 @@ func greeted(address string) error {
 	return err
 }
 
-// away returns for how long after start visits have failed, once none has failed for a while.
-func (v *visits) away(start time.Time) (time.Duration, bool) {
+// downtime returns for how long after start visits have failed, once none has failed for a while.
+func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -89,11 +89,11 @@ func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
 		c.StartAgent(nodeName(i), "--join=10.80.0.55:7700", "--advertise=", "--gossip-listen=:0", "--http-listen=:0", "--guard-listen=:0")
 	}
 	c.Eventually(30*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == 3 })
-	c.Apply(fmt.Sprintf(greets, "web", "node-1", false) + "---\n" + fmt.Sprintf(greets, "hosted", "node-1", true))
+	c.Apply(fmt.Sprintf(greeterPod, "web", "node-1", false) + "---\n" + fmt.Sprintf(greeterPod, "hosted", "node-1", true))
 	c.Eventually(30*time.Second, "the pods run", func() bool { a, b := c.Pod("web"), c.Pod("hosted"); return a.Ready() && b.Ready() })
 	before := c.instances("")
 
-	var v visits
+	var v traffic
 	ctx, cancel := context.WithCancel(t.Context())
 	var visiting sync.WaitGroup
 	defer visiting.Wait()
@@ -112,7 +112,7 @@ func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
 			c.net.SetAddress(to.host, to.to)
 		}
 		var away time.Duration
-		c.Eventually(30*time.Second, "requests succeed again", func() (calm bool) { away, calm = v.away(start); return calm })
+		c.Eventually(30*time.Second, "requests succeed again", func() (calm bool) { away, calm = v.downtime(start); return calm })
 		t.Logf("%v: requests failed until %v after the change", changes, max(0, away).Round(10*time.Millisecond))
 		if away > 10*time.Second {
 			t.Errorf("%v: requests failed until %v after the change, want at most 10s", changes, away)

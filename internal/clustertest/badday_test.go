@@ -24,8 +24,8 @@ import (
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 )
 
-// said runs a command that may fail and returns its exit status and what it wrote, with a bound of 15 s.
-func (c *Cluster) said(stdin string, args ...string) (code int, stdout, stderr string) {
+// runWithStatus runs a command that may fail and returns its exit status and what it wrote, with a bound of 15 s.
+func (c *Cluster) runWithStatus(stdin string, args ...string) (code int, stdout, stderr string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
 	defer cancel()
@@ -54,15 +54,15 @@ func TestBadDaysOfAClusterThatRuns(t *testing.T) {
 		name string
 		run  func(*testing.T, *Cluster)
 	}{
-		{"a server that cannot start says why in one line", func(t *testing.T, c *Cluster) { serversRefuse(t, c, other) }},
-		{"of a manifest every finding is told and only what is good is stored", manifestsAreJudged},
-		{"every type can be shown in every form", everyForm},
-		{"the services can be listed with the exported certificates", reflected},
-		{"an update of an object that has a status is taken", updatesAreTaken},
-		{"garbage on every port changes nothing", garbage},
-		{"a coordinator that stands still for 3 s is waited for", standstill},
-		{"a fenced pod is moved", podMoves},
-		{"after a lost node is back exactly the wanted pods are there", nodeReturns},
+		{"a server that cannot start says why in one line", func(t *testing.T, c *Cluster) { testStartupErrors(t, c, other) }},
+		{"of a manifest every finding is told and only what is good is stored", testManifestErrors},
+		{"every type can be shown in every form", testOutputFormats},
+		{"the services can be listed with the exported certificates", testReflection},
+		{"an update of an object that has a status is taken", testUpdates},
+		{"garbage on every port changes nothing", testGarbageInput},
+		{"a coordinator that stands still for 3 s is waited for", testPausedCoordinator},
+		{"a fenced pod is moved", testPodMove},
+		{"after a lost node is back exactly the wanted pods are there", testNodeReturn},
 	} {
 		t.Run(sub.name, func(t *testing.T) {
 			in := *c
@@ -72,7 +72,7 @@ func TestBadDaysOfAClusterThatRuns(t *testing.T) {
 	}
 }
 
-func serversRefuse(t *testing.T, c, other *Cluster) {
+func testStartupErrors(t *testing.T, c, other *Cluster) {
 	taken := c.Address("coordinator", "listen")
 	token := func(of *Cluster, more ...string) string {
 		return strings.TrimSpace(of.Muster(append([]string{"token", "create"}, more...)...))
@@ -116,14 +116,14 @@ func serversRefuse(t *testing.T, c, other *Cluster) {
 		{"directory of another kind", coordinator("a1"), "belongs to muster agent, not coordinator", 1},
 		{"join without a port", agent("a3", "a3", "--join", "nowhere", "--token", revoked), "must be HOST:PORT", 2},
 	} {
-		code, out, problems := c.said("", tc.args...)
+		code, out, problems := c.runWithStatus("", tc.args...)
 		if code != tc.code || out != "" || strings.Count(problems, "\n") != 1 || !strings.Contains(problems, tc.want) {
 			t.Errorf("%s: exit status %d, stdout %q, stderr:\n%swant status %d and one line with %q", tc.name, code, out, problems, tc.code, tc.want)
 		}
 	}
 }
 
-func manifestsAreJudged(t *testing.T, c *Cluster) {
+func testManifestErrors(t *testing.T, c *Cluster) {
 	pod := func(name, more string) string {
 		return "apiVersion: v1\nkind: Pod\nmetadata: {name: " + name + "}\nspec: {containers: [{name: c, image: x, command: [sleep, '1000']" + more + "}]}\n"
 	}
@@ -143,7 +143,7 @@ func manifestsAreJudged(t *testing.T, c *Cluster) {
 		{"many", pod("bad", ", nope: 1, livenessProbe: {httpGet: {port: 99999}}") + "---\n" + pod("good", "") + "---\napiVersion: v9\nkind: Foo\n", 1,
 			[]string{"document 1: pod/bad: spec.containers[0].nope", "document 1: pod/bad: spec.containers[0].livenessProbe.httpGet.port", `document 3: kind: Unsupported value: "Foo"`}},
 	} {
-		code, _, problems := c.said(tc.manifest, "apply", "-f", "-")
+		code, _, problems := c.runWithStatus(tc.manifest, "apply", "-f", "-")
 		if code != tc.code {
 			t.Errorf("%s: exit status %d, want %d: %s", tc.name, code, tc.code, problems)
 		}
@@ -159,7 +159,7 @@ func manifestsAreJudged(t *testing.T, c *Cluster) {
 	c.Muster("delete", "pods", "--all", "--grace-period", "0")
 }
 
-func everyForm(t *testing.T, c *Cluster) {
+func testOutputFormats(t *testing.T, c *Cluster) {
 	for _, kind := range []string{"pods", "nodes", "deployments", "events", "members", "probes", "failovers"} {
 		for _, form := range []string{"table", "wide", "yaml", "name", "jsonpath={.kind}"} {
 			if out := c.Muster("get", kind, "-o", form); strings.HasPrefix(form, "jsonpath") && out != "List" {
@@ -177,7 +177,7 @@ func everyForm(t *testing.T, c *Cluster) {
 		if _, ok := list.Metadata["resourceVersion"].(string); list.APIVersion != "v1" || list.Kind != "List" || list.Items == nil || !ok {
 			t.Errorf("get %s -o json is no List: %+v", kind, list)
 		}
-		if code, out, problems := c.said("", "get", kind, "-o", "bogus"); code != 2 || out != "" || !strings.Contains(problems, "unknown format") {
+		if code, out, problems := c.runWithStatus("", "get", kind, "-o", "bogus"); code != 2 || out != "" || !strings.Contains(problems, "unknown format") {
 			t.Errorf("get %s -o bogus: %d %q %q", kind, code, out, problems)
 		}
 	}
@@ -195,7 +195,7 @@ func everyForm(t *testing.T, c *Cluster) {
 	}
 }
 
-func reflected(t *testing.T, c *Cluster) {
+func testReflection(t *testing.T, c *Cluster) {
 	dir := filepath.Join(c.Dir, "exported")
 	c.Muster("config", "export", dir)
 	pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem"))
@@ -242,7 +242,7 @@ func reflected(t *testing.T, c *Cluster) {
 	}
 }
 
-func updatesAreTaken(t *testing.T, c *Cluster) {
+func testUpdates(t *testing.T, c *Cluster) {
 	c.Apply("apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\nspec:\n  replicas: 3\n  selector: {matchLabels: {app: web}}\n" +
 		"  template:\n    metadata: {labels: {app: web}}\n    spec: {containers: [{name: c, image: x, command: [sleep, '1000']}]}\n")
 	c.Eventually(15*time.Second, "three pods are ready", func() bool {
@@ -253,7 +253,7 @@ func updatesAreTaken(t *testing.T, c *Cluster) {
 	c.Eventually(15*time.Second, "two pods remain", func() bool { return len(c.Pods("app=web")) == 2 })
 	c.Muster("cordon", "node-1")
 	c.Muster("uncordon", "node-1")
-	if code, _, problems := c.said("", "token", "create", "--uses", "0"); code != 2 || !strings.Contains(problems, "want 1 to 1000") {
+	if code, _, problems := c.runWithStatus("", "token", "create", "--uses", "0"); code != 2 || !strings.Contains(problems, "want 1 to 1000") {
 		t.Errorf("token create --uses 0: %d %q", code, problems)
 	}
 }
@@ -269,7 +269,7 @@ func (c *Cluster) identities() []string {
 	return all
 }
 
-func garbage(t *testing.T, c *Cluster) {
+func testGarbageInput(t *testing.T, c *Cluster) {
 	before := c.identities()
 	noise := make([]byte, 60<<10)
 	if _, err := rand.Read(noise); err != nil {
@@ -306,7 +306,7 @@ func garbage(t *testing.T, c *Cluster) {
 	}
 }
 
-func standstill(t *testing.T, c *Cluster) {
+func testPausedCoordinator(t *testing.T, c *Cluster) {
 	before := c.identities()
 	p := c.Process("coordinator")
 	if err := p.Signal(syscall.SIGSTOP); err != nil {
@@ -324,7 +324,7 @@ func standstill(t *testing.T, c *Cluster) {
 	}
 }
 
-func podMoves(t *testing.T, c *Cluster) {
+func testPodMove(t *testing.T, c *Cluster) {
 	c.Apply("apiVersion: v1\nkind: Pod\nmetadata: {name: solo}\nspec: {containers: [{name: c, image: x, command: [sleep, '1000']}]}\n")
 	c.Eventually(15*time.Second, "the pod is ready", func() bool { p := c.Pod("solo"); return p.Ready() })
 	before := c.Pod("solo")
@@ -341,7 +341,7 @@ func podMoves(t *testing.T, c *Cluster) {
 	}
 }
 
-func nodeReturns(t *testing.T, c *Cluster) {
+func testNodeReturn(t *testing.T, c *Cluster) {
 	node := c.Pod("solo").Spec.NodeName
 	c.KillMachine(node)
 	c.Eventually(10*time.Second, "the node is lost", func() bool { return len(c.ReadyNodes()) == 1 })

@@ -40,8 +40,8 @@ type Cluster struct {
 	// env is what servers have in their environment beside the test's own.
 	env []string
 	// net has a host for every server, of its name; nil on loopback. The agent named beside runs on the coordinator's host.
-	net    *hoststest.Net
-	beside string
+	net       *hoststest.Net
+	colocated string
 	// coordinatorFlags are besides the usual ones.
 	coordinatorFlags []string
 	// agentFlags follow the usual ones, and so override them.
@@ -96,9 +96,9 @@ func OnHosts(t testing.TB, n int) Option {
 	return func(c *Cluster) { c.net = net }
 }
 
-// Beside runs an agent on the coordinator's host.
-func Beside(node string) Option {
-	return func(c *Cluster) { c.beside = node }
+// WithColocatedAgent runs an agent on the coordinator's host.
+func WithColocatedAgent(node string) Option {
+	return func(c *Cluster) { c.colocated = node }
 }
 
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
@@ -261,7 +261,7 @@ func (c *Cluster) host(name string) string {
 }
 
 func (c *Cluster) hostName(server string) string {
-	if server == c.beside {
+	if server == c.colocated {
 		return "coordinator"
 	}
 	return server

@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// lives counts the lives of a container that writes a random id again and again. Unlike Writers it also notices two instances of one epoch.
-type lives struct{ *Writers }
+// instanceLog counts the lives of a container that writes a random id again and again. Unlike Writers it also notices two instances of one epoch.
+type instanceLog struct{ *Writers }
 
-func (l lives) manifest(name string) string {
+func (l instanceLog) manifest(name string) string {
 	dir := filepath.Dir(l.path)
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -30,7 +30,7 @@ spec:
 }
 
 // count returns how many lives there were, and fails the test when one wrote again after a later one had begun.
-func (l lives) count(t testing.TB) int {
+func (l instanceLog) count(t testing.TB) int {
 	t.Helper()
 	b, err := os.ReadFile(l.path)
 	if err != nil && !os.IsNotExist(err) {
@@ -61,7 +61,7 @@ func TestAnAgentOnACopiedDirectoryIsRefusedWhileTheFirstLivesAndWorksAfterwards(
 		}
 	}
 	copied("older") // knows nothing of the pod
-	l := lives{c.NewWriters("single")}
+	l := instanceLog{c.NewWriters("single")}
 	c.Apply(l.manifest("single"))
 	c.Eventually(20*time.Second, "the pod writes", func() bool { return l.count(t) == 1 })
 	copied("newer")

@@ -56,8 +56,8 @@ func spawn(period string) {
 	}
 }
 
-// cpu is what these processes have used themselves, by the scheduler's own figures.
-func cpu(t *testing.T, pids []int) (sum time.Duration) {
+// cpuTime is what these processes have used themselves, by the scheduler's own figures.
+func cpuTime(t *testing.T, pids []int) (sum time.Duration) {
 	t.Helper()
 	for _, pid := range pids {
 		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
@@ -76,8 +76,8 @@ func cpu(t *testing.T, pids []int) (sum time.Duration) {
 	return sum
 }
 
-// inContainers is what everything in the containers of a node has used: their inits, and what they have started.
-func inContainers(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids map[int]bool) {
+// containerUsage is what everything in the containers of a node has used: their inits, and what they have started.
+func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids map[int]bool) {
 	t.Helper()
 	pods, err := m.List()
 	if err != nil {
@@ -139,8 +139,8 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var said strings.Builder
-	spawner.Stdout = &said
+	var output strings.Builder
+	spawner.Stdout = &output
 	agent := c.find(func(argv []string) bool {
 		return len(argv) > 1 && argv[1] == "agent" && mentions(argv, c.dataDir("node-1"))
 	})
@@ -148,26 +148,26 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	containersBefore, inside := inContainers(t, groups)
+	containersBefore, inside := containerUsage(t, groups)
 	if len(agent) != 1 || len(inside) < pods {
 		t.Fatalf("%d agents, %d processes in containers: what is there to measure?", len(agent), len(inside))
 	}
 	outside := slices.DeleteFunc(c.find(func(argv []string) bool { return mentions(append([]string{""}, argv...), c.dataDir("node-1")) }),
 		func(pid int) bool { return inside[pid] || pid == agent[0] })
-	agentBefore, outsideBefore, counted := cpu(t, agent), cpu(t, outside), c.attempts()
+	agentBefore, outsideBefore, counted := cpuTime(t, agent), cpuTime(t, outside), c.attempts()
 	if err := spawner.Start(); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(window)
 	in.Close()
-	agents, supervisors, done := cpu(t, agent)-agentBefore, cpu(t, outside)-outsideBefore, c.attempts()-counted
-	containers, _ := inContainers(t, groups)
+	agents, supervisors, done := cpuTime(t, agent)-agentBefore, cpuTime(t, outside)-outsideBefore, c.attempts()-counted
+	containers, _ := containerUsage(t, groups)
 	containers -= containersBefore
 	if err := spawner.Wait(); err != nil {
 		t.Fatal(err)
 	}
 	var n, ns int64
-	if _, err := fmt.Sscan(said.String(), &n, &ns); err != nil {
+	if _, err := fmt.Sscan(output.String(), &n, &ns); err != nil {
 		t.Fatal(err)
 	}
 	if done < 1 || n < 1 {
@@ -182,8 +182,8 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	}
 }
 
-// private is what these processes have of memory that they share with nobody, in bytes.
-func private(t *testing.T, pids []int) (sum int64) {
+// privateMemory is what these processes have of memory that they share with nobody, in bytes.
+func privateMemory(t *testing.T, pids []int) (sum int64) {
 	t.Helper()
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
@@ -221,9 +221,9 @@ func testCheapPods(t *testing.T, c *Cluster) {
 	}
 	agent := own("agent")
 	time.Sleep(5 * time.Second)
-	idle := cpu(t, agent)
+	idle := cpuTime(t, agent)
 	time.Sleep(10 * time.Second)
-	before, memory := cpu(t, agent), private(t, agent)
+	before, memory := cpuTime(t, agent), privateMemory(t, agent)
 	idle = (before - idle) / 10
 	begun := time.Now()
 	c.Apply(strings.Replace(sleepers("many", pods), alwaysReady, "", 1))
@@ -237,12 +237,12 @@ func testCheapPods(t *testing.T, c *Cluster) {
 	if len(supervisors) != pods || len(inits) != 2*pods {
 		t.Fatalf("%d supervisors and %d inits of %d pods", len(supervisors), len(inits), pods)
 	}
-	agents := cpu(t, agent) - before - time.Duration(float64(idle)*time.Since(begun).Seconds())
-	each := (agents + cpu(t, supervisors) + cpu(t, inits)) / pods
+	agents := cpuTime(t, agent) - before - time.Duration(float64(idle)*time.Since(begun).Seconds())
+	each := (agents + cpuTime(t, supervisors) + cpuTime(t, inits)) / pods
 	time.Sleep(20 * time.Second) // until what came with the start has been let go of
-	kept := (private(t, supervisors) + private(t, inits) + private(t, agent) - memory) / pods
+	kept := (privateMemory(t, supervisors) + privateMemory(t, inits) + privateMemory(t, agent) - memory) / pods
 	t.Logf("a pod's start without its setup process: %v of CPU (%v the agent, %v its supervisor, %v its init); its private memory: %d KiB (%d its supervisor, %d its init)",
-		each, agents/pods, cpu(t, supervisors)/pods, cpu(t, inits)/pods, kept>>10, private(t, supervisors)/pods>>10, private(t, inits)/pods>>10)
+		each, agents/pods, cpuTime(t, supervisors)/pods, cpuTime(t, inits)/pods, kept>>10, privateMemory(t, supervisors)/pods>>10, privateMemory(t, inits)/pods>>10)
 	if each > 50*time.Millisecond || kept > 4<<20 {
 		t.Errorf("%v and %d bytes a pod, want at most about 10ms and 4 MiB", each, kept)
 	}

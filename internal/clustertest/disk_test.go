@@ -70,7 +70,7 @@ spec:
 			t.Errorf("pod %s is on %s, want %s", p.Metadata.Name, p.Spec.NodeName, want)
 		}
 	}
-	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool { pressed, _ := c.standing("node-2"); return pressed })
+	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool { pressed, _ := c.nodeState("node-2"); return pressed })
 	c.Apply(pod("after", there))
 	c.Eventually(10*time.Second, "a pod that only fits there is told why it waits", func() bool {
 		out, err := c.Try("describe", "pod", "after")
@@ -81,13 +81,13 @@ spec:
 	c.Process("coordinator").Signal(syscall.SIGKILL)
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()
-	c.Eventually(20*time.Second, "node-2 has a session again", func() bool { _, session := c.standing("node-2"); return session == "up" })
+	c.Eventually(20*time.Second, "node-2 has a session again", func() bool { _, session := c.nodeState("node-2"); return session == "up" })
 
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	c.Eventually(30*time.Second, "the pod that waited runs", func() bool { p := c.Pod("after"); return p.Ready() })
-	if pressed, _ := c.standing("node-2"); pressed {
+	if pressed, _ := c.nodeState("node-2"); pressed {
 		t.Error("node-2 still has DiskPressure")
 	}
 	if after := c.instances("app=web"); !strings.Contains(after, before) {
@@ -113,8 +113,8 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// standing is whether a node has the condition DiskPressure, and whether its session is up or down.
-func (c *Cluster) standing(node string) (pressed bool, session string) {
+// nodeState is whether a node has the condition DiskPressure, and whether its session is up or down.
+func (c *Cluster) nodeState(node string) (pressed bool, session string) {
 	var n struct {
 		Status struct {
 			Conditions []Condition

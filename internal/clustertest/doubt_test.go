@@ -68,7 +68,7 @@ spec:
 	victim := c.Pod("web-0")
 	pids := c.find(func(argv []string) bool { return len(argv) == 2 && argv[0] == bin && argv[1] == "web" })
 	for _, pid := range pids {
-		if listens(pid, victim.Status.PodIP) {
+		if hasPodIP(pid, victim.Status.PodIP) {
 			if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 				t.Fatal(err)
 			}
@@ -80,8 +80,8 @@ spec:
 	<-done
 }
 
-// listens tells whether a process is the one of a pod with that address, by its environment.
-func listens(pid int, ip string) bool {
+// hasPodIP tells whether a process is the one of a pod with that address, by its environment.
+func hasPodIP(pid int, ip string) bool {
 	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	return err == nil && strings.Contains(string(environ), "POD_IP="+ip+"\x00")
 }

@@ -56,7 +56,7 @@ spec:
 func (c *Cluster) awaitOutput(command, want string) string {
 	c.t.Helper()
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		_, stdout, stderr := c.said("", strings.Fields(command)...)
+		_, stdout, stderr := c.runWithStatus("", strings.Fields(command)...)
 		if strings.Contains(stdout+stderr, want) {
 			return stdout + stderr
 		}

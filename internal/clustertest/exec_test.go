@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// command is "muster exec" in a pod.
-func (c *Cluster) command(ctx context.Context, pod string, flags []string, argv ...string) *exec.Cmd {
+// execCommand is "muster exec" in a pod.
+func (c *Cluster) execCommand(ctx context.Context, pod string, flags []string, argv ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.bin, append(append([]string{"exec", pod}, flags...), append([]string{"--"}, argv...)...)...)
 	cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+filepath.Join(c.dataDir("coordinator"), "client.yaml"))
 	return cmd
@@ -34,7 +34,7 @@ spec:
 	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("web"); return p.Ready() })
 
 	var out, errs bytes.Buffer
-	cmd := c.command(t.Context(), "web", nil, "sh", "-c", "echo out; echo err >&2; exit 7")
+	cmd := c.execCommand(t.Context(), "web", nil, "sh", "-c", "echo out; echo err >&2; exit 7")
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	var exit *exec.ExitError
 	if err := cmd.Run(); !errors.As(err, &exit) || exit.ExitCode() != 7 || out.String() != "out\n" {
@@ -45,7 +45,7 @@ spec:
 	}
 
 	text := bytes.Repeat([]byte("0123456789abcdef"), 500_000) // 8 MB
-	cmd = c.command(t.Context(), "pod/web", []string{"-c", "first", "-i"}, "cat")
+	cmd = c.execCommand(t.Context(), "pod/web", []string{"-c", "first", "-i"}, "cat")
 	cmd.Stdin = bytes.NewReader(text)
 	if back, err := cmd.Output(); err != nil || !bytes.Equal(back, text) {
 		t.Errorf("%d bytes came back of %d, %v", len(back), len(text), err)
@@ -54,7 +54,7 @@ spec:
 	// Whoever goes takes along what was started.
 	const mark = "4242.75"
 	ctx, cancel := context.WithCancel(t.Context())
-	cmd = c.command(ctx, "web", []string{"-c", "first"}, "sh", "-c", "setsid sleep "+mark+" & sleep "+mark)
+	cmd = c.execCommand(ctx, "web", []string{"-c", "first"}, "sh", "-c", "setsid sleep "+mark+" & sleep "+mark)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +75,7 @@ spec:
 		{[]string{"-c", "first"}, "no-such-program", 126, "executable file not found"},
 		{[]string{"-c", "none"}, "ls", 1, `no container "none"`},
 	} {
-		out, err := c.command(t.Context(), "web", x.flags, x.argv).CombinedOutput()
+		out, err := c.execCommand(t.Context(), "web", x.flags, x.argv).CombinedOutput()
 		if !errors.As(err, &exit) || exit.ExitCode() != x.code || !strings.Contains(string(out), x.says) {
 			t.Errorf("%s %v: %v, %q; want %d and %q", x.argv, x.flags, err, out, x.code, x.says)
 		}

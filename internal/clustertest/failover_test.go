@@ -37,25 +37,25 @@ func (c *Cluster) mustHaveOneWriter(w *Writers) []int64 {
 	return epochs
 }
 
-// badDay is what may happen to a node, and how it ends.
-type badDay struct {
+// fault is what may happen to a node, and how it ends.
+type fault struct {
 	begin, end func(c *Cluster, node string)
 }
 
 // deadMachine loses its power.
-var deadMachine = badDay{
+var deadMachine = fault{
 	func(c *Cluster, node string) { c.KillMachine(node) },
 	func(c *Cluster, node string) { c.StartAgent(node) },
 }
 
 // hungAgent stands still.
-var hungAgent = badDay{
+var hungAgent = fault{
 	func(c *Cluster, node string) { c.signal(syscall.SIGSTOP, c.Process(node).Pid()) },
 	func(c *Cluster, node string) { c.signal(syscall.SIGCONT, c.Process(node).Pid()) },
 }
 
 // stoppedSupervisors stand still, and so does their agent. The kernel kills them meanwhile.
-var stoppedSupervisors = badDay{
+var stoppedSupervisors = fault{
 	func(c *Cluster, node string) {
 		supervisors := c.Supervisors(node)
 		if len(supervisors) == 0 {
@@ -77,7 +77,7 @@ func (c *Cluster) signal(s syscall.Signal, pids ...int) {
 
 // mustMove has bad days come to wherever a single-instance pod is, and checks each time that it writes from elsewhere
 // within 40 s, and throughout that there never are two writers.
-func (c *Cluster) mustMove(d badDay) {
+func (c *Cluster) mustMove(d fault) {
 	c.t.Helper()
 	w := c.NewWriters("counter")
 	c.Apply(w.Manifest("single"))
@@ -152,7 +152,7 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 		c.Apply(w.manifest(x.name, fmt.Sprintf("cpu: %dm", x.cpu), x.script))
 		c.Eventually(20*time.Second, "the pod runs", func() bool { return c.Pod(x.name).Status.Phase == "Running" && len(c.mustHaveOneWriter(w)) == 1 })
 		pod := c.Pod(x.name)
-		c.crowd(pod.Spec.NodeName, cgroup.PodName(pod.Metadata.UID, c.mustHaveOneWriter(w)[0]), x.cpu, x.threads)
+		c.awaitThreads(pod.Spec.NodeName, cgroup.PodName(pod.Metadata.UID, c.mustHaveOneWriter(w)[0]), x.cpu, x.threads)
 
 		agent := c.Process(pod.Spec.NodeName)
 		c.signal(syscall.SIGKILL, agent.Pid())
@@ -165,8 +165,8 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 	}
 }
 
-// crowd lifts a pod's CPU limit until its container "writer" has that many threads: to start them takes minutes otherwise.
-func (c *Cluster) crowd(node, pod string, milliCPU, threads int64) {
+// awaitThreads lifts a pod's CPU limit until its container "writer" has that many threads: to start them takes minutes otherwise.
+func (c *Cluster) awaitThreads(node, pod string, milliCPU, threads int64) {
 	c.t.Helper()
 	groups, err := cgroup.New(cgroup.Config{DataDir: c.dataDir(node)})
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// echoes listens on the loopback of wherever it runs, and says what it has heard to its end.
-const echoes = `apiVersion: v1
+// echoPod listens on the loopback of wherever it runs, and says what it has heard to its end.
+const echoPod = `apiVersion: v1
 kind: Pod
 metadata: {name: echo}
 spec:
@@ -33,8 +33,8 @@ spec:
       exec: {command: [perl, -MIO::Socket::INET, -e, 'for ($ENV{IP}, "127.0.0.1") { exit 0 if IO::Socket::INET->new("$_:8080") } exit 1']}
 `
 
-// asks forwards ports, says something to one, and ends the forward; the other is one where nobody listens.
-const asks = `
+// forwardScript forwards ports, says something to one, and ends the forward; the other is one where nobody listens.
+const forwardScript = `
 "$MUSTER" port-forward pod/echo 18080:tcp 18081:81 --address 127.0.0.1 >out 2>err &
 forward=$!
 for i in $(seq 100); do [ $(grep -c Forwarding out) = 2 ] && break; sleep 0.1; done
@@ -53,7 +53,7 @@ func (c *Cluster) mustForward(t *testing.T, want string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "bash", "-c", asks)
+	cmd := exec.CommandContext(ctx, "bash", "-c", forwardScript)
 	cmd.Env = append(os.Environ(), "MUSTER="+c.bin, "MUSTER_CONFIG="+filepath.Join(c.dataDir("coordinator"), "client.yaml"))
 	cmd.Dir = t.TempDir()
 	var out bytes.Buffer
@@ -69,7 +69,7 @@ func (c *Cluster) mustForward(t *testing.T, want string) {
 func TestPortsOfAPodAreForwarded(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
-	c.Apply(echoes)
+	c.Apply(echoPod)
 	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("echo"); return p.Ready() })
 	c.mustForward(t, "port 81 of pod/echo: ")
 }
@@ -79,7 +79,7 @@ func TestOnHostsPortsOnAPodsLoopbackAreForwarded(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 1, OnHosts(t, 1))
-	c.Apply(echoes + `    args: ["127.0.0.1"]` + "\n")
+	c.Apply(echoPod + `    args: ["127.0.0.1"]` + "\n")
 	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("echo"); return p.Ready() })
 	c.mustForward(t, "nothing listens there")
 }
@@ -103,7 +103,7 @@ spec:
 	for _, what := range []string{"all", "pods", "deployment/site"} {
 		for _, format := range []string{"yaml", "json"} {
 			c.Eventually(10*time.Second, "what get prints of "+what+" is applied without a word", func() bool { // the status may be changing
-				code, out, problems := c.said(c.Muster("get", what, "-o", format), "apply", "-f", "-")
+				code, out, problems := c.runWithStatus(c.Muster("get", what, "-o", format), "apply", "-f", "-")
 				if code != 0 || strings.Contains(out, "configured") || strings.Contains(out, "created") {
 					t.Fatalf("exit %d, %s%s", code, out, problems)
 				}
@@ -112,10 +112,10 @@ spec:
 		}
 	}
 	before := c.Muster("get", "pods", "-o", "name")
-	if code, out, problems := c.said(before, "diff", "-f", "-"); code < 2 || out != "" || problems == "" {
+	if code, out, problems := c.runWithStatus(before, "diff", "-f", "-"); code < 2 || out != "" || problems == "" {
 		t.Errorf("diff of what is no manifest: %d %q %q", code, out, problems)
 	}
-	code, out, problems := c.said(strings.Replace(c.Muster("get", "deployment/site", "-o", "yaml"), "replicas: 2", "replicas: 3", 1), "diff", "-f", "-")
+	code, out, problems := c.runWithStatus(strings.Replace(c.Muster("get", "deployment/site", "-o", "yaml"), "replicas: 2", "replicas: 3", 1), "diff", "-f", "-")
 	if code != 1 || !strings.Contains(out, "-  replicas: 2\n+  replicas: 3\n") {
 		t.Errorf("diff: %d %q %q", code, out, problems)
 	}

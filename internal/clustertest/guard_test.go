@@ -82,18 +82,18 @@ func TestABackEndThatStopsRestartsNoMoreThanHalfOfAFrontEndWhoseLivenessAsksIt(t
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()
 	c.Eventually(30*time.Second, "a new coordinator holds restarts", func() bool {
-		said, err := c.Try("get", "events")
-		return atMostHalf() && err == nil && strings.Contains(said, "RestartsHeld") && strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
+		output, err := c.Try("get", "events")
+		return atMostHalf() && err == nil && strings.Contains(output, "RestartsHeld") && strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
 	})
 	c.Throughout(7*time.Second, "no more than half are ever restarted", atMostHalf)
 	if n := count("app=front-bad-liveness", ready); n != 0 {
 		t.Errorf("%d front ends are ready without a back end", n)
 	}
-	if said := c.Muster("get", "events"); !strings.Contains(said, "RestartsHeld") || !strings.Contains(said, "RestartHeld") {
-		t.Errorf("no event says that restarts are held:\n%s", said)
+	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsHeld") || !strings.Contains(output, "RestartHeld") {
+		t.Errorf("no event says that restarts are held:\n%s", output)
 	}
-	if said := c.Muster("describe", "deployment/front-bad-liveness"); !strings.Contains(said, "RestartsHeld") {
-		t.Errorf("no condition says that restarts are held:\n%s", said)
+	if output := c.Muster("describe", "deployment/front-bad-liveness"); !strings.Contains(output, "RestartsHeld") {
+		t.Errorf("no condition says that restarts are held:\n%s", output)
 	}
 
 	c.Muster("scale", "deployment/back", "--replicas=3")
@@ -104,8 +104,8 @@ func TestABackEndThatStopsRestartsNoMoreThanHalfOfAFrontEndWhoseLivenessAsksIt(t
 	if !atMostHalf() {
 		t.Errorf("%d of 4 front ends were restarted", len(ever))
 	}
-	if said := c.Muster("get", "events"); !strings.Contains(said, "RestartsReleased") {
-		t.Errorf("no event says that restarts are free again:\n%s", said)
+	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsReleased") {
+		t.Errorf("no event says that restarts are free again:\n%s", output)
 	}
 	// None is right, too: an allowance goes to the pod that asks first, and may be on its way when the third asks.
 	t.Logf("%d of 4 front ends were restarted", len(ever))

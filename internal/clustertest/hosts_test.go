@@ -9,7 +9,7 @@ import (
 )
 
 // bootedMachine loses its power and gets it back.
-var bootedMachine = badDay{
+var bootedMachine = fault{
 	deadMachine.begin,
 	func(c *Cluster, node string) {
 		c.net.Boot(node)
@@ -18,20 +18,20 @@ var bootedMachine = badDay{
 }
 
 // stoppedMachine stands still as a whole, its clock apart. The kernel kills its fenced pods meanwhile.
-var stoppedMachine = badDay{
+var stoppedMachine = fault{
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGSTOP, nil) },
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGCONT, nil) },
 }
 
-func cut(how func(c *Cluster, node string)) badDay {
-	return badDay{how, func(c *Cluster, node string) { c.net.Heal(node) }}
+func cut(how func(c *Cluster, node string)) fault {
+	return fault{how, func(c *Cluster, node string) { c.net.Heal(node) }}
 }
 
 // Each kind of bad day has a cluster of its own, at the same time as the others.
 func TestOnHostsASingleInstancePodMovesOffWhateverHappensAndNeverHasTwoWriters(t *testing.T) {
 	for _, tc := range []struct {
 		name string
-		badDay
+		fault
 	}{
 		{"the node is cut off", cut(func(c *Cluster, node string) { c.net.Cut(node) })},
 		{"the coordinator does not hear the node", cut(func(c *Cluster, node string) { c.net.CutOneWay(node, "coordinator") })},
@@ -44,7 +44,7 @@ func TestOnHostsASingleInstancePodMovesOffWhateverHappensAndNeverHasTwoWriters(t
 		t.Run(tc.name, func(t *testing.T) {
 			Binary(t)
 			t.Parallel()
-			Start(t, 3, OnHosts(t, 3)).mustMove(tc.badDay)
+			Start(t, 3, OnHosts(t, 3)).mustMove(tc.fault)
 		})
 	}
 }
@@ -152,8 +152,8 @@ func TestOnHostsAMachineWithCoordinatorAndAgentIsBackSoonAfterAnOrderlyReboot(t 
 		t.Run(name, func(t *testing.T) {
 			Binary(t)
 			t.Parallel()
-			c := Start(t, 1, OnHosts(t, 0), Beside("node-1"), WithLease(10*time.Second, 10*time.Second))
-			l := lives{c.NewWriters("single")}
+			c := Start(t, 1, OnHosts(t, 0), WithColocatedAgent("node-1"), WithLease(10*time.Second, 10*time.Second))
+			l := instanceLog{c.NewWriters("single")}
 			c.Apply(l.manifest("single"))
 			c.Eventually(30*time.Second, "the pod writes", func() bool { return l.count(t) == 1 })
 			stop := func(name string) {

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// left is what is there of the cluster's pods though no pod should be: processes, mounts, control groups, directories.
-func (c *Cluster) left(uids []string) (all []string) {
+// leftovers is what is there of the cluster's pods though no pod should be: processes, mounts, control groups, directories.
+func (c *Cluster) leftovers(uids []string) (all []string) {
 	c.t.Helper()
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, d := range dirs {
@@ -77,7 +77,7 @@ func (c *Cluster) mustLeaveNothing() {
 	c.Muster("delete", "pods", "--all", "--grace-period", "0")
 	var left []string
 	for range 100 {
-		if left = c.left(uids); len(left) == 0 {
+		if left = c.leftovers(uids); len(left) == 0 {
 			return
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -85,9 +85,9 @@ func (c *Cluster) mustLeaveNothing() {
 	c.t.Errorf("10 s after the last pod is gone there is left:\n%s", strings.Join(left, "\n"))
 }
 
-// locked is a pod that notes it in the file when another instance of it lives: an instance holds a lock as long as any of
+// lockingPod is a pod that notes it in the file when another instance of it lives: an instance holds a lock as long as any of
 // its processes lives, and takes it at once.
-func locked(name, dir string) string {
+func lockingPod(name, dir string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
 metadata:
@@ -123,7 +123,7 @@ func TestWhateverIsKilledNothingIsDoubledAndNothingIsLeft(t *testing.T) {
 	c := Start(t, 2)
 	dir := filepath.Dir(c.NewWriters("doubled").path)
 	for i := range pods {
-		c.Apply(locked("locked-"+strconv.Itoa(i), dir))
+		c.Apply(lockingPod("locked-"+strconv.Itoa(i), dir))
 	}
 	c.Eventually(30*time.Second, "the pods run", func() bool { return c.running("", pods) })
 	for _, argv := range c.inheritors() {
@@ -179,7 +179,7 @@ func (c *Cluster) allRunning() bool {
 
 func TestPodsThatComeAndGoLeaveNothing(t *testing.T) {
 	const pods = 200
-	Start(t, 2).comeAndGo(sleepers("many", pods), pods)
+	Start(t, 2).churn(sleepers("many", pods), pods)
 }
 
 func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
@@ -195,7 +195,7 @@ func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
 	}))
 	c := Start(t, 2, WithImages("--allow-privileged-pods=false", "--run-as="))
 	withImage := strings.NewReplacer(`command: [sleep, "1000000"]`, "image: "+image, `["true"]`, "[test, -e, /ready]")
-	c.comeAndGo(withImage.Replace(sleepers("many", pods)), pods)
+	c.churn(withImage.Replace(sleepers("many", pods)), pods)
 
 	// A leaked reference would keep the image in use.
 	c.Eventually(30*time.Second, "the image's layers are removed", func() bool {
@@ -205,8 +205,8 @@ func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
 	})
 }
 
-// comeAndGo creates and deletes a Deployment from sleepers, 10 times in "make soak", and checks that nothing is left of its pods.
-func (c *Cluster) comeAndGo(manifest string, pods int) {
+// churn creates and deletes a Deployment from sleepers, 10 times in "make soak", and checks that nothing is left of its pods.
+func (c *Cluster) churn(manifest string, pods int) {
 	c.t.Helper()
 	times := 1
 	if rounds(c.t) >= 20 {

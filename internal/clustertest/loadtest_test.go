@@ -31,8 +31,8 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 	return cmd, dir
 }
 
-// eachWay runs a test on loopback, and where that can be on hosts.
-func eachWay(t *testing.T, test func(t *testing.T, kind string)) {
+// forEachLossKind runs a test on loopback, and where that can be on hosts.
+func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	for _, kind := range []string{loadtest.LossKill, loadtest.LossCut} {
 		t.Run(kind, func(t *testing.T) {
 			if err := hosts.Possible(); err != nil && kind == loadtest.LossCut {
@@ -43,8 +43,8 @@ func eachWay(t *testing.T, test func(t *testing.T, kind string)) {
 	}
 }
 
-// leftOf are the processes that have dir in their command line, and the first ones of hosts.
-func leftOf(t *testing.T, dir string) (left []string) {
+// leftoverProcesses are the processes that have dir in their command line, and the first ones of hosts.
+func leftoverProcesses(t *testing.T, dir string) (left []string) {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
@@ -59,7 +59,7 @@ func leftOf(t *testing.T, dir string) (left []string) {
 }
 
 func TestAFailoverTestMeasuresMovesOffALostNodeAndLeavesNothing(t *testing.T) {
-	eachWay(t, measuresAndLeavesNothing)
+	forEachLossKind(t, measuresAndLeavesNothing)
 }
 
 func measuresAndLeavesNothing(t *testing.T, kind string) {
@@ -86,13 +86,13 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
-	if left := leftOf(t, dir); len(left) != 0 {
+	if left := leftoverProcesses(t, dir); len(left) != 0 {
 		t.Errorf("still run: %v", left)
 	}
 }
 
 func TestAFailoverTestThatIsKilledLeavesNothing(t *testing.T) {
-	eachWay(t, killedLeavesNothing)
+	forEachLossKind(t, killedLeavesNothing)
 }
 
 func killedLeavesNothing(t *testing.T, kind string) {
@@ -121,7 +121,7 @@ func killedLeavesNothing(t *testing.T, kind string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		left := leftOf(t, dir)
+		left := leftoverProcesses(t, dir)
 		if len(files) == 0 && len(left) == 0 {
 			return
 		}

@@ -19,7 +19,7 @@ func TestOnHostsAnOutageOfTheCoordinatorsNetworkMovesNoPod(t *testing.T) {
 		opts  []Option
 	}{
 		{"the coordinator has a machine of its own", 6, nil},
-		{"an agent runs on the coordinator's machine", 7, []Option{Beside("node-7")}},
+		{"an agent runs on the coordinator's machine", 7, []Option{WithColocatedAgent("node-7")}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			Binary(t)

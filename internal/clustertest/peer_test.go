@@ -21,13 +21,13 @@ const (
 	peerPort = "8080"
 	// peerHostPort is the port of each node that leads to its peer.
 	peerHostPort = 18080
-	// peerEvery is how often each of the others is asked, and how long an answer may take.
-	peerEvery = 200 * time.Millisecond
+	// peerInterval is how often each of the others is asked, and how long an answer may take.
+	peerInterval = 200 * time.Millisecond
 )
 
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == peerArg {
-		fmt.Fprintln(os.Stderr, bePeer(os.Args[2], os.Getenv("POD"), os.Getenv("IP")))
+		fmt.Fprintln(os.Stderr, runPeer(os.Args[2], os.Getenv("POD"), os.Getenv("IP")))
 		os.Exit(1)
 	}
 }
@@ -35,8 +35,8 @@ func init() {
 // answers has for every peer's address which address it has seen, or why there was no answer.
 type answers map[string]string
 
-// bePeer writes its address to DIR/NAME.address, asks all that are there, and writes what they say to DIR/NAME.answers.
-func bePeer(dir, name, addr string) error {
+// runPeer writes its address to DIR/NAME.address, asks all that are there, and writes what they say to DIR/NAME.answers.
+func runPeer(dir, name, addr string) error {
 	l, err := net.Listen("tcp4", ":"+peerPort)
 	if err != nil {
 		return err
@@ -65,10 +65,10 @@ func bePeer(dir, name, addr string) error {
 		var all sync.WaitGroup
 		for _, peer := range peers {
 			all.Go(func() {
-				said := ask(peer)
+				output := queryPeer(peer)
 				mu.Lock()
 				defer mu.Unlock()
-				got[peer] = said
+				got[peer] = output
 			})
 		}
 		all.Wait()
@@ -79,7 +79,7 @@ func bePeer(dir, name, addr string) error {
 		if err != nil {
 			return err
 		}
-		time.Sleep(peerEvery)
+		time.Sleep(peerInterval)
 	}
 }
 
@@ -99,13 +99,13 @@ func addresses(dir string) ([]string, error) {
 	return all, nil
 }
 
-func ask(peer string) string {
-	c, err := net.DialTimeout("tcp4", net.JoinHostPort(peer, peerPort), peerEvery)
+func queryPeer(peer string) string {
+	c, err := net.DialTimeout("tcp4", net.JoinHostPort(peer, peerPort), peerInterval)
 	if err != nil {
 		return err.Error()
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(peerEvery)) // the connection is a socket
+	_ = c.SetDeadline(time.Now().Add(peerInterval)) // the connection is a socket
 	b, err := io.ReadAll(c)
 	if err != nil {
 		return err.Error()
@@ -191,7 +191,7 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	if err != nil {
 		return nil, err
 	}
-	if fi.ModTime().Before(since.Add(2 * peerEvery)) {
+	if fi.ModTime().Before(since.Add(2 * peerInterval)) {
 		return nil, errors.New("it has not asked since")
 	}
 	b, err := os.ReadFile(path)
@@ -202,8 +202,8 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// trouble says who, having asked after since, does not reach whom at their own addresses; empty when all do.
-func (p *peers) trouble(since time.Time) string {
+// failures says who, having asked after since, does not reach whom at their own addresses; empty when all do.
+func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {
 		got, err := p.answers(name, since)
@@ -225,7 +225,7 @@ func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Helper()
 	since, trouble := time.Now(), ""
 	deadline := since.Add(within)
-	for trouble = p.trouble(since); trouble != ""; trouble = p.trouble(since) {
+	for trouble = p.failures(since); trouble != ""; trouble = p.failures(since) {
 		if time.Now().After(deadline) {
 			p.c.dump()
 			p.c.t.Fatalf("%s, not all reach each other within %v:\n%s", when, within, trouble)
@@ -241,7 +241,7 @@ func (p *peers) mustPublish() {
 	for i, to := range []string{"node-1", "node-2", "node-3"} {
 		from := []string{"node-2", "node-3", "node-1"}[i]
 		at := net.JoinHostPort(p.c.net.Address(to), strconv.Itoa(peerHostPort))
-		var said string
+		var output string
 		p.c.Eventually(10*time.Second, from+" is not answered at "+at, func() bool {
 			err := p.c.net.Do(from, func() error {
 				conn, err := net.DialTimeout("tcp4", at, time.Second)
@@ -253,19 +253,19 @@ func (p *peers) mustPublish() {
 					return err
 				}
 				b, err := io.ReadAll(io.LimitReader(conn, 64))
-				said = string(b)
+				output = string(b)
 				return err
 			})
-			return err == nil && said != ""
+			return err == nil && output != ""
 		})
-		if want := p.c.net.Address(from); said != want {
-			p.c.t.Errorf("at %s the peer saw %s, want %s", at, said, want)
+		if want := p.c.net.Address(from); output != want {
+			p.c.t.Errorf("at %s the peer saw %s, want %s", at, output, want)
 		}
 	}
 }
 
-// routeTime is how long routes may take to be right again.
-const routeTime = 5 * time.Second
+// routeTimeout is how long routes may take to be right again.
+const routeTimeout = 5 * time.Second
 
 func TestOnHostsPodsReachEachOtherAtTheirOwnAddressesWheneverTheirHostsDo(t *testing.T) {
 	Binary(t)
@@ -283,10 +283,10 @@ func TestOnHostsPodsReachEachOtherAtTheirOwnAddressesWheneverTheirHostsDo(t *tes
 	} {
 		tc.begin()
 		begun := time.Now()
-		c.Eventually(routeTime, "nobody reaches the node that is "+tc.what, func() bool {
-			return strings.Count(p.trouble(begun), "asks peer-2") == 2
+		c.Eventually(routeTimeout, "nobody reaches the node that is "+tc.what, func() bool {
+			return strings.Count(p.failures(begun), "asks peer-2") == 2
 		})
 		tc.end()
-		p.mustReach(routeTime, tc.after)
+		p.mustReach(routeTimeout, tc.after)
 	}
 }

@@ -182,7 +182,7 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 	time.Sleep(4 * time.Second)
 
 	var took []time.Duration
-	begin, before := time.Now(), cpu(t, agents)
+	begin, before := time.Now(), cpuTime(t, agents)
 	for i := range changes {
 		old, start := checksums[0](), time.Now()
 		c.Apply(endpoints(i*services/changes, 1)) // the new address sorts first, so all four elements change
@@ -194,9 +194,9 @@ func TestOnHostsOneOf20000EndpointsChangesOnAllNodes(t *testing.T) {
 		took = append(took, time.Since(start))
 		time.Sleep(50 * time.Millisecond)
 	}
-	after := cpu(t, agents)
+	after := cpuTime(t, agents)
 	time.Sleep(time.Since(begin))
-	busy, idle := (after-before)/nodes/changes, (cpu(t, agents)-after)/nodes/changes
+	busy, idle := (after-before)/nodes/changes, (cpuTime(t, agents)-after)/nodes/changes
 	slices.Sort(took)
 	t.Logf("from the start of apply to all nodes: median %v, 95%% %v, longest %v", took[changes/2], took[changes*95/100], took[changes-1])
 	t.Logf("an agent's CPU for a change: %v, after subtracting %v of an equally long idle time", busy-idle, idle)

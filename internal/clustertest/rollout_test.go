@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// fewest watches the pods of a selector until stop, and returns the least number of them that was ready and staying, and what
+// watchMinReady watches the pods of a selector until stop, and returns the least number of them that was ready and staying, and what
 // was seen then.
-func (c *Cluster) fewest(selector string, stop <-chan struct{}) (least int, seen string) {
+func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least int, seen string) {
 	least = 1 << 30
 	for {
 		n := 0
@@ -32,12 +32,12 @@ func (c *Cluster) fewest(selector string, stop <-chan struct{}) (least int, seen
 	}
 }
 
-// during runs what while it watches the pods of a selector, and returns the least number that was ready, and what
+// minReadyDuring runs what while it watches the pods of a selector, and returns the least number that was ready, and what
 // was seen then.
-func (c *Cluster) during(selector string, what func()) (least int, seen string) {
+func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
-	watching.Go(func() { least, seen = c.fewest(selector, stop) })
+	watching.Go(func() { least, seen = c.watchMinReady(selector, stop) })
 	what()
 	close(stop)
 	watching.Wait()
@@ -62,7 +62,7 @@ spec:
 `)
 	c.Eventually(30*time.Second, "7 pods are ready", func() bool { return c.running("", 7) })
 	bare := c.Pod("bare")
-	least, seen := c.during("app=web", func() {
+	least, seen := c.minReadyDuring("app=web", func() {
 		var drains sync.WaitGroup
 		for _, node := range []string{"node-1", "node-2"} {
 			drains.Go(func() {
@@ -100,7 +100,7 @@ func TestARolloutKeepsItsPodsAvailableAndCanBeUndone(t *testing.T) {
 	}
 	c.Apply(manifest(`command: [sleep, "1000000"]`))
 	c.Muster("rollout", "status", "deployment/web", "--timeout", "60s")
-	least, seen := c.during("app=web", func() {
+	least, seen := c.minReadyDuring("app=web", func() {
 		c.Apply(manifest(`command: [sleep, "2000000"]`))
 		c.Muster("rollout", "status", "deployment/web", "--timeout", "60s")
 		c.Apply(manifest(`command: ["false"]`))

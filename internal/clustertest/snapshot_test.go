@@ -105,8 +105,8 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 	}
 	// Longer than the lease: it is acknowledged again.
 	c.Throughout(20*time.Second, "what was in the snapshot and is held runs on", unharmed)
-	written := writtenNow(t, kept)
-	c.Eventually(10*time.Second, "the fenced pod writes on", func() bool { return writtenNow(t, kept) > written })
+	written := bytesWritten(t, kept)
+	c.Eventually(10*time.Second, "the fenced pod writes on", func() bool { return bytesWritten(t, kept) > written })
 
 	if rounds(t) < 20 {
 		return // the rest takes more than two minutes
@@ -131,7 +131,7 @@ func (c *Cluster) epochs(w *Writers) []int64 {
 	return epochs
 }
 
-func writtenNow(t *testing.T, w *Writers) int64 {
+func bytesWritten(t *testing.T, w *Writers) int64 {
 	t.Helper()
 	info, err := os.Stat(w.path)
 	if err != nil {

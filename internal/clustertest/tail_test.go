@@ -48,7 +48,7 @@ spec:
 	ended := make(chan error, 1)
 	go func() { ended <- tail.Wait() }()
 	c.Eventually(10*time.Second, "attempts come", func() bool { fi, err := out.Stat(); return err == nil && fi.Size() > 0 })
-	told := func() (instances, failures int) {
+	readTail := func() (instances, failures int) {
 		text, err := os.ReadFile(out.Name())
 		if err != nil {
 			t.Fatal(err)
@@ -71,7 +71,7 @@ spec:
 	}
 	c.Muster("exec", "web", "--", "touch", "/d/sick")
 	c.Eventually(20*time.Second, "it was restarted, and its preStop hook has healed it", func() bool { p := c.Pod("web"); return p.Restarts() == 1 && p.Ready() })
-	c.Eventually(10*time.Second, "the new instance is asked, too", func() bool { instances, _ := told(); return instances == 2 })
+	c.Eventually(10*time.Second, "the new instance is asked, too", func() bool { instances, _ := readTail(); return instances == 2 })
 	if !strings.Contains(c.Muster("get", "events"), "FailedPreStopHook") {
 		t.Error("a hook that failed is not told: rm does not remove a directory")
 	}
@@ -84,10 +84,10 @@ spec:
 	case <-time.After(30 * time.Second):
 		t.Fatal("the tail does not end")
 	}
-	if said := errs.String(); !strings.HasPrefix(said, "pod default/web has moved from node node-") || strings.Count(said, "\n") != 1 {
-		t.Errorf("it said %q", said)
+	if output := errs.String(); !strings.HasPrefix(output, "pod default/web has moved from node node-") || strings.Count(output, "\n") != 1 {
+		t.Errorf("it said %q", output)
 	}
-	if instances, failures := told(); instances != 2 || failures < 1 {
+	if instances, failures := readTail(); instances != 2 || failures < 1 {
 		t.Errorf("attempts of %d instances, %d failures; want 2, and 1 or, on a busy machine, more", instances, failures)
 	}
 }

@@ -31,7 +31,7 @@ func TestATaintRefusesAPodWithItsReasonUnlessThePodToleratesIt(t *testing.T) {
 		out, err := c.Try("describe", "pod", "plain")
 		return err == nil && strings.Contains(out, "FailedScheduling") && strings.Contains(out, why)
 	})
-	if _, _, stderr := c.said(strings.ReplaceAll(trainer, "NAME", "dry"), "apply", "--dry-run=server", "-f", "-"); !strings.Contains(stderr, why) {
+	if _, _, stderr := c.runWithStatus(strings.ReplaceAll(trainer, "NAME", "dry"), "apply", "--dry-run=server", "-f", "-"); !strings.Contains(stderr, why) {
 		t.Errorf("a dry run says %q", stderr)
 	}
 	c.Muster("taint", "nodes", "node-2", "gpu-")

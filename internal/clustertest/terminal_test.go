@@ -88,9 +88,9 @@ func (u *terminal) screen() string {
 	return u.shown.String()
 }
 
-// hears tells whether the program catches a signal. One that a shell has started in the background begins with SIGINT ignored: what
+// catches tells whether the program catches a signal. One that a shell has started in the background begins with SIGINT ignored: what
 // is sent before it asks for it is lost.
-func (u *terminal) hears(s syscall.Signal) bool {
+func (u *terminal) catches(s syscall.Signal) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", u.cmd.Process.Pid))
 	if err != nil {
 		return false
@@ -118,8 +118,8 @@ func (u *terminal) end(limit time.Duration) error {
 	return err
 }
 
-// leaves are the ways to end what runs in a terminal.
-var leaves = map[string]func(c *Cluster, u *terminal) error{
+// interruptions are the ways to end what runs in a terminal.
+var interruptions = map[string]func(c *Cluster, u *terminal) error{
 	"Ctrl-C":                  func(_ *Cluster, u *terminal) error { _, err := u.keys.WriteString("\x03"); return err },
 	"SIGTERM":                 func(_ *Cluster, u *terminal) error { return u.cmd.Process.Signal(syscall.SIGTERM) },
 	"the coordinator's death": func(c *Cluster, _ *terminal) error { return c.Process("coordinator").Signal(syscall.SIGKILL) },
@@ -161,12 +161,12 @@ spec:
 		u := c.inTerminal(t, strings.Fields(x.args)...)
 		was := u.modes()
 		c.Eventually(20*time.Second, x.args+" is at work", func() bool {
-			return u.hears(syscall.SIGINT) && strings.Contains(u.screen(), x.shows) && (!x.raw || u.modes() != was)
+			return u.catches(syscall.SIGINT) && strings.Contains(u.screen(), x.shows) && (!x.raw || u.modes() != was)
 		})
 		if x.shows == "" && !x.raw { // it says nothing, and is soon there
 			time.Sleep(300 * time.Millisecond)
 		}
-		if err := leaves[x.by](c, u); err != nil {
+		if err := interruptions[x.by](c, u); err != nil {
 			t.Fatal(err)
 		}
 		began := time.Now()

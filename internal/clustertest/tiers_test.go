@@ -41,10 +41,10 @@ func sample(t *testing.T) string {
 	return path
 }
 
-// names asks a node's agent for a name's addresses.
-func (c *Cluster) names(pod, name string) []string {
+// resolve asks a node's agent for a name's addresses.
+func (c *Cluster) resolve(pod, name string) []string {
 	c.t.Helper()
-	at, err := c.command(c.t.Context(), pod, nil, "printenv", "MUSTER_DNS").Output()
+	at, err := c.execCommand(c.t.Context(), pod, nil, "printenv", "MUSTER_DNS").Output()
 	if err != nil {
 		c.t.Fatalf("where names are answered: %v", err)
 	}
@@ -86,11 +86,11 @@ func TestTheFrontEndAnswersWhilePodsOfTheBackEndGo(t *testing.T) {
 		for ctx.Err() == nil {
 			resp, err := client.Get(url)
 			if err == nil {
-				var said []byte
-				said, err = io.ReadAll(resp.Body)
+				var output []byte
+				output, err = io.ReadAll(resp.Body)
 				resp.Body.Close()
-				if err == nil && (resp.StatusCode != http.StatusOK || !strings.Contains(string(said), "hello from back-")) {
-					t.Errorf("the front end answers %s: %s", resp.Status, said)
+				if err == nil && (resp.StatusCode != http.StatusOK || !strings.Contains(string(output), "hello from back-")) {
+					t.Errorf("the front end answers %s: %s", resp.Status, output)
 					failed.Add(1)
 				}
 			}
@@ -109,7 +109,7 @@ func TestTheFrontEndAnswersWhilePodsOfTheBackEndGo(t *testing.T) {
 
 	gone := func(how, ip string, since time.Time) {
 		t.Helper()
-		for slices.Contains(c.names(front.Metadata.Name, "back.default.svc.cluster.local."), ip) {
+		for slices.Contains(c.resolve(front.Metadata.Name, "back.default.svc.cluster.local."), ip) {
 			if time.Since(since) > 10*time.Second {
 				t.Fatalf("%s: its address %s is still named", how, ip)
 			}

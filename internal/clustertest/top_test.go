@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// used is what "top" says of one pod or node; what is not known is nil.
-type used struct {
+// usage is what "top" says of one pod or node; what is not known is nil.
+type usage struct {
 	Name string `json:"name"`
 	Pod  struct {
 		Name string `json:"name"`
@@ -16,14 +16,14 @@ type used struct {
 	MemoryBytes *int64   `json:"memory_bytes"`
 }
 
-func (u *used) known() bool   { return u.CPUCores != nil && u.MemoryBytes != nil }
-func (u *used) unknown() bool { return u.CPUCores == nil && u.MemoryBytes == nil }
+func (u *usage) known() bool   { return u.CPUCores != nil && u.MemoryBytes != nil }
+func (u *usage) unknown() bool { return u.CPUCores == nil && u.MemoryBytes == nil }
 
 // top is what "top pods" or "top nodes" says of one of them.
-func (c *Cluster) top(what, name string) used {
-	var list struct{ Items []used }
+func (c *Cluster) top(what, name string) usage {
+	var list struct{ Items []usage }
 	if err := c.JSON(&list, "top", what, name); err != nil || len(list.Items) != 1 {
-		return used{}
+		return usage{}
 	}
 	return list.Items[0]
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// whyStory is what "muster why -o json" says, as far as these tests look.
-type whyStory struct {
+// diagnosis is what "muster why -o json" says, as far as these tests look.
+type diagnosis struct {
 	Kind, Summary string
 	FromAgent     bool `json:"from_agent"`
 	Notes         []string
@@ -18,7 +18,7 @@ type whyStory struct {
 	}
 }
 
-func (s *whyStory) has(kind, text string) bool {
+func (s *diagnosis) has(kind, text string) bool {
 	for _, step := range s.Steps {
 		if step.Kind == kind && strings.Contains(step.Text, text) {
 			return true
@@ -60,7 +60,7 @@ spec:
     command: [sleep, "1000"]
     readinessProbe: {exec: {command: [sh, -c, 'echo not yet; exit 1']}}
 `)
-	why := func(pod string) (s whyStory) {
+	why := func(pod string) (s diagnosis) {
 		t.Helper()
 		if err := c.JSON(&s, "why", pod, "-o", "json"); err != nil {
 			t.Fatal(err)
