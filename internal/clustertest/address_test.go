@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// greeterPod says "ok" to everybody who connects to port 8080, wherever its node is.
+// greeterPod writes "ok" to each connection on port 8080. Its parameters are the name, the node and hostNetwork.
 const greeterPod = `apiVersion: v1
 kind: Pod
 metadata: {name: %s}
@@ -21,14 +21,15 @@ spec:
   terminationGracePeriodSeconds: 1
   containers:
   - name: main
-    command: [perl, -MIO::Socket::INET, -e, '$l = IO::Socket::INET->new(LocalPort => 8080, Listen => 256, ReuseAddr => 1) or die $!; while (1) { $c = $l->accept or next; print $c "ok"; close $c }']
+    command: [perl, -MIO::Socket::INET, -e, '$l = IO::Socket::INET->new(LocalPort => 8080, Listen => 256, ReuseAddr => 1) or die $!;
+      while (1) { $c = $l->accept or next; print $c "ok"; close $c }']
 `
 
-// traffic are connections to a pod's address from a node, a hundred a second.
+// traffic opens 100 connections per second from a node to a pod and counts the failures.
 type traffic struct {
 	mu        sync.Mutex
 	all, lost int
-	// last is when the newest one began that failed.
+	// last is the start time of the latest failed connection.
 	last time.Time
 }
 
@@ -71,18 +72,19 @@ func readGreeting(address string) error {
 	return err
 }
 
-// downtime returns for how long after start visits have failed, once none has failed for a while.
+// downtime returns the time from start to the last failure, and reports whether failures have stopped.
 func (v *traffic) downtime(start time.Time) (time.Duration, bool) {
 	const calm = 2 * time.Second
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.last.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.last) > calm+time.Second // a visit takes up to one
+	return v.last.Sub(start), time.Since(start) > calm+time.Second && time.Since(v.last) > calm+time.Second // 1 s is the dial timeout
 }
 
-func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
+func TestPodsAreReachableSoonAfterAddressChange(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	// Nobody is told an address: the coordinator has no default route, and the agents know two places where it may be.
+	// All servers must detect their own addresses. The coordinator has no default route, and the agents know its current and
+	// future address.
 	c := Start(t, 0, OnHosts(t, 3), WithLease(10*time.Second, 10*time.Second),
 		WithCoordinator("--listen=:7700", "--http-listen=:0", "--gossip-listen=:0"))
 	for i := range 3 {
@@ -104,7 +106,7 @@ func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
 	type change struct{ host, to string }
 	for _, changes := range [][]change{
 		{{"node-1", "10.80.0.33"}},
-		{{"node-2", "10.80.0.44"}, {"node-1", "10.80.0.3"}}, // which node-2 had
+		{{"node-2", "10.80.0.44"}, {"node-1", "10.80.0.3"}}, // node-1 takes node-2's old address
 		{{"coordinator", "10.80.0.55"}},
 	} {
 		start := time.Now()
@@ -120,7 +122,9 @@ func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
 		for _, to := range changes {
 			c.Eventually(20*time.Second, to.host+" is at "+to.to+" everywhere", func() bool { return c.isAt(to.host, to.to) })
 		}
-		c.Eventually(10*time.Second, "a pod in the node's network has its address", func() bool { return c.Pod("hosted").Status.PodIP == c.net.Address("node-1") })
+		c.Eventually(10*time.Second, "the hostNetwork pod has the node's address", func() bool {
+			return c.Pod("hosted").Status.PodIP == c.net.Address("node-1")
+		})
 	}
 	cancel()
 	visiting.Wait()
@@ -130,7 +134,7 @@ func TestPodsAreReachedAgainSoonAfterAnAddressHasChanged(t *testing.T) {
 	}
 }
 
-// isAt reports whether a server is known at an address and nowhere else: to others, to the gossip, and in its directory.
+// isAt reports whether a server's addresses.json, node status and gossip entry all use the given IP address.
 func (c *Cluster) isAt(name, address string) bool {
 	at := []string{c.Address(name, "gossip"), c.Address(name, "http")}
 	if name != "coordinator" {
@@ -153,7 +157,7 @@ func (c *Cluster) isAt(name, address string) bool {
 	}
 	known := false
 	for _, m := range members.Items {
-		if m.State == "alive" && (m.Name == name || m.Name == name+"-"+name) { // a coordinator's has its host's name at the end
+		if m.State == "alive" && (m.Name == name || m.Name == name+"-"+name) { // coordinators are named coordinator-HOST
 			known, at = true, append(at, m.Address)
 		}
 	}

@@ -1,9 +1,8 @@
-// Package clustertest runs whole clusters of real processes, on loopback or each on a host of its own: one coordinator and
-// some agents, each with a data directory of its own below the test's, driven through the command line as people drive
-// it. Its tests are the promises of docs/failover.md and of the README, kept by the real thing.
+// Package clustertest contains the end-to-end tests, which check the guarantees in the README and docs/failover.md. [Start] runs
+// a coordinator and agents as real processes, and tests drive them through the CLI. The servers use loopback or, with [OnHosts],
+// simulated hosts in separate namespaces. [Writers] detects a fenced pod that runs twice.
 //
-// The program under test is named by MUSTER_BIN (make builds it); without it the tests are skipped, and fail where
-// CI is set.
+// MUSTER_BIN is the path of the binary under test, and make sets it. Without it, the tests are skipped, or fail if CI is set.
 package clustertest
 
 import (
@@ -26,9 +25,9 @@ import (
 	"github.com/musterhq/muster/internal/hosts/hoststest"
 )
 
-// Cluster is one coordinator and its agents, laid out below Dir as "muster dev" lays them out.
+// Cluster is a running coordinator and its agents. It uses the same directory layout as "muster dev".
 type Cluster struct {
-	// Dir has coordinator, node-1, node-2, ….
+	// Dir contains each server's log and data directory.
 	Dir string
 	// LeaseTTL and AgentGrace are given to the coordinator.
 	LeaseTTL, AgentGrace time.Duration
@@ -37,14 +36,14 @@ type Cluster struct {
 	bin   string
 	procs map[string]*Process
 	join  string
-	// env is what servers have in their environment beside the test's own.
+	// env lists additional environment variables for the servers.
 	env []string
-	// net has a host for every server, of its name; nil on loopback. The agent named beside runs on the coordinator's host.
+	// net has one simulated host per server, or is nil on loopback. colocated names an agent that shares the coordinator's host.
 	net       *hoststest.Net
 	colocated string
-	// coordinatorFlags are besides the usual ones.
+	// coordinatorFlags are appended to the coordinator's default flags.
 	coordinatorFlags []string
-	// agentFlags follow the usual ones, and so override them.
+	// agentFlags are appended to each agent's default flags and override them.
 	agentFlags []string
 }
 
@@ -56,21 +55,21 @@ type Process struct {
 	done chan struct{}
 }
 
-// Pid is the server's process id.
+// Pid returns the server's process ID.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Signal sends s to the server alone.
+// Signal sends s to the server, but not to its children.
 func (p *Process) Signal(s syscall.Signal) error { return p.cmd.Process.Signal(s) }
 
 // Option changes a cluster before it starts.
 type Option func(*Cluster)
 
-// WithLease sets the lease and the agent grace.
+// WithLease sets the coordinator's --lease-ttl and --agent-grace.
 func WithLease(ttl, grace time.Duration) Option {
 	return func(c *Cluster) { c.LeaseTTL, c.AgentGrace = ttl, grace }
 }
 
-// WithCoordinator gives coordinators more flags.
+// WithCoordinator passes additional flags to coordinators.
 func WithCoordinator(flags ...string) Option {
 	return func(c *Cluster) { c.coordinatorFlags = flags }
 }
@@ -80,12 +79,12 @@ func WithImages(flags ...string) Option {
 	return func(c *Cluster) { c.agentFlags = append([]string{"--images", "run"}, flags...) }
 }
 
-// WithEnv gives every server variables, as os.Environ has them.
+// WithEnv adds KEY=VALUE pairs to every server's environment.
 func WithEnv(env ...string) Option {
 	return func(c *Cluster) { c.env = env }
 }
 
-// OnHosts runs every server on a host of its own. It skips the test where that cannot be.
+// OnHosts runs the coordinator and n agents on separate simulated hosts. It skips the test if the machine does not support them.
 func OnHosts(t testing.TB, n int) Option {
 	t.Helper()
 	names := []string{"coordinator"}
@@ -96,7 +95,7 @@ func OnHosts(t testing.TB, n int) Option {
 	return func(c *Cluster) { c.net = net }
 }
 
-// WithColocatedAgent runs an agent on the coordinator's host.
+// WithColocatedAgent runs the named node's agent on the coordinator's host.
 func WithColocatedAgent(node string) Option {
 	return func(c *Cluster) { c.colocated = node }
 }
@@ -108,7 +107,7 @@ func Binary(t testing.TB) string {
 	t.Helper()
 	bin := os.Getenv("MUSTER_BIN")
 	if testing.Short() {
-		t.Skip("real processes: not with -short")
+		t.Skip("cluster tests do not run with -short")
 	}
 	if bin == "" {
 		if os.Getenv("CI") != "" {
@@ -119,7 +118,7 @@ func Binary(t testing.TB) string {
 	return bin
 }
 
-// Start runs a coordinator and n agents named node-1 … and returns once all nodes are Ready. Everything is gone when
+// Start runs a coordinator and n agents named node-1 to node-n, and waits until all nodes are Ready. The cluster is removed when
 // the test ends.
 func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	t.Helper()
@@ -131,13 +130,13 @@ func Start(t testing.TB, n int, opts ...Option) *Cluster {
 	for _, o := range opts {
 		o(c)
 	}
-	// Not t.TempDir: its long names do not fit into the address of a unix socket when a test's name is long.
+	// t.TempDir includes the test's name, which can exceed the length limit of Unix socket paths.
 	dir, err := os.MkdirTemp("", "muster-")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Dir = dir
-	// A directory of "muster dev" is one that its cleanup takes away.
+	// Mark the directory as a dev cluster so that "muster dev cleanup" accepts it.
 	mark, err := datadir.Lock(dir, datadir.Dev, "")
 	if err == nil {
 		err = mark.Close()
@@ -160,12 +159,12 @@ func (c *Cluster) StartCoordinator() *Process {
 	anyPort := c.host("coordinator") + ":0"
 	listen := anyPort
 	if c.join != "" {
-		listen = c.join // back on the address that the agents know
+		listen = c.join // restart on the address that the agents know
 	}
 	p := c.startCoordinator("coordinator", listen)
 	c.Eventually(20*time.Second, "the coordinator answers", func() bool {
 		if p.exited() {
-			c.t.Fatalf("the coordinator has ended:\n%s", tail(p.Log))
+			c.t.Fatalf("the coordinator exited:\n%s", tail(p.Log))
 		}
 		addr := c.Address("coordinator", "listen")
 		if addr == "" {
@@ -178,7 +177,7 @@ func (c *Cluster) StartCoordinator() *Process {
 	return p
 }
 
-// startCoordinator starts one and does not wait.
+// startCoordinator starts a coordinator without waiting for it to serve.
 func (c *Cluster) startCoordinator(name, listen string) *Process {
 	c.t.Helper()
 	anyPort := c.host("coordinator") + ":0"
@@ -187,7 +186,7 @@ func (c *Cluster) startCoordinator(name, listen string) *Process {
 		"--lease-ttl", c.LeaseTTL.String(), "--agent-grace", c.AgentGrace.String()}, c.coordinatorFlags...)...)
 }
 
-// StartAgent starts an agent, with a new token when its directory has no identity yet. It does not wait.
+// StartAgent starts an agent without waiting for it to join. It creates a join token if the data directory does not exist yet.
 func (c *Cluster) StartAgent(name string, more ...string) *Process {
 	c.t.Helper()
 	anyPort := c.host(name) + ":0"
@@ -226,17 +225,17 @@ func (c *Cluster) start(name string, args ...string) *Process {
 	}
 	p := &Process{Name: name, Log: log, cmd: cmd, done: make(chan struct{})}
 	go func() {
-		_ = cmd.Wait() // how it ended is in its log
+		_ = cmd.Wait() // the server logs its own errors
 		close(p.done)
 	}()
 	c.procs[name] = p
 	return p
 }
 
-// inherited is a file that all servers have open from their start on. Nothing that they start may have it.
+// inherited returns the path of a file that every server inherits as an open descriptor. Tests check that it does not leak to children.
 func (c *Cluster) inherited() string { return filepath.Join(c.Dir, "inherited") }
 
-// launch starts a command where the server of that name is.
+// launch starts cmd on the named server's host.
 func (c *Cluster) launch(name string, cmd *exec.Cmd) error {
 	if c.net != nil {
 		return c.net.Start(c.hostName(name), cmd)
@@ -244,7 +243,7 @@ func (c *Cluster) launch(name string, cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// client runs a command of a client to its end.
+// client runs cmd on the coordinator's host and waits for it to exit.
 func (c *Cluster) client(cmd *exec.Cmd) error {
 	if err := c.launch("coordinator", cmd); err != nil {
 		return err
@@ -252,7 +251,7 @@ func (c *Cluster) client(cmd *exec.Cmd) error {
 	return cmd.Wait()
 }
 
-// host is the address of the server of that name.
+// host returns the named server's IP address.
 func (c *Cluster) host(name string) string {
 	if c.net != nil {
 		return c.net.Address(c.hostName(name))
@@ -276,20 +275,20 @@ func (p *Process) exited() bool {
 	}
 }
 
-// Wait waits until the server has ended.
+// Wait waits for the server to exit, and fails the test on timeout.
 func (p *Process) Wait(t testing.TB, timeout time.Duration) {
 	t.Helper()
 	select {
 	case <-p.done:
 	case <-time.After(timeout):
-		t.Fatalf("%s has not ended within %v:\n%s", p.Name, timeout, tail(p.Log))
+		t.Fatalf("%s did not exit within %v:\n%s", p.Name, timeout, tail(p.Log))
 	}
 }
 
-// Process returns a server that was started.
+// Process returns the named server, or nil if it was never started.
 func (c *Cluster) Process(name string) *Process { return c.procs[name] }
 
-// Address is one of the addresses that a server has written down, empty before.
+// Address returns an entry of the server's addresses.json, such as "listen" or "http". It returns "" if the entry does not exist yet.
 func (c *Cluster) Address(name, which string) string {
 	b, err := os.ReadFile(filepath.Join(c.dataDir(name), "addresses.json"))
 	if err != nil {
@@ -314,7 +313,7 @@ func (c *Cluster) Muster(args ...string) string {
 	return out
 }
 
-// Try runs a client command with a bound of 60 s.
+// Try runs a client command with a timeout of 60 s and returns its stdout. An error includes its stderr.
 func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...) }
 
 func (c *Cluster) run(stdin string, args ...string) (string, error) {
@@ -341,7 +340,7 @@ func (c *Cluster) Apply(manifest string) string {
 	return out
 }
 
-// JSON runs a client command with -o json and decodes its answer.
+// JSON runs a client command with -o json and decodes its output.
 func (c *Cluster) JSON(into any, args ...string) error {
 	out, err := c.Try(append(args, "-o", "json")...)
 	if err != nil {
@@ -350,7 +349,7 @@ func (c *Cluster) JSON(into any, args ...string) error {
 	return json.Unmarshal([]byte(out), into)
 }
 
-// Pod is what the tests look at in a pod.
+// Pod contains the pod fields that the tests use.
 type Pod struct {
 	Metadata struct {
 		Name, UID         string
@@ -379,7 +378,7 @@ type Pod struct {
 // Condition is one condition of a pod or node.
 type Condition struct{ Type, Status, Reason, Message string }
 
-// Ready tells whether the condition Ready is True.
+// Ready reports whether the Ready condition is True.
 func (p *Pod) Ready() bool {
 	for _, c := range p.Status.Conditions {
 		if c.Type == "Ready" {
@@ -389,7 +388,7 @@ func (p *Pod) Ready() bool {
 	return false
 }
 
-// Restarts is the restart count of the first container.
+// Restarts returns the restart count of the first container.
 func (p *Pod) Restarts() int {
 	if len(p.Status.ContainerStatuses) == 0 {
 		return 0
@@ -397,7 +396,7 @@ func (p *Pod) Restarts() int {
 	return p.Status.ContainerStatuses[0].RestartCount
 }
 
-// Pods lists the pods that match the selector; none while the coordinator does not answer.
+// Pods returns the pods that match the selector, or nil if the request fails.
 func (c *Cluster) Pods(selector string) []Pod {
 	var list struct{ Items []Pod }
 	args := []string{"get", "pods"}
@@ -410,7 +409,7 @@ func (c *Cluster) Pods(selector string) []Pod {
 	return list.Items
 }
 
-// Pod returns one pod; the zero Pod while it is not there.
+// Pod returns the named pod, or the zero Pod if the request fails.
 func (c *Cluster) Pod(name string) Pod {
 	var p Pod
 	if c.JSON(&p, "get", "pod", name) != nil {
@@ -419,7 +418,7 @@ func (c *Cluster) Pod(name string) Pod {
 	return p
 }
 
-// ReadyNodes names the nodes whose condition Ready is True.
+// ReadyNodes returns the names of the Ready nodes.
 func (c *Cluster) ReadyNodes() []string {
 	var list struct {
 		Items []struct {
@@ -441,7 +440,7 @@ func (c *Cluster) ReadyNodes() []string {
 	return names
 }
 
-// Eventually polls until cond holds and returns how long that took.
+// Eventually polls until cond is true and returns the elapsed time. It fails the test on timeout.
 func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() bool) time.Duration {
 	c.t.Helper()
 	for start := time.Now(); ; {
@@ -451,20 +450,20 @@ func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() boo
 		}
 		if time.Since(start) > timeout {
 			c.dump()
-			c.t.Fatalf("not within %v: %s", timeout, what)
+			c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
 		}
-		// Asking is mostly a command's start: clusters that share the machine would do little else.
+		// Most conditions start a process. Sleep in proportion to their cost, so that parallel tests do not saturate the CPU.
 		time.Sleep(max(20*time.Millisecond, 2*time.Since(asked)))
 	}
 }
 
-// Throughout checks that cond holds all the while.
+// Throughout polls cond for the duration d and fails the test if it is ever false.
 func (c *Cluster) Throughout(d time.Duration, what string, cond func() bool) {
 	c.t.Helper()
 	for start := time.Now(); time.Since(start) < d; time.Sleep(100 * time.Millisecond) {
 		if !cond() {
 			c.dump()
-			c.t.Fatalf("after %v no longer: %s", time.Since(start).Round(time.Millisecond), what)
+			c.t.Fatalf("no longer true after %v: %s", time.Since(start).Round(time.Millisecond), what)
 		}
 	}
 }
@@ -485,8 +484,7 @@ func tail(path string) string {
 	return string(b[max(0, len(b)-6000):])
 }
 
-// KillMachine kills everything of a node at once, as a machine that loses its power: agent, guard, supervisors and
-// containers.
+// KillMachine simulates a power failure by killing the node's agent, guard, supervisors and containers.
 func (c *Cluster) KillMachine(node string) {
 	c.t.Helper()
 	if c.net != nil {
@@ -496,14 +494,14 @@ func (c *Cluster) KillMachine(node string) {
 	c.Muster("dev", "kill", node, "--data-dir", c.Dir)
 }
 
-// Supervisors are the pids of a node's pod supervisors.
+// Supervisors returns the PIDs of a node's pod supervisors.
 func (c *Cluster) Supervisors(node string) []int {
 	return c.find(func(argv []string) bool {
 		return len(argv) > 1 && argv[1] == "pod" && mentions(argv, c.dataDir(node))
 	})
 }
 
-// Guard is the pid of a node's guard, 0 without one.
+// Guard returns the PID of a node's guard, or 0 if none is running.
 func (c *Cluster) Guard(node string) int {
 	pids := c.find(func(argv []string) bool {
 		return len(argv) > 1 && argv[1] == "guard" && mentions(argv, c.dataDir(node))
@@ -540,7 +538,7 @@ func (c *Cluster) find(match func(argv []string) bool) []int {
 	return pids
 }
 
-// stop ends every server, then whatever of the cluster still runs, and checks that this left nothing.
+// stop kills the servers, cleans up their pods, and checks that no process is left.
 func (c *Cluster) stop() {
 	if c.t.Failed() {
 		c.dump()
@@ -556,7 +554,7 @@ func (c *Cluster) stop() {
 		for name := range c.procs {
 			c.net.Kill(c.hostName(name))
 		}
-		c.net = nil // what follows looks at what is left on the machine itself
+		c.net = nil // run the cleanup outside the simulated hosts
 	}
 	if out, err := c.Try("dev", "cleanup", "--data-dir", c.Dir); err != nil {
 		c.t.Errorf("cleanup: %v %s", err, out)

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// spawnerEnv makes the test's own binary a process that does nothing but start a command at a steady rate: "PERIOD".
+// spawnerEnv names a variable that makes the test binary run spawn instead of the tests. Its value is the period.
 const spawnerEnv = "MUSTER_TEST_SPAWN"
 
 func TestMain(m *testing.M) {
@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// spawn starts "true" at each tick until its input ends, and says then how often and at which cost, children included.
+// spawn runs "true" once per period until stdin is closed. It then prints the number of runs and the total CPU time in nanoseconds.
 func spawn(period string) {
 	d, err := time.ParseDuration(period)
 	if err != nil {
@@ -56,7 +56,7 @@ func spawn(period string) {
 	}
 }
 
-// cpuTime is what these processes have used themselves, by the scheduler's own figures.
+// cpuTime returns the total CPU time of the processes, excluding their children.
 func cpuTime(t *testing.T, pids []int) (sum time.Duration) {
 	t.Helper()
 	for _, pid := range pids {
@@ -76,7 +76,7 @@ func cpuTime(t *testing.T, pids []int) (sum time.Duration) {
 	return sum
 }
 
-// containerUsage is what everything in the containers of a node has used: their inits, and what they have started.
+// containerUsage returns the total CPU time and the PIDs of a node's pod cgroups.
 func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids map[int]bool) {
 	t.Helper()
 	pods, err := m.List()
@@ -102,7 +102,7 @@ func containerUsage(t *testing.T, m *cgroup.Manager) (sum time.Duration, pids ma
 	return sum, pids
 }
 
-// attempts is how many attempts of probes that never changed their verdict the coordinator knows of.
+// attempts returns the total number of probe attempts. It assumes that no probe's result has ever changed.
 func (c *Cluster) attempts() (sum int) {
 	c.t.Helper()
 	var list struct {
@@ -131,7 +131,7 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 		strings.Join([]string{probe("livenessProbe"), probe("readinessProbe")}, "\n        ")+
 			"\n      - name: second\n        command: [sleep, \"1000000\"]\n        "+probe("readinessProbe"), 1))
 	c.Eventually(2*time.Minute, "the pods are ready", func() bool { return c.running("app=costly", pods) })
-	time.Sleep(10 * time.Second) // what comes with the start is over
+	time.Sleep(10 * time.Second) // let the startup load settle
 
 	spawner := exec.Command(os.Args[0])
 	spawner.Env = append(os.Environ(), fmt.Sprintf("%s=%v", spawnerEnv, 10*time.Second/(pods*probes)))
@@ -150,7 +150,7 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 	}
 	containersBefore, inside := containerUsage(t, groups)
 	if len(agent) != 1 || len(inside) < pods {
-		t.Fatalf("%d agents, %d processes in containers: what is there to measure?", len(agent), len(inside))
+		t.Fatalf("found %d agents and %d container processes, want 1 agent and a process per pod", len(agent), len(inside))
 	}
 	outside := slices.DeleteFunc(c.find(func(argv []string) bool { return mentions(append([]string{""}, argv...), c.dataDir("node-1")) }),
 		func(pid int) bool { return inside[pid] || pid == agent[0] })
@@ -174,15 +174,16 @@ func TestAnExecProbeCostsLittleMoreThanItsCommand(t *testing.T) {
 		t.Fatalf("%d attempts, %d commands", done, n)
 	}
 	each, alone := (agents+supervisors+containers)/time.Duration(done), time.Duration(ns/n)
-	t.Logf("%v for each of %d attempts: %v the agent, %v %d supervisors, %v inits and commands; a process that only starts the command: %v for each of %d; above it: %v",
-		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside), containers/time.Duration(done), alone, n, each-alone)
-	// The aim is a fifth of a command above it; what a command costs is the machine's, and moves by seven times.
+	t.Logf("%v per attempt (n=%d): agent %v, supervisors %v (n=%d), containers %v; baseline %v (n=%d); overhead %v",
+		each, done, agents/time.Duration(done), supervisors/time.Duration(done), len(outside),
+		containers/time.Duration(done), alone, n, each-alone)
+	// The goal is 20% overhead. The limit is relative because the cost of starting a command varies sevenfold between machines.
 	if each > 2*alone {
-		t.Errorf("an attempt costs %v, more than its command twice", each)
+		t.Errorf("an attempt costs %v, more than twice as much as its command", each)
 	}
 }
 
-// privateMemory is what these processes have of memory that they share with nobody, in bytes.
+// privateMemory returns the total unshared memory of the processes, in bytes.
 func privateMemory(t *testing.T, pids []int) (sum int64) {
 	t.Helper()
 	for _, pid := range pids {
@@ -204,7 +205,7 @@ func privateMemory(t *testing.T, pids []int) (sum int64) {
 	return sum
 }
 
-func TestAPodStartsAndLivesCheaply(t *testing.T) {
+func TestPodCPUAndMemoryOverhead(t *testing.T) {
 	if rounds(t) < 20 {
 		t.Skip("a benchmark: make soak runs it")
 	}
@@ -227,7 +228,7 @@ func testCheapPods(t *testing.T, c *Cluster) {
 	idle = (before - idle) / 10
 	begun := time.Now()
 	c.Apply(strings.Replace(sleepers("many", pods), alwaysReady, "", 1))
-	for !c.running("app=many", pods) { // asked seldom: to be asked costs, too
+	for !c.running("app=many", pods) { // poll rarely to avoid distorting the measurement
 		if time.Since(begun) > 2*time.Minute {
 			t.Fatal("the pods do not run")
 		}
@@ -239,10 +240,11 @@ func testCheapPods(t *testing.T, c *Cluster) {
 	}
 	agents := cpuTime(t, agent) - before - time.Duration(float64(idle)*time.Since(begun).Seconds())
 	each := (agents + cpuTime(t, supervisors) + cpuTime(t, inits)) / pods
-	time.Sleep(20 * time.Second) // until what came with the start has been let go of
+	time.Sleep(20 * time.Second) // wait until memory used during startup is released
 	kept := (privateMemory(t, supervisors) + privateMemory(t, inits) + privateMemory(t, agent) - memory) / pods
-	t.Logf("a pod's start without its setup process: %v of CPU (%v the agent, %v its supervisor, %v its init); its private memory: %d KiB (%d its supervisor, %d its init)",
-		each, agents/pods, cpuTime(t, supervisors)/pods, cpuTime(t, inits)/pods, kept>>10, privateMemory(t, supervisors)/pods>>10, privateMemory(t, inits)/pods>>10)
+	t.Logf("per pod: startup CPU without setup %v (agent %v, supervisor %v, init %v); private memory %d KiB (supervisor %d, init %d)",
+		each, agents/pods, cpuTime(t, supervisors)/pods, cpuTime(t, inits)/pods, kept>>10,
+		privateMemory(t, supervisors)/pods>>10, privateMemory(t, inits)/pods>>10)
 	if each > 50*time.Millisecond || kept > 4<<20 {
 		t.Errorf("%v and %d bytes a pod, want at most about 10ms and 4 MiB", each, kept)
 	}

@@ -61,7 +61,7 @@ spec:
 
 	filler := filepath.Join(dir, "filler")
 	fill(t, filler)
-	// They are placed before anybody knows.
+	// These pods are scheduled before the agent notices the full disk.
 	c.Apply(pod("a", "") + pod("b", "") + pod("c", "") + pod("d", ""))
 	took := c.Eventually(60*time.Second, "all pods run", func() bool { return c.running("app=web", 5) })
 	t.Logf("all pods run %v after they were applied, with node-2's disk full", took.Round(10*time.Millisecond))
@@ -72,12 +72,12 @@ spec:
 	}
 	c.Eventually(10*time.Second, "node-2 has DiskPressure", func() bool { pressed, _ := c.nodeState("node-2"); return pressed })
 	c.Apply(pod("after", there))
-	c.Eventually(10*time.Second, "a pod that only fits there is told why it waits", func() bool {
+	c.Eventually(10*time.Second, "a pod pinned to node-2 shows why it is pending", func() bool {
 		out, err := c.Try("describe", "pod", "after")
 		return err == nil && strings.Contains(out, "can't start pods: no space left on its data directory")
 	})
 
-	// A new session takes a number that is safe on disk.
+	// Force a new session. The agent must persist the session number although its disk is full.
 	c.Process("coordinator").Signal(syscall.SIGKILL)
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()
@@ -113,7 +113,7 @@ func fill(t *testing.T, path string) {
 	}
 }
 
-// nodeState is whether a node has the condition DiskPressure, and whether its session is up or down.
+// nodeState returns whether a node has DiskPressure, and its session state ("up" or "down").
 func (c *Cluster) nodeState(node string) (pressed bool, session string) {
 	var n struct {
 		Status struct {

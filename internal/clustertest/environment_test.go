@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// environmentPods are applied with and without an image. IMAGE and USER are replaced.
+// environmentPods is a manifest template with the placeholders IMAGE and USER. The test applies it with and without an image.
 const environmentPods = `apiVersion: v1
 kind: Service
 metadata: {name: my-db}

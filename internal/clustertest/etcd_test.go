@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 )
 
-// containers are the ids of the containers of the pods that match.
+// containers returns the sorted container IDs of the matching pods.
 func (c *Cluster) containers(selector string) (ids []string) {
 	c.t.Helper()
 	var list struct {
@@ -34,8 +34,8 @@ func (c *Cluster) containers(selector string) (ids []string) {
 	return ids
 }
 
-func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) {
-	Binary(t) // or it is skipped before anything is started
+func TestExternalEtcdOutageAndCoordinatorTakeover(t *testing.T) {
+	Binary(t) // skip before starting etcd if there is no binary
 	t.Parallel()
 	db := etcdtest.Start(t, etcdtest.Config{TLS: true})
 	c := Start(t, 2, WithCoordinator("--etcd-endpoints", db.URL, "--etcd-ca", db.CA, "--etcd-cert", db.Cert, "--etcd-key", db.Key))
@@ -52,11 +52,11 @@ func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) 
 		t.Error("there is an embedded store as well")
 	}
 
-	// Gone for a while: nothing ends, and all goes on by itself.
+	// The coordinator and the pods survive a short etcd outage.
 	db.Kill()
 	time.Sleep(4 * time.Second)
 	if first.exited() {
-		t.Fatalf("the coordinator has ended:\n%s", tail(first.Log))
+		t.Fatalf("the coordinator exited:\n%s", tail(first.Log))
 	}
 	db.Restart()
 	c.Apply(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"later"},"data":{"a":"b"}}`)
@@ -64,15 +64,15 @@ func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) 
 		t.Errorf("containers %v, were %v", after, before)
 	}
 
-	// Standing still for longer than the coordinator may be sure of itself: it stops serving, and begins anew by itself.
+	// If etcd hangs for longer, the coordinator cannot confirm its leadership. It stops serving and recovers when etcd does.
 	db.Stop()
-	c.Eventually(30*time.Second, "the coordinator serves no more", func() bool {
+	c.Eventually(30*time.Second, "the coordinator stops serving", func() bool {
 		b, err := os.ReadFile(first.Log)
 		return err == nil && bytes.Contains(b, []byte("coordinator stopped serving and is restarting"))
 	})
 	time.Sleep(2 * time.Second)
 	db.Continue()
-	c.Eventually(30*time.Second, "it serves again, and the nodes are with it", func() bool {
+	c.Eventually(30*time.Second, "the coordinator serves again and the nodes are Ready", func() bool {
 		_, err := c.Try("status")
 		return err == nil && len(c.ReadyNodes()) == 2
 	})
@@ -80,7 +80,7 @@ func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) 
 		t.Errorf("containers %v, were %v; ended %v", after, before, first.exited())
 	}
 
-	// A second one waits, and takes nobody's place.
+	// A second coordinator waits while the first one is serving.
 	key, err := os.ReadFile(filepath.Join(c.dataDir("coordinator"), "secrets.key"))
 	if err != nil {
 		t.Fatal(err)
@@ -92,25 +92,25 @@ func TestOnAnEtcdOfOnesOwnOneCoordinatorServesAndTheNextTakesOver(t *testing.T) 
 		t.Fatal(err)
 	}
 	second := c.startCoordinator("second", c.join)
-	c.Eventually(10*time.Second, "the second says for what it waits", func() bool {
+	c.Eventually(10*time.Second, "the second coordinator logs why it waits", func() bool {
 		b, err := os.ReadFile(second.Log)
 		return err == nil && bytes.Contains(b, []byte("another coordinator serves on this store"))
 	})
 	c.Muster("status")
 	if second.exited() || len(c.ReadyNodes()) != 2 {
-		t.Fatalf("the second has ended: %v, ready nodes %v", second.exited(), c.ReadyNodes())
+		t.Fatalf("second coordinator exited: %v, ready nodes %v", second.exited(), c.ReadyNodes())
 	}
 
-	// The first one's machine dies.
+	// The second coordinator takes over when the first one dies.
 	if err := first.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	died := time.Now()
-	c.Eventually(75*time.Second, "the second serves, and the nodes are with it", func() bool {
+	c.Eventually(75*time.Second, "the second coordinator serves and the nodes are Ready", func() bool {
 		out, err := c.Try("get", "nodes", "-o", "name")
 		return err == nil && out != "" && len(c.ReadyNodes()) == 2
 	})
-	t.Logf("the second serves %v after the end of the first", time.Since(died).Round(time.Second))
+	t.Logf("the takeover took %v", time.Since(died).Round(time.Second))
 	if after := c.containers("app=kept"); !slices.Equal(before, after) {
 		t.Errorf("containers %v, were %v", after, before)
 	}

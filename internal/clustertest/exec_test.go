@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// execCommand is "muster exec" in a pod.
+// execCommand returns a "muster exec" command that runs argv in a pod.
 func (c *Cluster) execCommand(ctx context.Context, pod string, flags []string, argv ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, c.bin, append(append([]string{"exec", pod}, flags...), append([]string{"--"}, argv...)...)...)
 	cmd.Env = append(os.Environ(), "MUSTER_CONFIG="+filepath.Join(c.dataDir("coordinator"), "client.yaml"))
 	return cmd
 }
 
-func TestCommandsRunInContainersOnTheCallersStreams(t *testing.T) {
+func TestExecForwardsStreamsAndExitCode(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: v1
@@ -31,7 +31,7 @@ spec:
   - {name: first, command: [sleep, "1000000"]}
   - {name: second, command: [sleep, "1000000"]}
 `)
-	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("web"); return p.Ready() })
 
 	var out, errs bytes.Buffer
 	cmd := c.execCommand(t.Context(), "web", nil, "sh", "-c", "echo out; echo err >&2; exit 7")
@@ -51,7 +51,7 @@ spec:
 		t.Errorf("%d bytes came back of %d, %v", len(back), len(text), err)
 	}
 
-	// Whoever goes takes along what was started.
+	// Killing the client terminates all processes that it started in the container.
 	const mark = "4242.75"
 	ctx, cancel := context.WithCancel(t.Context())
 	cmd = c.execCommand(ctx, "web", []string{"-c", "first"}, "sh", "-c", "setsid sleep "+mark+" & sleep "+mark)

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/cgroup"
 )
 
-// rounds is how often each bad day is repeated: 2, there and back, or MUSTER_ROUNDS.
+// rounds returns how often tests repeat a fault. The default is 2, and MUSTER_ROUNDS overrides it.
 func rounds(t testing.TB) int {
 	t.Helper()
 	if s := os.Getenv("MUSTER_ROUNDS"); s != "" {
@@ -37,24 +37,24 @@ func (c *Cluster) mustHaveOneWriter(w *Writers) []int64 {
 	return epochs
 }
 
-// fault is what may happen to a node, and how it ends.
+// fault is a node failure. begin injects it and end repairs it.
 type fault struct {
 	begin, end func(c *Cluster, node string)
 }
 
-// deadMachine loses its power.
+// deadMachine simulates a power failure.
 var deadMachine = fault{
 	func(c *Cluster, node string) { c.KillMachine(node) },
 	func(c *Cluster, node string) { c.StartAgent(node) },
 }
 
-// hungAgent stands still.
+// hungAgent pauses the agent with SIGSTOP.
 var hungAgent = fault{
 	func(c *Cluster, node string) { c.signal(syscall.SIGSTOP, c.Process(node).Pid()) },
 	func(c *Cluster, node string) { c.signal(syscall.SIGCONT, c.Process(node).Pid()) },
 }
 
-// stoppedSupervisors stand still, and so does their agent. The kernel kills them meanwhile.
+// stoppedSupervisors pauses the agent and its supervisors. The kernel kills the supervisors when the lease expires.
 var stoppedSupervisors = fault{
 	func(c *Cluster, node string) {
 		supervisors := c.Supervisors(node)
@@ -75,8 +75,8 @@ func (c *Cluster) signal(s syscall.Signal, pids ...int) {
 	}
 }
 
-// mustMove has bad days come to wherever a single-instance pod is, and checks each time that it writes from elsewhere
-// within 40 s, and throughout that there never are two writers.
+// mustMove repeatedly injects a fault into the node of a fenced pod. The pod must run on another node within 40 s, and two
+// instances must never overlap.
 func (c *Cluster) mustMove(d fault) {
 	c.t.Helper()
 	w := c.NewWriters("counter")
@@ -102,12 +102,12 @@ func (c *Cluster) mustMove(d fault) {
 	}
 }
 
-func TestASingleInstancePodMovesOffADeadMachineAndNeverHasTwoWriters(t *testing.T) {
+func TestFencedPodMovesOffDeadMachineWithoutOverlap(t *testing.T) {
 	t.Parallel()
 	Start(t, 3).mustMove(deadMachine)
 }
 
-func TestASingleInstancePodOfAHungAgentStopsByItselfBeforeItStartsElsewhere(t *testing.T) {
+func TestFencedPodMovesOffHungAgentWithoutOverlap(t *testing.T) {
 	t.Parallel()
 	Start(t, 3).mustMove(hungAgent)
 }
@@ -117,9 +117,9 @@ func TestTheKernelFencesAPodWhoseSupervisorAndAgentAreStopped(t *testing.T) {
 	c := Start(t, 3)
 	if iso := c.isolation(); iso == "none" {
 		if os.Getenv("CI") != "" {
-			t.Fatal("no namespaces here, so no fence by the kernel")
+			t.Fatal("kernel fencing needs namespaces, which are unavailable")
 		}
-		t.Skip("no namespaces here, so no fence by the kernel")
+		t.Skip("kernel fencing needs namespaces, which are unavailable")
 	}
 	c.mustMove(stoppedSupervisors)
 }
@@ -128,9 +128,9 @@ func TestABusyPodWithASmallCPULimitNeverHasTwoWriters(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	if c.isolation() != "full" {
-		t.Skip("an ordinary user's containers have no limits")
+		t.Skip("resource limits require root")
 	}
-	// All are busy once the last one is there.
+	// Each script starts all of its workers before they begin to use CPU.
 	const processes = `busy() { while :; do echo $MUSTER_EPOCH >> $COUNTER; done; }
 echo $MUSTER_EPOCH >> $COUNTER; mkfifo $COUNTER.start
 i=1; while [ $((i += 1)) -le 1000 ]; do (read x < $COUNTER.start; busy) & done
@@ -150,7 +150,9 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 	} {
 		w := c.NewWriters(x.name)
 		c.Apply(w.manifest(x.name, fmt.Sprintf("cpu: %dm", x.cpu), x.script))
-		c.Eventually(20*time.Second, "the pod runs", func() bool { return c.Pod(x.name).Status.Phase == "Running" && len(c.mustHaveOneWriter(w)) == 1 })
+		c.Eventually(20*time.Second, "the pod runs", func() bool {
+			return c.Pod(x.name).Status.Phase == "Running" && len(c.mustHaveOneWriter(w)) == 1
+		})
 		pod := c.Pod(x.name)
 		c.awaitThreads(pod.Spec.NodeName, cgroup.PodName(pod.Metadata.UID, c.mustHaveOneWriter(w)[0]), x.cpu, x.threads)
 
@@ -165,7 +167,7 @@ threads->create(\&busy) for 2..64; open(A, ">", "$ENV{COUNTER}.all"); busy()'`
 	}
 }
 
-// awaitThreads lifts a pod's CPU limit until its container "writer" has that many threads: to start them takes minutes otherwise.
+// awaitThreads lifts a pod's CPU limit until the pod has the given number of threads. Starting them under the limit would take minutes.
 func (c *Cluster) awaitThreads(node, pod string, milliCPU, threads int64) {
 	c.t.Helper()
 	groups, err := cgroup.New(cgroup.Config{DataDir: c.dataDir(node)})
@@ -205,10 +207,10 @@ func (c *Cluster) isolation() string {
 	return list.Items[0].Status.Muster.Isolation
 }
 
-// alwaysReady is a probe that fails for nothing but its time, of which it has enough on the busiest machine.
+// alwaysReady is a readiness probe that always succeeds. Its timeout is long enough for an overloaded machine.
 const alwaysReady = `readinessProbe: {exec: {command: ["true"]}, periodSeconds: 1, timeoutSeconds: 30}`
 
-// sleepers is a Deployment of pods that only run.
+// sleepers returns the manifest of a Deployment whose pods run sleep.
 func sleepers(name string, replicas int) string {
 	return fmt.Sprintf(`apiVersion: apps/v1
 kind: Deployment
@@ -237,7 +239,7 @@ func (c *Cluster) running(selector string, want int) bool {
 	return n == want
 }
 
-// instances maps the pods to their node, container id and restarts: what must not change while nothing happens.
+// instances describes each container's node, ID, restart count and readiness. Tests compare the results to detect disruptions.
 func (c *Cluster) instances(selector string) string {
 	var b strings.Builder
 	for _, p := range c.Pods(selector) {
@@ -248,7 +250,7 @@ func (c *Cluster) instances(selector string) string {
 	return b.String()
 }
 
-func TestAnAgentsRestartAloneChangesNothing(t *testing.T) {
+func TestAgentRestartDoesNotDisruptPods(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	c.Apply(sleepers("calm", 4))
@@ -261,11 +263,11 @@ func TestAnAgentsRestartAloneChangesNothing(t *testing.T) {
 		}
 		p.Wait(t, 10*time.Second)
 		c.StartAgent("node-1")
-		c.Throughout(8*time.Second, "pods as they were: "+before, func() bool { return c.instances("app=calm") == before })
+		c.Throughout(8*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("app=calm") == before })
 	}
 }
 
-func TestACoordinatorsQuickRestartChangesNothing(t *testing.T) {
+func TestQuickCoordinatorRestartDoesNotDisruptPods(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2, WithLease(10*time.Second, 10*time.Second))
 	w := c.NewWriters("quick")
@@ -281,13 +283,13 @@ func TestACoordinatorsQuickRestartChangesNothing(t *testing.T) {
 	}
 	p.Wait(t, 10*time.Second)
 	c.StartCoordinator()
-	c.Throughout(10*time.Second, "pods as they were: "+before, func() bool { return c.instances("") == before })
+	c.Throughout(10*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("") == before })
 	if epochs := c.mustHaveOneWriter(w); len(epochs) != 1 {
 		t.Errorf("epochs = %v, want the first only", epochs)
 	}
 }
 
-func TestAPlannedStopOfTheCoordinatorStopsNothing(t *testing.T) {
+func TestGracefulCoordinatorShutdownKeepsFencedPodsRunning(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	w := c.NewWriters("hold")
@@ -301,10 +303,10 @@ func TestAPlannedStopOfTheCoordinatorStopsNothing(t *testing.T) {
 	p.Wait(t, 10*time.Second)
 	time.Sleep(12 * time.Second) // more than twice the lease
 	c.StartCoordinator()
-	c.Eventually(10*time.Second, "the pod is as it was", func() bool { return c.instances("") == before })
+	c.Eventually(10*time.Second, "the pod is unchanged", func() bool { return c.instances("") == before })
 }
 
-func TestFencedPodsStopWhenTheCoordinatorStaysAwayAndOthersGoOn(t *testing.T) {
+func TestLongCoordinatorOutageStopsOnlyFencedPods(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	w := c.NewWriters("away")
@@ -333,7 +335,7 @@ func TestFencedPodsStopWhenTheCoordinatorStaysAwayAndOthersGoOn(t *testing.T) {
 		t.Fatalf("the pod still writes %v after its lease (%d bytes more)", time.Second, now-stopped)
 	}
 	c.StartCoordinator()
-	c.Eventually(20*time.Second, "the pod runs again, and says LeaseExpired", func() bool {
+	c.Eventually(20*time.Second, "the pod has restarted with reason LeaseExpired", func() bool {
 		p := c.Pod("single")
 		if !p.Ready() || len(p.Status.ContainerStatuses) != 1 {
 			return false
@@ -346,7 +348,7 @@ func TestFencedPodsStopWhenTheCoordinatorStaysAwayAndOthersGoOn(t *testing.T) {
 	}
 }
 
-func TestADeadMachinesDeploymentPodsRunElsewhereWithinSeconds(t *testing.T) {
+func TestDeploymentPodsMoveOffDeadMachine(t *testing.T) {
 	c := Start(t, 3)
 	c.Apply(sleepers("web", 3))
 	c.Eventually(30*time.Second, "3 pods are ready", func() bool { return c.running("app=web", 3) })
@@ -381,7 +383,7 @@ func TestADeadMachinesDeploymentPodsRunElsewhereWithinSeconds(t *testing.T) {
 	})
 }
 
-func TestAKilledSupervisorsPodIsRestartedOnceAndSaysWhy(t *testing.T) {
+func TestPodRestartsOnceAfterSupervisorIsKilled(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(sleepers("web", 1))
@@ -405,7 +407,7 @@ func TestAKilledSupervisorsPodIsRestartedOnceAndSaysWhy(t *testing.T) {
 	})
 }
 
-func TestAKilledGuardIsReplacedAndNothingElseHappens(t *testing.T) {
+func TestKilledGuardIsReplacedWithoutDisruption(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	w := c.NewWriters("guard")
@@ -419,14 +421,14 @@ func TestAKilledGuardIsReplacedAndNothingElseHappens(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Eventually(10*time.Second, "another guard runs", func() bool { g := c.Guard("node-1"); return g != 0 && g != guard })
-	c.Eventually(10*time.Second, "it answers where the agent says that it is", func() bool {
+	c.Eventually(10*time.Second, "the guard listens on the published address", func() bool {
 		conn, err := net.Dial("tcp", c.Address("node-1", "guard"))
 		if err == nil {
 			conn.Close()
 		}
 		return err == nil
 	})
-	c.Throughout(c.LeaseTTL+3*time.Second, "the pod as it was", func() bool { return c.instances("") == before })
+	c.Throughout(c.LeaseTTL+3*time.Second, "the pod is unchanged", func() bool { return c.instances("") == before })
 }
 
 func TestASteadyClusterWritesNothing(t *testing.T) {
@@ -441,7 +443,7 @@ func TestASteadyClusterWritesNothing(t *testing.T) {
 		}
 		return s.Revision
 	}
-	c.Eventually(10*time.Second, "the revision rests for a second", func() bool {
+	c.Eventually(10*time.Second, "the revision is stable for a second", func() bool {
 		before := revision()
 		time.Sleep(time.Second)
 		return revision() == before
@@ -483,7 +485,7 @@ spec:
 	}
 }
 
-func TestAHungAgentsDeploymentPodsMoveAndItsOldCopiesEnd(t *testing.T) {
+func TestDeploymentPodsMoveOffHungAgentAndOldInstancesStop(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	c.Apply(sleepers("web", 2))

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// bootedMachine loses its power and gets it back.
+// bootedMachine simulates a power failure followed by a reboot.
 var bootedMachine = fault{
 	deadMachine.begin,
 	func(c *Cluster, node string) {
@@ -17,7 +17,7 @@ var bootedMachine = fault{
 	},
 }
 
-// stoppedMachine stands still as a whole, its clock apart. The kernel kills its fenced pods meanwhile.
+// stoppedMachine pauses all processes of a host. Its clock keeps running, so the kernel kills fenced pods when the lease expires.
 var stoppedMachine = fault{
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGSTOP, nil) },
 	func(c *Cluster, node string) { c.net.Signal(node, syscall.SIGCONT, nil) },
@@ -27,19 +27,19 @@ func cut(how func(c *Cluster, node string)) fault {
 	return fault{how, func(c *Cluster, node string) { c.net.Heal(node) }}
 }
 
-// Each kind of bad day has a cluster of its own, at the same time as the others.
-func TestOnHostsASingleInstancePodMovesOffWhateverHappensAndNeverHasTwoWriters(t *testing.T) {
+// The faults are tested in parallel, each in a separate cluster.
+func TestOnHostsFencedPodMovesWithoutOverlap(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		fault
 	}{
 		{"the node is cut off", cut(func(c *Cluster, node string) { c.net.Cut(node) })},
-		{"the coordinator does not hear the node", cut(func(c *Cluster, node string) { c.net.CutOneWay(node, "coordinator") })},
-		{"the node does not hear the coordinator", cut(func(c *Cluster, node string) { c.net.CutOneWay("coordinator", node) })},
+		{"packets to the coordinator are dropped", cut(func(c *Cluster, node string) { c.net.CutOneWay(node, "coordinator") })},
+		{"packets from the coordinator are dropped", cut(func(c *Cluster, node string) { c.net.CutOneWay("coordinator", node) })},
 		{"the agent hangs", hungAgent},
 		{"the machine loses its power", bootedMachine},
-		{"agent and supervisors stand still", stoppedSupervisors},
-		{"the whole machine stands still", stoppedMachine},
+		{"agent and supervisors are paused", stoppedSupervisors},
+		{"the whole machine is paused", stoppedMachine},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			Binary(t)
@@ -49,8 +49,8 @@ func TestOnHostsASingleInstancePodMovesOffWhateverHappensAndNeverHasTwoWriters(t
 	}
 }
 
-// The other boot of the node is let in only when nothing of the one before can be alive, as far as others know.
-func TestOnHostsASingleInstancePodRunsAgainAfterItsMachineHasRebootedAndNeverHasTwoWriters(t *testing.T) {
+// The coordinator admits a rebooted node only when no pod from its previous boot can still be running.
+func TestOnHostsFencedPodRestartsAfterRebootWithoutOverlap(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 3, OnHosts(t, 3))
@@ -92,7 +92,7 @@ func TestOnHostsANodeThatLosesATenthOfItsPacketsKeepsItsPods(t *testing.T) {
 	}
 }
 
-func TestNamesLeadToPodsOnOtherHosts(t *testing.T) {
+func TestDNSResolvesPodsOnOtherHosts(t *testing.T) {
 	c := Start(t, 2, OnHosts(t, 2))
 	c.Apply(`apiVersion: v1
 kind: Service
@@ -130,7 +130,7 @@ spec:
 	}
 	web := c.Pod("web")
 	for _, asker := range []string{"asker", "hosted"} {
-		// The short name, through the file that the pod has of its own.
+		// Short names resolve through the search list in the pod's resolv.conf.
 		for _, name := range []string{"web", "web.default", "web.default.svc.cluster.local", "web.web.default.svc.cluster.local"} {
 			c.Eventually(10*time.Second, asker+" finds "+name, func() bool {
 				out, err := c.Try("exec", asker, "--", "getent", "ahostsv4", name)
@@ -140,12 +140,12 @@ spec:
 	}
 	c.Muster("delete", "pod", "web")
 	if out, err := c.Try("exec", "asker", "--", "getent", "ahostsv4", "web"); err == nil {
-		t.Errorf("a Service without pods leads to %s", out)
+		t.Errorf("a Service without pods resolves to %s", out)
 	}
 }
 
-// As systemd stops them: in any order, or at the same moment.
-func TestOnHostsAMachineWithCoordinatorAndAgentIsBackSoonAfterAnOrderlyReboot(t *testing.T) {
+// systemd may stop the two servers in either order or simultaneously.
+func TestOnHostsColocatedServersRecoverSoonAfterGracefulReboot(t *testing.T) {
 	for name, order := range map[string][]string{
 		"the agent stops first": {"node-1", "coordinator"}, "the coordinator stops first": {"coordinator", "node-1"}, "both at once": nil,
 	} {
@@ -173,7 +173,7 @@ func TestOnHostsAMachineWithCoordinatorAndAgentIsBackSoonAfterAnOrderlyReboot(t 
 				c.Process(name).Wait(t, 15*time.Second)
 			}
 			c.net.Kill("coordinator")
-			if rounds(t) >= 20 { // nothing depends on how long it is off
+			if rounds(t) >= 20 { // soak runs also cover a downtime longer than the lease
 				time.Sleep(20 * time.Second)
 			}
 			c.net.Boot("coordinator")

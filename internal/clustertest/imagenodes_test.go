@@ -17,7 +17,7 @@ import (
 
 var sleepForever = imagetest.Config{Cmd: []string{"sleep", "1000000"}}
 
-// fastPod is the manifest of a bare pod of the class fast, with one container in YAML's flow style and more lines of its spec.
+// fastPod returns the manifest of a bare pod of failover class fast. container lists fields in YAML flow style, and more adds spec lines.
 func fastPod(name, container string, more ...string) string {
 	return fmt.Sprintf(`---
 apiVersion: v1
@@ -30,7 +30,7 @@ spec:
 `, name, container, strings.Join(more, "\n  "))
 }
 
-// nodesWith returns the nodes whose status.images has a name.
+// nodesWith returns the nodes that list the image in status.images.
 func (c *Cluster) nodesWith(image string) (nodes []string) {
 	for line := range strings.Lines(c.Muster("get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {..names[*]}{"\n"}{end}`)) {
 		if words := strings.Fields(line); slices.Contains(words, image) {
@@ -50,7 +50,7 @@ func TestImagePodsOfALostNodeRunElsewhereWithoutTheRegistry(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
-	readOnly := []imagetest.File{{Name: "ro/", Mode: 0o555}, {Name: "ro/f"}} // for the cleanup of an ordinary user
+	readOnly := []imagetest.File{{Name: "ro/", Mode: 0o555}, {Name: "ro/f"}} // tests that a non-root agent can delete it
 	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever, readOnly...))
 	c := Start(t, 4, WithImages())
 	c.Apply(fmt.Sprintf(`apiVersion: v1
@@ -62,7 +62,7 @@ stringData: {.dockerconfigjson: %q}
 	c.Eventually(30*time.Second, "a second node has the image", func() bool { return c.running("", 1) && len(c.nodesWith(image)) == 2 })
 	from := c.Pod("app").Spec.NodeName
 	standby := slices.DeleteFunc(c.nodesWith(image), func(n string) bool { return n == from })[0]
-	// By load alone, the standby would be the last choice.
+	// Make the standby node the busiest, so that the scheduler can only prefer it for its cached image.
 	for i := range 4 {
 		c.Apply(fastPod(fmt.Sprint("busy-", i), "command: [sleep, infinity]", "nodeSelector: {kubernetes.io/hostname: "+standby+"}"))
 	}
@@ -78,7 +78,7 @@ stringData: {.dockerconfigjson: %q}
 	})
 	killed := time.Now()
 	c.KillMachine(from)
-	c.Eventually(20*time.Second, "it runs on "+standby, func() bool { p := c.Pod("app"); return p.Spec.NodeName == standby && p.Ready() })
+	c.Eventually(20*time.Second, "the pod runs on "+standby, func() bool { p := c.Pod("app"); return p.Spec.NodeName == standby && p.Ready() })
 	t.Logf("ready elsewhere %v after the node's death; the target is 4s", time.Since(killed).Round(time.Millisecond))
 	close(back)
 	c.Eventually(30*time.Second, "a third node has the image", func() bool { return len(c.nodesWith(image)) == 3 })
@@ -131,7 +131,7 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 	t.Parallel()
 	registry := imagetest.NewRegistry(t)
 	image := registry.Push(t, "app:1", imagetest.BusyBox(t, sleepForever))
-	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // pods have a /tmp of their own
+	dir, err := os.MkdirTemp("/var/tmp", "muster-auth-") // pods have a private /tmp
 	if err != nil {
 		t.Fatal(err)
 	}

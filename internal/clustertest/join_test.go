@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-func TestANewMachineTakesOverANodesNameOnlyAfterTheNodesDeletion(t *testing.T) {
-	Binary(t) // or it is skipped before anything is started
+func TestNodeNameIsReusableOnlyAfterDeletion(t *testing.T) {
+	Binary(t)
 	t.Parallel()
 	c := Start(t, 2)
 	logs := func(p *Process, text string) func() bool {
@@ -28,9 +28,9 @@ func TestANewMachineTakesOverANodesNameOnlyAfterTheNodesDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	fresh := c.StartAgent("node-2")
-	c.Eventually(10*time.Second, "the new machine names the command that lets it in", logs(fresh, "muster delete node node-2"))
+	c.Eventually(10*time.Second, "the new agent suggests deleting the old node", logs(fresh, "muster delete node node-2"))
 	c.Muster("delete", "node", "node-2")
-	c.Eventually(30*time.Second, "the deletion alone lets it in", func() bool { return len(c.ReadyNodes()) == 2 })
+	c.Eventually(30*time.Second, "the new agent joins", func() bool { return len(c.ReadyNodes()) == 2 })
 
 	pem := filepath.Join(c.Dir, "pem")
 	c.Muster("config", "export", "--role", "viewer", pem)
@@ -39,11 +39,11 @@ func TestANewMachineTakesOverANodesNameOnlyAfterTheNodesDeletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p, err := identity.FromCertificate(viewer.Leaf); err != nil || p.Role != identity.RoleViewer {
-		t.Errorf("exported is a certificate of %v, %v", p, err)
+		t.Errorf("the exported certificate is for %v, %v", p, err)
 	}
 
 	c.Muster("delete", "node", "node-2", "--force")
-	c.Eventually(10*time.Second, "its session ends, and its token, which is used up, lets it in no more", logs(fresh, "token has been used already"))
+	c.Eventually(10*time.Second, "the agent cannot rejoin with its used token", logs(fresh, "token has been used already"))
 	if n := len(c.ReadyNodes()); n != 1 {
 		t.Errorf("%d nodes are Ready, want 1", n)
 	}
@@ -52,5 +52,5 @@ func TestANewMachineTakesOverANodesNameOnlyAfterTheNodesDeletion(t *testing.T) {
 	}
 	fresh.Wait(t, 10*time.Second)
 	c.StartAgent("node-2", "--token", strings.TrimSpace(c.Muster("token", "create")))
-	c.Eventually(30*time.Second, "a new token lets the same machine in", func() bool { return len(c.ReadyNodes()) == 2 })
+	c.Eventually(30*time.Second, "the agent rejoins with a new token", func() bool { return len(c.ReadyNodes()) == 2 })
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-// leftovers is what is there of the cluster's pods though no pod should be: processes, mounts, control groups, directories.
+// leftovers lists the processes, mounts, cgroups and directories that remain from the cluster's pods.
 func (c *Cluster) leftovers(uids []string) (all []string) {
 	c.t.Helper()
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
@@ -54,7 +54,7 @@ func (c *Cluster) leftovers(uids []string) (all []string) {
 	return all
 }
 
-// inheritors are the processes that have the inherited file open.
+// inheritors returns the command lines of the processes that have the file c.inherited() open.
 func (c *Cluster) inheritors() (all [][]string) {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, l := range links {
@@ -82,11 +82,11 @@ func (c *Cluster) mustLeaveNothing() {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	c.t.Errorf("10 s after the last pod is gone there is left:\n%s", strings.Join(left, "\n"))
+	c.t.Errorf("leftovers 10 s after deleting all pods:\n%s", strings.Join(left, "\n"))
 }
 
-// lockingPod is a pod that notes it in the file when another instance of it lives: an instance holds a lock as long as any of
-// its processes lives, and takes it at once.
+// lockingPod returns a pod whose processes share a file lock. If another instance still has the lock at startup, the pod appends
+// a line to dir/doubled.
 func lockingPod(name, dir string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -114,7 +114,7 @@ spec:
 `, name, dir)
 }
 
-func TestWhateverIsKilledNothingIsDoubledAndNothingIsLeft(t *testing.T) {
+func TestRandomKillsCauseNoDuplicatesOrLeaks(t *testing.T) {
 	const pods = 8
 	length := 10 * time.Second
 	if rounds(t) >= 20 {
@@ -167,7 +167,7 @@ func TestWhateverIsKilledNothingIsDoubledAndNothingIsLeft(t *testing.T) {
 	c.mustLeaveNothing()
 }
 
-// allRunning tells whether every pod's containers run; after many deaths they may still wait for their next start.
+// allRunning reports whether every pod is in phase Running. Its containers may still be in restart backoff.
 func (c *Cluster) allRunning() bool {
 	for _, p := range c.Pods("") {
 		if p.Status.Phase != "Running" {
@@ -177,12 +177,12 @@ func (c *Cluster) allRunning() bool {
 	return true
 }
 
-func TestPodsThatComeAndGoLeaveNothing(t *testing.T) {
+func TestPodChurnLeaksNothing(t *testing.T) {
 	const pods = 200
 	Start(t, 2).churn(sleepers("many", pods), pods)
 }
 
-func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
+func TestImagePodChurnLeaksNothing(t *testing.T) {
 	Binary(t)
 	pods := 20
 	if rounds(t) >= 20 {
@@ -205,7 +205,7 @@ func TestImagePodsThatComeAndGoLeaveNothing(t *testing.T) {
 	})
 }
 
-// churn creates and deletes a Deployment from sleepers, 10 times in "make soak", and checks that nothing is left of its pods.
+// churn creates and deletes a Deployment and checks that its pods leak nothing. "make soak" repeats this 10 times.
 func (c *Cluster) churn(manifest string, pods int) {
 	c.t.Helper()
 	times := 1

@@ -15,10 +15,10 @@ import (
 	"github.com/musterhq/muster/loadtest"
 )
 
-// loadtestFailover is the command, with a directory for what it keeps.
+// loadtestFailover returns a "muster loadtest failover" command and its temporary directory.
 func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	t.Helper()
-	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // pods have a /tmp of their own
+	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // pods have a private /tmp
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func loadtestFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string)
 	return cmd, dir
 }
 
-// forEachLossKind runs a test on loopback, and where that can be on hosts.
+// forEachLossKind runs a test with a killed node and, if simulated hosts are supported, with a partitioned node.
 func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	for _, kind := range []string{loadtest.LossKill, loadtest.LossCut} {
 		t.Run(kind, func(t *testing.T) {
@@ -43,7 +43,7 @@ func forEachLossKind(t *testing.T, test func(t *testing.T, kind string)) {
 	}
 }
 
-// leftoverProcesses are the processes that have dir in their command line, and the first ones of hosts.
+// leftoverProcesses returns the command lines that mention dir or belong to the init process of a simulated host.
 func leftoverProcesses(t *testing.T, dir string) (left []string) {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cmdline")
@@ -51,14 +51,15 @@ func leftoverProcesses(t *testing.T, dir string) (left []string) {
 		t.Fatal(err)
 	}
 	for _, p := range all {
-		if b, err := os.ReadFile(p); err == nil && (bytes.Contains(b, []byte(dir)) || bytes.HasPrefix(b, []byte(Binary(t)+"\x00loadtest\x00host\x00"))) {
+		if b, err := os.ReadFile(p); err == nil &&
+			(bytes.Contains(b, []byte(dir)) || bytes.HasPrefix(b, []byte(Binary(t)+"\x00loadtest\x00host\x00"))) {
 			left = append(left, strings.ReplaceAll(string(b), "\x00", " "))
 		}
 	}
 	return left
 }
 
-func TestAFailoverTestMeasuresMovesOffALostNodeAndLeavesNothing(t *testing.T) {
+func TestFailoverLoadtestMeasuresMovesAndCleansUp(t *testing.T) {
 	forEachLossKind(t, measuresAndLeavesNothing)
 }
 
@@ -78,8 +79,9 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 		t.Fatalf("implausible: %s", out)
 	}
 	for _, m := range r.Losses[0].Moves {
-		// A fenced pod leaves when its lease of 5 s is over, counted from a renewal in the second before.
-		if m.To == r.Losses[0].Node || m.Bound <= 0 || m.Started < m.Bound || m.Ready < m.Bound || m.Class == loadtest.ClassFenced && m.Bound < 3500 {
+		// A fenced pod moves only after its 5 s lease expires. The last renewal was up to 1 s before the failure.
+		if m.To == r.Losses[0].Node || m.Bound <= 0 || m.Started < m.Bound || m.Ready < m.Bound ||
+			m.Class == loadtest.ClassFenced && m.Bound < 3500 {
 			t.Errorf("implausible move: %+v", m)
 		}
 	}
@@ -91,7 +93,7 @@ func measuresAndLeavesNothing(t *testing.T, kind string) {
 	}
 }
 
-func TestAFailoverTestThatIsKilledLeavesNothing(t *testing.T) {
+func TestKilledFailoverLoadtestCleansUp(t *testing.T) {
 	forEachLossKind(t, killedLeavesNothing)
 }
 

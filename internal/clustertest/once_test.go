@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestNeverPodsRunOnce(t *testing.T) {
+func TestPodsWithRestartPolicyNeverRunOnce(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
 	w := c.NewWriters("runs")
@@ -53,7 +53,7 @@ func TestDryRunPlacesDeploymentsAndStoredPods(t *testing.T) {
 	alone := "affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: " +
 		"[{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: alone}}}]}}"
 	for manifest, fits := range map[string]bool{
-		deployment("alone", alone):                    true, // its own replica is not in the way
+		deployment("alone", alone):                    true, // must not conflict with its own running replica
 		deployment("nowhere", "nodeSelector: {a: b}"): false,
 		"{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {nodeSelector: {a: b}, " + containers + "}}": false,
 	} {

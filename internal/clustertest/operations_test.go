@@ -87,7 +87,8 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 		return len(missing) == 0
 	})
 	c.Eventually(30*time.Second, "both kinds of server export their logs", func() bool {
-		return collector.Log("snapshot saved")["service.name"] == "muster-coordinator" && collector.Log("joined")["service.name"] == "muster-agent"
+		return collector.Log("snapshot saved")["service.name"] == "muster-coordinator" &&
+			collector.Log("joined")["service.name"] == "muster-agent"
 	})
 	for name := range served {
 		if (strings.HasPrefix(name, "muster_") || strings.HasPrefix(name, "prober_")) && !named[name] {
@@ -95,8 +96,10 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 		}
 	}
 	for server, lines := range map[string][]string{
-		"coordinator": {"muster_failover_frozen 0", `muster_nodes{verdict="Ready"} 1`, `muster_nodes{verdict="Lost"} 1`, `muster_pods{phase="Running"} 3`},
-		"node-1":      {"muster_session_up 1"},
+		"coordinator": {
+			"muster_failover_frozen 0", `muster_nodes{verdict="Ready"} 1`, `muster_nodes{verdict="Lost"} 1`, `muster_pods{phase="Running"} 3`,
+		},
+		"node-1": {"muster_session_up 1"},
 	} {
 		got := c.scrape(server)
 		for _, line := range lines {

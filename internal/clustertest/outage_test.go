@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// outages are how long the coordinator's network is away. The first three are shorter than the lease, a little longer, and much longer.
+// outages lists the outage duration of each round. The first three are shorter, slightly longer and much longer than the lease.
 var outages = []time.Duration{
-	5 * time.Second, 13 * time.Second, 25 * time.Second, 60 * time.Second, 8 * time.Second, 11 * time.Second, 15 * time.Second, 20 * time.Second,
+	5 * time.Second, 13 * time.Second, 25 * time.Second, 60 * time.Second, 8 * time.Second,
+	11 * time.Second, 15 * time.Second, 20 * time.Second,
 	40 * time.Second, 30 * time.Second,
 }
 
-func TestOnHostsAnOutageOfTheCoordinatorsNetworkMovesNoPod(t *testing.T) {
+func TestOnHostsCoordinatorNetworkOutageMovesNoPod(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		nodes int
 		opts  []Option
 	}{
-		{"the coordinator has a machine of its own", 6, nil},
+		{"the coordinator has a dedicated machine", 6, nil},
 		{"an agent runs on the coordinator's machine", 7, []Option{WithColocatedAgent("node-7")}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -35,7 +36,7 @@ func TestOnHostsAnOutageOfTheCoordinatorsNetworkMovesNoPod(t *testing.T) {
 				status := c.Muster("status")
 				c.net.Heal("coordinator")
 				took := c.Eventually(40*time.Second, "all nodes are Ready", func() bool { return len(c.ReadyNodes()) == tc.nodes })
-				c.Throughout(6*time.Second, "pods as they were: "+before, func() bool { return c.instances("app=web") == before })
+				c.Throughout(6*time.Second, "pods are unchanged: "+before, func() bool { return c.instances("app=web") == before })
 				if long > 5*time.Second && !strings.Contains(status, "FROZEN: this coordinator reaches 0 of 6 other machines") {
 					t.Errorf("after %v without a network the status is\n%s", long, status)
 				}

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// watchMinReady watches the pods of a selector until stop, and returns the least number of them that was ready and staying, and what
-// was seen then.
+// watchMinReady polls the matching pods until stop is closed. It returns the minimum number of ready, non-terminating pods, and a
+// dump of the pods at that time.
 func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least int, seen string) {
 	least = 1 << 30
 	for {
@@ -21,7 +21,7 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 			}
 		}
 		if n < least {
-			text, _ := json.Marshal(pods) // what was unmarshalled
+			text, _ := json.Marshal(pods) // cannot fail for values decoded from JSON
 			least, seen = n, time.Now().UTC().Format(time.RFC3339Nano)+" "+string(text)
 		}
 		select {
@@ -32,8 +32,7 @@ func (c *Cluster) watchMinReady(selector string, stop <-chan struct{}) (least in
 	}
 }
 
-// minReadyDuring runs what while it watches the pods of a selector, and returns the least number that was ready, and what
-// was seen then.
+// minReadyDuring calls a function and returns the result of watchMinReady for the duration of the call.
 func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen string) {
 	stop := make(chan struct{})
 	var watching sync.WaitGroup
@@ -44,7 +43,7 @@ func (c *Cluster) minReadyDuring(selector string, what func()) (least int, seen 
 	return least, seen
 }
 
-func TestTwoDrainsTogetherKeepToTheBudgetAndBarePodsMoveAlong(t *testing.T) {
+func TestConcurrentDrainsRespectBudgetAndMoveBarePods(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
 	c.Apply(sleepers("web", 6) + `---
@@ -85,8 +84,9 @@ spec:
 	if got := c.Pod("bare"); got.Metadata.UID != bare.Metadata.UID {
 		t.Errorf("the bare pod has uid %s, want %s still", got.Metadata.UID, bare.Metadata.UID)
 	}
-	// The last node can only be drained as far as its budget goes, and the bare pod has no other place.
-	if out, err := c.Try("drain", "node-3", "--timeout", "3s"); err == nil || !strings.Contains(err.Error(), `the disruption budget "web"`) || !strings.Contains(err.Error(), "fits on no other node") {
+	// Draining the last node fails, because the budget blocks evictions and the bare pod fits on no other node.
+	if out, err := c.Try("drain", "node-3", "--timeout", "3s"); err == nil ||
+		!strings.Contains(err.Error(), `the disruption budget "web"`) || !strings.Contains(err.Error(), "fits on no other node") {
 		t.Errorf("drain of the last node: %v\n%s", err, out)
 	}
 }
@@ -95,7 +95,8 @@ func TestARolloutKeepsItsPodsAvailableAndCanBeUndone(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	manifest := func(command string) string {
-		text := strings.Replace(sleepers("web", 4), "replicas: 4", "replicas: 4\n  minReadySeconds: 1\n  progressDeadlineSeconds: 15\n  strategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}", 1)
+		text := strings.Replace(sleepers("web", 4), "replicas: 4",
+			"replicas: 4\n  minReadySeconds: 1\n  progressDeadlineSeconds: 15\n  strategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}", 1)
 		return strings.Replace(text, `command: [sleep, "1000000"]`, command, 1)
 	}
 	c.Apply(manifest(`command: [sleep, "1000000"]`))
@@ -104,8 +105,9 @@ func TestARolloutKeepsItsPodsAvailableAndCanBeUndone(t *testing.T) {
 		c.Apply(manifest(`command: [sleep, "2000000"]`))
 		c.Muster("rollout", "status", "deployment/web", "--timeout", "60s")
 		c.Apply(manifest(`command: ["false"]`))
-		if out, err := c.Try("rollout", "status", "deployment/web", "--timeout", "60s"); err == nil || !strings.Contains(err.Error(), "exceeded its progress deadline") {
-			t.Errorf("status of a broken one: %v\n%s", err, out)
+		if out, err := c.Try("rollout", "status", "deployment/web", "--timeout", "60s"); err == nil ||
+			!strings.Contains(err.Error(), "exceeded its progress deadline") {
+			t.Errorf("status of a failing rollout: %v\n%s", err, out)
 		}
 		c.Muster("rollout", "undo", "deployment/web")
 		c.Muster("rollout", "status", "deployment/web", "--timeout", "60s")

@@ -188,7 +188,7 @@ func TestOnHostsRequestsAvoidAKilledNode(t *testing.T) {
 		).Replace(fmt.Sprintf(webBehindService, program, 0)))
 	}
 	address := c.serviceField("web", "clusterIP") + ":80"
-	limit, count := 3*time.Second, 1 // one round beside other tests; the target of 2 s holds for measurements
+	limit, count := 3*time.Second, 1 // looser under parallel load; soak runs check the 2 s target
 	if rounds(t) > 2 {
 		limit, count = 2*time.Second, rounds(t)
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// sleeping are the processes of containers that sleep for so long.
+// sleeping returns the sorted PIDs of the sleep processes with the given argument.
 func (c *Cluster) sleeping(seconds string) []int {
 	pids := c.find(func(argv []string) bool {
 		return len(argv) == 2 && filepath.Base(argv[0]) == "sleep" && argv[1] == seconds
@@ -19,7 +19,7 @@ func (c *Cluster) sleeping(seconds string) []int {
 	return pids
 }
 
-// restore makes a new data directory of a snapshot in the place of the coordinator's, which has ended.
+// restore replaces the stopped coordinator's data directory with one restored from a snapshot.
 func (c *Cluster) restore(file string) {
 	c.t.Helper()
 	old, dir := c.dataDir("coordinator")+"-old", c.dataDir("coordinator")
@@ -29,12 +29,12 @@ func (c *Cluster) restore(file string) {
 	c.Muster("snapshot", "restore", file, "--data-dir", dir, "--secrets-key", filepath.Join(old, "secrets.key"))
 }
 
-func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
+func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 2, WithLease(10*time.Second, 5*time.Second))
 	kept, moved := c.NewWriters("kept"), c.NewWriters("moved")
-	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // by which this test's sleepers are known on the machine
+	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // a unique duration identifies the processes
 	fast, later, replaced := sleeper(1), sleeper(2), sleeper(3)
 	c.Apply(strings.ReplaceAll(sleepers("fast", 3), "1000000", fast))
 	c.Apply(strings.ReplaceAll(sleepers("replaced", 2), "1000000", replaced))
@@ -56,7 +56,7 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 		t.Errorf("verify says %q", out)
 	}
 
-	// What comes later is not in it: a move, new pods, deletions.
+	// Make changes that the snapshot does not contain: move, create and delete objects.
 	snapped := c.sleeping(replaced)
 	c.Muster("delete", "pods", "-l", "app=replaced")
 	c.Muster("move", "moved")
@@ -69,7 +69,7 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 	c.Muster("delete", "secret", "s")
 	before := c.sleeping(fast)
 
-	// Killed, so that only the lease of 10 s keeps what is fenced.
+	// SIGKILL prevents a shutdown extension, so fenced pods have only their 10 s lease.
 	p := c.Process("coordinator")
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 	c.StartCoordinator()
 	c.Eventually(30*time.Second, "the nodes are back", func() bool { return len(c.ReadyNodes()) == 2 })
 	if out := c.Muster("status"); !strings.Contains(out, "restored from a snapshot") {
-		t.Errorf("status says nothing of the restore: %s", out)
+		t.Errorf("status does not mention the restore: %s", out)
 	}
 	if out := c.Muster("get", "secret", "s", "-o", "jsonpath={.data.a}"); out != "Yg==" {
 		t.Errorf("the secret is %q", out)
@@ -87,14 +87,14 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 	if len(c.Pods("app=later")) != 0 {
 		t.Error("a pod from after the snapshot is still there")
 	}
-	c.Eventually(30*time.Second, "pods that the snapshot does not know run until others take their place", func() bool {
+	c.Eventually(30*time.Second, "pods missing from the snapshot are replaced without a gap", func() bool {
 		now := c.sleeping(replaced)
 		if len(now) < 2 {
 			t.Errorf("only %v run", now)
 		}
 		return c.running("app=replaced", 2) && len(now) == 2 && !slices.Contains(now, between[0]) && !slices.Contains(now, between[1])
 	})
-	c.Eventually(10*time.Second, "what is not in the snapshot stops", func() bool { return len(c.sleeping(later)) == 0 })
+	c.Eventually(10*time.Second, "the Deployment created after the snapshot stops", func() bool { return len(c.sleeping(later)) == 0 })
 	unharmed := func() bool {
 		now, epochs := c.sleeping(fast), c.epochs(kept)
 		ok := slices.Equal(now, before) && len(before) == 3 && len(epochs) == 1
@@ -103,25 +103,25 @@ func TestAfterARestoreContainersRunOnAndEpochsOnlyRise(t *testing.T) {
 		}
 		return ok
 	}
-	// Longer than the lease: it is acknowledged again.
-	c.Throughout(20*time.Second, "what was in the snapshot and is held runs on", unharmed)
+	// Wait longer than the lease to prove that the restored coordinator renews it.
+	c.Throughout(20*time.Second, "unchanged pods keep running", unharmed)
 	written := bytesWritten(t, kept)
-	c.Eventually(10*time.Second, "the fenced pod writes on", func() bool { return bytesWritten(t, kept) > written })
+	c.Eventually(10*time.Second, "the fenced pod keeps writing", func() bool { return bytesWritten(t, kept) > written })
 
 	if rounds(t) < 20 {
 		return // the rest takes more than two minutes
 	}
-	// What has moved meanwhile waits until all leases of before are over, and comes back above every epoch of before.
-	c.Eventually(180*time.Second, "what has moved runs again", func() bool { return len(c.epochs(moved)) == 3 })
+	// The pod that moved after the snapshot restarts with a higher epoch once all old leases have expired.
+	c.Eventually(180*time.Second, "the moved pod runs again", func() bool { return len(c.epochs(moved)) == 3 })
 	if !unharmed() {
-		t.Error("what was in the snapshot and is held has not run on")
+		t.Error("unchanged pods were disrupted")
 	}
-	c.Eventually(10*time.Second, "status says nothing of the restore any more", func() bool {
+	c.Eventually(10*time.Second, "status no longer mentions the restore", func() bool {
 		return !strings.Contains(c.Muster("status"), "restored from a snapshot")
 	})
 }
 
-// epochs are those that have written, of which there was never more than one at a time.
+// epochs returns the epochs that have written to w. It fails the test if two of them overlapped.
 func (c *Cluster) epochs(w *Writers) []int64 {
 	c.t.Helper()
 	epochs, err := w.Epochs()

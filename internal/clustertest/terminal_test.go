@@ -25,11 +25,11 @@ type terminal struct {
 	mu         sync.Mutex
 	shown      bytes.Buffer
 	readingEnd chan struct{}
-	// after are the modes once the program has ended.
+	// after records the terminal modes after the program has exited.
 	after unix.Termios
 }
 
-// inTerminal starts a command of the client as a shell does: it is the leader of a session that the terminal controls.
+// inTerminal starts a client command in a new session, with a pseudo-terminal as its controlling terminal.
 func (c *Cluster) inTerminal(t *testing.T, args ...string) *terminal {
 	t.Helper()
 	keys, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -88,8 +88,8 @@ func (u *terminal) screen() string {
 	return u.shown.String()
 }
 
-// catches tells whether the program catches a signal. One that a shell has started in the background begins with SIGINT ignored: what
-// is sent before it asks for it is lost.
+// catches reports whether the program has installed a handler for s. Background jobs start with SIGINT ignored, so a signal sent
+// earlier would be lost.
 func (u *terminal) catches(s syscall.Signal) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", u.cmd.Process.Pid))
 	if err != nil {
@@ -100,7 +100,7 @@ func (u *terminal) catches(s syscall.Signal) bool {
 	return err == nil && caught&(1<<(s-1)) != 0
 }
 
-// end waits for the program's end and takes the terminal away.
+// end waits for the program to exit and closes the terminal.
 func (u *terminal) end(limit time.Duration) error {
 	u.t.Helper()
 	var err error
@@ -113,19 +113,19 @@ func (u *terminal) end(limit time.Duration) error {
 	}
 	u.after = u.modes()
 	u.tty.Close()
-	<-u.readingEnd // its last holder has gone
+	<-u.readingEnd // closing the last tty descriptor stops the reader
 	u.keys.Close()
 	return err
 }
 
-// interruptions are the ways to end what runs in a terminal.
+// interruptions lists the ways to stop a command that runs in a terminal.
 var interruptions = map[string]func(c *Cluster, u *terminal) error{
 	"Ctrl-C":                  func(_ *Cluster, u *terminal) error { _, err := u.keys.WriteString("\x03"); return err },
 	"SIGTERM":                 func(_ *Cluster, u *terminal) error { return u.cmd.Process.Signal(syscall.SIGTERM) },
 	"the coordinator's death": func(c *Cluster, _ *terminal) error { return c.Process("coordinator").Signal(syscall.SIGKILL) },
 }
 
-func TestWhateverEndsACommandItsTerminalIsAsItWas(t *testing.T) {
+func TestInterruptedCommandsRestoreTerminal(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: v1
@@ -137,12 +137,12 @@ spec:
   - name: main
     command: [sh, -c, "echo hello; exec sleep 1000000"]
     ` + alwaysReady)
-	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("web"); return p.Ready() })
 	for _, x := range []struct {
 		args string
-		// shows is on the screen once it is at work.
+		// shows is text that the command prints once it is running.
 		shows string
-		// raw means that the keys are the container's, Ctrl-C among them.
+		// raw is true if the command forwards all keys, including Ctrl-C, to the container.
 		raw bool
 		by  string
 	}{
@@ -160,10 +160,10 @@ spec:
 	} {
 		u := c.inTerminal(t, strings.Fields(x.args)...)
 		was := u.modes()
-		c.Eventually(20*time.Second, x.args+" is at work", func() bool {
+		c.Eventually(20*time.Second, x.args+" is running", func() bool {
 			return u.catches(syscall.SIGINT) && strings.Contains(u.screen(), x.shows) && (!x.raw || u.modes() != was)
 		})
-		if x.shows == "" && !x.raw { // it says nothing, and is soon there
+		if x.shows == "" && !x.raw { // there is no output to wait for
 			time.Sleep(300 * time.Millisecond)
 		}
 		if err := interruptions[x.by](c, u); err != nil {
@@ -173,9 +173,9 @@ spec:
 		err := u.end(20 * time.Second)
 		t.Logf("%s ends %v after %s: %v", x.args, time.Since(began).Round(time.Millisecond), x.by, err)
 		if u.after != was {
-			t.Errorf("%s: the terminal has other modes after %s", x.args, x.by)
+			t.Errorf("%s: terminal modes were not restored after %s", x.args, x.by)
 		}
-		for _, on := range []string{"\x1b[?25l", "\x1b[?1049h"} { // a hidden cursor, another screen
+		for _, on := range []string{"\x1b[?25l", "\x1b[?1049h"} { // "hide cursor" and "use alternate screen"
 			if strings.Contains(u.screen(), on) {
 				t.Errorf("%s: it leaves %q", x.args, on)
 			}

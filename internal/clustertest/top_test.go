@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// usage is what "top" says of one pod or node; what is not known is nil.
+// usage is one item of "muster top -o json". Unknown values are nil.
 type usage struct {
 	Name string `json:"name"`
 	Pod  struct {
@@ -19,7 +19,7 @@ type usage struct {
 func (u *usage) known() bool   { return u.CPUCores != nil && u.MemoryBytes != nil }
 func (u *usage) unknown() bool { return u.CPUCores == nil && u.MemoryBytes == nil }
 
-// top is what "top pods" or "top nodes" says of one of them.
+// top returns the usage of the named pod or node, or the zero value on error.
 func (c *Cluster) top(what, name string) usage {
 	var list struct{ Items []usage }
 	if err := c.JSON(&list, "top", what, name); err != nil || len(list.Items) != 1 {
@@ -28,7 +28,7 @@ func (c *Cluster) top(what, name string) usage {
 	return list.Items[0]
 }
 
-func TestTopShowsWhatIsUsedWhileItsAgentLivesAndWhatProbesCost(t *testing.T) {
+func TestTopShowsUsageAndProbeCost(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: v1
@@ -37,9 +37,11 @@ metadata: {name: busy}
 spec:
   containers:
   - name: main
-    command: [/bin/sh, -c, "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do i=0; while [ $i -lt 5000 ]; do i=$((i+1)); done; sleep 0.2; done"]
+    command: [/bin/sh, -c, "x=$(head -c 33554432 /dev/zero | tr '\\0' x);
+      while :; do i=0; while [ $i -lt 5000 ]; do i=$((i+1)); done; sleep 0.2; done"]
     resources: {limits: {cpu: 500m}}
-    readinessProbe: {exec: {command: [/bin/sh, -c, "i=0; while [ $i -lt 10000 ]; do i=$((i+1)); done"]}, periodSeconds: 1, timeoutSeconds: 10}
+    readinessProbe: {exec: {command: [/bin/sh, -c, "i=0; while [ $i -lt 10000 ]; do i=$((i+1)); done"]},
+      periodSeconds: 1, timeoutSeconds: 10}
     livenessProbe: {tcpSocket: {port: 1}, periodSeconds: 2, failureThreshold: 1000}
 `)
 	c.Eventually(45*time.Second, "the pod's usage is known", func() bool {
@@ -61,8 +63,9 @@ spec:
 	if err := c.JSON(&probes, "top", "probes", "busy"); err != nil || len(probes.Items) != 2 {
 		t.Fatalf("top probes: %+v, %v", probes, err)
 	}
-	if p := probes.Items[0]; p.Kind != "readiness" || p.CPUPerMinuteMS == nil || *p.CPUPerMinuteMS <= 0 || p.LimitShare == nil || *p.LimitShare <= 0 || p.Attempts == nil {
-		t.Errorf("the dearest probe is %+v", p)
+	if p := probes.Items[0]; p.Kind != "readiness" || p.CPUPerMinuteMS == nil || *p.CPUPerMinuteMS <= 0 ||
+		p.LimitShare == nil || *p.LimitShare <= 0 || p.Attempts == nil {
+		t.Errorf("the most expensive probe is %+v", p)
 	}
 	if p := probes.Items[1]; p.Kind != "liveness" || p.CPUPerMinuteMS != nil || p.LimitShare != nil || p.Attempts == nil || *p.Attempts <= 0 {
 		t.Errorf("a probe that is not measured is %+v", p)
@@ -73,12 +76,12 @@ spec:
 		t.Fatal(err)
 	}
 	agent.Wait(t, 10*time.Second)
-	c.Eventually(15*time.Second, "nothing is known any more", func() bool {
+	c.Eventually(15*time.Second, "usage is unknown", func() bool {
 		node, pod := c.top("nodes", "node-1"), c.top("pods", "busy")
 		return node.Name == "node-1" && node.unknown() && pod.Pod.Name == "busy" && pod.unknown()
 	})
 	c.StartAgent("node-1")
-	c.Eventually(45*time.Second, "it is known again", func() bool {
+	c.Eventually(45*time.Second, "usage is known again", func() bool {
 		node, pod := c.top("nodes", "node-1"), c.top("pods", "busy")
 		return node.known() && pod.known()
 	})

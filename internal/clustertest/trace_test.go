@@ -9,10 +9,11 @@ import (
 	"github.com/musterhq/muster/internal/telemetry/collectortest"
 )
 
-func TestAFailoverReachesTheCollectorAsOneTraceWithTheTimesOfItsRecord(t *testing.T) {
+func TestFailoverTraceMatchesFailoverRecord(t *testing.T) {
 	t.Parallel()
 	collector := collectortest.New(t)
-	c := Start(t, 2, WithEnv("OTEL_EXPORTER_OTLP_ENDPOINT="+collector.GRPC, "OTEL_EXPORTER_OTLP_PROTOCOL=grpc", "OTEL_METRIC_EXPORT_INTERVAL=1000"))
+	c := Start(t, 2,
+		WithEnv("OTEL_EXPORTER_OTLP_ENDPOINT="+collector.GRPC, "OTEL_EXPORTER_OTLP_PROTOCOL=grpc", "OTEL_METRIC_EXPORT_INTERVAL=1000"))
 	c.Apply(sleepers("web", 1))
 	c.Eventually(30*time.Second, "the pod is ready", func() bool { return c.running("app=web", 1) })
 	from := c.Pods("app=web")[0].Spec.NodeName
@@ -30,10 +31,10 @@ func TestAFailoverReachesTheCollectorAsOneTraceWithTheTimesOfItsRecord(t *testin
 		return len(list.Items) == 1 && list.Items[0].Phases["ready"] != nil
 	})
 	record := list.Items[0]
-	c.Eventually(10*time.Second, "its metrics come", func() bool {
+	c.Eventually(10*time.Second, "the failover metrics arrive", func() bool {
 		return collector.Metric("muster_failover_ready") != nil
 	})
-	// What has not been exported yet is at the stop, which has 10 s.
+	// A graceful shutdown flushes the remaining spans within 10 s.
 	start := time.Now()
 	p := c.Process("coordinator")
 	if err := p.Signal(syscall.SIGTERM); err != nil {
@@ -74,7 +75,8 @@ func TestAFailoverReachesTheCollectorAsOneTraceWithTheTimesOfItsRecord(t *testin
 		if took < *ms-1 || took > *ms+1 {
 			t.Errorf("%s took %.1f ms in the trace, %.1f ms in the record", phase, took, *ms)
 		}
-		if fmt.Sprintf("%x", s.GetTraceId()) != fmt.Sprintf("%x", root.GetTraceId()) || fmt.Sprintf("%x", s.GetParentSpanId()) != fmt.Sprintf("%x", root.GetSpanId()) {
+		if fmt.Sprintf("%x", s.GetTraceId()) != fmt.Sprintf("%x", root.GetTraceId()) ||
+			fmt.Sprintf("%x", s.GetParentSpanId()) != fmt.Sprintf("%x", root.GetSpanId()) {
 			t.Errorf("%s is not a child of the failover", phase)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// diagnosis is what "muster why -o json" says, as far as these tests look.
+// diagnosis contains the fields of "muster why -o json" that the tests use.
 type diagnosis struct {
 	Kind, Summary string
 	FromAgent     bool `json:"from_agent"`
@@ -27,7 +27,7 @@ func (s *diagnosis) has(kind, text string) bool {
 	return false
 }
 
-func TestWhyTellsOfAKillACrashAndAnUnreadyPodAlsoOnceTheAgentHasRestartedOrIsGone(t *testing.T) {
+func TestWhyDiagnosesPodsAcrossAgentRestart(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: v1
@@ -70,7 +70,8 @@ spec:
 	check := func() {
 		t.Helper()
 		sick := why("sick")
-		if sick.Kind != "liveness" || !sick.FromAgent || !sick.has("kill", "its liveness probe failed: 2 failures in a row") || !sick.has("ended", "exit code 3") {
+		if sick.Kind != "liveness" || !sick.FromAgent || !sick.has("kill", "its liveness probe failed: 2 failures in a row") ||
+			!sick.has("ended", "exit code 3") {
 			t.Errorf("killed by liveness: %+v", sick)
 		}
 		failed := 0
@@ -80,18 +81,19 @@ spec:
 			}
 		}
 		if failed != 2 {
-			t.Errorf("%d failed attempts are told, want 2: %+v", failed, sick)
+			t.Errorf("got %d failed attempts, want 2: %+v", failed, sick)
 		}
-		// Just after a back-off, while it is started again, neither that nor the next one is told.
-		c.Eventually(10*time.Second, "the crash is told", func() bool {
+		// Poll, because the diagnosis mentions no backoff while the container is starting.
+		c.Eventually(10*time.Second, "the crash is diagnosed", func() bool {
 			s := why("crash")
-			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") && (s.has("backoff", "") || s.has("started", "the next back-off is"))
+			return s.Kind == "crashed" && s.has("ended", "exit code 7") && s.has("output", "cannot go on") &&
+				(s.has("backoff", "") || s.has("started", "the next back-off is"))
 		})
 		if s := why("unready"); s.Kind != "unready" || !s.has("attempt", "readiness probe failed: not yet") {
 			t.Errorf("unready: %+v", s)
 		}
 	}
-	c.Eventually(20*time.Second, "both were started anew", func() bool {
+	c.Eventually(20*time.Second, "both pods have restarted", func() bool {
 		sick, crash, unready := c.Pod("sick"), c.Pod("crash"), c.Pod("unready")
 		return sick.Restarts() > 0 && crash.Restarts() > 0 && unready.Status.Phase == "Running"
 	})
@@ -102,13 +104,13 @@ spec:
 	}
 	c.Eventually(20*time.Second, "more attempts than are kept in memory", func() bool { return history() > 40 })
 
-	// The last kills are told by the next agent too.
+	// Termination records survive an agent restart.
 	p := c.Process("node-1")
 	if err := p.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	p.Wait(t, 10*time.Second)
-	c.Eventually(20*time.Second, "without an agent the story says so", func() bool {
+	c.Eventually(20*time.Second, "the diagnosis notes the missing agent", func() bool {
 		s := why("sick")
 		return !s.FromAgent && len(s.Notes) > 0 && strings.Contains(s.Notes[0], "no session")
 	})
@@ -116,6 +118,6 @@ spec:
 	c.Eventually(20*time.Second, "the next agent answers", func() bool { s := why("sick"); return s.FromAgent && s.Kind == "liveness" })
 	check()
 	if n := history(); n <= 40 {
-		t.Errorf("%d attempts are told of after the agent's restart", n)
+		t.Errorf("the history has only %d attempts after the agent's restart", n)
 	}
 }

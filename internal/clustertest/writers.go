@@ -9,14 +9,13 @@ import (
 	"strings"
 )
 
-// Writers is the outside counter: a file that every instance of one single-instance pod appends its epoch to, from a
-// double-forked child in a session of its own, which no kill of a process group reaches. Appends of a few bytes are
-// atomic, so the order of the lines is the order of the writes: an older epoch after a newer one is a second writer.
+// Writers detects concurrent instances of a fenced pod. Each instance repeatedly appends its epoch to a shared counter file.
+// Small appends are atomic, so an older epoch after a newer one proves that two instances overlapped.
 type Writers struct {
 	path string
 }
 
-// NewWriters makes the counter's file, which pods of any user may append to.
+// NewWriters returns a Writers whose file is in a directory that all pods can write to.
 func (c *Cluster) NewWriters(name string) *Writers {
 	c.t.Helper()
 	dir := filepath.Join(c.Dir, "shared")
@@ -29,13 +28,14 @@ func (c *Cluster) NewWriters(name string) *Writers {
 	return &Writers{path: filepath.Join(dir, name)}
 }
 
-// Manifest is a bare pod, so of the class fenced, whose shell leaves the writing to a child of a child in a session of
-// its own and then only waits.
+// Manifest returns a fenced pod that writes to the counter file. The writer is a daemon in a new session, so killing the
+// container's process group does not stop it.
 func (w *Writers) Manifest(name string) string {
-	return w.manifest(name, "", "(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")
+	return w.manifest(name, "",
+		"(setsid sh -c 'while :; do echo $MUSTER_EPOCH >> $COUNTER; sleep 0.02; done' >/dev/null 2>&1 &) &\nexec sleep 1000000")
 }
 
-// manifest is a bare pod that runs a shell script, which finds the counter's file in $COUNTER, with limits such as "cpu: 20m".
+// manifest returns a bare pod that runs a shell script with limits such as "cpu: 20m". $COUNTER is the path of the counter file.
 func (w *Writers) manifest(name, limits, script string) string {
 	return fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -60,7 +60,7 @@ spec:
 `, name, strings.ReplaceAll(script, "\n", "\n      "), w.path, limits, filepath.Dir(w.path), filepath.Dir(w.path))
 }
 
-// Epochs reads the counter: the epochs that have written, in order, and an error when there ever were two writers.
+// Epochs returns the distinct epochs in the counter file, in order. It returns an error if two instances overlapped.
 func (w *Writers) Epochs() ([]int64, error) {
 	f, err := os.Open(w.path)
 	if os.IsNotExist(err) {
@@ -81,7 +81,7 @@ func (w *Writers) Epochs() ([]int64, error) {
 		case last < 0 || e > epochs[last]:
 			epochs = append(epochs, e)
 		case e < epochs[last]:
-			return epochs, fmt.Errorf("line %d of the counter is of epoch %d after %d: two writers", n, e, epochs[last])
+			return epochs, fmt.Errorf("two writers: line %d of the counter has epoch %d after %d", n, e, epochs[last])
 		}
 	}
 	return epochs, lines.Err()

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// instanceLog counts the lives of a container that writes a random id again and again. Unlike Writers it also notices two instances of one epoch.
+// instanceLog detects concurrent instances of a container, which each write a random ID repeatedly. Unlike Writers, it also
+// detects two instances with the same epoch.
 type instanceLog struct{ *Writers }
 
 func (l instanceLog) manifest(name string) string {
@@ -29,7 +30,7 @@ spec:
 `, name, l.path, dir, dir)
 }
 
-// count returns how many lives there were, and fails the test when one wrote again after a later one had begun.
+// count returns the number of instances so far. It fails the test if two of them overlapped.
 func (l instanceLog) count(t testing.TB) int {
 	t.Helper()
 	b, err := os.ReadFile(l.path)
@@ -42,25 +43,25 @@ func (l instanceLog) count(t testing.TB) int {
 			continue
 		}
 		if seen[id] {
-			t.Fatalf("two instances write at the same time: %d lives so far", len(seen))
+			t.Fatalf("two instances write at the same time (%d instances so far)", len(seen))
 		}
 		seen[id], last = true, id
 	}
 	return len(seen)
 }
 
-func TestAnAgentOnACopiedDirectoryIsRefusedWhileTheFirstLivesAndWorksAfterwards(t *testing.T) {
+func TestAgentOnCopiedDirectoryIsRejectedUntilOriginalStops(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 1)
 	copied := func(name string) {
 		t.Helper()
-		// Sockets are not copied, and what is in use may change under cp.
+		// Tolerate errors from cp, because the directory contains sockets and files that are changing.
 		if out, err := exec.Command("cp", "-a", c.dataDir("node-1"), c.dataDir(name)).CombinedOutput(); err != nil {
 			t.Logf("cp: %v: %s", err, out)
 		}
 	}
-	copied("older") // knows nothing of the pod
+	copied("older") // this copy has no record of the pod
 	l := instanceLog{c.NewWriters("single")}
 	c.Apply(l.manifest("single"))
 	c.Eventually(20*time.Second, "the pod writes", func() bool { return l.count(t) == 1 })
@@ -73,7 +74,7 @@ func TestAnAgentOnACopiedDirectoryIsRefusedWhileTheFirstLivesAndWorksAfterwards(
 			return err == nil && strings.Contains(string(b), "node name is taken")
 		})
 	}
-	c.Throughout(c.LeaseTTL+2*time.Second, "one life of the pod", func() bool { return l.count(t) == 1 })
+	c.Throughout(c.LeaseTTL+2*time.Second, "no new instance starts", func() bool { return l.count(t) == 1 })
 
 	for _, name := range []string{"older", "node-1"} {
 		p := c.Process(name)
@@ -84,5 +85,5 @@ func TestAnAgentOnACopiedDirectoryIsRefusedWhileTheFirstLivesAndWorksAfterwards(
 	}
 	took := c.Eventually(40*time.Second, "the pod writes from the copied directory", func() bool { return l.count(t) == 2 })
 	t.Logf("after %v", took.Round(time.Millisecond))
-	c.Throughout(2*time.Second, "one life of the pod", func() bool { return l.count(t) == 2 })
+	c.Throughout(2*time.Second, "no new instance starts", func() bool { return l.count(t) == 2 })
 }

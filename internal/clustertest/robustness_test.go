@@ -24,7 +24,7 @@ import (
 	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
 )
 
-// runWithStatus runs a command that may fail and returns its exit status and what it wrote, with a bound of 15 s.
+// runWithStatus runs muster with a timeout of 15 s and returns its exit status and output.
 func (c *Cluster) runWithStatus(stdin string, args ...string) (code int, stdout, stderr string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
@@ -47,22 +47,22 @@ var anyPorts = map[string][]string{
 	"agent":       {"--guard-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--gossip-listen", "127.0.0.1:0"},
 }
 
-func TestBadDaysOfAClusterThatRuns(t *testing.T) {
+func TestClusterHandlesBadInputAndDisruptions(t *testing.T) {
 	c := Start(t, 2)
 	other := Start(t, 0)
 	for _, sub := range []struct {
 		name string
 		run  func(*testing.T, *Cluster)
 	}{
-		{"a server that cannot start says why in one line", func(t *testing.T, c *Cluster) { testStartupErrors(t, c, other) }},
-		{"of a manifest every finding is told and only what is good is stored", testManifestErrors},
-		{"every type can be shown in every form", testOutputFormats},
-		{"the services can be listed with the exported certificates", testReflection},
-		{"an update of an object that has a status is taken", testUpdates},
+		{"startup errors are one line", func(t *testing.T, c *Cluster) { testStartupErrors(t, c, other) }},
+		{"apply reports all errors and stores only valid objects", testManifestErrors},
+		{"every kind supports every output format", testOutputFormats},
+		{"gRPC reflection works with exported certificates", testReflection},
+		{"objects with a status can be updated", testUpdates},
 		{"garbage on every port changes nothing", testGarbageInput},
-		{"a coordinator that stands still for 3 s is waited for", testPausedCoordinator},
+		{"clients wait for a coordinator that pauses for 3 s", testPausedCoordinator},
 		{"a fenced pod is moved", testPodMove},
-		{"after a lost node is back exactly the wanted pods are there", testNodeReturn},
+		{"a returning node stops deleted pods", testNodeReturn},
 	} {
 		t.Run(sub.name, func(t *testing.T) {
 			in := *c
@@ -125,7 +125,8 @@ func testStartupErrors(t *testing.T, c, other *Cluster) {
 
 func testManifestErrors(t *testing.T, c *Cluster) {
 	pod := func(name, more string) string {
-		return "apiVersion: v1\nkind: Pod\nmetadata: {name: " + name + "}\nspec: {containers: [{name: c, image: x, command: [sleep, '1000']" + more + "}]}\n"
+		return "apiVersion: v1\nkind: Pod\nmetadata: {name: " + name +
+			"}\nspec: {containers: [{name: c, image: x, command: [sleep, '1000']" + more + "}]}\n"
 	}
 	for _, tc := range []struct {
 		name, manifest string
@@ -139,9 +140,17 @@ func testManifestErrors(t *testing.T, c *Cluster) {
 		{"duplicate keys", pod("dup", ", command: [sleep, '2']"), 1, []string{`key "command" already set`}},
 		{"name: yes", pod("yes", ""), 1, []string{"metadata.name: Invalid value: true: must be a string"}},
 		{"empty", "---\n", 1, []string{"no object in it"}},
-		{"warnings alone", pod("warned", ", resources: {requests: {ephemeral-storage: 1Gi}}"), 0, []string{"warning: spec.containers[0].resources.requests"}},
-		{"many", pod("bad", ", nope: 1, livenessProbe: {httpGet: {port: 99999}}") + "---\n" + pod("good", "") + "---\napiVersion: v9\nkind: Foo\n", 1,
-			[]string{"document 1: pod/bad: spec.containers[0].nope", "document 1: pod/bad: spec.containers[0].livenessProbe.httpGet.port", `document 3: kind: Unsupported value: "Foo"`}},
+		{
+			"warnings alone", pod("warned", ", resources: {requests: {ephemeral-storage: 1Gi}}"), 0, []string{
+				"warning: spec.containers[0].resources.requests",
+			},
+		},
+		{"many", pod("bad", ", nope: 1, livenessProbe: {httpGet: {port: 99999}}") + "---\n" +
+			pod("good", "") + "---\napiVersion: v9\nkind: Foo\n", 1,
+			[]string{
+				"document 1: pod/bad: spec.containers[0].nope", "document 1: pod/bad: spec.containers[0].livenessProbe.httpGet.port",
+				`document 3: kind: Unsupported value: "Foo"`,
+			}},
 	} {
 		code, _, problems := c.runWithStatus(tc.manifest, "apply", "-f", "-")
 		if code != tc.code {
@@ -154,7 +163,7 @@ func testManifestErrors(t *testing.T, c *Cluster) {
 		}
 	}
 	if names := c.Muster("get", "pods", "-o", "name"); names != "pod/good\npod/warned\n" {
-		t.Errorf("stored are %q", names)
+		t.Errorf("stored pods: %q", names)
 	}
 	c.Muster("delete", "pods", "--all", "--grace-period", "0")
 }
@@ -175,9 +184,10 @@ func testOutputFormats(t *testing.T, c *Cluster) {
 			t.Fatal(err)
 		}
 		if _, ok := list.Metadata["resourceVersion"].(string); list.APIVersion != "v1" || list.Kind != "List" || list.Items == nil || !ok {
-			t.Errorf("get %s -o json is no List: %+v", kind, list)
+			t.Errorf("get %s -o json is not a List: %+v", kind, list)
 		}
-		if code, out, problems := c.runWithStatus("", "get", kind, "-o", "bogus"); code != 2 || out != "" || !strings.Contains(problems, "unknown format") {
+		if code, out, problems := c.runWithStatus("", "get", kind, "-o", "bogus"); code != 2 ||
+			out != "" || !strings.Contains(problems, "unknown format") {
 			t.Errorf("get %s -o bogus: %d %q %q", kind, code, out, problems)
 		}
 	}
@@ -258,7 +268,7 @@ func testUpdates(t *testing.T, c *Cluster) {
 	}
 }
 
-// identities is what must not change: the pods with their restarts, and whether they are ready.
+// identities returns the pod name, UID, node and ID of each container. Tests compare the results to detect restarts and moves.
 func (c *Cluster) identities() []string {
 	var all []string
 	for _, p := range c.Pods("") {
@@ -286,19 +296,19 @@ func testGarbageInput(t *testing.T, c *Cluster) {
 				if err != nil {
 					t.Fatalf("%s of %s: %v", which, server, err)
 				}
-				_, _ = conn.Write(b) // it may hang up at any time
+				_, _ = conn.Write(b) // the server may close the connection early
 				_ = conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 				_, _ = io.Copy(io.Discard, conn)
 				conn.Close()
 				if conn, err = net.Dial("udp", addr); err != nil {
 					t.Fatal(err)
 				}
-				_, _ = conn.Write(b) // nobody may be there
+				_, _ = conn.Write(b) // the port may have no UDP listener
 				conn.Close()
 			}
 		}
 		if c.Process(server).exited() {
-			t.Fatalf("%s has ended", server)
+			t.Fatalf("%s exited", server)
 		}
 	}
 	if after := c.identities(); !slices.Equal(before, after) || len(before) == 0 || len(c.ReadyNodes()) != 2 {
@@ -312,11 +322,11 @@ func testPausedCoordinator(t *testing.T, c *Cluster) {
 	if err := p.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	time.AfterFunc(3*time.Second, func() { _ = p.Signal(syscall.SIGCONT) }) // the next command would tell
+	time.AfterFunc(3*time.Second, func() { _ = p.Signal(syscall.SIGCONT) }) // if this fails, the next command times out
 	start := time.Now()
 	c.Muster("get", "pods")
 	if d := time.Since(start); d < 2*time.Second {
-		t.Errorf("answered after %v by a coordinator that stands still", d)
+		t.Errorf("the paused coordinator responded after %v", d)
 	}
 	c.Eventually(15*time.Second, "both nodes are Ready", func() bool { return len(c.ReadyNodes()) == 2 })
 	if after := c.identities(); !slices.Equal(before, after) {
@@ -348,17 +358,17 @@ func testNodeReturn(t *testing.T, c *Cluster) {
 	c.Muster("delete", "deployment/web")
 	c.StartAgent(node)
 	c.Eventually(20*time.Second, "the node is back", func() bool { return len(c.ReadyNodes()) == 2 })
-	c.Eventually(20*time.Second, "the wanted pod alone is there and ready", func() bool {
+	c.Eventually(20*time.Second, "only the pod solo exists and is ready", func() bool {
 		pods := c.Pods("")
 		return len(pods) == 1 && pods[0].Metadata.Name == "solo" && pods[0].Ready()
 	})
-	// Until it has heard that the others are no longer wanted, the agent runs what it ran.
+	// The restarted agent runs its old pods until it receives its new assignments.
 	c.Eventually(20*time.Second, "one supervisor runs for the one pod", func() bool {
 		return len(c.Supervisors("node-1"))+len(c.Supervisors("node-2")) == 1
 	})
 }
 
-func TestDevStartsAgainWhereItWasKilled(t *testing.T) {
+func TestDevRestartsAfterSIGKILL(t *testing.T) {
 	c := &Cluster{t: t, bin: Binary(t), procs: map[string]*Process{}}
 	dir, err := os.MkdirTemp("", "muster-")
 	if err != nil {
@@ -367,11 +377,11 @@ func TestDevStartsAgainWhereItWasKilled(t *testing.T) {
 	c.Dir = dir
 	t.Cleanup(c.stop)
 	for range 2 {
-		_ = os.Remove(filepath.Join(dir, "dev.log")) // the first time there is none
+		_ = os.Remove(filepath.Join(dir, "dev.log")) // missing in the first round
 		p := c.start("dev", "dev", "--nodes", "2", "--data-dir", dir, "--no-context", "--ports", "free")
 		c.Eventually(20*time.Second, "dev is ready", func() bool {
 			if p.exited() {
-				t.Fatalf("dev has ended:\n%s", tail(p.Log))
+				t.Fatalf("dev exited:\n%s", tail(p.Log))
 			}
 			b, err := os.ReadFile(p.Log)
 			return err == nil && bytes.Contains(b, []byte("muster is ready"))

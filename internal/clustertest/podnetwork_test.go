@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// peerArg makes this program a container: it answers whoever connects with the address it sees, and asks others.
+	// peerArg is the argument that makes the test binary call runPeer instead of running tests.
 	peerArg  = "be-a-peer"
 	peerPort = "8080"
-	// peerHostPort is the port of each node that leads to its peer.
+	// peerHostPort is the hostPort of each peer pod.
 	peerHostPort = 18080
-	// peerInterval is how often each of the others is asked, and how long an answer may take.
+	// peerInterval is both the interval and the timeout of peer queries.
 	peerInterval = 200 * time.Millisecond
 )
 
@@ -32,10 +32,11 @@ func init() {
 	}
 }
 
-// answers has for every peer's address which address it has seen, or why there was no answer.
+// answers maps a peer's address to the source address that the peer saw, or to an error message.
 type answers map[string]string
 
-// runPeer writes its address to DIR/NAME.address, asks all that are there, and writes what they say to DIR/NAME.answers.
+// runPeer runs a server that replies with each client's source address. It publishes its address in DIR/NAME.address, polls all
+// peers listed in DIR, and writes the results to DIR/NAME.answers.
 func runPeer(dir, name, addr string) error {
 	l, err := net.Listen("tcp4", ":"+peerPort)
 	if err != nil {
@@ -105,7 +106,7 @@ func queryPeer(peer string) string {
 		return err.Error()
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(peerInterval)) // the connection is a socket
+	_ = c.SetDeadline(time.Now().Add(peerInterval)) // cannot fail on an open socket
 	b, err := io.ReadAll(c)
 	if err != nil {
 		return err.Error()
@@ -113,7 +114,7 @@ func queryPeer(peer string) string {
 	return string(b)
 }
 
-// replace writes a file that others read at any time.
+// replace writes a file atomically.
 func replace(path string, b []byte) error {
 	if err := os.WriteFile(path+".new", b, 0o644); err != nil {
 		return err
@@ -121,15 +122,15 @@ func replace(path string, b []byte) error {
 	return os.Rename(path+".new", path)
 }
 
-// peers are some pods that ask each other.
+// peers is a set of pods that poll each other.
 type peers struct {
 	c   *Cluster
 	dir string
-	// addrs has the pods' addresses by their names.
+	// addrs maps pod names to IP addresses.
 	addrs map[string]string
 }
 
-// startPeers runs a peer on every node, which stays there whatever happens, and waits until all know each other.
+// startPeers pins one peer pod to each node and waits until all are ready.
 func (c *Cluster) startPeers() *peers {
 	c.t.Helper()
 	p := &peers{c: c, dir: filepath.Join(c.Dir, "shared"), addrs: map[string]string{}}
@@ -184,7 +185,7 @@ spec:
 	return p
 }
 
-// answers reads what a peer has heard since then; an error while there is nothing.
+// answers returns a peer's latest results. It returns an error if they may predate since.
 func (p *peers) answers(name string, since time.Time) (answers, error) {
 	path := filepath.Join(p.dir, name+".answers")
 	fi, err := os.Stat(path)
@@ -192,7 +193,7 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 		return nil, err
 	}
 	if fi.ModTime().Before(since.Add(2 * peerInterval)) {
-		return nil, errors.New("it has not asked since")
+		return nil, errors.New("the results are stale")
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -202,7 +203,7 @@ func (p *peers) answers(name string, since time.Time) (answers, error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// failures says who, having asked after since, does not reach whom at their own addresses; empty when all do.
+// failures describes the queries after since that failed or had their source address rewritten. It returns "" if all succeeded.
 func (p *peers) failures(since time.Time) string {
 	var b strings.Builder
 	for name, own := range p.addrs {
@@ -213,14 +214,14 @@ func (p *peers) failures(since time.Time) string {
 		}
 		for other, addr := range p.addrs {
 			if got[addr] != own {
-				fmt.Fprintf(&b, "%s (%s) asks %s (%s), which says %q\n", name, own, other, addr, got[addr])
+				fmt.Fprintf(&b, "%s (%s) queried %s (%s) and got %q\n", name, own, other, addr, got[addr])
 			}
 		}
 	}
 	return b.String()
 }
 
-// mustReach waits until all reach each other, asked from now on.
+// mustReach waits until new queries between all peers succeed.
 func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Helper()
 	since, trouble := time.Now(), ""
@@ -235,14 +236,14 @@ func (p *peers) mustReach(within time.Duration, when string) {
 	p.c.t.Logf("%s, all reach each other after %v", when, time.Since(since).Round(10*time.Millisecond))
 }
 
-// mustPublish waits until a port of each node leads to its peer, asked from another node.
+// mustPublish checks that each peer's hostPort is reachable from another node and preserves the source address.
 func (p *peers) mustPublish() {
 	p.c.t.Helper()
 	for i, to := range []string{"node-1", "node-2", "node-3"} {
 		from := []string{"node-2", "node-3", "node-1"}[i]
 		at := net.JoinHostPort(p.c.net.Address(to), strconv.Itoa(peerHostPort))
 		var output string
-		p.c.Eventually(10*time.Second, from+" is not answered at "+at, func() bool {
+		p.c.Eventually(10*time.Second, from+" gets a response from "+at, func() bool {
 			err := p.c.net.Do(from, func() error {
 				conn, err := net.DialTimeout("tcp4", at, time.Second)
 				if err != nil {
@@ -264,10 +265,10 @@ func (p *peers) mustPublish() {
 	}
 }
 
-// routeTimeout is how long routes may take to be right again.
+// routeTimeout is the time allowed for routes to recover.
 const routeTimeout = 5 * time.Second
 
-func TestOnHostsPodsReachEachOtherAtTheirOwnAddressesWheneverTheirHostsDo(t *testing.T) {
+func TestOnHostsPodsReachEachOtherWithoutNAT(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 3, OnHosts(t, 3))
@@ -283,8 +284,8 @@ func TestOnHostsPodsReachEachOtherAtTheirOwnAddressesWheneverTheirHostsDo(t *tes
 	} {
 		tc.begin()
 		begun := time.Now()
-		c.Eventually(routeTimeout, "nobody reaches the node that is "+tc.what, func() bool {
-			return strings.Count(p.failures(begun), "asks peer-2") == 2
+		c.Eventually(routeTimeout, "no peer reaches the node that is "+tc.what, func() bool {
+			return strings.Count(p.failures(begun), "queried peer-2") == 2
 		})
 		tc.end()
 		p.mustReach(routeTimeout, tc.after)

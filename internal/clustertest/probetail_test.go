@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-func TestATailOutlivesARestartAndEndsWhenThePodMovesAfterItsHooks(t *testing.T) {
+func TestProbeTailSurvivesRestartAndEndsWhenPodMoves(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	c.Apply(`apiVersion: v1
@@ -32,7 +32,7 @@ spec:
       postStart: {exec: {command: [sh, -c, "touch /d/warm"]}}
       preStop: {exec: {command: [rm, -f, /d/sick, /no/such/directory/file, /d]}}
 `)
-	c.Eventually(20*time.Second, "its hook has made it ready", func() bool { p := c.Pod("web"); return p.Ready() })
+	c.Eventually(20*time.Second, "the postStart hook has run", func() bool { p := c.Pod("web"); return p.Ready() })
 	out, err := os.Create(filepath.Join(t.TempDir(), "out"))
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +47,7 @@ spec:
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- tail.Wait() }()
-	c.Eventually(10*time.Second, "attempts come", func() bool { fi, err := out.Stat(); return err == nil && fi.Size() > 0 })
+	c.Eventually(10*time.Second, "the tail prints attempts", func() bool { fi, err := out.Stat(); return err == nil && fi.Size() > 0 })
 	readTail := func() (instances, failures int) {
 		text, err := os.ReadFile(out.Name())
 		if err != nil {
@@ -56,7 +56,7 @@ spec:
 		of := map[string]bool{}
 		for line := range strings.Lines(string(text)) {
 			var a struct{ Kind, Instance, Outcome string }
-			if !strings.HasSuffix(line, "\n") { // it is being written
+			if !strings.HasSuffix(line, "\n") { // the last line is incomplete
 				break
 			}
 			if err := json.Unmarshal([]byte(line), &a); err != nil || a.Kind != "liveness" {
@@ -70,10 +70,13 @@ spec:
 		return len(of), failures
 	}
 	c.Muster("exec", "web", "--", "touch", "/d/sick")
-	c.Eventually(20*time.Second, "it was restarted, and its preStop hook has healed it", func() bool { p := c.Pod("web"); return p.Restarts() == 1 && p.Ready() })
-	c.Eventually(10*time.Second, "the new instance is asked, too", func() bool { instances, _ := readTail(); return instances == 2 })
+	c.Eventually(20*time.Second, "the container has restarted and is ready", func() bool {
+		p := c.Pod("web")
+		return p.Restarts() == 1 && p.Ready()
+	})
+	c.Eventually(10*time.Second, "the tail shows the new instance", func() bool { instances, _ := readTail(); return instances == 2 })
 	if !strings.Contains(c.Muster("get", "events"), "FailedPreStopHook") {
-		t.Error("a hook that failed is not told: rm does not remove a directory")
+		t.Error("missing FailedPreStopHook event, although rm fails on a directory")
 	}
 	c.Muster("move", "pod/web")
 	select {
@@ -85,7 +88,7 @@ spec:
 		t.Fatal("the tail does not end")
 	}
 	if output := errs.String(); !strings.HasPrefix(output, "pod default/web has moved from node node-") || strings.Count(output, "\n") != 1 {
-		t.Errorf("it said %q", output)
+		t.Errorf("unexpected output: %q", output)
 	}
 	if instances, failures := readTail(); instances != 2 || failures < 1 {
 		t.Errorf("attempts of %d instances, %d failures; want 2, and 1 or, on a busy machine, more", instances, failures)

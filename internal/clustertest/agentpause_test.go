@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// TestNoHealthyPodSuffersFromAnAgentThatStopsAndGoes stops the agent for 300 ms of each second, while its probes take 50 ms of the
-// 200 ms that they have, and one failure is enough. It runs by itself: beside others the probed programs would be late in earnest.
-func TestNoHealthyPodSuffersFromAnAgentThatStopsAndGoes(t *testing.T) {
+// The agent is paused for 300 ms of every second. Its probes take 50 ms, time out after 200 ms and have a failure threshold of 1.
+// The test is not parallel, because load from other tests would cause real timeouts.
+func TestAgentPausesDoNotFailHealthyPods(t *testing.T) {
 	c := Start(t, 1)
 	bin := sample(t)
 	const pods = 10
@@ -63,8 +63,8 @@ spec:
 			}
 		}
 	}()
-	c.Throughout(10*time.Second, "all stay ready, and none is started again", ready)
-	// One that is dead indeed is found: its process stands still.
+	c.Throughout(10*time.Second, "all pods stay ready without restarts", ready)
+	// A container that really hangs must still be restarted.
 	victim := c.Pod("web-0")
 	pids := c.find(func(argv []string) bool { return len(argv) == 2 && argv[0] == bin && argv[1] == "web" })
 	for _, pid := range pids {
@@ -74,13 +74,13 @@ spec:
 			}
 		}
 	}
-	took := c.Eventually(20*time.Second, "the dead one is found", func() bool { p := c.Pod("web-0"); return p.Restarts() > 0 })
-	t.Logf("found and started again after %v", took.Round(time.Millisecond))
+	took := c.Eventually(20*time.Second, "the hung container is restarted", func() bool { p := c.Pod("web-0"); return p.Restarts() > 0 })
+	t.Logf("restarted after %v", took.Round(time.Millisecond))
 	close(stop)
 	<-done
 }
 
-// hasPodIP tells whether a process is the one of a pod with that address, by its environment.
+// hasPodIP reports whether the process has POD_IP=ip in its environment.
 func hasPodIP(pid int, ip string) bool {
 	environ, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	return err == nil && strings.Contains(string(environ), "POD_IP="+ip+"\x00")

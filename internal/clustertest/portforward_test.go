@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// echoPod listens on the loopback of wherever it runs, and says what it has heard to its end.
+// echoPod reads each connection to EOF and echoes the data. It listens on the pod IP, or on the address in its first argument.
 const echoPod = `apiVersion: v1
 kind: Pod
 metadata: {name: echo}
@@ -33,12 +33,13 @@ spec:
       exec: {command: [perl, -MIO::Socket::INET, -e, 'for ($ENV{IP}, "127.0.0.1") { exit 0 if IO::Socket::INET->new("$_:8080") } exit 1']}
 `
 
-// forwardScript forwards ports, says something to one, and ends the forward; the other is one where nobody listens.
+// forwardScript runs port-forward for an open and a closed pod port, sends requests to both, and stops the command.
 const forwardScript = `
 "$MUSTER" port-forward pod/echo 18080:tcp 18081:81 --address 127.0.0.1 >out 2>err &
 forward=$!
 for i in $(seq 100); do [ $(grep -c Forwarding out) = 2 ] && break; sleep 0.1; done
-ask() { perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); connect(S,sockaddr_in($ARGV[0],INADDR_LOOPBACK)) or die; syswrite(S,"hello"); shutdown(S,1); sysread(S,$b,99); print $b' $1; }
+ask() { perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); connect(S,sockaddr_in($ARGV[0],INADDR_LOOPBACK)) or die;
+  syswrite(S,"hello"); shutdown(S,1); sysread(S,$b,99); print $b' $1; }
 ask 18081
 asked=""
 for i in 1 2 3; do ask 18080 & asked="$asked $!"; done
@@ -61,8 +62,9 @@ func (c *Cluster) mustForward(t *testing.T, want string) {
 	if err := c.client(cmd); err != nil {
 		t.Errorf("%v: %s", err, out.String())
 	}
-	if !strings.HasPrefix(out.String(), "hellohellohello exit 0\n") || strings.Count(out.String(), "\n") != 2 || !strings.Contains(out.String(), want) {
-		t.Errorf("it said\n%s", out.String())
+	if !strings.HasPrefix(out.String(), "hellohellohello exit 0\n") || strings.Count(out.String(), "\n") != 2 ||
+		!strings.Contains(out.String(), want) {
+		t.Errorf("unexpected output:\n%s", out.String())
 	}
 }
 
@@ -70,21 +72,21 @@ func TestPortsOfAPodAreForwarded(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(echoPod)
-	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("echo"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
 	c.mustForward(t, "port 81 of pod/echo: ")
 }
 
-// What listens on the pod's own loopback is reached: the agent connects from inside its network.
+// The agent connects from inside the pod's network namespace, so it can reach servers that listen only on loopback.
 func TestOnHostsPortsOnAPodsLoopbackAreForwarded(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	c := Start(t, 1, OnHosts(t, 1))
 	c.Apply(echoPod + `    args: ["127.0.0.1"]` + "\n")
-	c.Eventually(20*time.Second, "it runs", func() bool { p := c.Pod("echo"); return p.Ready() })
+	c.Eventually(20*time.Second, "the pod is ready", func() bool { p := c.Pod("echo"); return p.Ready() })
 	c.mustForward(t, "nothing listens there")
 }
 
-func TestWhatGetPrintsOfAClusterIsAppliedUnchanged(t *testing.T) {
+func TestApplyingGetOutputChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: apps/v1
@@ -102,7 +104,7 @@ spec:
 	c.Eventually(20*time.Second, "both run", func() bool { return c.running("app=site", 2) })
 	for _, what := range []string{"all", "pods", "deployment/site"} {
 		for _, format := range []string{"yaml", "json"} {
-			c.Eventually(10*time.Second, "what get prints of "+what+" is applied without a word", func() bool { // the status may be changing
+			c.Eventually(10*time.Second, "the output of get "+what+" applies cleanly", func() bool { // the status may be changing
 				code, out, problems := c.runWithStatus(c.Muster("get", what, "-o", format), "apply", "-f", "-")
 				if code != 0 || strings.Contains(out, "configured") || strings.Contains(out, "created") {
 					t.Fatalf("exit %d, %s%s", code, out, problems)
@@ -113,9 +115,10 @@ spec:
 	}
 	before := c.Muster("get", "pods", "-o", "name")
 	if code, out, problems := c.runWithStatus(before, "diff", "-f", "-"); code < 2 || out != "" || problems == "" {
-		t.Errorf("diff of what is no manifest: %d %q %q", code, out, problems)
+		t.Errorf("diff of an invalid manifest: %d %q %q", code, out, problems)
 	}
-	code, out, problems := c.runWithStatus(strings.Replace(c.Muster("get", "deployment/site", "-o", "yaml"), "replicas: 2", "replicas: 3", 1), "diff", "-f", "-")
+	code, out, problems := c.runWithStatus(strings.Replace(c.Muster("get", "deployment/site", "-o", "yaml"),
+		"replicas: 2", "replicas: 3", 1), "diff", "-f", "-")
 	if code != 1 || !strings.Contains(out, "-  replicas: 2\n+  replicas: 3\n") {
 		t.Errorf("diff: %d %q %q", code, out, problems)
 	}

@@ -18,7 +18,8 @@ import (
 	"time"
 )
 
-// sample builds the program of the examples where pods see it: they have a /tmp of their own. MUSTER_SAMPLE names one that is built.
+// sample returns the path of the examples' sample program. Unless MUSTER_SAMPLE is set, it builds the program in /var/tmp,
+// because pods have a private /tmp.
 func sample(t *testing.T) string {
 	t.Helper()
 	if path := os.Getenv("MUSTER_SAMPLE"); path != "" {
@@ -41,12 +42,12 @@ func sample(t *testing.T) string {
 	return path
 }
 
-// resolve asks a node's agent for a name's addresses.
+// resolve looks up a name on the DNS server that the pod uses.
 func (c *Cluster) resolve(pod, name string) []string {
 	c.t.Helper()
 	at, err := c.execCommand(c.t.Context(), pod, nil, "printenv", "MUSTER_DNS").Output()
 	if err != nil {
-		c.t.Fatalf("where names are answered: %v", err)
+		c.t.Fatalf("read the DNS server's address: %v", err)
 	}
 	r := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, strings.TrimSpace(string(at)))
@@ -58,7 +59,7 @@ func (c *Cluster) resolve(pod, name string) []string {
 	return found
 }
 
-func TestTheFrontEndAnswersWhilePodsOfTheBackEndGo(t *testing.T) {
+func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
 	c := Start(t, 2)
 	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), "two-tier.yaml"))
 	if err != nil {
@@ -111,10 +112,11 @@ func TestTheFrontEndAnswersWhilePodsOfTheBackEndGo(t *testing.T) {
 		t.Helper()
 		for slices.Contains(c.resolve(front.Metadata.Name, "back.default.svc.cluster.local."), ip) {
 			if time.Since(since) > 10*time.Second {
-				t.Fatalf("%s: its address %s is still named", how, ip)
+				t.Fatalf("%s: address %s is still in DNS", how, ip)
 			}
 		}
-		t.Logf("%s: named no more within %v; %d requests so far, %d failed", how, time.Since(since).Round(time.Millisecond), asked.Load(), failed.Load())
+		t.Logf("%s: removed from DNS within %v; %d requests so far, %d failed",
+			how, time.Since(since).Round(time.Millisecond), asked.Load(), failed.Load())
 	}
 	victim := ready("app=back")[0]
 	begun := time.Now()
@@ -122,32 +124,34 @@ func TestTheFrontEndAnswersWhilePodsOfTheBackEndGo(t *testing.T) {
 	gone("deleted", victim.Status.PodIP, begun)
 	c.Eventually(30*time.Second, "three are ready again", func() bool { return len(ready("app=back")) == 3 })
 
-	// Every process of the back end that one of its pods is, killed by the kernel.
+	// Kill the process of one back-end pod.
 	victim = ready("app=back")[0]
 	pids := c.find(func(argv []string) bool {
 		return len(argv) == 2 && argv[1] == "back" && strings.HasSuffix(argv[0], "/sample")
 	})
 	begun = time.Now()
 	for _, pid := range pids {
-		if environ, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ"); strings.Contains(string(environ), "POD_NAME="+victim.Metadata.Name+"\x00") {
+		if environ, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/environ"); strings.Contains(string(environ),
+			"POD_NAME="+victim.Metadata.Name+"\x00") {
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	c.Eventually(10*time.Second, "it was started again", func() bool { p := c.Pod(victim.Metadata.Name); return p.Restarts() > 0 })
+	c.Eventually(10*time.Second, "the container has restarted", func() bool { p := c.Pod(victim.Metadata.Name); return p.Restarts() > 0 })
 	c.Eventually(30*time.Second, "three are ready again", func() bool { return len(ready("app=back")) == 3 })
-	t.Logf("killed: started again and ready after %v; %d requests so far, %d failed", time.Since(begun).Round(time.Millisecond), asked.Load(), failed.Load())
+	t.Logf("killed: started again and ready after %v; %d requests so far, %d failed",
+		time.Since(begun).Round(time.Millisecond), asked.Load(), failed.Load())
 
-	c.Eventually(20*time.Second, "the loop goes on", func() bool { return asked.Load() > 300 })
+	c.Eventually(20*time.Second, "requests continue", func() bool { return asked.Load() > 300 })
 
-	// Without any back end the front end is not ready, but nobody starts it again.
+	// Without a back end, the front end becomes unready but is not restarted.
 	stop()
 	<-done
 	restarts := func() int { p := c.Pod(front.Metadata.Name); return p.Restarts() }
 	before := restarts()
 	c.Muster("delete", "deployment", "back")
 	c.Eventually(20*time.Second, "the front end is not ready", func() bool { return len(ready("app=front")) == 0 })
-	c.Throughout(6*time.Second, "the front end runs on", func() bool { return restarts() == before })
+	c.Throughout(6*time.Second, "the front end is not restarted", func() bool { return restarts() == before })
 	t.Logf("%d requests, of which %d failed", asked.Load(), failed.Load())
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// A pod of the class fast is deleted while nobody can end it, and its name is used for a fenced one.
-func TestANameThatIsMadeFencedHasOneWriter(t *testing.T) {
+// A pod of failover class fast is deleted while its agent hangs. A fenced pod with the same name must wait until the old pod has stopped.
+func TestFencedPodWaitsForDeletedPodOfSameName(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 2)
 	w := c.NewWriters("counter")
@@ -19,7 +19,7 @@ func TestANameThatIsMadeFencedHasOneWriter(t *testing.T) {
 	agent := c.Process(from).Pid()
 	c.signal(syscall.SIGSTOP, agent)
 	defer c.signal(syscall.SIGCONT, agent)
-	c.Muster("delete", "pod", "single", "--timeout=20s") // its node is lost by then, and the processes run on
+	c.Muster("delete", "pod", "single", "--timeout=20s") // returns when the node is lost, with the pod still running
 	c.Apply(fenced)
 	c.Throughout(3*time.Second, "the first instance writes alone", func() bool { return len(c.mustHaveOneWriter(w)) == 1 })
 	if why := c.Muster("why", "single"); !strings.Contains(why, "may still run on "+from) {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// manyPods is a manifest of n pods, each another one.
+// manyPods returns a manifest of n pods with distinct specs.
 func manyPods(n int) string {
 	var b strings.Builder
 	for i := range n {
@@ -17,8 +17,8 @@ func manyPods(n int) string {
 	return b.String()
 }
 
-func TestAManifestOfAThousandPodsIsTakenInSecondsAndSettles(t *testing.T) {
-	pods := 300 // else this would be a tenth of all of the tests' time
+func TestLargeManifestIsAppliedInSeconds(t *testing.T) {
+	pods := 300 // 1,000 pods would take a tenth of the suite's time
 	if rounds(t) >= 20 {
 		pods = 1000
 	}
@@ -38,7 +38,7 @@ func TestAManifestOfAThousandPodsIsTakenInSecondsAndSettles(t *testing.T) {
 	began = time.Now()
 	c.Muster("get", "pods", "-A")
 	instant := time.Since(began)
-	c.Eventually(10*time.Second, "the watcher has seen all run", func() bool { return strings.Count(watch.screen(), " Running ") >= pods })
+	c.Eventually(10*time.Second, "the watch shows all pods running", func() bool { return strings.Count(watch.screen(), " Running ") >= pods })
 	began = time.Now()
 	if _, err := watch.keys.WriteString("\x03"); err != nil {
 		t.Fatal(err)
@@ -48,9 +48,9 @@ func TestAManifestOfAThousandPodsIsTakenInSecondsAndSettles(t *testing.T) {
 	began = time.Now()
 	c.Muster("delete", "pods", "--all")
 	deleted := time.Since(began)
-	t.Logf("taken after %v, settled %v later; get: %v, at most %v while they start; a watch ends after %v; all deleted after %v",
+	t.Logf("applied in %v, running %v later; get took %v (at most %v during startup); watch stopped in %v; deleted in %v",
 		taken, settled, instant, slowest, ended, deleted)
-	// Usual for all thousand, on two processors: 2 s, 9 s, 70 ms, 1 s, 4 ms, 9 s.
+	// With 1,000 pods on two cores, the values logged above are typically 2 s, 9 s, 70 ms, 1 s, 4 ms and 9 s.
 	if taken > 10*time.Second || instant > time.Second || slowest > 5*time.Second || ended > time.Second {
 		t.Error("this is far slower than usual")
 	}

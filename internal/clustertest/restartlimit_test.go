@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// badLiveness is the back end of the one example and the front end of the other, whose liveness asks it, with shorter times; and
-// beside that the same front end without a guard.
+// badLiveness returns the example back end and two front ends whose liveness probes depend on it, with shortened timings. The
+// front end named "unguarded" has the restart limiter disabled.
 func badLiveness(t *testing.T) string {
 	t.Helper()
 	read := func(name string) string {
@@ -36,7 +36,7 @@ func badLiveness(t *testing.T) string {
 	return replace(all, "[sample, ", "["+sample(t)+", ")
 }
 
-func TestABackEndThatStopsRestartsNoMoreThanHalfOfAFrontEndWhoseLivenessAsksIt(t *testing.T) {
+func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
 	t.Parallel()
 	c := Start(t, 3)
 	c.Apply(badLiveness(t))
@@ -49,7 +49,7 @@ func TestABackEndThatStopsRestartsNoMoreThanHalfOfAFrontEndWhoseLivenessAsksIt(t
 		return n
 	}
 	ready := func(p *Pod) bool { return p.Ready() }
-	// A busy machine may have restarted some while all began.
+	// Ignore restarts during startup, which can happen on a busy machine.
 	before, ever := map[string]int{}, map[string]bool{}
 	restarted := func(p *Pod) bool { return p.Restarts() > before[p.Metadata.Name] }
 	atMostHalf := func() bool {
@@ -68,45 +68,46 @@ func TestABackEndThatStopsRestartsNoMoreThanHalfOfAFrontEndWhoseLivenessAsksIt(t
 	}
 
 	c.Muster("scale", "deployment/back", "--replicas=0")
-	c.Eventually(30*time.Second, "restarts are held", func() bool {
+	c.Eventually(30*time.Second, "restarts are deferred", func() bool {
 		return atMostHalf() && strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
 	})
-	c.Eventually(30*time.Second, "without a guard all are restarted", func() bool {
+	c.Eventually(30*time.Second, "all pods without a restart limit are restarted", func() bool {
 		return atMostHalf() && count("app=unguarded", restarted) == 4
 	})
 	c.Throughout(5*time.Second, "no more than half are ever restarted", atMostHalf)
-	// A coordinator that knows nothing hears from the agents what is held.
+	// A restarted coordinator learns about deferred restarts from the agents.
 	if err := c.Process("coordinator").Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	c.Process("coordinator").Wait(t, 10*time.Second)
 	c.StartCoordinator()
-	c.Eventually(30*time.Second, "a new coordinator holds restarts", func() bool {
+	c.Eventually(30*time.Second, "the new coordinator defers restarts", func() bool {
 		output, err := c.Try("get", "events")
-		return atMostHalf() && err == nil && strings.Contains(output, "RestartsHeld") && strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
+		return atMostHalf() && err == nil && strings.Contains(output, "RestartsHeld") &&
+			strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
 	})
 	c.Throughout(7*time.Second, "no more than half are ever restarted", atMostHalf)
 	if n := count("app=front-bad-liveness", ready); n != 0 {
 		t.Errorf("%d front ends are ready without a back end", n)
 	}
 	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsHeld") || !strings.Contains(output, "RestartHeld") {
-		t.Errorf("no event says that restarts are held:\n%s", output)
+		t.Errorf("missing RestartsHeld or RestartHeld event:\n%s", output)
 	}
 	if output := c.Muster("describe", "deployment/front-bad-liveness"); !strings.Contains(output, "RestartsHeld") {
-		t.Errorf("no condition says that restarts are held:\n%s", output)
+		t.Errorf("missing RestartsHeld condition:\n%s", output)
 	}
 
 	c.Muster("scale", "deployment/back", "--replicas=3")
 	c.Eventually(60*time.Second, "all recover", func() bool { return atMostHalf() && count("app=front-bad-liveness", ready) == 4 })
-	c.Eventually(30*time.Second, "restarts are free again", func() bool {
+	c.Eventually(30*time.Second, "restarts are allowed again", func() bool {
 		return !strings.Contains(c.Muster("get", "deployment", "front-bad-liveness", "-o", "wide"), "holding")
 	})
 	if !atMostHalf() {
 		t.Errorf("%d of 4 front ends were restarted", len(ever))
 	}
 	if output := c.Muster("get", "events"); !strings.Contains(output, "RestartsReleased") {
-		t.Errorf("no event says that restarts are free again:\n%s", output)
+		t.Errorf("missing RestartsReleased event:\n%s", output)
 	}
-	// None is right, too: an allowance goes to the pod that asks first, and may be on its way when the third asks.
+	// Zero restarts is also valid, because the limiter may engage before the first permit reaches its agent.
 	t.Logf("%d of 4 front ends were restarted", len(ever))
 }
