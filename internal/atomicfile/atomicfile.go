@@ -1,8 +1,7 @@
-// Package atomicfile replaces a file in one step: whoever opens it finds what it had before or what it has now, whole,
-// also when the writer was killed halfway.
+// Package atomicfile replaces files atomically. A reader sees either the old or the new content, even if the writer is killed.
 //
-// What is written goes to PATH.new first, which takes PATH's place. A file has one writer at a time; one that was
-// killed may leave PATH.new, which says nothing and is taken over by the next.
+// Data is written to PATH.new, which is then renamed to PATH. A file must have only one writer at a time. A killed writer may
+// leave PATH.new behind, and the next write reuses it.
 package atomicfile
 
 import (
@@ -14,33 +13,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// suffix is what the file is named by, after its own name, while it is written.
+// suffix is appended to a path to name its temporary file.
 const suffix = ".new"
 
-// Write replaces the file; perm is the mode of the new one. A crash of the machine may undo it or leave an empty file.
-// After an error the file is as it was.
+// Write replaces the file with a new one of mode perm. On error, the file is unchanged. Write does not sync, so a machine crash
+// may undo it or leave an empty file.
 func Write(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, false)
 }
 
-// WriteDurable is Write, and what it has written outlives a crash of the machine once it has returned.
+// WriteDurable is like Write, but syncs the file and its directory so that the data survives a machine crash.
 func WriteDurable(path string, data []byte, perm fs.FileMode) error {
 	return replace(path, data, perm, true)
 }
 
-// Rewrite is Write, or WriteDurable where durable is set, for a file that is written often and that only its writer ever
-// reads: PATH.new stays, to be written into the next time, so that no inode is made and none is freed. A reader that
-// still had the file open from two writes ago would see it change. The mode of a file that exists stays.
+// Rewrite is a faster Write or WriteDurable for files that change often. It swaps PATH and PATH.new and keeps both, which avoids
+// allocating an inode. Existing files keep their mode.
+//
+// Only the writer may read the file, because an open descriptor would see the content change two writes later.
 func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)
 	if err == nil && unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE) != nil {
-		err = os.Rename(spare, path) // the first time, and where the file system cannot exchange
+		err = os.Rename(spare, path) // path does not exist yet, or RENAME_EXCHANGE is unsupported
 	}
 	return finish(path, err, durable)
 }
 
-// Remove removes the file and what a writer may have left beside it; where there is none, that is no error.
+// Remove removes the file and its temporary file. Missing files are not an error.
 func Remove(path string) error {
 	return errors.Join(removeIfExists(path+suffix), removeIfExists(path))
 }
@@ -55,7 +55,7 @@ func replace(path string, data []byte, perm fs.FileMode, durable bool) error {
 
 func finish(path string, err error, durable bool) error {
 	if err != nil {
-		os.Remove(path + suffix) // a full disk gets its room back
+		os.Remove(path + suffix) // free the space in case the disk is full
 		return err
 	}
 	if !durable {
@@ -68,7 +68,7 @@ func finish(path string, err error, durable bool) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// writeContents makes data all that the file has. Nobody may have put a symbolic link there.
+// writeContents sets the file's content to data. It fails if path is a symbolic link.
 func writeContents(path string, flags int, data []byte, perm fs.FileMode, durable bool) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|unix.O_NOFOLLOW|flags, perm)
 	if err != nil {

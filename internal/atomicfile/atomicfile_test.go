@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// writers are the ways to replace a file.
+// writers are the functions under test, by name.
 var writers = map[string]func(path string, data []byte) error{
 	"Write":        func(path string, data []byte) error { return Write(path, data, 0o640) },
 	"WriteDurable": func(path string, data []byte) error { return WriteDurable(path, data, 0o640) },
@@ -38,7 +38,7 @@ func inode(t *testing.T, path string) uint64 {
 	return info.Sys().(*syscall.Stat_t).Ino
 }
 
-func TestAFileHasWhatWasWrittenLastAndNothingElse(t *testing.T) {
+func TestWriteReplacesWholeContent(t *testing.T) {
 	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
@@ -58,7 +58,7 @@ func TestAFileHasWhatWasWrittenLastAndNothingElse(t *testing.T) {
 	}
 }
 
-func TestWhoHasTheFileOpenDoesNotSeeItChange(t *testing.T) {
+func TestOpenReaderKeepsOldContent(t *testing.T) {
 	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
@@ -81,7 +81,7 @@ func TestWhoHasTheFileOpenDoesNotSeeItChange(t *testing.T) {
 	}
 }
 
-func TestWhatAKilledWriterLeftIsTakenOver(t *testing.T) {
+func TestReusesLeftoverTemporaryFile(t *testing.T) {
 	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "file")
@@ -100,7 +100,7 @@ func TestWhatAKilledWriterLeftIsTakenOver(t *testing.T) {
 	}
 }
 
-func TestWhatFailsLeavesTheFileAsItWas(t *testing.T) {
+func TestFailedWriteLeavesFileUnchanged(t *testing.T) {
 	for name, write := range writers {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -128,7 +128,7 @@ func TestWhatFailsLeavesTheFileAsItWas(t *testing.T) {
 	}
 }
 
-func TestRewritingMakesNoInodeAndFreesNone(t *testing.T) {
+func TestRewriteReusesInodes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	for _, text := range []string{"one", "two"} {
 		if err := Rewrite(path, []byte(text), 0o600, false); err != nil {
@@ -141,12 +141,12 @@ func TestRewritingMakesNoInodeAndFreesNone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if a, b = b, a; inode(t, path) != a || inode(t, path+suffix) != b {
-			t.Fatal("not the two inodes that there were")
+			t.Fatal("the inodes were not swapped")
 		}
 	}
 }
 
-func TestARemovedFileLeavesNothing(t *testing.T) {
+func TestRemoveAlsoDeletesTemporaryFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "file")
 	for _, text := range []string{"one", "two"} {
@@ -154,7 +154,7 @@ func TestARemovedFileLeavesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for range 2 { // the second time there is none
+	for range 2 { // removing a missing file also succeeds
 		if err := Remove(path); err != nil {
 			t.Fatal(err)
 		}

@@ -1,6 +1,9 @@
-// Package connlimit bounds the memory that a server spends on connections whose peers it does not know. A new connection always gets
-// in: when the limit is exceeded, the connection that has been silent for longest is closed, of the address that holds most. It uses the
-// standard library only, because the tiny binary has it too.
+// Package connlimit limits the memory that a server spends on unauthenticated connections.
+//
+// When the limit is exceeded, it picks the address whose idle connections cost the most, and closes that address's longest-idle
+// connection. A flood of idle connections therefore cannot lock out new clients.
+//
+// The package imports only the standard library, because the supervisor binary links it.
 package connlimit
 
 import (
@@ -11,11 +14,11 @@ import (
 	"sync/atomic"
 )
 
-// Limit bounds what its connections cost together, in bytes.
+// Limit is a memory budget shared by a set of connections. It is safe for concurrent use.
 type Limit struct {
-	// Total is the limit, Each what every connection costs.
+	// Total is the budget and Each is the fixed cost of a connection, both in bytes.
 	Total, Each int
-	// Sent adds what the peer sends, for servers that store it before they know the peer.
+	// Sent also charges the bytes that the peer sends. Set it if the server buffers input before authentication.
 	Sent bool
 
 	mu      sync.Mutex
@@ -23,27 +26,27 @@ type Limit struct {
 	sources map[netip.Addr]*source
 }
 
-// source is an address with silent connections.
+// source tracks the idle connections from one address.
 type source struct {
 	cost int
-	// idle has the connections in the order in which the server began to wait for their peers.
+	// idle lists the connections that are paused or blocked in Read, longest wait first.
 	idle list.List
 }
 
-// Conn is a connection that counts until it is closed or released.
+// Conn is a connection that counts against a Limit until it is closed or released.
 type Conn struct {
 	net.Conn
 	limit    *Limit
 	from     netip.Addr
 	released atomic.Bool // set under limit.mu
 
-	// These belong to limit.mu.
+	// The following fields are guarded by limit.mu.
 	cost   int
-	idle   *list.Element // in the source's list, while the server waits for the peer
+	idle   *list.Element // element of source.idle, or nil if the connection is active
 	cancel func()        // set during a pause
 }
 
-// Listener counts all connections of a listener.
+// Listener wraps a listener so that all accepted connections count against l.
 func (l *Limit) Listener(from net.Listener) net.Listener { return &listener{from, l} }
 
 type listener struct {
@@ -59,14 +62,14 @@ func (l *listener) Accept() (net.Conn, error) {
 	return l.limit.Add(c), nil
 }
 
-// Add counts a connection from now on.
+// Add wraps c so that it counts against l. If the budget is exhausted and no connection is idle, Add closes c.
 func (l *Limit) Add(c net.Conn) *Conn {
 	conn := &Conn{Conn: c, limit: l, from: sourceOf(c.RemoteAddr())}
 	conn.Charge(l.Each)
 	return conn
 }
 
-// sourceOf is the address of a peer, or the network of an IPv6 one: a single machine has all addresses of a /64.
+// sourceOf returns the peer's IPv4 address or IPv6 /64 prefix. One machine usually controls a whole /64.
 func sourceOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {
@@ -87,15 +90,15 @@ func (c *Conn) Charge(bytes int) {
 	closeAll(evicted)
 }
 
-// Release ends the counting: the peer is known.
+// Release exempts the connection from the limit. Call it after the peer has authenticated.
 func (c *Conn) Release() {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
 	c.releaseLocked()
 }
 
-// Pause counts a connection as silent until resume is called, for a server that queues it without reading. If the limit closes the
-// connection during the pause, it calls cancel, which must not block or use the limit.
+// Pause marks the connection as idle until resume is called. Use it while the connection waits in a queue. If the limit closes
+// the connection during the pause, it calls cancel, which must not block or use the limit.
 func (c *Conn) Pause(cancel func()) (resume func()) {
 	c.limit.mu.Lock()
 	defer c.limit.mu.Unlock()
@@ -171,7 +174,7 @@ func (c *Conn) releaseLocked() {
 	c.released.Store(true)
 }
 
-// chargeLocked returns the connections to close. If the server waits for none of the peers, that is c itself.
+// chargeLocked adds to c's cost and returns the connections that the caller must close. If no idle connection is left, it evicts c.
 func (c *Conn) chargeLocked(bytes int) (evicted []*Conn) {
 	l := c.limit
 	if c.released.Load() {

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 )
 
-// remote is a connection of a peer at an address.
+// remote is a connection with a fake remote address.
 type remote struct {
 	net.Conn
 	at string
@@ -19,12 +19,12 @@ type remote struct {
 
 func (r remote) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(r.at), Port: 1} }
 
-// fixture is a Limit with connections, of which the test knows when the server has read an error.
+// fixture is a server with a Limit that records which connections were closed.
 type fixture struct {
 	limit *Limit
 	peers map[string]net.Conn
 
-	mu     sync.Mutex // for the readers; the test reads after synctest.Wait
+	mu     sync.Mutex // guards appends to closed; tests read it after synctest.Wait
 	closed []string
 }
 
@@ -64,7 +64,7 @@ func (c *fixture) end(t *testing.T) {
 	}
 }
 
-func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T) {
+func TestEvictsLongestIdleConnection(t *testing.T) {
 	for name, row := range map[string]struct {
 		limit  *Limit
 		do     func(c *fixture)
@@ -72,11 +72,11 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 	}{
 		"room for all": {&Limit{Total: 3, Each: 1}, func(c *fixture) {}, ""},
 		"one too many": {&Limit{Total: 3, Each: 1}, func(c *fixture) { c.connect("d", "10.0.0.1") }, "a"},
-		"who speaks is not silent": {&Limit{Total: 3, Each: 1}, func(c *fixture) {
+		"sending resets the idle time": {&Limit{Total: 3, Each: 1}, func(c *fixture) {
 			c.send("a", 1)
 			c.connect("d", "10.0.0.1")
 		}, "b"},
-		"of the address with most connections": {&Limit{Total: 5, Each: 1}, func(c *fixture) {
+		"evicts from the address with most connections": {&Limit{Total: 5, Each: 1}, func(c *fixture) {
 			for _, n := range []string{"d", "e", "f"} {
 				c.connect(n, "10.0.0.2")
 			}
@@ -89,13 +89,13 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 				c.connect(n, "2001:db8::"+n)
 			}
 		}, "1"},
-		"what is sent counts": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
+		"input counts with Sent": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
 			c.connect("d", "10.0.0.2")
 			c.send("d", 60)
 			c.send("b", 40)
 		}, "d"},
-		"what is sent does not count": {&Limit{Total: 100, Each: 1}, func(c *fixture) { c.send("b", 200) }, ""},
-		"one alone that sends too much": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
+		"input is free without Sent": {&Limit{Total: 100, Each: 1}, func(c *fixture) { c.send("b", 200) }, ""},
+		"a single connection exceeds the budget": {&Limit{Total: 100, Each: 1, Sent: true}, func(c *fixture) {
 			for _, n := range []string{"a", "b", "c"} {
 				c.peers[n].Close()
 			}
@@ -121,7 +121,7 @@ func TestANewConnectionTakesThePlaceOfTheOneThatIsSilentForLongest(t *testing.T)
 	}
 }
 
-func TestAKnownPeerIsNeitherCountedNorClosed(t *testing.T) {
+func TestReleasedConnectionIsExempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &fixture{limit: &Limit{Total: 2, Each: 1, Sent: true}}
 		c.connect("known", "10.0.0.1").Release()
@@ -136,7 +136,7 @@ func TestAKnownPeerIsNeitherCountedNorClosed(t *testing.T) {
 	})
 }
 
-func TestWhereTheServerWaitsForNobodyTheNewConnectionIsClosed(t *testing.T) {
+func TestClosesNewConnectionIfNoneIsIdle(t *testing.T) {
 	limit := &Limit{Total: 1, Each: 1}
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
@@ -144,7 +144,7 @@ func TestWhereTheServerWaitsForNobodyTheNewConnectionIsClosed(t *testing.T) {
 	second, peer := net.Pipe()
 	limit.Add(second)
 	if _, err := peer.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-		t.Errorf("the second connection: %v, want its end", err)
+		t.Errorf("the second connection: %v, want EOF", err)
 	}
 	first.Close()
 	if limit.used != 0 {

@@ -1,11 +1,12 @@
-// Package datadir keeps the data directory of a server: one process at a time may hold it, it says whose it is, and it
-// tells others where that process listens. What else lies in the directory is its owner's business.
+// Package datadir manages a server's data directory. [Lock] gives one process exclusive use of it and checks that it belongs to
+// this server. [Machine] finds the data directories on this machine, and [Location] distinguishes a directory from its copies.
 //
-//	DIR/lock            locked (as an open file) while the holder lives; the kernel lets go of it when the process ends,
-//	                    however it ends, so that a dead process's files are no obstacle
-//	DIR/pid             the holder's process id
-//	DIR/addresses.json  where the holder listens
-//	DIR/muster.json     what kind of directory this is, and of which format
+// The package owns these files:
+//
+//	DIR/lock            locked while the server runs; the kernel releases the lock when the process exits
+//	DIR/pid             the server's process ID
+//	DIR/addresses.json  the server's listen addresses
+//	DIR/muster.json     the kind of server, the node name and the format version
 package datadir
 
 import (
@@ -24,7 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/atomicfile"
 )
 
-// Kind says whose data a directory has.
+// Kind is the type of server that owns a data directory.
 type Kind string
 
 // The kinds of data directories.
@@ -37,19 +38,19 @@ const (
 // Format is the newest format of data directories that this build understands.
 const Format = 1
 
-// markerFile marks a data directory.
+// markerFile is the file that identifies a data directory.
 const markerFile = "muster.json"
 
-// ErrInUse means that a living process holds the directory.
+// ErrInUse means that a running process has locked the directory.
 var ErrInUse = errors.New("in use")
 
-// Dir is a data directory that this process holds.
+// Dir is a data directory that this process has locked.
 type Dir struct {
 	path string
 	lock *os.File
 }
 
-// Addresses are where a server listens, each HOST:PORT; empty where it does not.
+// Addresses are a server's listen addresses, as HOST:PORT. Unused ones are empty.
 type Addresses struct {
 	// Listen is the gRPC API of a coordinator.
 	Listen string `json:"listen,omitempty"`
@@ -58,18 +59,18 @@ type Addresses struct {
 	Guard  string `json:"guard,omitempty"`
 }
 
-// marker is what DIR/muster.json has.
+// marker is the content of markerFile.
 type marker struct {
 	Format int  `json:"format"`
 	Kind   Kind `json:"kind"`
-	// Name is the node's name; empty for the other kinds.
+	// Name is the node name. It is only set for agents.
 	Name string `json:"name,omitempty"`
 }
 
-// Lock makes the directory where it is missing, holds it for this process, and writes DIR/pid. name is the node's name
-// for an agent and empty for the others. An error is one line for people: the directory is held by another process
-// (ErrInUse, with its pid), belongs to another kind of server, another node or a newer muster, is not writable, or
-// its disk is full.
+// Lock creates the directory if necessary, locks it and writes DIR/pid. name is the node name for an agent and empty otherwise.
+//
+// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, or belongs to a
+// different server or a newer muster. Errors are single lines suitable for users.
 func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if dir == "" {
 		return nil, errors.New("no data directory: pass --data-dir DIR")
@@ -78,7 +79,7 @@ func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if err != nil {
 		return nil, explain(dir, err)
 	}
-	// Pods of other users must reach their own directories below an agent's; a coordinator's has the cluster's keys.
+	// Pods that run as other users must traverse an agent's directory. A coordinator's directory is private because it contains keys.
 	perm := os.FileMode(0o711)
 	if kind == Coordinator {
 		perm = 0o700
@@ -112,7 +113,7 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	if err := d.checkMarker(kind, name); err != nil {
 		return err
 	}
-	// What an earlier holder left says nothing about this one.
+	// Remove stale addresses from a previous process.
 	if err := atomicfile.Remove(filepath.Join(d.path, "addresses.json")); err != nil {
 		return explain(d.path, err)
 	}
@@ -122,7 +123,7 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	return explain(d.path, d.write("pid", []byte(strconv.Itoa(os.Getpid())+"\n")))
 }
 
-// checkMarker compares the directory's mark, and writes it where there is none.
+// checkMarker verifies that the marker file matches this server. It creates the file if it is missing.
 func (d *Dir) checkMarker(kind Kind, name string) error {
 	file := filepath.Join(d.path, markerFile)
 	b, err := os.ReadFile(file)
@@ -142,16 +143,17 @@ func (d *Dir) checkMarker(kind Kind, name string) error {
 	}
 	switch {
 	case m.Format > Format:
-		return fmt.Errorf("data directory %s was written by a newer muster (format %d, this one knows %d): use that version", d.path, m.Format, Format)
+		return fmt.Errorf("data directory %s was written by a newer muster (format %d, this one knows %d): use that version",
+			d.path, m.Format, Format)
 	case m.Kind != kind:
 		return fmt.Errorf("data directory %s belongs to muster %s, not %s: choose another with --data-dir", d.path, m.Kind, kind)
 	case m.Name != name:
-		return fmt.Errorf("data directory %s belongs to node %s, not %s: give each node a directory of its own with --data-dir", d.path, m.Name, name)
+		return fmt.Errorf("data directory %s belongs to node %s, not %s: use a separate --data-dir for each node", d.path, m.Name, name)
 	}
 	return nil
 }
 
-// testWrite finds a full disk now rather than at the first write that matters.
+// testWrite writes a temporary file to detect a full disk at startup.
 func (d *Dir) testWrite() error {
 	f, err := os.CreateTemp(d.path, ".room-")
 	if err != nil {
@@ -165,7 +167,7 @@ func (d *Dir) testWrite() error {
 	return f.Sync()
 }
 
-// CheckSpace checks that so many bytes can still be written below the directory.
+// CheckSpace returns an error that wraps ENOSPC if fewer than need bytes are free.
 func (d *Dir) CheckSpace(need int64) error {
 	free, err := d.Free()
 	if err != nil {
@@ -200,10 +202,10 @@ func SpaceOf(path string) (Space, error) {
 	return Space{int64(fs.Blocks) * fs.Frsize, int64(fs.Bavail) * fs.Frsize, fs.Files, fs.Ffree}, err
 }
 
-// Path is the directory's absolute path.
+// Path returns the directory's absolute path.
 func (d *Dir) Path() string { return d.path }
 
-// WriteAddresses tells others where this process listens.
+// WriteAddresses publishes this process's listen addresses in DIR/addresses.json.
 func (d *Dir) WriteAddresses(a Addresses) error {
 	b, err := json.Marshal(a)
 	if err != nil {
@@ -212,7 +214,7 @@ func (d *Dir) WriteAddresses(a Addresses) error {
 	return explain(d.path, d.write("addresses.json", append(b, '\n')))
 }
 
-// ReadAddresses is what the directory's holder has written; an error that is os.ErrNotExist before it has.
+// ReadAddresses returns the listen addresses of the server in dir, or os.ErrNotExist if it has not published them yet.
 func ReadAddresses(dir string) (Addresses, error) {
 	var a Addresses
 	b, err := os.ReadFile(filepath.Join(dir, "addresses.json"))
@@ -225,13 +227,13 @@ func ReadAddresses(dir string) (Addresses, error) {
 	return a, nil
 }
 
-// Close lets the directory go and takes away what spoke of this process.
+// Close removes the pid and address files and releases the lock.
 func (d *Dir) Close() error {
 	err := errors.Join(os.Remove(filepath.Join(d.path, "pid")), atomicfile.Remove(filepath.Join(d.path, "addresses.json")))
 	return errors.Join(err, d.lock.Close())
 }
 
-// Holder is the process that holds the directory, 0 when none does. It never blocks and changes nothing.
+// Holder returns the ID of the process that has locked dir, or 0 if dir is unlocked. It does not block or take the lock.
 func Holder(dir string) (pid int, err error) {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if errors.Is(err, os.ErrNotExist) {
@@ -249,7 +251,7 @@ func Holder(dir string) (pid int, err error) {
 		return 0, nil
 	}
 	if pid = readPid(dir); pid == 0 {
-		return 0, fmt.Errorf("data directory %s is %w, and does not say by whom", dir, ErrInUse)
+		return 0, fmt.Errorf("data directory %s is %w by an unknown process", dir, ErrInUse)
 	}
 	return pid, nil
 }
@@ -270,7 +272,7 @@ func (d *Dir) write(name string, b []byte) error {
 	return atomicfile.Write(filepath.Join(d.path, name), b, 0o644)
 }
 
-// explain turns what the file system says into one line with the next step; nil stays nil.
+// explain wraps a file system error with advice for the user. It returns nil if err is nil.
 func explain(dir string, err error) error {
 	switch {
 	case err == nil:

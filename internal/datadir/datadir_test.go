@@ -19,7 +19,7 @@ func lock(t *testing.T, dir string, kind Kind, name string) *Dir {
 	return d
 }
 
-func TestASecondHolderIsToldWhoHasTheDirectory(t *testing.T) {
+func TestSecondLockReportsHolderPID(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "coordinator")
 	d := lock(t, dir, Coordinator, "")
 	if pid, err := Holder(dir); pid != os.Getpid() || err != nil {
@@ -38,21 +38,21 @@ func TestASecondHolderIsToldWhoHasTheDirectory(t *testing.T) {
 	lock(t, dir, Coordinator, "").Close()
 }
 
-func TestADeadProcessesFilesAreNoObstacle(t *testing.T) {
+func TestLockSucceedsAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	d := lock(t, dir, Agent, "n1")
 	if err := d.WriteAddresses(Addresses{Gossip: "127.0.0.1:1"}); err != nil {
 		t.Fatal(err)
 	}
-	d.lock.Close() // as the kernel does when a process dies; pid and addresses stay
+	d.lock.Close() // simulate a crash, which leaves the pid and address files behind
 	d = lock(t, dir, Agent, "n1")
 	defer d.Close()
 	if a, err := ReadAddresses(dir); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the dead process's addresses are still told: %+v, %v", a, err)
+		t.Errorf("stale addresses were not removed: %+v, %v", a, err)
 	}
 }
 
-func TestAddressesAreWrittenAsScriptsReadThem(t *testing.T) {
+func TestAddressesFileFormat(t *testing.T) {
 	dir := t.TempDir()
 	d := lock(t, dir, Coordinator, "")
 	want := Addresses{Listen: "127.0.0.1:1", HTTP: "127.0.0.1:2", Gossip: "127.0.0.1:3"}
@@ -76,7 +76,7 @@ func TestAddressesAreWrittenAsScriptsReadThem(t *testing.T) {
 	}
 }
 
-func TestADirectoryOfSomethingElseIsRefusedInOneLine(t *testing.T) {
+func TestLockRejectsForeignOrInvalidDirectory(t *testing.T) {
 	used := t.TempDir()
 	lock(t, used, Agent, "n1").Close()
 	newer := t.TempDir()
@@ -112,7 +112,7 @@ func TestADirectoryOfSomethingElseIsRefusedInOneLine(t *testing.T) {
 	}
 }
 
-func TestFileSystemTroubleIsOneLineWithTheNextStep(t *testing.T) {
+func TestFileSystemErrorsIncludeAdvice(t *testing.T) {
 	for err, want := range map[error]string{
 		syscall.ENOSPC: "the disk is full",
 		syscall.EDQUOT: "the disk is full",
@@ -126,7 +126,7 @@ func TestFileSystemTroubleIsOneLineWithTheNextStep(t *testing.T) {
 	}
 }
 
-func TestADiskWithTooLittleRoomIsToldWithWhatIsNeeded(t *testing.T) {
+func TestCheckSpaceReportsRequiredSpace(t *testing.T) {
 	d, err := Lock(t.TempDir(), Coordinator, "")
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +136,8 @@ func TestADiskWithTooLittleRoomIsToldWithWhatIsNeeded(t *testing.T) {
 		t.Errorf("one byte: %v", err)
 	}
 	err = d.CheckSpace(1 << 62)
-	if !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), "the disk is full") || !strings.Contains(err.Error(), "MiB are needed") {
+	if !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), "the disk is full") ||
+		!strings.Contains(err.Error(), "MiB are needed") {
 		t.Errorf("2^62 bytes: %v", err)
 	}
 }

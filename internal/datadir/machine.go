@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// defaultRoot is where docs/operations.md has the data of all servers.
+// defaultRoot is the parent of the data directories in a standard installation. See docs/operations.md.
 const defaultRoot = "/var/lib/muster"
 
-// scanInterval limits how often the machine's processes are searched for servers.
+// scanInterval is how long Machine.Dirs caches its result.
 const scanInterval = 10 * time.Second
 
-// Machine knows where the servers of this machine keep their data. It may be used from any goroutine.
+// Machine finds the data directories of all servers on this machine. It is safe for concurrent use.
 type Machine struct {
 	// Own is the caller's data directory, an absolute path.
 	Own string
@@ -25,8 +25,8 @@ type Machine struct {
 	known   []string
 }
 
-// Dirs returns the caller's data directory, /var/lib/muster, the data directories in both's surroundings, and those of servers that run,
-// or ran when it looked before. Not all of them need to exist.
+// Dirs returns m.Own and its sibling data directories, /var/lib/muster and the data directories in it, and the directories of
+// running servers. It keeps the results of earlier calls, so some of the paths may not exist.
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -47,8 +47,8 @@ func (m *Machine) Dirs() []string {
 	return m.known
 }
 
-// lockedDirs finds the data directories that running servers hold, by their locks. A process of a container is no server, whatever its
-// command line says: it has a PID namespace of its own.
+// lockedDirs finds the data directories of running servers through their open lock files. It skips processes in other PID
+// namespaces, so a container cannot pose as a server.
 func lockedDirs() (dirs []string) {
 	own, err := os.Readlink("/proc/self/ns/pid")
 	if err != nil {
@@ -78,7 +78,7 @@ func lockedDirs() (dirs []string) {
 	return dirs
 }
 
-// Is reports whether a directory has a server's data.
+// Is reports whether dir is a data directory.
 func Is(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, markerFile))
 	return err == nil

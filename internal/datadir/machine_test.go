@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestMachineKnowsItsServersDirectories(t *testing.T) {
+func TestMachineFindsDataDirectories(t *testing.T) {
 	parent, elsewhere := t.TempDir(), t.TempDir()
 	own := filepath.Join(parent, "agent")
 	sibling, running, other := filepath.Join(parent, "coordinator"), filepath.Join(elsewhere, "store"), filepath.Join(parent, "other")
@@ -25,7 +25,7 @@ func TestMachineKnowsItsServersDirectories(t *testing.T) {
 	if err := os.Mkdir(other, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	// Its command line is "sh coordinator", and it has the lock open.
+	// Fake a server with a process that has the command line "sh coordinator" and keeps the lock file open.
 	if err := os.WriteFile(filepath.Join(elsewhere, "coordinator"), []byte("exec 9<store/lock; echo; read x"), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -1,12 +1,15 @@
-// Package event makes and folds Event objects, for agents and for the coordinator. Equal events (same object, reason
-// and message) are one Event with a count: its first occurrence goes out at once, its count and last time at most once a
-// minute. Where events go is for whoever calls Next.
+// Package event creates, deduplicates and rate-limits Event objects for agents and the coordinator. Producers call
+// [Recorder.Record]. One consumer calls [Recorder.Next] and stores or forwards the events.
 //
-// The bounds, after rule 12.2 of docs/probes.md: more than 10 similar events (same object, type and reason, different
-// messages) within 10 minutes go on as one, "(combined from similar events): …"; an object's new Events number at most
-// 25 at once and one per 5 minutes from then on; 4,096 Events and as many objects are remembered, the oldest forgotten
-// first, so that a forgotten one begins anew. What is over a bound is dropped and counted: the absence of an event
-// proves nothing.
+// Occurrences with the same object, type, reason and message become one Event with a count. The first occurrence is delivered
+// immediately, and updates at most once per minute.
+//
+// The limits follow rule 12.2 of docs/probes.md:
+//   - After 10 events in 10 minutes that differ only in their message, further ones are combined into one Event.
+//   - Each object may have a burst of 25 new Events, and then one every 5 minutes.
+//   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event restarts at 1.
+//
+// Events over a limit are dropped and counted, so consumers must not rely on receiving every event.
 package event
 
 import (
@@ -21,17 +24,17 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-// The bounds.
+// Limits of a Recorder.
 const (
-	// WriteEvery is the least time between two writes of one Event.
+	// WriteEvery is the minimum interval between two writes of the same Event.
 	WriteEvery = time.Minute
-	// SimilarMax is how many similar events are told apart within SimilarWindow.
+	// SimilarMax is the number of similar events within SimilarWindow that are kept separate. Further ones are combined.
 	SimilarMax    = 10
 	SimilarWindow = 10 * time.Minute
-	// Burst and Refill bound an object's new Events.
+	// Burst and Refill define the token bucket that limits new Events per object.
 	Burst  = 25
 	Refill = 5 * time.Minute
-	// MaxEvents bounds the Events, and the objects, that are remembered.
+	// MaxEvents limits both the cached Events and the tracked objects.
 	MaxEvents = 4096
 	// MaxMessage bounds a message, in bytes.
 	MaxMessage = 1024
@@ -39,7 +42,7 @@ const (
 	combined = "(combined from similar events): "
 )
 
-// Recorder folds events. Its methods may be called from any goroutine.
+// Recorder deduplicates and queues events. It is safe for concurrent use.
 type Recorder struct {
 	source, node string
 	wake         chan struct{}
@@ -47,9 +50,9 @@ type Recorder struct {
 	mu      sync.Mutex
 	events  map[key]*entry
 	objects map[spec.ObjectRef]*object
-	// fresh are the entries whose first occurrence waits for Next, oldest first.
+	// fresh lists the entries that Next has never returned, oldest first.
 	fresh []*entry
-	// repeated are the entries that have happened again since they were written.
+	// repeated contains the entries that have recurred since Next last returned them.
 	repeated map[*entry]struct{}
 	dropped  uint64
 }
@@ -63,11 +66,11 @@ type entry struct {
 	key     key
 	event   spec.Event
 	written time.Time
-	// dirty: there is more than what was written.
+	// dirty is true if the event has changes that Next has not returned.
 	dirty bool
 }
 
-// object is what is remembered of an object to bound its events; its key is the reference without the field path.
+// object is the rate-limiting state of one object. All containers of a pod share it.
 type object struct {
 	tokens   float64
 	filled   time.Time
@@ -79,12 +82,15 @@ type seen struct {
 	last    time.Time
 }
 
-// New returns a recorder for a source, agent or coordinator, on a node (empty for the coordinator).
+// New returns a Recorder. source is "agent" or "coordinator", and node is empty for the coordinator.
 func New(source, node string) *Recorder {
-	return &Recorder{source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{}, repeated: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*object{}}
+	return &Recorder{
+		source: source, node: node, wake: make(chan struct{}, 1), events: map[key]*entry{},
+		repeated: map[*entry]struct{}{}, objects: map[spec.ObjectRef]*object{},
+	}
 }
 
-// Record tells that something has happened now. kind is Normal or Warning. It never blocks.
+// Record records an occurrence at the current time. kind is Normal or Warning. It never blocks.
 func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	now := time.Now()
 	message = strings.ToValidUTF8(message[:min(len(message), MaxMessage)], "\uFFFD")
@@ -122,15 +128,15 @@ func (r *Recorder) Record(ref spec.ObjectRef, kind, reason, message string) {
 	}
 }
 
-// Dropped is how many events were dropped at a bound.
+// Dropped returns the number of events dropped because of a limit.
 func (r *Recorder) Dropped() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.dropped
 }
 
-// Next waits until events are to be written and returns at most n of them, new ones first, in the order in which they
-// began. They are not returned again unless they happen again. One caller at a time.
+// Next blocks until events are due and returns at most n of them. New events come first, oldest first. An event is returned again
+// only if it recurs. Next must not be called concurrently.
 func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	for {
 		events, next := r.take(n)
@@ -152,7 +158,7 @@ func (r *Recorder) Next(ctx context.Context, n int) ([]spec.Event, error) {
 	}
 }
 
-// take returns what is to be written now, or else when that will be; zero means not before news.
+// take returns up to n due events. If none is due, next is the earliest due time, or zero if nothing is pending.
 func (r *Recorder) take(n int) (events []spec.Event, next time.Time) {
 	now := time.Now()
 	r.mu.Lock()
@@ -196,7 +202,7 @@ func (r *Recorder) newEvent(k key, now time.Time) spec.Event {
 	}
 }
 
-// evictLocked forgets the events that were last heard of longest ago, an eighth at a time.
+// evictLocked removes the least recently seen eighth of the events if the cache is full.
 func (r *Recorder) evictLocked() {
 	if len(r.events) < MaxEvents {
 		return
@@ -224,7 +230,7 @@ func (r *Recorder) objectLocked(ref spec.ObjectRef, now time.Time) *object {
 		return o
 	}
 	if len(r.objects) >= MaxEvents {
-		// The one with the most of its burst left, of a few: forgetting it gives the least away.
+		// Sample a few objects and evict the one with the most tokens. Resetting its bucket weakens the rate limit the least.
 		var pick spec.ObjectRef
 		most, tries := -1.0, 0
 		for k, v := range r.objects {
@@ -256,7 +262,7 @@ func (o *object) take(now time.Time) bool {
 	return true
 }
 
-// shouldCombine notes a message and tells whether it is one too many among similar ones.
+// shouldCombine records a message and reports whether it exceeds the limit of SimilarMax distinct messages in its group.
 func (o *object) shouldCombine(group [2]string, message string, now time.Time) bool {
 	ms := slices.DeleteFunc(o.messages[group], func(s seen) bool { return now.Sub(s.last) > SimilarWindow })
 	i := slices.IndexFunc(ms, func(s seen) bool { return s.message == message })

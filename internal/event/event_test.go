@@ -14,7 +14,7 @@ import (
 
 var web = spec.ObjectRef{Kind: "Pod", Namespace: "shop", Name: "web", UID: "u1"}
 
-// drain returns what comes within d.
+// drain returns all events that r delivers within d.
 func drain(t *testing.T, r *event.Recorder, d time.Duration) (all []spec.Event) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -28,7 +28,7 @@ func drain(t *testing.T, r *event.Recorder, d time.Duration) (all []spec.Event) 
 	}
 }
 
-func TestFirstOccurrenceGoesOutAtOnceAndItsCountOnceAMinute(t *testing.T) {
+func TestFirstOccurrenceIsImmediateAndUpdatesAreThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, begin := event.New("agent", "n1"), time.Now()
 		r.Record(web, spec.EventWarning, "Unhealthy", "refused")
@@ -37,7 +37,8 @@ func TestFirstOccurrenceGoesOutAtOnceAndItsCountOnceAMinute(t *testing.T) {
 			t.Fatalf("%d events, want 1", len(first))
 		}
 		e := first[0]
-		if e.Count != 1 || e.Type != "Warning" || e.Reason != "Unhealthy" || e.Message != "refused" || e.Involved != web || e.Namespace != "shop" ||
+		if e.Count != 1 || e.Type != "Warning" || e.Reason != "Unhealthy" || e.Message != "refused" ||
+			e.Involved != web || e.Namespace != "shop" ||
 			!strings.HasPrefix(e.Name, "web.") || !e.FirstTime.Equal(begin) || e.Source != "agent" || e.Node != "n1" {
 			t.Errorf("event %+v", e)
 		}
@@ -58,7 +59,7 @@ func TestFirstOccurrenceGoesOutAtOnceAndItsCountOnceAMinute(t *testing.T) {
 		if n := <-stop; n < 9 || n > 11 {
 			t.Errorf("%d writes in 10 minutes, want one a minute", n)
 		}
-		drain(t, r, time.Minute) // the last count
+		drain(t, r, time.Minute) // discard the final update
 		if n := len(drain(t, r, time.Hour)); n != 0 {
 			t.Errorf("%d writes without news", n)
 		}
@@ -78,7 +79,7 @@ func TestDifferentObjectsAndFieldsAreDifferentEvents(t *testing.T) {
 			names[e.Name] = true
 		}
 		if len(names) != 3 {
-			t.Errorf("%d events, want 3 with names of their own", len(names))
+			t.Errorf("%d distinct event names, want 3", len(names))
 		}
 	})
 }
@@ -135,7 +136,7 @@ func TestNewEventsOfAnObjectAreBounded(t *testing.T) {
 	})
 }
 
-func TestWhatIsRememberedIsBounded(t *testing.T) {
+func TestCacheAndMessageSizeAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := event.New("agent", "n1")
 		for i := range 3 * event.MaxEvents {
@@ -156,7 +157,7 @@ func TestWhatIsRememberedIsBounded(t *testing.T) {
 	})
 }
 
-func TestMessageIsText(t *testing.T) {
+func TestInvalidUTF8IsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := event.New("agent", "n1")
 		r.Record(web, spec.EventNormal, "Started", "a\xffb")

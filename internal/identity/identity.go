@@ -1,9 +1,9 @@
-// Package identity says who a process is and who it is talking to: certificates and what is in them, the TLS settings
-// of servers and clients, and the token with which a newcomer joins. Agents, coordinators and the command line share it;
-// coordinator/trust alone signs, keeps tokens and knows what each role may do.
+// Package identity authenticates agents, coordinators and users to each other. It defines the identity in a certificate
+// (identity.go), credentials files (credentials.go), TLS configurations (tls.go) and the join token format (token.go). Signing,
+// token storage and authorization are in coordinator/trust.
 //
-// A certificate names its holder in one URI: muster://coordinator/NAME, muster://node/NAME or
-// muster://user/NAME?role=ROLE. All keys are ECDSA on P-256 or P-384, or Ed25519; all connections are TLS 1.3.
+// A certificate identifies its subject with one URI: muster://coordinator/NAME, muster://node/NAME or
+// muster://user/NAME?role=ROLE. Keys are ECDSA (P-256 or P-384) or Ed25519. All connections use TLS 1.3.
 package identity
 
 import (
@@ -23,22 +23,22 @@ import (
 	"strings"
 )
 
-// The errors of this package, each one clear line where it is wrapped.
+// Errors returned by this package. They are wrapped, so test for them with errors.Is.
 var (
-	// ErrWrongCA means that the other side's certificate was not signed by the cluster that was expected.
+	// ErrWrongCA means that a certificate was not signed by the expected cluster's CA.
 	ErrWrongCA = errors.New("not this cluster's CA")
-	// ErrClock means that a certificate is not valid at this machine's time.
+	// ErrClock means that a certificate is expired or not yet valid according to the local clock.
 	ErrClock = errors.New("certificate is not valid at this machine's time")
-	// ErrToken means that a text is no join token.
+	// ErrToken means that a join token is malformed.
 	ErrToken = errors.New("not a join token")
-	// ErrNoIdentity means that a certificate says nothing that muster understands, or that there is none.
+	// ErrNoIdentity means that the certificate is missing or has no acceptable muster identity.
 	ErrNoIdentity = errors.New("no identity")
 )
 
 // MaxRequest bounds a certificate signing request, in bytes.
 const MaxRequest = 8 << 10
 
-// Kind is what sort of thing a certificate speaks for.
+// Kind is the type of a principal.
 type Kind string
 
 // The kinds.
@@ -48,10 +48,10 @@ const (
 	KindUser        Kind = "user"
 )
 
-// Role is what a certificate or token may do.
+// Role determines the permissions of a certificate or token.
 type Role string
 
-// The roles. Each of viewer, editor and admin may do what the one before it may.
+// The roles. An editor has all permissions of a viewer, and an admin has all permissions of an editor.
 const (
 	RoleNode   Role = "node"
 	RoleViewer Role = "viewer"
@@ -59,22 +59,23 @@ const (
 	RoleAdmin  Role = "admin"
 )
 
-// Valid tells whether there is such a role.
+// Valid reports whether r is a known role.
 func (r Role) Valid() bool {
 	return r == RoleNode || r == RoleViewer || r == RoleEditor || r == RoleAdmin
 }
 
-// Principal is who a certificate speaks for.
+// Principal is the coordinator, node or user that a certificate identifies.
 type Principal struct {
 	Kind Kind
 	Name string
 	// Role is RoleNode for nodes, one of the others for users, and empty for coordinators.
 	Role Role
-	// Series is for nodes: coordinator/trust revokes all certificates of a node below a series. 0 for certificates without one.
+	// Series is the generation of a node's certificate, or 0 if unset. coordinator/trust revokes a node's certificates by raising
+	// the minimum series that it accepts.
 	Series int64
 }
 
-// String is for logs: "node/node-1", "user/ada (admin)".
+// String formats p for logs, such as "node/node-1" or "user/ada (admin)".
 func (p Principal) String() string {
 	if p.Kind == KindUser {
 		return fmt.Sprintf("%s/%s (%s)", p.Kind, p.Name, p.Role)
@@ -82,7 +83,7 @@ func (p Principal) String() string {
 	return string(p.Kind) + "/" + p.Name
 }
 
-// URI is the principal as its certificate has it.
+// URI returns the URI that represents p in a certificate.
 func (p Principal) URI() *url.URL {
 	u := &url.URL{Scheme: "muster", Host: string(p.Kind), Path: "/" + p.Name}
 	switch {
@@ -94,8 +95,8 @@ func (p Principal) URI() *url.URL {
 	return u
 }
 
-// FromCertificate reads the principal out of a certificate that has been verified. ErrNoIdentity when there is not
-// exactly one.
+// FromCertificate returns the principal of a certificate, which the caller must have verified. It returns ErrNoIdentity unless
+// the certificate has exactly one valid muster URI.
 func FromCertificate(c *x509.Certificate) (Principal, error) {
 	var found []*url.URL
 	for _, u := range c.URIs {
@@ -130,8 +131,7 @@ func FromCertificate(c *x509.Certificate) (Principal, error) {
 	return p, nil
 }
 
-// FromTLS reads the principal of the other side of a connection. ErrNoIdentity when it has shown no certificate, or one
-// that was not verified.
+// FromTLS returns the peer's principal. It returns ErrNoIdentity if the peer has no verified certificate.
 func FromTLS(s *tls.ConnectionState) (Principal, error) {
 	if s == nil || len(s.PeerCertificates) == 0 || len(s.VerifiedChains) == 0 {
 		return Principal{}, fmt.Errorf("no client certificate: %w", ErrNoIdentity)
@@ -139,16 +139,16 @@ func FromTLS(s *tls.ConnectionState) (Principal, error) {
 	return FromCertificate(s.PeerCertificates[0])
 }
 
-// NewKey makes a private key.
+// NewKey generates an ECDSA P-256 key.
 func NewKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
-// Request makes a certificate signing request for the key, DER. name is who asks: a person's name, or a node's.
+// Request returns a DER certificate signing request for the named user or node.
 func Request(key *ecdsa.PrivateKey, name string) ([]byte, error) {
 	return x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{Subject: pkix.Name{CommonName: name}}, key)
 }
 
-// ParseRequest checks a certificate signing request from outside: its size, its signature, its kind of key. Nothing but
-// the key and the name is to be taken from it.
+// ParseRequest parses an untrusted certificate signing request and validates its size, signature and key type. Callers must use
+// only the public key and the name from the result.
 func ParseRequest(der []byte) (*x509.CertificateRequest, error) {
 	if len(der) > MaxRequest {
 		return nil, fmt.Errorf("%d bytes, at most %d", len(der), MaxRequest)
@@ -158,21 +158,21 @@ func ParseRequest(der []byte) (*x509.CertificateRequest, error) {
 		return nil, errors.New("not a certificate signing request in DER")
 	}
 	if err := r.CheckSignature(); err != nil {
-		return nil, errors.New("its signature does not fit its key")
+		return nil, errors.New("the signature does not match the public key")
 	}
 	switch key := r.PublicKey.(type) {
 	case ed25519.PublicKey:
 	case *ecdsa.PublicKey:
 		if key.Curve != elliptic.P256() && key.Curve != elliptic.P384() {
-			return nil, fmt.Errorf("a key on curve %s: want P-256 or P-384", key.Curve.Params().Name)
+			return nil, fmt.Errorf("unsupported curve %s: want P-256 or P-384", key.Curve.Params().Name)
 		}
 	default:
-		return nil, fmt.Errorf("a key of kind %s: want ECDSA or Ed25519", r.PublicKeyAlgorithm)
+		return nil, fmt.Errorf("unsupported key type %s: want ECDSA or Ed25519", r.PublicKeyAlgorithm)
 	}
 	return r, nil
 }
 
-// CAHash is what a join token says of the CA: SHA-256 over its public key, in hex.
+// CAHash returns the hex SHA-256 of the CA's public key. Join tokens use it to pin the CA.
 func CAHash(ca *x509.Certificate) string {
 	sum := sha256.Sum256(ca.RawSubjectPublicKeyInfo)
 	return hex.EncodeToString(sum[:])

@@ -25,7 +25,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// authority signs for tests.
+// authority is a test CA.
 type authority struct {
 	t    *testing.T
 	key  *ecdsa.PrivateKey
@@ -53,7 +53,7 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{t, key, cert}
 }
 
-// issue makes credentials whose certificate is valid from -before to +after from now.
+// issue returns credentials that are valid from now-before until now+after.
 func (a *authority) issue(p Principal, before, after time.Duration) *Credentials {
 	a.t.Helper()
 	key, err := NewKey()
@@ -80,10 +80,11 @@ var (
 	node        = Principal{Kind: KindNode, Name: "node-1", Role: RoleNode}
 )
 
-func TestAPrincipalSurvivesItsCertificate(t *testing.T) {
+func TestPrincipalRoundTrip(t *testing.T) {
 	a := newAuthority(t)
 	for _, p := range []Principal{
-		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0}, {KindUser, "grace+1", RoleViewer, 0}, {KindNode, "a.b.c", RoleNode, 0}, {KindNode, "n1", RoleNode, 1 << 50},
+		coordinator, node, {KindUser, "ada@example.org", RoleAdmin, 0}, {KindUser, "grace+1", RoleViewer, 0},
+		{KindNode, "a.b.c", RoleNode, 0}, {KindNode, "n1", RoleNode, 1 << 50},
 	} {
 		c := a.issue(p, time.Hour, time.Hour)
 		if got := c.Principal(); got != p {
@@ -92,7 +93,7 @@ func TestAPrincipalSurvivesItsCertificate(t *testing.T) {
 	}
 }
 
-func TestCertificatesThatSayNothingClearAreNobody(t *testing.T) {
+func TestRejectsCertificatesWithoutValidIdentity(t *testing.T) {
 	for _, uris := range [][]string{
 		{},
 		{"https://node/n1"},
@@ -116,12 +117,13 @@ func TestCertificatesThatSayNothingClearAreNobody(t *testing.T) {
 			t.Errorf("%v is %v, %v", uris, p, err)
 		}
 	}
-	if _, err := FromTLS(&tls.ConnectionState{PeerCertificates: []*x509.Certificate{newAuthority(t).issue(node, 1, time.Hour).Certificate}}); !errors.Is(err, ErrNoIdentity) {
-		t.Errorf("a certificate that nobody verified counts: %v", err)
+	if _, err := FromTLS(&tls.ConnectionState{PeerCertificates: []*x509.Certificate{newAuthority(t).issue(node,
+		1, time.Hour).Certificate}}); !errors.Is(err, ErrNoIdentity) {
+		t.Errorf("an unverified certificate was accepted: %v", err)
 	}
 }
 
-func TestATokenSurvivesItsText(t *testing.T) {
+func TestTokenRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		tok := Token{
 			CAHash: rapid.StringMatching(`[0-9a-f]{64}`).Draw(t, "hash"), ID: rapid.StringMatching(`[a-z0-9]{1,32}`).Draw(t, "id"),
@@ -131,7 +133,7 @@ func TestATokenSurvivesItsText(t *testing.T) {
 		if err != nil || got != tok {
 			t.Fatalf("%s: %+v, %v", tok, got, err)
 		}
-		// Cut anywhere, it is refused, and the error keeps the secret to itself.
+		// A truncated token is rejected, and the error does not leak the secret.
 		text := tok.String()
 		cut := text[:rapid.IntRange(0, len(text)-1).Draw(t, "cut")]
 		if _, err := ParseToken(cut); !errors.Is(err, ErrToken) || strings.Contains(err.Error(), tok.Secret[:8]) {
@@ -140,7 +142,7 @@ func TestATokenSurvivesItsText(t *testing.T) {
 	})
 }
 
-func FuzzTokensFromOutsideAreWholeOrRefused(f *testing.F) {
+func FuzzParseToken(f *testing.F) {
 	f.Add("muster:v1:::")
 	f.Add("muster:v2:a:b:c")
 	f.Fuzz(func(t *testing.T, text string) {
@@ -197,7 +199,7 @@ func TestRequestsAreCheckedBeforeTheyAreSigned(t *testing.T) {
 	}
 }
 
-// handshake connects a client to a server and returns what each says of it.
+// handshake runs a TLS handshake and returns the errors of both sides and the server's connection state.
 func handshake(t *testing.T, server, client *tls.Config) (atServer, atClient error, state tls.ConnectionState) {
 	t.Helper()
 	a, b := net.Pipe()
@@ -219,13 +221,13 @@ func handshake(t *testing.T, server, client *tls.Config) (atServer, atClient err
 	c := tls.Client(b, client)
 	atClient = c.HandshakeContext(ctx)
 	if atClient == nil {
-		_, atClient = c.Read(make([]byte, 1)) // what the server thinks of the client's certificate comes after
+		_, atClient = c.Read(make([]byte, 1)) // in TLS 1.3, the first read reports a rejected client certificate
 	}
 	b.Close()
 	return <-done, atClient, s.ConnectionState()
 }
 
-func TestWhoTrustsWhom(t *testing.T) {
+func TestHandshakeVerifiesBothPeers(t *testing.T) {
 	a, other := newAuthority(t), newAuthority(t)
 	hold := func(c *Credentials) *Holder {
 		h := &Holder{}
@@ -234,7 +236,7 @@ func TestWhoTrustsWhom(t *testing.T) {
 	}
 	good := a.issue(coordinator, time.Hour, time.Hour)
 	joining := JoinTLS(Token{CAHash: CAHash(a.cert)})
-	// An impostor that shows the right CA behind its own certificate.
+	// The impostor appends the real CA to a certificate that another CA has signed.
 	impostor := other.issue(coordinator, time.Hour, time.Hour)
 	impostor.CA = a.cert
 	for _, row := range []struct {
@@ -245,12 +247,12 @@ func TestWhoTrustsWhom(t *testing.T) {
 		who    Principal
 	}{
 		{"node to coordinator", good, ClientTLS(a.cert, hold(a.issue(node, time.Hour, time.Hour))), nil, node},
-		{"nobody to coordinator", good, ClientTLS(a.cert, nil), nil, Principal{}},
+		{"anonymous client to coordinator", good, ClientTLS(a.cert, nil), nil, Principal{}},
 		{"holder without a certificate", good, ClientTLS(a.cert, &Holder{}), nil, Principal{}},
-		{"newcomer to coordinator", good, joining, nil, Principal{}},
-		{"newcomer to another cluster", other.issue(coordinator, time.Hour, time.Hour), joining, ErrWrongCA, Principal{}},
-		{"newcomer to an impostor", impostor, joining, ErrWrongCA, Principal{}},
-		{"newcomer to a node", a.issue(node, time.Hour, time.Hour), joining, ErrNoIdentity, Principal{}},
+		{"joining client to coordinator", good, joining, nil, Principal{}},
+		{"joining client to another cluster", other.issue(coordinator, time.Hour, time.Hour), joining, ErrWrongCA, Principal{}},
+		{"joining client to an impostor", impostor, joining, ErrWrongCA, Principal{}},
+		{"joining client to a node", a.issue(node, time.Hour, time.Hour), joining, ErrNoIdentity, Principal{}},
 		{"node to another cluster", other.issue(coordinator, time.Hour, time.Hour), ClientTLS(a.cert, nil), ErrWrongCA, Principal{}},
 		{"node to a node", a.issue(node, time.Hour, time.Hour), ClientTLS(a.cert, nil), ErrNoIdentity, Principal{}},
 		{"clock behind", a.issue(coordinator, -time.Hour, 2*time.Hour), ClientTLS(a.cert, nil), ErrClock, Principal{}},
@@ -275,21 +277,21 @@ func TestWhoTrustsWhom(t *testing.T) {
 			}
 		})
 	}
-	t.Run("a stranger's certificate", func(t *testing.T) {
+	t.Run("certificate of another cluster", func(t *testing.T) {
 		client := ClientTLS(a.cert, hold(other.issue(node, time.Hour, time.Hour)))
 		if _, atClient, _ := handshake(t, ServerTLS(a.cert, hold(good)), client); atClient == nil {
-			t.Error("let in")
+			t.Error("the handshake succeeded")
 		}
 	})
 	t.Run("TLS 1.2", func(t *testing.T) {
 		old := &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12}
 		if _, atClient, _ := handshake(t, ServerTLS(a.cert, hold(good)), old); atClient == nil {
-			t.Error("let in")
+			t.Error("the handshake succeeded")
 		}
 	})
 }
 
-func TestACertificateIsReplacedWhileItIsInUse(t *testing.T) {
+func TestHolderRotatesCertificate(t *testing.T) {
 	a := newAuthority(t)
 	h := &Holder{}
 	server, client := ServerTLS(a.cert, h), ClientTLS(a.cert, nil)
@@ -312,14 +314,14 @@ func TestACertificateIsReplacedWhileItIsInUse(t *testing.T) {
 	}
 }
 
-func TestRenewalIsDueAtTwoThirdsOfALife(t *testing.T) {
+func TestRenewalIsDueAtTwoThirdsOfLifetime(t *testing.T) {
 	c := newAuthority(t).issue(node, 10*time.Hour, 20*time.Hour)
 	if d := time.Until(RenewAt(c.TLS())); d < 10*time.Hour-time.Minute || d > 10*time.Hour+time.Minute {
 		t.Errorf("due in %v, want 10h", d)
 	}
 }
 
-func TestCredentialsSurviveTheirFile(t *testing.T) {
+func TestSaveAndLoadCredentials(t *testing.T) {
 	a := newAuthority(t)
 	path := filepath.Join(t.TempDir(), "node.pem")
 	if _, err := Load(path); !errors.Is(err, fs.ErrNotExist) {
@@ -365,7 +367,7 @@ func otherCA(t *testing.T) []byte {
 	return ca
 }
 
-func TestAnAnswerForAnotherKeyIsRefused(t *testing.T) {
+func TestNewCredentialsRejectsWrongKeyOrCA(t *testing.T) {
 	a := newAuthority(t)
 	c := a.issue(node, time.Hour, time.Hour)
 	key, err := NewKey()

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// Holder has the certificate that a process shows, and lets it be replaced while connections are being made: TLS takes
-// the newest with each handshake. It is safe for concurrent use; the zero value holds none.
+// Holder stores a process's current certificate. Each handshake reads it, so the certificate can be rotated without a restart.
+// Holder is safe for concurrent use, and its zero value is empty.
 type Holder struct {
 	cert atomic.Pointer[tls.Certificate]
 }
@@ -24,14 +24,14 @@ func (h *Holder) Set(c *tls.Certificate) { h.cert.Store(c) }
 // Get returns the certificate, nil before Set.
 func (h *Holder) Get() *tls.Certificate { return h.cert.Load() }
 
-// RenewAt is when a certificate should be replaced: at two thirds of its life. c.Leaf must be set.
+// RenewAt returns the time to renew a certificate, which is after two thirds of its lifetime. c.Leaf must be set.
 func RenewAt(c *tls.Certificate) time.Time {
 	life := c.Leaf.NotAfter.Sub(c.Leaf.NotBefore)
 	return c.Leaf.NotBefore.Add(life * 2 / 3)
 }
 
-// ServerTLS is how a server speaks: it shows the holder's certificate, and takes clients with a certificate of the
-// cluster or with none. What the latter may do is for the server to say.
+// ServerTLS returns a server configuration that presents h's certificate and verifies client certificates against ca. It also
+// accepts clients without a certificate, so the server must authorize each request.
 func ServerTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	pool := x509.NewCertPool()
 	pool.AddCert(ca)
@@ -48,8 +48,8 @@ func ServerTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	}
 }
 
-// ClientTLS is how clients reach a coordinator at whatever address: the other side must be a coordinator of
-// the cluster with this CA. h may be nil: then no certificate is shown.
+// ClientTLS returns a client configuration that accepts any coordinator certificate signed by ca, regardless of the address. If h
+// is nil, the client presents no certificate.
 func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return client(h, func(chain []*x509.Certificate) error { return verify(chain, ca) })
 }
@@ -57,11 +57,11 @@ func ClientTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 // AnyNode is a DNS name in every node's certificate, because Prometheus verifies one server name for all targets of a job.
 const AnyNode = "node.muster.internal"
 
-// AgentServerName is the name by which agents ask for a coordinator (SNI): it can tell them from others before it has shaken hands.
+// AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake.
 const AgentServerName = "agents.muster"
 
-// AgentTLS is how agents reach a coordinator: like other clients, but for what they call it. An agent with a certificate has a name of its
-// own for the coordinator. The name is that of the certificate in h at the time of the call.
+// AgentTLS is like ClientTLS, but sets the server name to AgentServerName. If h has a certificate at the time of the call, the
+// name gets a prefix that is unique to this agent.
 func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	c := ClientTLS(ca, h)
 	c.ServerName = AgentServerName
@@ -73,11 +73,11 @@ func AgentTLS(ca *x509.Certificate, h *Holder) *tls.Config {
 	return c
 }
 
-// agentLabelLength is the length of an agent's own label.
+// agentLabelLength is the length of the per-agent prefix of the server name.
 const agentLabelLength = 32
 
-// agentName is the name by which the agent with this certificate asks for a coordinator: AgentServerName with a label in front. The label is
-// derived from the private key, because the agent's HTTPS port shows the certificate to every caller.
+// agentName returns AgentServerName prefixed with a label unique to the agent. The label is derived from the private key so that
+// others cannot compute it from the certificate, which is public.
 func agentName(cert *tls.Certificate) string {
 	key, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
@@ -87,8 +87,7 @@ func agentName(cert *tls.Certificate) string {
 	return hex.EncodeToString(sum[:agentLabelLength/2]) + "." + AgentServerName
 }
 
-// FindAgentName finds the name that an agent asks for in the first bytes of its connection. It is "" for other clients, and AgentServerName where
-// the agent has no label of its own.
+// FindAgentName extracts an agent's server name, with its prefix if present, from a raw TLS ClientHello. It returns "" for other clients.
 func FindAgentName(hello []byte) string {
 	at := bytes.Index(hello, []byte(AgentServerName))
 	if at < 0 {
@@ -100,8 +99,8 @@ func FindAgentName(hello []byte) string {
 	return AgentServerName
 }
 
-// JoinTLS is how a newcomer reaches a coordinator with nothing but a token: the other side must be a coordinator of the
-// cluster whose CA the token names. The handshake is over before anything secret is sent.
+// JoinTLS returns a configuration for a client that only has a join token. It accepts a coordinator whose CA matches the token's
+// hash. The check is part of the handshake, so it precedes sending the token's secret.
 func JoinTLS(t Token) *tls.Config {
 	return client(nil, func(chain []*x509.Certificate) error {
 		for _, c := range chain[1:] {
@@ -109,19 +108,19 @@ func JoinTLS(t Token) *tls.Config {
 				return verify(chain, c)
 			}
 		}
-		return fmt.Errorf("%w: the coordinator at this address belongs to another cluster than the token", ErrWrongCA)
+		return fmt.Errorf("%w: the token and the coordinator at this address belong to different clusters", ErrWrongCA)
 	})
 }
 
-// client checks the other side by verify instead of by its address: coordinators move, and clients reach them under
-// names that no certificate can foresee.
+// client returns a configuration that replaces host name verification with verify. Coordinators can change their address, and
+// clients may use names that are not in the certificate.
 func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config {
 	c := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true,
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 {
-				return fmt.Errorf("the coordinator has shown no certificate: %w", ErrNoIdentity)
+				return fmt.Errorf("the coordinator presented no certificate: %w", ErrNoIdentity)
 			}
 			return verify(s.PeerCertificates)
 		},
@@ -131,20 +130,20 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 			if cert := h.Get(); cert != nil {
 				return cert, nil
 			}
-			return &tls.Certificate{}, nil // none is shown
+			return &tls.Certificate{}, nil // continue without a client certificate
 		}
 	}
 	return c
 }
 
-// verify holds a server's chain to be a coordinator's of that CA.
+// verify checks that the chain's leaf is a coordinator certificate signed by ca.
 func verify(chain []*x509.Certificate, ca *x509.Certificate) error {
 	pool := x509.NewCertPool()
 	pool.AddCert(ca)
 	leaf := chain[0]
 	_, err := leaf.Verify(x509.VerifyOptions{Roots: pool, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}})
 	if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
-		return fmt.Errorf("%w: the coordinator's lasts from %s to %s, and here it is %s: is this clock right?", ErrClock,
+		return fmt.Errorf("%w: the coordinator's is valid from %s to %s, but the time is %s: check the clock", ErrClock,
 			leaf.NotBefore.UTC().Format(time.RFC3339), leaf.NotAfter.UTC().Format(time.RFC3339), time.Now().UTC().Format(time.RFC3339))
 	}
 	if err != nil {
@@ -155,7 +154,7 @@ func verify(chain []*x509.Certificate, ca *x509.Certificate) error {
 		return err
 	}
 	if p.Kind != KindCoordinator {
-		return fmt.Errorf("%s answers where a coordinator should: %w", p, ErrNoIdentity)
+		return fmt.Errorf("the server is %s, not a coordinator: %w", p, ErrNoIdentity)
 	}
 	return nil
 }

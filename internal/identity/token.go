@@ -7,33 +7,32 @@ import (
 	"strings"
 )
 
-// tokenPrefix leads every token, with its version.
+// tokenPrefix starts every token and includes the format version.
 const tokenPrefix = "muster:v1:"
 
-// SecretBytes is how many random bytes a token's secret has.
+// SecretBytes is the number of random bytes in a token's secret.
 const SecretBytes = 32
 
-// Token is what a newcomer shows once: which cluster to trust, and the proof that it was let in.
+// Token is a join token. It identifies the cluster to trust, and authorizes a new node or user to request a certificate.
 type Token struct {
-	// CAHash is of the cluster's CA, as CAHash makes it.
+	// CAHash pins the cluster's CA. See the function [CAHash].
 	CAHash string
-	// ID names the token; it is no secret. Lower case letters and digits, at most 32.
+	// ID is the token's public name, at most 32 lower-case letters and digits.
 	ID string
 	// Secret is base64 (URL alphabet, no padding) of SecretBytes bytes.
 	Secret string
 }
 
-// String is muster:v1:CA-HASH:ID:SECRET.
+// String formats the token as muster:v1:CA-HASH:ID:SECRET.
 func (t Token) String() string { return tokenPrefix + t.CAHash + ":" + t.ID + ":" + t.Secret }
 
-// ParseToken reads a token strictly; spaces around it do no harm. The error never repeats the text, which may hold a
-// secret.
+// ParseToken parses a token, ignoring surrounding white space. Errors never quote the input, because it may contain a secret.
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
 	rest, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
 		if strings.HasPrefix(text, "muster:") {
-			return Token{}, fmt.Errorf("%w of a version that is known: want %s…", ErrToken, tokenPrefix)
+			return Token{}, fmt.Errorf("%w of a supported version: want %s…", ErrToken, tokenPrefix)
 		}
 		return Token{}, fmt.Errorf("%w: want %sCA-HASH:ID:SECRET", ErrToken, tokenPrefix)
 	}
@@ -46,15 +45,15 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, fmt.Errorf("%w: the CA's hash is not 64 hex digits", ErrToken)
 	}
 	if !ValidTokenID(t.ID) {
-		return Token{}, fmt.Errorf("%w: its id is not of lower case letters and digits", ErrToken)
+		return Token{}, fmt.Errorf("%w: the ID must be 1 to 32 lower-case letters and digits", ErrToken)
 	}
 	if b, err := base64.RawURLEncoding.DecodeString(t.Secret); err != nil || len(b) != SecretBytes {
-		return Token{}, fmt.Errorf("%w: its secret is not whole; was it cut off?", ErrToken)
+		return Token{}, fmt.Errorf("%w: the secret is malformed; was it cut off?", ErrToken)
 	}
 	return t, nil
 }
 
-// ValidTokenID tells whether a text may be a token's id.
+// ValidTokenID reports whether id is a well-formed token ID.
 func ValidTokenID(id string) bool {
 	return id != "" && len(id) <= 32 && strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
 }

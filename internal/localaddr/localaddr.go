@@ -12,14 +12,14 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// bridgePrefix is what the names of the bridges begin with that agents make for their pods. No other machine reaches this one at their addresses.
+// bridgePrefix starts the names of pod bridges. Their addresses are not suitable for advertising to other machines.
 const bridgePrefix = "muster-"
 
-// ErrNoUniqueAddress means that the machine has no address that others can reach it at, or several.
+// ErrNoUniqueAddress means that the machine has no default route, and either no usable address or several.
 var ErrNoUniqueAddress = errors.New("no default route, and not exactly one address")
 
-// Find reports whether an address is this machine's, and whether the link that has it is connected. Where the kernel does not answer it
-// reports both.
+// Find reports whether ip is assigned to a local interface, and whether that interface has a carrier. If the kernel query fails,
+// it returns true for both.
 func Find(ip netip.Addr) (assigned, connected bool) {
 	family := netlink.FAMILY_V4
 	if ip.Is6() {
@@ -40,8 +40,8 @@ func Find(ip netip.Addr) (assigned, connected bool) {
 // flagRunning is IFF_RUNNING.
 const flagRunning = 0x40
 
-// Own returns the address that others reach this machine at: that of its default route, or without one its only address. ErrNoUniqueAddress where it has
-// several or none.
+// Own returns the address to advertise to other machines. It prefers the source address of the default route, and otherwise uses
+// the machine's only address. If neither exists, it returns ErrNoUniqueAddress.
 func Own() (netip.Addr, error) {
 	if ip, err := Routed(); err == nil {
 		return ip, nil
@@ -70,7 +70,7 @@ func Own() (netip.Addr, error) {
 
 // Routed returns the address of this machine's default route. It fails if there is none.
 func Routed() (netip.Addr, error) {
-	// No packet is sent: the kernel only says which address it would send from.
+	// Connecting a UDP socket selects a source address without sending a packet.
 	conn, err := net.Dial("udp", "192.0.2.1:9")
 	if err != nil {
 		return netip.Addr{}, err
@@ -79,7 +79,7 @@ func Routed() (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// uniqueAddress chooses among the addresses of a machine: IPv4 if there is any.
+// uniqueAddress returns the only global unicast address in all. It ignores IPv6 addresses if there is a usable IPv4 address.
 func uniqueAddress(all []netip.Addr) (netip.Addr, error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return !a.IsGlobalUnicast() })
 	if v4 := slices.DeleteFunc(slices.Clone(all), netip.Addr.Is6); len(v4) > 0 {

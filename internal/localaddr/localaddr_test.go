@@ -6,18 +6,18 @@ import (
 	"testing"
 )
 
-func TestOnlyAddressThatOthersReachIsChosen(t *testing.T) {
+func TestChoosesUniqueGlobalAddress(t *testing.T) {
 	for name, tc := range map[string]struct {
 		all  []string
 		want string
 	}{
-		"one besides loopback":             {[]string{"127.0.0.1", "::1", "192.0.2.7", "fe80::1"}, "192.0.2.7"},
-		"IPv4 before IPv6":                 {[]string{"192.0.2.7", "2001:db8::7"}, "192.0.2.7"},
-		"IPv6 alone":                       {[]string{"127.0.0.1", "2001:db8::7", "fe80::1"}, "2001:db8::7"},
-		"several":                          {[]string{"192.0.2.7", "198.51.100.7"}, ""},
-		"loopback alone":                   {[]string{"127.0.0.1", "127.0.0.2", "::1"}, ""},
-		"an address of a link without one": {[]string{"169.254.3.4"}, ""},
-		"none":                             {nil, ""},
+		"one besides loopback": {[]string{"127.0.0.1", "::1", "192.0.2.7", "fe80::1"}, "192.0.2.7"},
+		"IPv4 before IPv6":     {[]string{"192.0.2.7", "2001:db8::7"}, "192.0.2.7"},
+		"IPv6 alone":           {[]string{"127.0.0.1", "2001:db8::7", "fe80::1"}, "2001:db8::7"},
+		"several":              {[]string{"192.0.2.7", "198.51.100.7"}, ""},
+		"loopback alone":       {[]string{"127.0.0.1", "127.0.0.2", "::1"}, ""},
+		"link-local alone":     {[]string{"169.254.3.4"}, ""},
+		"none":                 {nil, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var all []netip.Addr
@@ -26,7 +26,7 @@ func TestOnlyAddressThatOthersReachIsChosen(t *testing.T) {
 			}
 			switch got, err := uniqueAddress(all); {
 			case tc.want == "" && !errors.Is(err, ErrNoUniqueAddress):
-				t.Errorf("got %v, %v, want ErrNotOne", got, err)
+				t.Errorf("got %v, %v, want ErrNoUniqueAddress", got, err)
 			case tc.want != "" && (err != nil || got.String() != tc.want):
 				t.Errorf("got %v, %v, want %s", got, err, tc.want)
 			}
@@ -36,9 +36,9 @@ func TestOnlyAddressThatOthersReachIsChosen(t *testing.T) {
 
 func TestFindsAddressesOfThisMachine(t *testing.T) {
 	if assigned, connected := Find(netip.MustParseAddr("127.0.0.1")); !assigned || !connected {
-		t.Errorf("127.0.0.1: there %v, connected %v", assigned, connected)
+		t.Errorf("127.0.0.1: assigned %v, connected %v", assigned, connected)
 	}
 	if assigned, connected := Find(netip.MustParseAddr("192.0.2.7")); assigned || connected {
-		t.Errorf("192.0.2.7: there %v, connected %v", assigned, connected)
+		t.Errorf("192.0.2.7: assigned %v, connected %v", assigned, connected)
 	}
 }

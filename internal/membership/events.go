@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// events takes memberlist's news in. Its methods are called under memberlist's lock: they only note what has changed.
+// events receives memberlist's notifications. Its methods run under memberlist's lock and must not block.
 type events Membership
 
 func (e *events) NotifyJoin(n *memberlist.Node) { (*Membership)(e).record(n, Alive) }
@@ -23,12 +23,11 @@ func (e *events) NotifyLeave(n *memberlist.Node) {
 	(*Membership)(e).record(n, state)
 }
 
-// record keeps a member's newest state and queues the change. The queue has each member once, so it is as bounded as the
-// members are.
+// record stores a member's latest state and queues a notification. Each member is queued at most once, which bounds the queue.
 func (m *Membership) record(n *memberlist.Node, state State) {
 	meta, err := decodeMeta(n.Meta)
 	if err != nil {
-		m.deps.Log.Warn("gossip: a member says something of itself that is not understood", "node", n.Name, "err", err)
+		m.deps.Log.Warn("gossip: member has malformed metadata", "node", n.Name, "err", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -50,7 +49,7 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 	}
 }
 
-// deliver tells Changed of every change.
+// deliver passes queued changes to Deps.Changed until ctx is done.
 func (m *Membership) deliver(ctx context.Context) error {
 	for {
 		select {
@@ -80,24 +79,24 @@ func (m *Membership) next() (Change, bool) {
 }
 
 const (
-	// conflictExpiry is how long nothing may be seen of a clash before it counts as over.
+	// conflictExpiry is how long after its last notification a name conflict counts as resolved.
 	conflictExpiry = 2 * maxRejoin
-	// conflictGrace is how long somebody else may have this member's name before a person should know: a former run of it
-	// is forgotten by then.
+	// conflictGrace is how long a name conflict may last before it is logged. Shorter conflicts are normal after a restart at a
+	// new address.
 	conflictGrace = time.Minute
 )
 
-// nameConflict is what is known of somebody else under this member's name.
+// nameConflict tracks another process that uses this member's name.
 type nameConflict struct {
-	// since and last are when it was first and last seen, told when a person was told.
+	// The conflict was first seen at since, last seen at last, and last logged at logged.
 	since, last, logged time.Time
 }
 
-// NotifyConflict implements memberlist.ConflictDelegate: somebody at another address has a living member's name.
+// NotifyConflict implements memberlist.ConflictDelegate. It is called when two addresses claim the same member name.
 func (e *events) NotifyConflict(existing, other *memberlist.Node) {
 	m := (*Membership)(e)
 	if existing.Name != m.cfg.Name {
-		m.deps.Log.Debug("gossip: two members of one name", "node", existing.Name, "address", existing.Address(), "other", other.Address())
+		m.deps.Log.Debug("gossip: two members have the same name", "node", existing.Name, "address", existing.Address(), "other", other.Address())
 		return
 	}
 	m.mu.Lock()
@@ -109,6 +108,6 @@ func (e *events) NotifyConflict(existing, other *memberlist.Node) {
 	c.last = now
 	if now.Sub(c.since) > conflictGrace && now.Sub(c.logged) > conflictGrace {
 		c.logged = now
-		m.deps.Log.Error("gossip: another member has this one's name, so this one is not heard", "node", m.cfg.Name, "other", other.Address())
+		m.deps.Log.Error("gossip: this member is ignored because another has the same name", "node", m.cfg.Name, "other", other.Address())
 	}
 }

@@ -13,33 +13,35 @@ import (
 )
 
 const (
-	// guardTimeout is how long a guard has to be reached and to answer.
+	// guardTimeout limits the time to connect to a guard and read its status.
 	guardTimeout = 400 * time.Millisecond
-	// refusedRetryDelay is when a port that refused is tried once more: an agent may be about to start a guard.
+	// refusedRetryDelay is the wait before retrying a refused connection, because the agent may be restarting its guard.
 	refusedRetryDelay = 200 * time.Millisecond
 )
 
-// GuardState is how a node's guard behaved.
+// GuardState is the outcome of a guard query.
 type GuardState string
 
 // The guard states.
 const (
-	// GuardAnswered means that the guard said something that can be understood: the machine lives.
+	// GuardAnswered means that the guard returned a valid status, so the machine is up.
 	GuardAnswered GuardState = "answered"
-	// GuardRefused means that its port refused twice, 200 ms apart: the kernel lives, and nothing listens.
+	// GuardRefused means that two connections, 200 ms apart, were refused. The kernel is up, but no guard is listening.
 	GuardRefused GuardState = "refused"
-	// GuardSilent means that neither came: a connection alone proves nothing, for a stopped process's socket accepts.
+	// GuardSilent covers all other outcomes. That includes a connection without a response, because the kernel also accepts
+	// connections for a stopped process.
 	GuardSilent GuardState = "silent"
 )
 
-// GuardResult is what was heard of a node's guard.
+// GuardResult is the result of QueryGuard.
 type GuardResult struct {
 	State GuardState
 	// Answer is set when State is GuardAnswered.
 	Answer fence.GuardStatus
 }
 
-// QueryGuard asks a node's guard at HOST:PORT over TCP. It takes at most 400 ms, and 200 ms more where the port refuses.
+// QueryGuard reads the status of the guard at HOST:PORT over TCP, with a timeout of 400 ms. It retries a refused connection once,
+// after 200 ms.
 func QueryGuard(ctx context.Context, address string) GuardResult {
 	sign := queryGuardOnce(ctx, address)
 	if sign.State != GuardRefused {

@@ -9,11 +9,10 @@ import (
 	"time"
 )
 
-// logWriter turns memberlist's lines into records: its errors heal themselves, so they are warnings, and what it tells of
-// its daily work is for debugging.
+// logWriter forwards memberlist's log to slog. It lowers each level by one, because memberlist recovers from its errors.
 //
-// What strangers send to the port is told of too, so a minute has room for maxLines lines that people see; the next
-// minute's first line says how many were left out.
+// Unauthenticated peers can trigger log lines, so only maxLines per minute are logged above debug level. The first line of the
+// next minute includes the number of suppressed lines.
 type logWriter struct {
 	log *slog.Logger
 
@@ -22,10 +21,10 @@ type logWriter struct {
 	lines  int
 }
 
-// maxLines bounds the lines of a minute at levels above debug.
+// maxLines limits the lines logged per minute above debug level.
 const maxLines = 10
 
-// admit tells whether one more line may be shown, and how many were left out before it.
+// admit reports whether the rate limit allows another line. At the start of a minute, it also returns the number of suppressed lines.
 func (w *logWriter) admit(now time.Time) (ok bool, left int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -43,7 +42,7 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	switch {
 	case strings.HasPrefix(text, "[ERR]"):
 		level = slog.LevelWarn
-		// One a probe while a member is down, which is reported as a change.
+		// These errors repeat on every probe while a member is down, and the state change is reported separately.
 		for _, chatter := range []string{"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address"} {
 			if strings.Contains(text, chatter) {
 				level = slog.LevelDebug

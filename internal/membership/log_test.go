@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestAFloodOfLinesIsShownInPart(t *testing.T) {
+func TestLogIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		w := &logWriter{log: slog.New(slog.NewTextHandler(&out, nil))}

@@ -1,10 +1,12 @@
-// Package membership is the gossip: it tells who is in the cluster, alive, dead or gone, as ordered changes, and lets a
-// member ask another to look at a third one. It is the only user of memberlist. What a change means for pods is for
-// coordinator/failover to say; nothing here is proof of anything.
+// Package membership tracks which agents and coordinators are alive. It wraps the gossip protocol of hashicorp/memberlist.
 //
-// Settings: a member is probed every 500 ms and has 250 ms to answer, is suspected for 4 intervals and more in larger
-// clusters, and news travels every 100 ms. Everything is encrypted, and labelled with the cluster. Suspicion itself is
-// not shown: memberlist says nothing when it begins or ends, so a member is alive until the suspicion is over.
+// [Membership] joins the cluster (membership.go) and reports state changes in order (events.go). It can also check a node
+// directly, or through another member that acts as a witness (witness.go, guard.go). The results are only hints:
+// coordinator/failover decides what happens to pods.
+//
+// Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An unresponsive peer is suspected
+// for at least 4 probe intervals, longer in large clusters. It stays Alive during that time, because memberlist does not report
+// suspicion. All traffic is encrypted and labelled with the cluster ID.
 package membership
 
 import (
@@ -31,14 +33,13 @@ import (
 )
 
 const (
-	// minRejoin and maxRejoin bound the pauses between two joins: memberlist forgets the dead, so they have to come back
-	// by themselves.
+	// minRejoin and maxRejoin bound the backoff between join attempts. memberlist forgets dead members, so they must rejoin actively.
 	minRejoin, maxRejoin = time.Second, 30 * time.Second
-	// maxSeeds is how many seeds are joined at once, chosen at random.
+	// maxSeeds limits the randomly chosen seeds that one join attempt contacts.
 	maxSeeds = 5
-	// leaveTimeout bounds each of the two steps of an orderly stop.
+	// leaveTimeout limits each of the two broadcasts during a graceful shutdown.
 	leaveTimeout = time.Second
-	// departedRetention is how long members that are dead or left are listed, and maxDeparted how many.
+	// Members that died or left stay listed for departedRetention. maxDeparted limits their number.
 	departedRetention = time.Hour
 	maxDeparted       = 10_000
 )
@@ -46,18 +47,18 @@ const (
 // ErrNotMember means that there is no such member, or that it is not alive.
 var ErrNotMember = errors.New("not a live member")
 
-// State is where a member stands.
+// State is a member's liveness according to gossip.
 type State string
 
 // The states.
 const (
 	Alive State = "alive"
 	Dead  State = "dead"
-	// Left is a member that said that it was going.
+	// Left means that the member shut down gracefully.
 	Left State = "left"
 )
 
-// Role is what a member is.
+// Role distinguishes agents from coordinators.
 type Role string
 
 // The roles.
@@ -66,56 +67,54 @@ const (
 	Coordinator Role = "coordinator"
 )
 
-// Member is one process in the gossip, as seen from here.
+// Member is the local view of one agent or coordinator.
 type Member struct {
-	// Name is unique: the node's for an agent.
+	// Name is unique in the cluster. An agent uses its node's name.
 	Name  string
 	State State
-	// Address is HOST:PORT of its gossip.
+	// Address is the member's gossip address, as HOST:PORT.
 	Address string
 	Meta    Meta
-	// Since is when it came into this state, by this machine's clock.
+	// Since is the local time at which the member entered this state or restarted.
 	Since time.Time
 }
 
-// Change is what has become of a member: its newest state, with all that is known of it. A change of Meta alone is one
-// too; Meta.Run tells a quick restart, of which gossip says nothing else.
+// Change describes a member after its state or metadata has changed. A quick restart only shows as a new Meta.Run.
 type Change struct{ Member }
 
-// Config says who this member is.
+// Config configures the local member.
 type Config struct {
-	// Name is unique in the cluster: the node's for an agent. A DNS-1123 subdomain.
+	// Name is a DNS-1123 subdomain that is unique in the cluster. An agent uses its node's name.
 	Name string
-	// Cluster is the cluster's id, at most 200 bytes: members of others are not heard.
+	// Cluster is the cluster ID, at most 200 bytes. Messages from other clusters are dropped.
 	Cluster string
 	// Key encrypts the gossip: 16, 24 or 32 bytes.
 	Key []byte
-	// Sockets are those of the gossip. New takes them: it closes them if it fails. Unused with a Transport.
+	// Sockets are the gossip sockets. New takes ownership and closes them on failure. They are unused if Transport is set.
 	Sockets *Sockets
-	// Advertise is the address under which others reach this member: an IP address, or a name that is looked up once.
-	// Empty: that of Sockets, which must then not be 0.0.0.0 or [::].
+	// Advertise is the IP address or host name at which peers reach this member. A name is resolved once. The default is the
+	// address of Sockets, which must then not be 0.0.0.0 or [::].
 	Advertise string
-	// Meta is what others are told of this member. Run and Leaving are set here.
+	// Meta is published to the other members. This package sets its Run and Leaving fields.
 	Meta Meta
-	// Seeds returns members to join, HOST:PORT each: coordinators for an agent; for a coordinator the others, and the
-	// agents that it last knew, which may not notice that it was away. May change, may be empty, may be nil. It is called
-	// at least every 30 s.
+	// Seeds, if not nil, returns the HOST:PORT addresses to join. It is called at least every 30 s. An agent returns the
+	// coordinators. A coordinator also returns its last known agents, because they may not notice that it restarted.
 	Seeds func() []string
-	// Transport replaces the network, for tests. Closed at the end of Run.
+	// Transport replaces the network in tests. Run closes it before returning.
 	Transport memberlist.Transport
 }
 
-// Deps are what the membership works with.
+// Deps are the dependencies of a Membership.
 type Deps struct {
-	// Changed is called with every change, in order, by one goroutine. It may block: gossip goes on, and of the changes
-	// of one member that wait, only the newest is kept. May be nil. The member itself is never among them.
+	// Changed, if not nil, is called from one goroutine for each change of another member, in order. It may block without
+	// delaying gossip. Pending changes of the same member are merged into the latest one.
 	Changed func(Change)
-	// Guard asks a node's guard at HOST:PORT, for others that want to know; see QueryGuard. nil means QueryGuard over TCP.
+	// Guard queries the guard at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string) GuardResult
 	Log   *slog.Logger
 }
 
-// Membership is this process's place in the gossip. Its methods may be called from any goroutine.
+// Membership is the local member of the gossip cluster. It is safe for concurrent use.
 type Membership struct {
 	cfg      Config
 	deps     Deps
@@ -124,20 +123,20 @@ type Membership struct {
 	exchange *exchange
 
 	mu sync.Mutex
-	// list is nil before Run and after it.
+	// list is nil unless Run is active.
 	list    *memberlist.Memberlist
 	leaving bool
 	members map[string]Member
-	// largest is the most members that there were before any were pruned.
+	// largest is the peak size of members, recorded before each pruning.
 	largest int
-	// pending names the members of which Changed has not been told, each once, in the order of their first change.
+	// pending lists the members with undelivered changes, without duplicates, oldest first.
 	pending  []string
 	conflict nameConflict
 	wake     chan struct{} // capacity 1
-	rejoin   chan struct{} // capacity 1: Rejoin was called
+	rejoin   chan struct{} // signalled by Rejoin; capacity 1
 }
 
-// New checks cfg. A Membership that is never Run must be Closed.
+// New validates cfg and returns a Membership. The caller must call either Run or Close.
 func New(cfg Config, deps Deps) (m *Membership, err error) {
 	defer func() {
 		if err != nil && cfg.Sockets != nil {
@@ -176,7 +175,6 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	return m, nil
 }
 
-// memberlistConfig are memberlist's.
 func (m *Membership) memberlistConfig() *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
 	c.Name, c.Label, c.SecretKey = m.cfg.Name, "muster/"+m.cfg.Cluster, m.cfg.Key
@@ -185,14 +183,14 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.GossipInterval = 100 * time.Millisecond
 	c.TCPTimeout = 2 * time.Second
 	c.EnableCompression = false
-	// A dead member's name is free for one at another address.
+	// Let a dead member rejoin from a new address.
 	c.DeadNodeReclaimTime = time.Millisecond
 	c.Logger = log.New(&logWriter{log: m.deps.Log}, "", 0)
 	c.Delegate, c.Events, c.Conflict = (*delegate)(m), (*events)(m), (*events)(m)
 	return c
 }
 
-// setUpTransport puts the network in place, or the transport that was given.
+// setUpTransport configures memberlist's transport and determines the advertised address.
 func (m *Membership) setUpTransport() error {
 	c := m.conf
 	if m.cfg.Transport != nil {
@@ -212,13 +210,13 @@ func (m *Membership) setUpTransport() error {
 	if m.cfg.Advertise != "" {
 		found, err := net.LookupIP(m.cfg.Advertise)
 		if err != nil || len(found) == 0 {
-			return fmt.Errorf("advertise %q: no address of that name", m.cfg.Advertise)
+			return fmt.Errorf("advertise %q: cannot resolve the name", m.cfg.Advertise)
 		}
 		advertise, _ = netip.AddrFromSlice(found[0])
 		advertise = advertise.Unmap()
 	}
 	if advertise.IsUnspecified() {
-		return fmt.Errorf("listening on %s: say with an advertised address how others reach this machine", at)
+		return fmt.Errorf("listening on %s: set the advertised address with --advertise", at)
 	}
 	c.Transport = newTransport(m.cfg.Sockets, c.Logger, m.size)
 	c.AdvertiseAddr, c.AdvertisePort = advertise.String(), int(at.Port())
@@ -226,14 +224,14 @@ func (m *Membership) setUpTransport() error {
 	return nil
 }
 
-// Address is where others reach this member, HOST:PORT.
+// Address returns this member's advertised HOST:PORT.
 func (m *Membership) Address() string { return m.addr }
 
-// Close lets go of the sockets of a Membership that is not Run.
+// Close releases the sockets. It is only needed if Run is never called.
 func (m *Membership) Close() error { return m.conf.Transport.Shutdown() }
 
-// Run takes part in the gossip until ctx ends, then says goodbye, which takes at most 2 s, and returns nil. An error is
-// a gossip that could not begin. It can be called once.
+// Run gossips until ctx is done and then leaves the cluster, which takes at most 2 s. It returns an error only if gossip fails to
+// start. Call it at most once.
 func (m *Membership) Run(ctx context.Context) error {
 	list, err := memberlist.Create(m.conf)
 	if err != nil {
@@ -251,24 +249,24 @@ func (m *Membership) Run(ctx context.Context) error {
 	return err
 }
 
-// leave says goodbye. A leave and a crash look alike in gossip, so it is said in the meta first.
+// leave leaves the cluster gracefully. It first publishes Meta.Leaving, because memberlist reports a leave and a crash in the same way.
 func (m *Membership) leave(list *memberlist.Memberlist) {
 	m.mu.Lock()
 	m.leaving, m.list = true, nil
 	m.mu.Unlock()
 	if err := list.UpdateNode(leaveTimeout); err != nil {
-		m.deps.Log.Debug("gossip: nobody has heard that this member leaves", "err", err)
+		m.deps.Log.Debug("gossip: failed to announce the shutdown", "err", err)
 	}
 	if err := list.Leave(leaveTimeout); err != nil {
-		m.deps.Log.Debug("gossip: left without a word", "err", err)
+		m.deps.Log.Debug("gossip: failed to leave gracefully", "err", err)
 	}
 	if err := list.Shutdown(); err != nil {
-		m.deps.Log.Warn("gossip: shut down", "err", err)
+		m.deps.Log.Warn("gossip: shutdown failed", "err", err)
 	}
 }
 
-// Rejoin joins the seeds as when the gossip began. Call it when this member's network works again: until somebody joins, members that
-// were out of touch for long consider each other dead.
+// Rejoin contacts the seeds immediately and resets the backoff. Call it when the local network recovers. After a long partition,
+// both sides consider each other dead until one of them rejoins.
 func (m *Membership) Rejoin() {
 	select {
 	case m.rejoin <- struct{}{}:
@@ -276,9 +274,8 @@ func (m *Membership) Rejoin() {
 	}
 }
 
-// keepJoined joins the seeds when the gossip begins and while none of them is among the living. It goes on for half a
-// minute each time, at growing intervals: where a former run of this member lived at another address, the others take
-// this one in only once they hold that one for dead.
+// keepJoined joins the seeds at startup and whenever no seed is alive. Even after a success, it repeats the join with backoff for
+// about 30 s. If this member restarted at a new address, peers reject it until they have declared the old address dead.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause, saw := minRejoin, false
 	for {
@@ -310,7 +307,7 @@ func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist
 	}
 }
 
-// seeds are the seeds that are not this member itself.
+// seeds returns the configured seeds without this member's address.
 func (m *Membership) seeds() []string {
 	if m.cfg.Seeds == nil {
 		return nil
@@ -318,7 +315,7 @@ func (m *Membership) seeds() []string {
 	return slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
 }
 
-// hasLiveSeed tells whether one of the seeds is among the living, or there is none.
+// hasLiveSeed reports whether any seed is alive. It also returns true if there are no seeds.
 func (m *Membership) hasLiveSeed(seeds []string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -337,8 +334,8 @@ func (m *Membership) State(name string) State {
 	return m.members[name].State
 }
 
-// Members lists all members by name, this one included, those that are dead or left for an hour. Before Run has begun it
-// is empty.
+// Members returns all members sorted by name, including this one and those that died or left in the last hour. The list is empty
+// before Run starts.
 func (m *Membership) Members() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -350,14 +347,14 @@ func (m *Membership) Members() []Member {
 	return members
 }
 
-// size returns the most members that were known at a time, so that a cluster's parts can meet again after a long partition.
+// size returns the peak number of members. The stream limit uses the peak so that the full member list still fits after a long partition.
 func (m *Membership) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return max(m.largest, len(m.members))
 }
 
-// Member returns one member; false when nothing is known of it.
+// Member returns the named member and reports whether it is known.
 func (m *Membership) Member(name string) (Member, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -365,8 +362,7 @@ func (m *Membership) Member(name string) (Member, bool) {
 	return member, ok
 }
 
-// Ping asks a member whether it is alive, by one message that it has 250 ms to answer. ErrNotMember when nothing is
-// known of it.
+// Ping sends one ping with a timeout of 250 ms and returns the round-trip time. It returns ErrNotMember for an unknown member.
 func (m *Membership) Ping(name string) (time.Duration, error) {
 	rtt, err := m.ping(name, "")
 	if err != nil {
@@ -375,7 +371,7 @@ func (m *Membership) Ping(name string) (time.Duration, error) {
 	return rtt, nil
 }
 
-// ping pings a member at an address; empty: where it is known to be.
+// ping pings a member. An empty address defaults to the one in the member list.
 func (m *Membership) ping(name, address string) (time.Duration, error) {
 	m.mu.Lock()
 	list := m.list
@@ -393,7 +389,7 @@ func (m *Membership) ping(name, address string) (time.Duration, error) {
 	return list.Ping(name, net.UDPAddrFromAddrPort(at))
 }
 
-// prune forgets those that have been gone for an hour, and the oldest of them beyond maxDeparted.
+// prune removes members that died or left more than departedRetention ago. It keeps at most the maxDeparted most recent ones.
 func (m *Membership) prune(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

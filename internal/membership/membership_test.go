@@ -21,19 +21,19 @@ import (
 
 var key = []byte("0123456789abcdef0123456789abcdef")
 
-// cluster is some members on a network in a bubble.
+// cluster is a set of members on a simulated network.
 type cluster struct {
 	t    *testing.T
 	net  *simnet.Network
 	seed string
 	log  *slog.Logger
-	// asked counts the questions to guards.
+	// asked counts guard queries.
 	asked atomic.Int32
-	// guard is what every member's guard question gets; by address.
+	// guard maps an address to the result of querying its fake guard.
 	guard map[string]GuardResult
 }
 
-// member is one of them.
+// member is a running Membership that records the changes it receives.
 type member struct {
 	*Membership
 	endpoint *simnet.Endpoint
@@ -44,7 +44,7 @@ type member struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	// memberlist's last probes end by themselves; fake time goes on only while the test does.
+	// Let memberlist's last probes time out. The fake clock stops when the test returns.
 	t.Cleanup(func() { time.Sleep(30 * time.Second) })
 	return &cluster{t: t, net: simnet.New(time.Millisecond), seed: "10.0.0.1:7702", log: logger(), guard: map[string]GuardResult{}}
 }
@@ -101,7 +101,7 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 	return m
 }
 
-// crash ends a member as a process that is killed.
+// crash stops a member without notifying its peers.
 func (m *member) crash() {
 	m.endpoint.Crash()
 	m.stop()
@@ -124,7 +124,7 @@ func (m *member) history(name string) []Change {
 	return of
 }
 
-// until waits for something in fake time, and returns how long it took.
+// until polls ok until it returns true, and returns the elapsed fake time.
 func until(t *testing.T, within time.Duration, what string, ok func() bool) time.Duration {
 	t.Helper()
 	start := time.Now()
@@ -137,14 +137,14 @@ func until(t *testing.T, within time.Duration, what string, ok func() bool) time
 	return time.Since(start)
 }
 
-// startFive starts a coordinator and four agents that see each other.
+// startFive starts a coordinator and four agents, and waits until they all see each other.
 func startFive(t *testing.T) (*cluster, []*member) {
 	c := newCluster(t)
 	ms := []*member{c.start("c", c.seed, func(cfg *Config) { cfg.Meta.Role = Coordinator })}
 	for i := range 4 {
 		ms = append(ms, c.start(fmt.Sprintf("n%d", i+1), fmt.Sprintf("10.0.0.%d:7702", i+2)))
 	}
-	took := until(t, 5*time.Second, "all see all", func() bool {
+	took := until(t, 5*time.Second, "all members see each other", func() bool {
 		for _, m := range ms {
 			for _, other := range []string{"c", "n1", "n2", "n3", "n4"} {
 				if m.state(other) != Alive {
@@ -154,7 +154,7 @@ func startFive(t *testing.T) (*cluster, []*member) {
 		}
 		return true
 	})
-	t.Logf("all see all after %v", took)
+	t.Logf("all members see each other after %v", took)
 	return c, ms
 }
 
@@ -168,7 +168,7 @@ func TestMembersFindEachOtherThroughASeed(t *testing.T) {
 			t.Errorf("n1 lists %d members, want 5", got)
 		}
 		if h := ms[0].history("c"); len(h) != 0 {
-			t.Errorf("a member is told of itself: %v", h)
+			t.Errorf("a member was notified about itself: %v", h)
 		}
 	})
 }
@@ -191,7 +191,7 @@ func TestACrashedMemberIsDeadWithinSeconds(t *testing.T) {
 	})
 }
 
-func TestALeavingMemberIsLeftAndNotDead(t *testing.T) {
+func TestGracefulShutdownIsReportedAsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, ms := startFive(t)
 		start := time.Now()
@@ -209,7 +209,7 @@ func TestALeavingMemberIsLeftAndNotDead(t *testing.T) {
 	})
 }
 
-func TestAQuickRestartIsSeenByItsRunAndBoot(t *testing.T) {
+func TestQuickRestartChangesRunAndBootID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		before, _ := ms[0].Member("n4")
@@ -229,7 +229,7 @@ func TestAQuickRestartIsSeenByItsRunAndBoot(t *testing.T) {
 	})
 }
 
-func TestARestartAtAnotherAddressIsTakenInOnceTheFormerRunIsDead(t *testing.T) {
+func TestMemberRejoinsFromNewAddress(t *testing.T) {
 	for _, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second} {
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -245,7 +245,7 @@ func TestARestartAtAnotherAddressIsTakenInOnceTheFormerRunIsDead(t *testing.T) {
 					}
 					return true
 				})
-				t.Logf("taken in %v after the restart", took)
+				t.Logf("rejoined %v after the restart", took)
 				time.Sleep(time.Minute)
 				if got, _ := ms[0].Member("n4"); got.State != Alive || n4.state("c") != Alive {
 					t.Errorf("later: n4 is %+v", got)
@@ -267,7 +267,7 @@ func TestAPartitionHealsByItself(t *testing.T) {
 				until(t, 40*time.Second, "the others are dead for n4", func() bool { return ms[4].state("c") == Dead && ms[4].state("n1") == Dead })
 				time.Sleep(lasts)
 				c.net.Cut(nil)
-				took := until(t, 35*time.Second, "all see all again", func() bool {
+				took := until(t, 35*time.Second, "all members see each other again", func() bool {
 					return ms[0].state("n4") == Alive && ms[1].state("n4") == Alive && ms[4].state("c") == Alive && ms[4].state("n1") == Alive
 				})
 				t.Logf("healed %v after the network", took)
@@ -276,7 +276,7 @@ func TestAPartitionHealsByItself(t *testing.T) {
 	}
 }
 
-func TestACoordinatorFindsAllWithinSecondsOfItsNetwork(t *testing.T) {
+func TestRejoinRecoversWithinSecondsAfterPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t)
 		agents := []string{"10.0.0.2:7702", "10.0.0.3:7702", "10.0.0.4:7702"}
@@ -315,7 +315,7 @@ func TestALateSeedIsJoined(t *testing.T) {
 	})
 }
 
-func TestACoordinatorThatWasAwayShortlyFindsTheAgentsThatDidNotNotice(t *testing.T) {
+func TestRestartedCoordinatorRejoinsThroughAgents(t *testing.T) {
 	for _, address := range []string{"10.0.0.1:7702", "10.0.0.77:7702"} {
 		t.Run(address, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -338,7 +338,7 @@ func TestACoordinatorThatWasAwayShortlyFindsTheAgentsThatDidNotNotice(t *testing
 	}
 }
 
-func TestUnreachableSeedsAreTriedLessAndLess(t *testing.T) {
+func TestJoinRetriesBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		var asked atomic.Int32
@@ -346,13 +346,13 @@ func TestUnreachableSeedsAreTriedLessAndLess(t *testing.T) {
 			cfg.Seeds = func() []string { asked.Add(1); return []string{c.seed} }
 		})
 		time.Sleep(10 * time.Minute)
-		if n := asked.Load(); n < 20 || n > 26 { // 1, 2, 4, 8, 16, then every 30 s
+		if n := asked.Load(); n < 20 || n > 26 { // the delays are 1, 2, 4, 8 and 16 s, and then 30 s
 			t.Errorf("%d times in 10 min, want about 24", n)
 		}
 	})
 }
 
-func TestOtherClustersAndOtherKeysAreNotHeard(t *testing.T) {
+func TestIgnoresOtherClustersAndKeys(t *testing.T) {
 	for name, edit := range map[string]func(*Config){
 		"cluster": func(cfg *Config) { cfg.Cluster = "c2" },
 		"key":     func(cfg *Config) { cfg.Key = []byte("fedcba9876543210fedcba9876543210") },
@@ -361,20 +361,20 @@ func TestOtherClustersAndOtherKeysAreNotHeard(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t)
 				seed := c.start("c", c.seed)
-				stranger := c.start("n1", "10.0.0.2:7702", edit)
+				outsider := c.start("n1", "10.0.0.2:7702", edit)
 				time.Sleep(time.Minute)
 				if got := seed.state("n1"); got != "" {
-					t.Errorf("the stranger is %s here", got)
+					t.Errorf("the outsider is %s here", got)
 				}
-				if got := stranger.state("c"); got != "" {
-					t.Errorf("the stranger sees the seed %s", got)
+				if got := outsider.state("c"); got != "" {
+					t.Errorf("the outsider sees the seed %s", got)
 				}
 			})
 		})
 	}
 }
 
-func TestASecondMemberOfOneNameIsNotHeardAndComplains(t *testing.T) {
+func TestDuplicateNameIsIgnoredAndLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		var log strings.Builder
@@ -387,7 +387,7 @@ func TestASecondMemberOfOneNameIsNotHeardAndComplains(t *testing.T) {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if !strings.Contains(log.String(), "another member has this one's name") || !strings.Contains(log.String(), "10.0.0.5:7702") {
+		if !strings.Contains(log.String(), "another has the same name") || !strings.Contains(log.String(), "10.0.0.5:7702") {
 			t.Errorf("log of the second: %q", log.String())
 		}
 	})
@@ -449,7 +449,7 @@ func TestASlowReaderDelaysNothingAndMissesNoMember(t *testing.T) {
 	})
 }
 
-func TestAWitnessTellsAgentAndMachineApart(t *testing.T) {
+func TestWitnessReportsAgentAndGuardSeparately(t *testing.T) {
 	answered := GuardResult{State: GuardAnswered, Answer: fence.GuardStatus{BootID: "b", Agent: fence.AgentDead, Supervisors: 2}}
 	for _, row := range []struct {
 		name  string
@@ -487,7 +487,7 @@ func TestAWitnessTellsAgentAndMachineApart(t *testing.T) {
 	}
 }
 
-func TestAWitnessBehindTheCutSeesWhatTheAskerCannot(t *testing.T) {
+func TestWitnessReachesNodeThatRequesterCannot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		c.net.Cut(func(a, b string) bool { return a == c.seed && b == "10.0.0.5:7702" })
@@ -511,16 +511,16 @@ func TestAWitnessThatIsCutOffGivesNoAnswer(t *testing.T) {
 		if _, err := ms[0].Ask(ctx, "n1", Request{Node: "n4"}); !errors.Is(err, ErrNoAnswer) {
 			t.Errorf("err %v, want ErrNoAnswer", err)
 		}
-		if _, err := ms[0].Ask(ctx, "nobody", Request{Node: "n4"}); !errors.Is(err, ErrNotMember) {
+		if _, err := ms[0].Ask(ctx, "unknown", Request{Node: "n4"}); !errors.Is(err, ErrNotMember) {
 			t.Errorf("err %v, want ErrNotMember", err)
 		}
 		if n := len(ms[0].exchange.waiting); n != 0 {
-			t.Errorf("%d questions are still open", n)
+			t.Errorf("%d requests are still open", n)
 		}
 	})
 }
 
-func TestALostQuestionIsPutAgainAndLookedIntoOnce(t *testing.T) {
+func TestRequestsAreResentAndDeduplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		c.guard["10.0.0.5:7704"] = GuardResult{State: GuardRefused}
@@ -529,19 +529,19 @@ func TestALostQuestionIsPutAgainAndLookedIntoOnce(t *testing.T) {
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || !s.Agent {
 			t.Errorf("sees %+v, %v", s, err)
 		}
-		// To look for a dead member takes longer than until the question comes again.
+		// Checking a dead member takes longer than resendInterval, so the witness receives duplicates.
 		ms[4].crash()
 		asked := c.asked.Load()
 		if s, err := ms[0].Ask(t.Context(), "n1", Request{Node: "n4", Guard: "10.0.0.5:7704"}); err != nil || s.Agent {
 			t.Errorf("sees %+v, %v", s, err)
 		}
 		if n := c.asked.Load() - asked; n != 1 {
-			t.Errorf("one question was looked into %d times", n)
+			t.Errorf("one request caused %d checks", n)
 		}
 	})
 }
 
-func TestQuestionsAreBounded(t *testing.T) {
+func TestOutgoingRequestsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		c.net.Isolate("10.0.0.2:7702") // n1 never answers
@@ -559,7 +559,7 @@ func TestQuestionsAreBounded(t *testing.T) {
 	})
 }
 
-func TestAWitnessWorksOnFewQuestionsAtOnce(t *testing.T) {
+func TestWitnessLimitsChecksAndCachedResults(t *testing.T) {
 	a := newExchange(&Membership{})
 	looks := 0
 	for i := range 2 * maxChecks {
@@ -579,34 +579,37 @@ func TestAWitnessWorksOnFewQuestionsAtOnce(t *testing.T) {
 	}
 }
 
-func TestMessagesFromOutsideAreBoundedAndHarmless(t *testing.T) {
+func TestDropsMalformedAndExcessMessages(t *testing.T) {
 	m := &Membership{deps: Deps{Log: logger()}}
 	m.exchange = newExchange(m)
-	for _, b := range []string{"", "{", "null", "{}", `{"id":1}`, `{"id":1,"see":{}}`, `{"id":-1,"ask":{}}`, `{"ask":{"Node":"` + strings.Repeat("x", maxMessage) + `"}}`} {
+	for _, b := range []string{
+		"", "{", "null", "{}", `{"id":1}`, `{"id":1,"see":{}}`, `{"id":-1,"ask":{}}`,
+		`{"ask":{"Node":"` + strings.Repeat("x", maxMessage) + `"}}`,
+	} {
 		m.exchange.receive([]byte(b))
 	}
 	if n := len(m.exchange.inbox); n != 0 {
-		t.Errorf("%d questions came of garbage", n)
+		t.Errorf("malformed messages queued %d requests", n)
 	}
 	for i := range 2 * maxRequests {
 		m.exchange.receive(fmt.Appendf(nil, `{"id":%d,"from":"n1","ask":{"Node":"n2"}}`, i))
 	}
 	if n := len(m.exchange.inbox); n != maxRequests {
-		t.Errorf("%d questions wait, want %d", n, maxRequests)
+		t.Errorf("%d requests wait, want %d", n, maxRequests)
 	}
 }
 
-func TestConfigsThatCannotWorkAreRefusedByName(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	good := Config{Name: "n1", Cluster: "c1", Key: key, Meta: Meta{Role: Agent}}
 	for want, edit := range map[string]func(*Config){
-		"name":                    func(c *Config) { c.Name = "Not A Name" },
-		"cluster id":              func(c *Config) { c.Cluster = "" },
-		"key of 5 bytes":          func(c *Config) { c.Key = c.Key[:5] },
-		"role":                    func(c *Config) { c.Meta.Role = "" },
-		"at most 512":             func(c *Config) { c.Meta.Zone = strings.Repeat("z", 600) },
-		"no address of that name": func(c *Config) { c.Advertise = "no-such-host.invalid" },
-		"how others reach":        func(c *Config) { c.Sockets = bound(t, ":0") },
-		"advertised address":      func(c *Config) { c.Sockets = bound(t, "0.0.0.0:0") },
+		"name":               func(c *Config) { c.Name = "Not A Name" },
+		"cluster id":         func(c *Config) { c.Cluster = "" },
+		"key of 5 bytes":     func(c *Config) { c.Key = c.Key[:5] },
+		"role":               func(c *Config) { c.Meta.Role = "" },
+		"at most 512":        func(c *Config) { c.Meta.Zone = strings.Repeat("z", 600) },
+		"cannot resolve":     func(c *Config) { c.Advertise = "no-such-host.invalid" },
+		"--advertise":        func(c *Config) { c.Sockets = bound(t, ":0") },
+		"advertised address": func(c *Config) { c.Sockets = bound(t, "0.0.0.0:0") },
 	} {
 		cfg := good
 		cfg.Sockets = bound(t, "127.0.0.1:0")
@@ -643,7 +646,8 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	ms := map[string]*Membership{}
 	for name, listen := range map[string]string{"c": ":0", "n1": "localhost:0"} {
 		m, err := New(Config{
-			Name: name, Cluster: "c1", Key: key, Sockets: bound(t, listen), Advertise: "127.0.0.1", Meta: Meta{Role: Agent}, Seeds: func() []string { return seeds },
+			Name: name, Cluster: "c1", Key: key, Sockets: bound(t, listen), Advertise: "127.0.0.1",
+			Meta: Meta{Role: Agent}, Seeds: func() []string { return seeds },
 		}, Deps{Log: logger()})
 		if err != nil {
 			t.Fatal(err)
@@ -675,7 +679,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := ms["c"].Ping("n2"); !errors.Is(err, ErrNotMember) {
-		t.Errorf("ping of nobody: %v", err)
+		t.Errorf("ping of an unknown member: %v", err)
 	}
 	t.Logf("met after %v, ping %v", time.Since(start), rtt)
 	cancel()
@@ -690,7 +694,7 @@ func TestTwoMembersMeetOnLoopback(t *testing.T) {
 	}
 }
 
-func TestAGuardIsHeardSilentOrRefusing(t *testing.T) {
+func TestQueryGuardClassifiesResponses(t *testing.T) {
 	serve := func(line string, wait time.Duration) string {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -734,7 +738,7 @@ func TestAGuardIsHeardSilentOrRefusing(t *testing.T) {
 			t.Parallel()
 			start := time.Now()
 			got := QueryGuard(t.Context(), row.address)
-			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // this machine may have stood still
+			for tries := 1; tries < 3 && row.want.State == GuardAnswered && got != row.want; tries++ { // a busy machine can time out
 				start = time.Now()
 				got = QueryGuard(t.Context(), row.address)
 			}

@@ -7,20 +7,20 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Meta is what a member tells the others of itself, encoded at most 512 bytes.
+// Meta is the metadata that a member publishes. Its encoding is limited to 512 bytes.
 type Meta struct {
 	Role Role `json:"r"`
-	// BootID is the kernel's id of the machine's boot.
+	// BootID is the kernel's boot ID.
 	BootID string `json:"b,omitempty"`
-	// Run is new with every start of the process. Set by New.
+	// Run is a random ID that New generates. It changes when the process restarts.
 	Run string `json:"n,omitempty"`
-	// Zone is the failure domain; empty: the one of all members that name none.
+	// Zone is the failure domain. All members with an empty Zone share one domain.
 	Zone string `json:"z,omitempty"`
-	// Guard is HOST:PORT of a node's guard, API of a coordinator's gRPC, HTTP of the HTTPS.
+	// Guard, API and HTTP are the HOST:PORT addresses of a node's guard, a coordinator's gRPC API, and the HTTPS server.
 	Guard string `json:"g,omitempty"`
 	API   string `json:"a,omitempty"`
 	HTTP  string `json:"h,omitempty"`
-	// Leaving is set before an orderly stop.
+	// Leaving is set before a graceful shutdown.
 	Leaving bool `json:"l,omitempty"`
 }
 
@@ -30,19 +30,19 @@ func (m Meta) encode() ([]byte, error) {
 		return nil, err
 	}
 	if len(b) > memberlist.MetaMaxSize {
-		return nil, fmt.Errorf("what this member says of itself has %d bytes, at most %d: shorten its addresses or its zone", len(b), memberlist.MetaMaxSize)
+		return nil, fmt.Errorf("member metadata has %d bytes, want at most %d: shorten the addresses or the zone", len(b), memberlist.MetaMaxSize)
 	}
 	return b, nil
 }
 
-// decodeMeta reads what encode wrote; fields that a later version has added are skipped.
+// decodeMeta is the inverse of encode. It ignores unknown fields for compatibility with newer versions.
 func decodeMeta(b []byte) (Meta, error) {
 	var m Meta
 	err := json.Unmarshal(b, &m)
 	return m, err
 }
 
-// delegate gives memberlist what it asks for. Its methods may be called under memberlist's locks.
+// delegate implements memberlist.Delegate. Its methods may be called under memberlist's locks.
 type delegate Membership
 
 // NodeMeta implements memberlist.Delegate.
@@ -52,14 +52,14 @@ func (d *delegate) NodeMeta(int) []byte {
 	defer m.mu.Unlock()
 	meta := m.cfg.Meta
 	meta.Leaving = m.leaving
-	b, _ := meta.encode() // New has tried the longest one
+	b, _ := meta.encode() // New has checked that the metadata fits
 	return b
 }
 
 // NotifyMsg implements memberlist.Delegate; b is only valid during the call.
 func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).exchange.receive(b) }
 
-// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate: nothing rides along with the gossip.
+// GetBroadcasts implements memberlist.Delegate. muster does not broadcast application data through gossip.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 // LocalState implements memberlist.Delegate.

@@ -19,42 +19,42 @@ import (
 )
 
 const (
-	// maxPacket is the longest datagram that there is.
+	// maxPacket is large enough for any UDP datagram.
 	maxPacket = 1 << 16
-	// receiveBuffer is how much may wait for a process that has no processor for a moment; a kernel that allows less gives what it allows.
+	// receiveBuffer is the requested UDP socket buffer size. The buffer absorbs packets while the process is starved of CPU.
 	receiveBuffer = 2 << 20
-	// maxStreamBytes limits what all incoming streams have sent and take, in bytes: memberlist stores a message before it can decrypt it, and
-	// takes up to three times its length. The state of 5,000 members takes 3.6 MB at most.
+	// maxStreamBytes limits the total size of all incoming streams. memberlist buffers a message before authenticating it, and
+	// allocates up to three times its length. The state of 5,000 members needs at most 3.6 MB.
 	maxStreamBytes = 12 << 20
-	// streamCost is what a stream takes besides.
+	// streamCost is the fixed overhead of a stream, in bytes.
 	streamCost = 16 << 10
-	// One incoming stream may send streamBase bytes, and streamPerMember for each member known here: it carries the sender's list of members.
-	// A new member of a large cluster gets that list by its own join, which is not limited.
+	// An incoming stream carries the sender's member list. It is limited to streamBase bytes plus streamPerMember for each known
+	// member. A new member of a large cluster receives the list over its outgoing join stream, which has no limit.
 	streamBase, streamPerMember = 256 << 10, 1 << 10
-	// listenRetry is the pause after an error of the network.
+	// listenRetry is the delay after a failed read or accept.
 	listenRetry = 100 * time.Millisecond
 )
 
-// Sockets are TCP and UDP on one port. They can be held before there is all that a Membership needs: what comes meanwhile waits in
-// the kernel.
+// Sockets are a TCP listener and a UDP socket on the same port. They can be bound before the Membership exists. The kernel queues
+// incoming traffic until then.
 type Sockets struct {
 	tcp *net.TCPListener
 	udp *net.UDPConn
 }
 
-// Bind binds HOST:PORT; without a host all of IPv4, and port 0 takes one that is free.
+// Bind listens on HOST:PORT. An empty host means all IPv4 addresses, and port 0 selects a free port.
 func Bind(listen string) (*Sockets, error) {
 	to, err := net.ResolveTCPAddr("tcp", listen)
 	if err != nil || listen == "" {
 		return nil, fmt.Errorf("listen on %q: want HOST:PORT", listen)
 	}
 	at := to.AddrPort()
-	if to.IP == nil { // no host: all of them
+	if to.IP == nil {
 		at = netip.AddrPortFrom(netip.IPv4Unspecified(), at.Port())
 	}
 	at = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	var s *Sockets
-	// A free TCP port may be taken for UDP: then another is tried.
+	// Retry, because the port that the kernel picks for TCP may be in use for UDP.
 	for range 10 {
 		if s, err = bind(at); err == nil || at.Port() != 0 {
 			break
@@ -79,21 +79,21 @@ func bind(at netip.AddrPort) (*Sockets, error) {
 	if err != nil {
 		return nil, errors.Join(err, tcp.Close())
 	}
-	_ = udp.SetReadBuffer(receiveBuffer) // less does too
+	_ = udp.SetReadBuffer(receiveBuffer) // a smaller buffer also works
 	return &Sockets{tcp, udp}, nil
 }
 
-// Address is HOST:PORT as bound.
+// Address returns the bound HOST:PORT.
 func (s *Sockets) Address() string { return s.tcp.Addr().String() }
 
-// Close lets go of the port. It can be called again, and of sockets that a Membership has.
+// Close releases the port. It is idempotent, and safe to call after the sockets were passed to New.
 func (s *Sockets) Close() {
 	s.tcp.Close()
 	s.udp.Close()
 }
 
-// transport is the network. memberlist's own makes 64 KiB of garbage for every datagram, which was a third of what an agent in a
-// cluster of a hundred did; here it is as much as the datagram has.
+// transport implements memberlist.Transport and allocates only the size of each datagram. memberlist's default transport
+// allocates 64 KiB per datagram, which cost a third of an agent's CPU time in a cluster of 100 nodes.
 type transport struct {
 	*Sockets
 	log     *log.Logger
@@ -102,7 +102,7 @@ type transport struct {
 	// members returns the size of the cluster.
 	members func() int
 
-	ctx  context.Context // ends with Shutdown
+	ctx  context.Context // cancelled by Shutdown
 	stop context.CancelFunc
 	done sync.WaitGroup
 }
@@ -117,7 +117,7 @@ func newTransport(s *Sockets, log *log.Logger, members func() int) *transport {
 	return t
 }
 
-// receive hands on datagrams until Shutdown. Those that come while nobody takes them wait in the kernel, up to its buffer.
+// receive passes datagrams to memberlist until Shutdown. While memberlist is busy, they queue in the socket buffer.
 func (t *transport) receive() {
 	buf := make([]byte, maxPacket)
 	for {
@@ -138,7 +138,7 @@ func (t *transport) receive() {
 	}
 }
 
-// accept hands on connections until Shutdown.
+// accept passes incoming connections to memberlist until Shutdown.
 func (t *transport) accept() {
 	limited := (&connlimit.Limit{Total: maxStreamBytes, Each: streamCost, Sent: true}).Listener(t.tcp)
 	for {
@@ -158,7 +158,7 @@ func (t *transport) accept() {
 	}
 }
 
-// limitedStream is a connection that is read through a limit.
+// limitedStream is a connection that returns EOF after a maximum number of bytes.
 type limitedStream struct {
 	net.Conn
 	limited io.Reader
@@ -166,10 +166,10 @@ type limitedStream struct {
 
 func (s limitedStream) Read(b []byte) (int, error) { return s.limited.Read(b) }
 
-// waitToRetry tells, after a pause, whether to go on after an error.
+// waitToRetry logs err and sleeps for listenRetry. It returns false if the transport has been shut down.
 func (t *transport) waitToRetry(err error) bool {
 	if t.ctx.Err() == nil {
-		t.log.Printf("[ERR] network: %v", err) // as memberlist does, of whose lines a minute shows few
+		t.log.Printf("[ERR] network: %v", err) // logWriter parses the prefix and limits the rate
 	}
 	select {
 	case <-t.ctx.Done():
@@ -179,7 +179,7 @@ func (t *transport) waitToRetry(err error) bool {
 	}
 }
 
-// FinalAdvertiseAddr implements memberlist.Transport: it is always known before.
+// FinalAdvertiseAddr implements memberlist.Transport. It returns the configured address unchanged.
 func (t *transport) FinalAdvertiseAddr(ip string, port int) (net.IP, int, error) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
@@ -209,7 +209,7 @@ func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // StreamCh implements memberlist.Transport.
 func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// Shutdown implements memberlist.Transport. It can be called again.
+// Shutdown implements memberlist.Transport. It is idempotent.
 func (t *transport) Shutdown() error {
 	t.stop()
 	t.Close()

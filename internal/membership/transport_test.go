@@ -60,7 +60,7 @@ func TestDatagramsAndConnectionsArriveOnOnePort(t *testing.T) {
 	}
 }
 
-func TestADatagramCostsLittleMoreMemoryThanItHas(t *testing.T) {
+func TestReceiveAllocatesOnlyDatagramSize(t *testing.T) {
 	a, b := network(t, "127.0.0.1:0"), network(t, "127.0.0.1:0")
 	to := "127.0.0.1:" + strconv.Itoa(b.port())
 	const n = 500
@@ -74,11 +74,11 @@ func TestADatagramCostsLittleMoreMemoryThanItHas(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 	if each := (after.TotalAlloc - before.TotalAlloc) / n; each > 8000 {
-		t.Errorf("%d bytes for each of 1,000, and its sending", each)
+		t.Errorf("allocated %d bytes to send and receive 1,000 bytes", each)
 	}
 }
 
-func TestShutdownNeedsNobodyWhoTakesWhatHasCome(t *testing.T) {
+func TestShutdownDoesNotBlockOnUnreadTraffic(t *testing.T) {
 	a, b := network(t, "127.0.0.1:0"), network(t, "127.0.0.1:0")
 	to := "127.0.0.1:" + strconv.Itoa(b.port())
 	if _, err := a.WriteTo([]byte("x"), to); err != nil {
@@ -96,14 +96,14 @@ func TestShutdownNeedsNobodyWhoTakesWhatHasCome(t *testing.T) {
 	}
 }
 
-func TestUnfinishedStreamsAreLimitedAndALargeClustersStateFits(t *testing.T) {
+func TestStreamBudgetEvictsOldStreamsAndFitsLargeClusters(t *testing.T) {
 	n := network(t, "127.0.0.1:0")
 	arrived := make(chan int64)
 	go func() {
 		for conn := range n.StreamCh() {
 			go func() {
 				defer conn.Close()
-				all, _ := io.Copy(io.Discard, conn) // memberlist would store it
+				all, _ := io.Copy(io.Discard, conn) // memberlist would buffer this data
 				arrived <- all
 			}()
 		}
@@ -123,7 +123,7 @@ func TestUnfinishedStreamsAreLimitedAndALargeClustersStateFits(t *testing.T) {
 	for range streams {
 		send(1 << 20)
 	}
-	for range streams / 2 { // those that came first have to end
+	for range streams / 2 { // wait until the oldest streams are evicted
 		<-arrived
 	}
 	const state = 5000 * (memberlist.MetaMaxSize + 200)
@@ -137,7 +137,7 @@ func TestUnfinishedStreamsAreLimitedAndALargeClustersStateFits(t *testing.T) {
 	}
 }
 
-func TestAStreamToASmallClusterIsShort(t *testing.T) {
+func TestStreamLimitDependsOnClusterSize(t *testing.T) {
 	s, err := Bind("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -159,7 +159,7 @@ func TestAStreamToASmallClusterIsShort(t *testing.T) {
 	}
 }
 
-func TestWhatComesBeforeThereIsAMembershipWaits(t *testing.T) {
+func TestSocketsQueueTrafficUntilTransportStarts(t *testing.T) {
 	a := network(t, "127.0.0.1:0")
 	s, err := Bind("127.0.0.1:0")
 	if err != nil {
@@ -181,7 +181,7 @@ func TestWhatComesBeforeThereIsAMembershipWaits(t *testing.T) {
 	(<-b.StreamCh()).Close()
 }
 
-func TestAPortIsRefusedByNameWhereTCPOrUDPIsTaken(t *testing.T) {
+func TestBindReportsPortInUse(t *testing.T) {
 	tcp, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -199,7 +199,7 @@ func TestAPortIsRefusedByNameWhereTCPOrUDPIsTaken(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoAddressIsRefusedByName(t *testing.T) {
+func TestBindRejectsInvalidAddress(t *testing.T) {
 	for listen, want := range map[string]string{
 		"": "want HOST:PORT", "localhost": "want HOST:PORT", "192.0.2.1:0": "cannot assign requested address",
 	} {

@@ -14,18 +14,21 @@ const (
 )
 
 var mutants = []mutant{
-	// Fields.
+	// Validation and defaults of probe fields.
 	{"2.1", checkGo, `n := p.SuccessThreshold; kind != Readiness && n != 1 {`, `n := p.SuccessThreshold; kind == Liveness && n != 1 {`},
 	{"2.2", "internal/spec/default.go", `p.FailureThreshold = DefaultFailureThreshold`, `p.FailureThreshold = 1`},
 	{"2.3", checkGo, `} else if *g <= 0 {`, `} else if *g < 0 {`},
 	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
-	// Handlers.
+	// Probe handlers.
 	{"3.1.2", probeGo, `cmp.Or(given, pod)`, `cmp.Or(pod, given)`},
 	{"3.1.3", probeGo, `if n < 1 || n > 65535 {`, `if n < 1 {`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},
 	{"3.2.3", probeGo, `string(res.Stdout) + string(res.Stderr)`, `string(res.Stderr) + string(res.Stdout)`},
-	{"3.2.4", probeGo, "case err != nil:\n\t\treturn errored(err)\n\t}\n\tresult", "case err != nil:\n\t\treturn failed(err.Error())\n\t}\n\tresult"},
+	{
+		"3.2.4", probeGo, "case err != nil:\n\t\treturn errored(err)\n\t}\n\tresult",
+		"case err != nil:\n\t\treturn failed(err.Error())\n\t}\n\tresult",
+	},
 	{"3.3.2", httpGo, `req.Header.Set("Accept", "*/*")`, `req.Header.Set("Accept", "text/html")`},
 	{"3.3.3", httpGo, `InsecureSkipVerify: true}`, `InsecureSkipVerify: false}`},
 	{"3.3.4", httpGo, `if a.Protocol == spec.ProtocolHTTP2 {`, `if false {`},
@@ -35,11 +38,14 @@ var mutants = []mutant{
 	{"3.3.10", httpGo, `return failed(fmt.Sprintf("Get %q: the body stalled: %v", u, err))`, `return errored(err)`},
 	{"3.3.10", fastGo, `c.result = failed(fmt.Sprintf("Get %q: %s%v", `, `c.result = errored(fmt.Errorf("Get %q: %s%v", `},
 	{"3.4.1", fastGo, `c.result = failed(err.Error())`, `c.result = errored(err)`},
-	{"3.5", "agent/probe/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`, `result.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING:`},
-	// Runs.
+	{
+		"3.5", "agent/probe/grpc.go", `result.GetStatus() == healthpb.HealthCheckResponse_SERVING:`,
+		`result.GetStatus() != healthpb.HealthCheckResponse_NOT_SERVING:`,
+	},
+	// Retries and unknown results.
 	{"4.1", proberGo, `maxAttempts = 3`, `maxAttempts = 2`},
 	{"4.3", healthGo, `if r == spec.ResultUnknown || t.paused {`, `if t.paused {`},
-	// Steps.
+	// Scheduling and thresholds.
 	{"5.1.3", proberGo, "if w.running {\n\t\tw.again = true", "if false {\n\t\tw.again = true"},
 	{"5.1.4", machineGo, ` || (!c.running() && !c.willStart(w, sc)) {`, ` {`},
 	{"5.1.5", proberGo, `if r := recover(); r != nil {`, `if r := any(nil); r != nil {`},
@@ -56,14 +62,17 @@ var mutants = []mutant{
 	{"5.4.2", healthGo, `t.last, t.run, t.paused = spec.ResultUnknown, 0, false`, `t.paused = false`},
 	{"5.5.1", machineGo, `if kind != spec.Readiness || !row.Started || c.ready(sc) {`, `if kind != spec.Readiness || !row.Started {`},
 	{"5.6.1", proberGo, "if changed {\n\t\tlast := a", "if true {\n\t\tlast := a"},
-	// Standing.
+	// Container and pod status.
 	{"7.1.1", machineGo, `case c.restored.ID == c.Instance.ID && c.restored.Started:`, `case c.restored.Started:`},
-	{"7.2", machineGo, "case !c.running() || !c.started(sc):\n\t\treturn false\n\tcase sc.Readiness", "case !c.running():\n\t\treturn false\n\tcase sc.Readiness"},
+	{
+		"7.2", machineGo, "case !c.running() || !c.started(sc):\n\t\treturn false\n\tcase sc.Readiness",
+		"case !c.running():\n\t\treturn false\n\tcase sc.Readiness",
+	},
 	{"7.4", statusGo, `case c.Status != spec.ConditionTrue:`, `case false:`},
 	{"7.6", statusGo, `old != nil && old.Status == status {`, `old != nil && false {`},
 	{"7.7", statusGo, "c.Instance == nil {\n\t\t\treturn spec.PhasePending", "c.Instance == nil {\n\t\t\treturn spec.PhaseRunning"},
 	{"7.8", statusGo, "if m.status.Phase.Final() {\n\t\treturn m.status.Phase", "if false {\n\t\treturn m.status.Phase"},
-	// Consequences.
+	// Kills and restarts.
 	{"8.1", machineGo, `c.MustRestart = c.Instance.ID
 		}
 		m.stop(now, w, k.sc`, `}
@@ -83,10 +92,10 @@ var mutants = []mutant{
 	{"9.1", initGo, `if !initialized && !c.started(sc) {`, `if false {`},
 	{"9.3", machineGo, `if m.finished(w) {`, `if false {`},
 	{"9.4", initGo, `c.Instance.ExitCode != 0 && !c.willStart(w, sc) {`, `sc == nil {`},
-	// Deletion.
+	// Pod deletion.
 	{"10.1", machineGo, `(w.stopping() && kind != spec.Readiness)`, `(w.stopping() && kind == spec.Startup)`},
 	{"10.4", initGo, `slices.Backward(w.Pod.Spec.AllContainers())`, `slices.All(w.Pod.Spec.AllContainers())`},
-	// The agent's restart.
+	// Agent restarts.
 	{"11.2", healthGo, `if f.Instance != "" && !f.Adopted {`, `if f.Instance != "" {`},
 	{"11.3", machineGo, `return c.restored.ID == c.Instance.ID && c.restored.Ready`, `return false`},
 	// Events and metrics.
@@ -95,9 +104,12 @@ var mutants = []mutant{
 	{"13", "agent/metrics.go", "if r == spec.ResultSuccess {\n\t\ts.took", "if true {\n\t\ts.took"},
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
 	{"13.1", "agent/metrics.go", `if *at = gone.next; first == nil {`, `if first == nil {`},
-	// The coordinator's part in keeping one instance single; docs/failover.md has these rules, which are not numbered.
+	// The coordinator's fencing rules. They are described in docs/failover.md and have no numbers.
 	{"fence", "coordinator/witnesses.go", "\treturn failover.GuardSilent\n", "\treturn failover.GuardNothingLeft\n"},
-	{"fence", "coordinator/dispatch/session.go", "\t\tack, err := d.deps.Leases.Renew(", "\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\tack, err := d.deps.Leases.Renew("},
+	{
+		"fence", "coordinator/dispatch/session.go", "\t\tack, err := d.deps.Leases.Renew(",
+		"\t\t_ = stream.Send(&agentv1.RenewResponse{})\n\t\tack, err := d.deps.Leases.Renew(",
+	},
 	{"fence", "coordinator/leader/leader.go", `t.If = append([]store.Cond{cond}, t.If...)`, `_ = cond`},
 	{"fence", "coordinator/leader/term.go", "now := t.cfg.Now()\n\tlag +=", "now := woke\n\tlag +="},
 	{"fence", "coordinator/leader/pods.go", `with.Then = keepOldBinding(p)`, ``},

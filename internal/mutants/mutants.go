@@ -1,4 +1,5 @@
-// Package mutants asks whether the tests of the probe rules, and of the coordinator's part in the fence, can fail: it seeds faults into
-// the sources, one at a time and only for the compiler (go test -overlay), and runs the tests that should notice. It also holds that every
-// rule of docs/probes.md has a test that names it.
+// Package mutants contains mutation tests for the probe rules and the coordinator's fencing logic. "make mutants" injects one
+// fault at a time with go test -overlay, and expects the affected package's tests to fail. The faults are listed in list_test.go.
+//
+// The package also checks that every rule in docs/probes.md is cited by a test.
 package mutants

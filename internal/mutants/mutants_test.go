@@ -13,16 +13,16 @@ import (
 	"time"
 )
 
-// mutant is one seeded fault.
+// mutant is a fault to inject into a source file.
 type mutant struct {
-	// rule is the one of docs/probes.md that it breaks, or "fence".
+	// rule is the rule of docs/probes.md that the fault violates, or "fence".
 	rule string
-	// file has the text was exactly once, and the fault has is in its place.
+	// The text original must occur exactly once in file. The fault substitutes replacement for it.
 	file, original, replacement string
 }
 
-// suites are the tests that have to notice, by the directory of the file: the package's own, and a pattern where some of them take long.
-// Those that use rapid are told to leave no files of failures behind.
+// suites selects the tests that must detect a fault in each package. run is a -run pattern that excludes slow tests. rapid marks
+// packages with property tests, which need a flag to suppress their failure files.
 var suites = map[string]struct {
 	run   string
 	rapid bool
@@ -34,15 +34,15 @@ var suites = map[string]struct {
 	"coordinator/lease": {run: "Deleted"},
 }
 
-// mutantTimeout bounds the tests of one mutant, its build included: a fault may have them hang.
+// mutantTimeout limits building and testing one mutant, because a fault may cause a hang.
 const mutantTimeout = 2 * time.Minute
 
-func TestTheTestsNoticeEveryFault(t *testing.T) {
+func TestEveryMutantIsDetected(t *testing.T) {
 	if os.Getenv("MUSTER_MUTANTS") == "" {
 		t.Skip("builds the tests of a faulty package for each fault: make mutants")
 	}
 	rulesBroken := map[string]bool{}
-	// Two at a time: each is a compiler and then a test.
+	// Build and test two mutants at a time.
 	slots := make(chan struct{}, 2)
 	var wg sync.WaitGroup
 	began := time.Now()
@@ -66,7 +66,8 @@ func TestTheTestsNoticeEveryFault(t *testing.T) {
 	}
 }
 
-// chapter is the group of a rule: 5.2 of 5.2.9, 8.5 of itself, and the chapters 2, 4, 7 to 13 as a whole.
+// chapter returns the group of a rule. Rules in chapters 3 and 5 are grouped by section (5.2 for 5.2.9), and others by chapter (8
+// for 8.5).
 func chapter(rule string) string {
 	parts := strings.Split(rule, ".")
 	if parts[0] != "3" && parts[0] != "5" || len(parts) < 2 {
@@ -87,7 +88,7 @@ func (m *mutant) run(t *testing.T, n int) {
 		return
 	}
 	if c := strings.Count(string(source), m.original); c != 1 {
-		t.Errorf("%s (%s): the text to change is there %d times: %s", m.file, m.rule, c, m.original)
+		t.Errorf("%s (%s): the text to replace occurs %d times, want 1: %s", m.file, m.rule, c, m.original)
 		return
 	}
 	dir := t.TempDir()
@@ -123,10 +124,10 @@ func (m *mutant) run(t *testing.T, n int) {
 	var exit *exec.ExitError
 	switch {
 	case err == nil:
-		t.Errorf("fault %d (%s, %s) is not noticed: %s", n, m.rule, m.file, m.replacement)
+		t.Errorf("fault %d (%s, %s) was not detected: %s", n, m.rule, m.file, m.replacement)
 	case !errors.As(err, &exit):
 		t.Errorf("fault %d (%s, %s): %v", n, m.rule, m.file, err)
 	case strings.Contains(string(out), "[build failed]"), !strings.Contains(string(out), "FAIL"):
-		t.Errorf("fault %d (%s, %s) is no program:\n%s", n, m.rule, m.file, out)
+		t.Errorf("fault %d (%s, %s) does not compile:\n%s", n, m.rule, m.file, out)
 	}
 }

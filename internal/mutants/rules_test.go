@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// rules are the numbered rules of probing, as docs/probes.md cites them.
+// rules lists the probe rule numbers used in docs/probes.md.
 var rules = strings.Fields(`
 	2.1 2.2 2.3 2.4 2.5 2.6 2.7 2.8 2.9
 	3.1.1 3.1.2 3.1.3 3.1.4
@@ -44,8 +44,8 @@ var (
 	leadingNumber = regexp.MustCompile(`^[0-9]+(\.[0-9]+)*\b`)
 )
 
-// citedRules are the rules that the tests of a file name: in a line above a test that begins with "Rule", or at the beginning of a
-// row's name or of what a failing test says.
+// citedRules returns the rule numbers that a test file cites. A citation is a line of a test's doc comment that starts with
+// "Rule", or a number at the start of a string literal.
 func citedRules(t *testing.T, path string) (all []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ParseComments)
@@ -97,7 +97,7 @@ func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
 	}
 }
 
-// The table of differences names a test for each.
+// Each row of the table of differences in docs/probes.md must name an existing test.
 func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
 	if err != nil {
@@ -134,12 +134,12 @@ func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
 	for _, row := range rows {
 		name := regexp.MustCompile("`(Test[A-Za-z0-9]+)` \\|$").FindStringSubmatch(row)
 		if name == nil || !tests[name[1]] {
-			t.Errorf("no test that there is: %s", row)
+			t.Errorf("row names no existing test: %s", row)
 		}
 	}
 }
 
-func TestTheRulesThatAreCitedAreRules(t *testing.T) {
+func TestDocsCiteOnlyKnownRules(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -151,7 +151,7 @@ func TestTheRulesThatAreCitedAreRules(t *testing.T) {
 	for _, c := range cited {
 		chapter := c[1] + "."
 		if !slices.ContainsFunc(rules, func(r string) bool { return r == c[1] || strings.HasPrefix(r, chapter) }) {
-			t.Errorf("docs/probes.md cites %s, which is no rule", c[1])
+			t.Errorf("docs/probes.md cites the unknown rule %s", c[1])
 		}
 	}
 }

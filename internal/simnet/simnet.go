@@ -1,7 +1,7 @@
-// Package simnet is a network in memory for tests in fake time: datagrams and streams between addresses, with a delay,
-// that can be cut, and members that can crash. Its Endpoint is what memberlist takes as a transport.
+// Package simnet is an in-memory network for tests that use testing/synctest. It simulates latency, partitions and crashes. An
+// [Endpoint] implements memberlist.Transport.
 //
-// Datagrams are never waited for: those that nobody takes in are lost. A stream across a cut breaks at once.
+// Sending a datagram never blocks, and undeliverable datagrams are dropped. A partition immediately closes the streams that cross it.
 package simnet
 
 import (
@@ -16,10 +16,10 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// queue is how many datagrams, and how many new streams, wait at an endpoint.
+// queue limits the pending datagrams and the pending connections of an endpoint.
 const queue = 1024
 
-// Network connects endpoints. Make one with New, inside the bubble.
+// Network connects endpoints. Create it with New inside the synctest bubble.
 type Network struct {
 	delay time.Duration
 
@@ -34,12 +34,13 @@ type stream struct {
 	ends     [2]net.Conn
 }
 
-// New makes a network on which a datagram takes that long.
+// New returns a network that delivers datagrams after the given delay.
 func New(delay time.Duration) *Network {
 	return &Network{delay: delay, endpoints: map[string]*Endpoint{}, streams: map[*stream]bool{}}
 }
 
-// Cut lets nothing pass between addresses for which between is true, in either order; nil heals everything.
+// Cut blocks all traffic between a and b if between(a, b) or between(b, a) is true. It replaces the previous partition, and nil
+// removes it.
 func (n *Network) Cut(between func(a, b string) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -66,7 +67,7 @@ func (n *Network) breakStreams(which func(*stream) bool) {
 	}
 }
 
-// Listen makes the endpoint of an address, IP:PORT; an earlier one of that address must be down.
+// Listen creates an endpoint at IP:PORT. It fails if the address is in use.
 func (n *Network) Listen(address string) (*Endpoint, error) {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil {
@@ -82,7 +83,7 @@ func (n *Network) Listen(address string) (*Endpoint, error) {
 	return e, nil
 }
 
-// Endpoint is one address. It is a memberlist.Transport.
+// Endpoint is a memberlist.Transport bound to one address of a Network.
 type Endpoint struct {
 	net     *Network
 	address netip.AddrPort
@@ -92,7 +93,7 @@ type Endpoint struct {
 
 var _ memberlist.Transport = (*Endpoint)(nil)
 
-// Crash takes the endpoint off the network from one moment to the next.
+// Crash abruptly removes the endpoint from the network and closes its streams.
 func (e *Endpoint) Crash() {
 	e.net.mu.Lock()
 	defer e.net.mu.Unlock()
@@ -109,7 +110,7 @@ func (e *Endpoint) Shutdown() error {
 	return nil
 }
 
-// FinalAdvertiseAddr implements memberlist.Transport: the endpoint's own address, always.
+// FinalAdvertiseAddr implements memberlist.Transport. It always returns the endpoint's address.
 func (e *Endpoint) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return e.address.Addr().AsSlice(), int(e.address.Port()), nil
 }
@@ -128,7 +129,7 @@ func (e *Endpoint) WriteTo(b []byte, to string) (time.Time, error) {
 		packet.Timestamp = time.Now()
 		select {
 		case target.packets <- packet:
-		default: // lost, as a real one is when the socket's buffer is full
+		default: // drop the packet, like a full socket buffer
 		}
 	})
 	return now, nil
@@ -140,7 +141,7 @@ func (e *Endpoint) PacketCh() <-chan *memberlist.Packet { return e.packets }
 // StreamCh implements memberlist.Transport.
 func (e *Endpoint) StreamCh() <-chan net.Conn { return e.streams }
 
-// DialTimeout implements memberlist.Transport: refused where nobody listens, and no answer across a cut.
+// DialTimeout implements memberlist.Transport. It times out across a partition, and is refused if the address has no endpoint.
 func (e *Endpoint) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	conn, err := e.dial(to)
 	if errors.Is(err, errSevered) {

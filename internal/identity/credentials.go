@@ -12,18 +12,18 @@ import (
 	"path/filepath"
 )
 
-// maxFile bounds a file of certificates that is read.
+// maxFile limits the size of a credentials file, in bytes.
 const maxFile = 64 << 10
 
 // Credentials are a process's key and certificate, and the CA of its cluster.
 type Credentials struct {
 	Key *ecdsa.PrivateKey
-	// Certificate and CA are parsed and belong together.
+	// Certificate is issued for Key and signed by CA.
 	Certificate, CA *x509.Certificate
 }
 
-// NewCredentials puts together what a coordinator has answered to a request; cert and ca are DER. The certificate must
-// be for the key and signed by the CA.
+// NewCredentials combines a key with the DER certificates that a coordinator returned. It checks that cert matches key and is
+// signed by ca.
 func NewCredentials(key *ecdsa.PrivateKey, cert, ca []byte) (*Credentials, error) {
 	c, err := x509.ParseCertificate(cert)
 	if err != nil {
@@ -39,7 +39,7 @@ func NewCredentials(key *ecdsa.PrivateKey, cert, ca []byte) (*Credentials, error
 
 func (c *Credentials) check() error {
 	if !c.Key.PublicKey.Equal(c.Certificate.PublicKey) {
-		return errors.New("the certificate is for another key")
+		return errors.New("the certificate does not match the private key")
 	}
 	if err := c.Certificate.CheckSignatureFrom(c.CA); err != nil {
 		return fmt.Errorf("the certificate: %w", ErrWrongCA)
@@ -48,13 +48,13 @@ func (c *Credentials) check() error {
 	return err
 }
 
-// Principal is who they speak for.
+// Principal returns the identity in the certificate.
 func (c *Credentials) Principal() Principal {
-	p, _ := FromCertificate(c.Certificate) // checked when they were made
+	p, _ := FromCertificate(c.Certificate) // validated by NewCredentials
 	return p
 }
 
-// TLS is the certificate in the form that TLS takes, with the CA behind it, for newcomers who know only its hash.
+// TLS returns the credentials as a TLS certificate. The chain includes the CA, because joining clients only know its hash.
 func (c *Credentials) TLS() *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{c.Certificate.Raw, c.CA.Raw}, PrivateKey: c.Key, Leaf: c.Certificate}
 }
@@ -69,17 +69,17 @@ func (c *Credentials) PEM() (ca, cert, key []byte, err error) {
 	return block("CERTIFICATE", c.CA.Raw), block("CERTIFICATE", c.Certificate.Raw), block("PRIVATE KEY", der), nil
 }
 
-// Save replaces the file whole, readable by its owner only: the key, the certificate, the CA, as PEM.
+// Save atomically writes the key, the certificate and the CA to one PEM file with mode 0600.
 func (c *Credentials) Save(path string) error {
 	ca, cert, key, err := c.PEM()
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".credentials-") // 0600
+	f, err := os.CreateTemp(filepath.Dir(path), ".credentials-") // mode 0600
 	if err != nil {
 		return err
 	}
-	defer os.Remove(f.Name()) // fails once it is renamed, as it should
+	defer os.Remove(f.Name()) // has no effect after the rename
 	for _, b := range [][]byte{key, cert, ca} {
 		if _, err = f.Write(b); err != nil {
 			break
@@ -94,7 +94,7 @@ func (c *Credentials) Save(path string) error {
 	return os.Rename(f.Name(), path)
 }
 
-// Load reads what Save wrote. fs.ErrNotExist where there is nothing yet.
+// Load reads a file written by Save. It returns fs.ErrNotExist if the file is missing.
 func Load(path string) (*Credentials, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -106,20 +106,20 @@ func Load(path string) (*Credentials, error) {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	if len(rest) > maxFile {
-		return nil, fmt.Errorf("%s has more than %d bytes: no credentials", path, maxFile)
+		return nil, fmt.Errorf("%s is not a credentials file: larger than %d bytes", path, maxFile)
 	}
 	var ders [3][]byte
 	for i, kind := range []string{"PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"} {
 		var b *pem.Block
 		if b, rest = pem.Decode(rest); b == nil || b.Type != kind {
-			return nil, fmt.Errorf("%s is damaged: want a key, its certificate and the CA; remove it and join anew", path)
+			return nil, fmt.Errorf("%s is damaged: want a key, its certificate and the CA; remove it and join again", path)
 		}
 		ders[i] = b.Bytes
 	}
 	parsed, err := x509.ParsePKCS8PrivateKey(ders[0])
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if err != nil || !ok {
-		return nil, fmt.Errorf("%s is damaged: its key cannot be read; remove it and join anew", path)
+		return nil, fmt.Errorf("%s is damaged: its key cannot be read; remove it and join again", path)
 	}
 	c, err := NewCredentials(key, ders[1], ders[2])
 	if err != nil {

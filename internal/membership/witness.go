@@ -13,49 +13,49 @@ import (
 )
 
 const (
-	// pings and pingInterval are how a member's agent is looked for: three messages, 150 ms apart.
+	// A check sends three pings to the agent, 150 ms apart.
 	pings        = 3
 	pingInterval = 150 * time.Millisecond
-	// resendInterval is when a question that may be lost is put once more; a witness looks only once.
+	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
 	resendInterval = 250 * time.Millisecond
-	// maxRequests bounds the questions in flight from here, maxChecks those that are worked on for others. What is beyond
-	// that is refused here, and not answered there.
+	// maxRequests limits outgoing requests in flight; more fail with ErrBusy. maxChecks limits the concurrent checks for other
+	// members; further requests are dropped.
 	maxRequests, maxChecks = 256, 16
-	// maxCachedResults is for how many questions a witness remembers its answer.
+	// maxCachedResults is the number of results that a witness caches to answer resent requests.
 	maxCachedResults = 256
-	// maxMessage bounds a message, in bytes: it has to fit into one datagram.
+	// maxMessage limits a message, in bytes, so that it fits in one datagram.
 	maxMessage = 1024
 )
 
-// The errors of Ask.
+// Errors returned by Ask.
 var (
-	// ErrBusy means that too many questions are in flight.
-	ErrBusy = errors.New("too many questions in flight")
-	// ErrNoAnswer means that the witness did not answer in time: it says nothing about the target.
+	// ErrBusy means that too many requests are in flight.
+	ErrBusy = errors.New("too many requests in flight")
+	// ErrNoAnswer means that the witness did not respond in time. The target's state remains unknown.
 	ErrNoAnswer = errors.New("witness did not answer")
 )
 
-// Request names whom to look at.
+// Request identifies the node to check.
 type Request struct {
 	// Node is the member's name.
 	Node string
-	// Gossip and Guard are where its agent and its guard listen, HOST:PORT. Without Gossip the agent is looked for where
-	// the looking member knows it; without Guard the guard is not asked, and counts as silent.
+	// Gossip and Guard are the HOST:PORT addresses of the node's agent and guard. An empty Gossip defaults to the address in the
+	// member list. If Guard is empty, the guard is not queried and counts as silent.
 	Gossip, Guard string
 }
 
-// Reachability is what a member sees of another one, its agent and its machine apart.
+// Reachability is the result of checking a node's agent and guard from one member.
 type Reachability struct {
-	// Agent tells whether the agent answered one of three pings.
+	// Agent is true if the agent answered at least one ping.
 	Agent bool
-	// Guard is how the machine's guard behaved.
+	// Guard is the result of querying the node's guard.
 	Guard GuardResult
 }
 
-// Silent tells whether nothing at all was heard.
+// Silent reports whether neither the agent nor the machine responded.
 func (s Reachability) Silent() bool { return !s.Agent && s.Guard.State == GuardSilent }
 
-// message is what members say to each other. Exactly one of Request and Sight is set.
+// message is the wire format of the witness protocol. Exactly one of Request and Response is set.
 type message struct {
 	ID       uint64        `json:"id"`
 	From     string        `json:"from"`
@@ -63,32 +63,33 @@ type message struct {
 	Response *Reachability `json:"see,omitempty"`
 }
 
-// exchange has the questions of this member and those of others.
+// exchange tracks outgoing witness requests and serves incoming ones.
 type exchange struct {
 	m *Membership
 
 	mu sync.Mutex
-	// waiting has a channel of capacity 1 for each question in flight.
+	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
 	waiting map[uint64]chan Reachability
-	// results remembers, per question of others, the answer: nil while it is being looked for. recent has its keys, the
-	// oldest first.
+	// results caches the result of each incoming request. The value is nil while the check runs. recent lists the keys, oldest first.
 	results  map[requestKey]*Reachability
 	recent   []requestKey
 	checking int
 	inbox    chan message
 }
 
-// requestKey is one question of one member.
+// requestKey identifies an incoming request.
 type requestKey struct {
 	from string
 	id   uint64
 }
 
 func newExchange(m *Membership) *exchange {
-	return &exchange{m: m, waiting: map[uint64]chan Reachability{}, results: map[requestKey]*Reachability{}, inbox: make(chan message, maxRequests)}
+	return &exchange{
+		m: m, waiting: map[uint64]chan Reachability{}, results: map[requestKey]*Reachability{}, inbox: make(chan message, maxRequests),
+	}
 }
 
-// Check looks at a member from here: three pings and the guard at the same time. It takes at most 600 ms.
+// Check pings a node's agent and queries its guard concurrently. It takes at most 600 ms.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
 	var wg sync.WaitGroup
@@ -114,8 +115,8 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	return result
 }
 
-// Ask lets another member look. It takes until the answer comes or ctx ends; a witness needs up to 600 ms to look.
-// ErrNotMember, ErrBusy or ErrNoAnswer otherwise.
+// Ask has another member, the witness, run Check and returns its result. It blocks until the response arrives or ctx is done. The
+// witness needs up to 600 ms. Errors include ErrNotMember, ErrBusy and ErrNoAnswer.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
 	witness, ok := m.Member(member)
 	m.mu.Lock()
@@ -151,7 +152,7 @@ func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	if len(a.waiting) >= maxRequests {
 		return 0, nil, ErrBusy
 	}
-	id := rand.Uint64() // not a counter: a witness may remember the questions of this member's last run
+	id := rand.Uint64() // random, because a witness may have cached IDs from before this process restarted
 	a.waiting[id] = make(chan Reachability, 1)
 	return id, a.waiting[id], nil
 }
@@ -162,26 +163,26 @@ func (a *exchange) close(id uint64) {
 	delete(a.waiting, id)
 }
 
-// send sends one datagram; err is only about this side.
+// send sends one datagram. A nil error does not guarantee delivery.
 func (m *Membership) send(list *memberlist.Memberlist, to Member, msg message) error {
 	b, err := json.Marshal(msg)
 	if err != nil {
 		return err
 	}
 	if len(b) > maxMessage {
-		return fmt.Errorf("a message of %d bytes, at most %d", len(b), maxMessage)
+		return fmt.Errorf("message of %d bytes exceeds the limit of %d", len(b), maxMessage)
 	}
 	return list.SendToAddress(memberlist.Address{Addr: to.Address, Name: to.Name}, b)
 }
 
-// receive takes a datagram in. It must not block: with a full inbox a question is dropped, and put once more.
+// receive handles an incoming datagram. It must not block, so it drops requests when the inbox is full. The sender retries them.
 func (a *exchange) receive(b []byte) {
 	if len(b) > maxMessage {
 		return
 	}
 	var msg message
 	if err := json.Unmarshal(b, &msg); err != nil {
-		a.m.deps.Log.Debug("gossip: a message that is not understood", "err", err)
+		a.m.deps.Log.Debug("gossip: malformed message", "err", err)
 		return
 	}
 	if msg.Response != nil {
@@ -190,7 +191,7 @@ func (a *exchange) receive(b []byte) {
 		if c := a.waiting[msg.ID]; c != nil {
 			select {
 			case c <- *msg.Response:
-			default: // answered already
+			default: // duplicate response
 			}
 		}
 		return
@@ -204,7 +205,7 @@ func (a *exchange) receive(b []byte) {
 	}
 }
 
-// run answers questions until ctx ends.
+// run serves incoming requests until ctx is done.
 func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -228,7 +229,8 @@ func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
 	}
 }
 
-// begin says what to do about a question: answer it at once as it was answered before, look, or nothing.
+// begin returns the cached result of a request, or check == true if the caller must run the check and then call finish. It
+// returns neither if the check is already running or maxChecks is reached.
 func (a *exchange) begin(msg message) (known *Reachability, check bool) {
 	q := requestKey{msg.From, msg.ID}
 	a.mu.Lock()
@@ -258,13 +260,13 @@ func (a *exchange) finish(msg message, result Reachability) {
 	}
 }
 
-// reply sends an answer to who asked, if that is a member: it can not be used to send something anywhere else.
+// reply sends a result to the requester. It only sends to known members, so a request cannot direct traffic to arbitrary addresses.
 func (a *exchange) reply(list *memberlist.Memberlist, msg message, result Reachability) {
 	to, ok := a.m.Member(msg.From)
 	if !ok {
 		return
 	}
 	if err := a.m.send(list, to, message{ID: msg.ID, From: a.m.cfg.Name, Response: &result}); err != nil {
-		a.m.deps.Log.Debug("gossip: answer not sent", "to", to.Name, "err", err)
+		a.m.deps.Log.Debug("gossip: failed to send a response", "to", to.Name, "err", err)
 	}
 }

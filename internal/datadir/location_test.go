@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestACopyOfADirectoryIsAnotherPlaceAndARenamedOneIsNot(t *testing.T) {
+func TestLocationChangesOnCopyButNotOnRename(t *testing.T) {
 	parent := t.TempDir()
 	dir, copied, renamed := filepath.Join(parent, "a"), filepath.Join(parent, "b"), filepath.Join(parent, "c")
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -36,7 +36,7 @@ func TestACopyOfADirectoryIsAnotherPlaceAndARenamedOneIsNot(t *testing.T) {
 	}
 }
 
-func TestOnlyHardwareWithAnIDOfItsOwnIdentifiesAMachine(t *testing.T) {
+func TestHardwareIDRequiresUniqueHardware(t *testing.T) {
 	const uuid, machine = "sys/class/dmi/id/product_uuid", "etc/machine-id"
 	card := func(address, kind string) map[string]string {
 		const at = "sys/class/net/eth0/"
@@ -52,7 +52,8 @@ func TestOnlyHardwareWithAnIDOfItsOwnIdentifiesAMachine(t *testing.T) {
 		{"a network card", card("3c:ec:ef:00:00:01\n", "0\n"), "3c:ec:ef:00:00:01 m"},
 		{"a virtual card and the physical one behind it", map[string]string{
 			"sys/class/net/eth0/device": "", "sys/class/net/eth0/address": "3c:ec:ef:00:00:01", "sys/class/net/eth0/addr_assign_type": "0",
-			"sys/class/net/eth1/device": "", "sys/class/net/eth1/address": "3c:ec:ef:00:00:01", "sys/class/net/eth1/addr_assign_type": "0", machine: "m",
+			"sys/class/net/eth1/device": "", "sys/class/net/eth1/address": "3c:ec:ef:00:00:01",
+			"sys/class/net/eth1/addr_assign_type": "0", machine: "m",
 		}, "3c:ec:ef:00:00:01 m"},
 		{"a card of a virtual machine", card("52:54:00:12:34:56\n", "0\n"), ""},
 		{"a card with a random address", card("3c:ec:ef:00:00:01\n", "1\n"), ""},

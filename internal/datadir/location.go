@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Location identifies a data directory by what a copy of it does not share.
+// Location identifies a data directory. A copy of the directory has a different Location.
 type Location struct {
-	// Directory identifies it among all directories of this boot: device, inode and time of creation.
+	// Directory consists of the device, inode and creation time. It is unique within one boot of the machine.
 	Directory string
-	// Machine identifies the directory and its machine across boots. A copied disk has the same inodes, so the machine's hardware counts, too.
-	// Empty where the hardware has no id.
+	// Machine identifies the directory across reboots. It includes hardware IDs, because a cloned disk has the same inodes. It is
+	// empty if the hardware has no ID.
 	Machine string
 }
 
-// LocationOf returns where a data directory is.
+// LocationOf returns the Location of a data directory.
 func LocationOf(dir string) (Location, error) {
 	var at unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_INO|unix.STATX_BTIME, &at); err != nil {
@@ -37,21 +37,21 @@ func LocationOf(dir string) (Location, error) {
 	return p, nil
 }
 
-// hardwareID identifies the machine whose file system is at root by its mainboard and its network cards, together with its installation. It is
-// empty where neither has an id of its own: virtual machines made of one image may look alike then.
+// hardwareID combines the mainboard UUID, the permanent MAC addresses and the machine-id found below root. It returns "" if only the
+// machine-id is available, because virtual machines cloned from one image may share it.
 func hardwareID(root string) string {
 	read := func(path string) string {
-		b, _ := os.ReadFile(path) // what cannot be read identifies nothing
+		b, _ := os.ReadFile(path) // an unreadable ID counts as missing
 		return strings.TrimSpace(string(b))
 	}
 	var ids []string
-	if id := read(filepath.Join(root, "sys/class/dmi/id/product_uuid")); id != "" { // root alone may read it
+	if id := read(filepath.Join(root, "sys/class/dmi/id/product_uuid")); id != "" { // readable only by root
 		ids = append(ids, id)
 	}
 	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // fails for a bad pattern only
 	for _, card := range cards {
 		mac, err := net.ParseMAC(read(filepath.Join(filepath.Dir(card), "address")))
-		// Assign type 0 means that the card came with the address. One with the local bit set is unique in its own network at most.
+		// Accept only permanent addresses (assign type 0). Locally administered addresses are not globally unique.
 		if err == nil && mac[0]&2 == 0 && read(filepath.Join(filepath.Dir(card), "addr_assign_type")) == "0" {
 			ids = append(ids, mac.String())
 		}
@@ -60,6 +60,6 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	ids = slices.Compact(ids) // a virtual card and the physical one behind it have one address, and the second may come and go
+	ids = slices.Compact(ids) // a virtual card can share its address with a hot-plugged physical card
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }
