@@ -15,18 +15,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cgroupPrefix begins the name of every host's cgroup; the pid of the process that has made it follows.
+// cgroupPrefix starts the name of a host's cgroup. The PID of the creating process follows it.
 const cgroupPrefix = "muster-host-"
 
-// A hierarchy of cgroups as this process sees it.
+// hierarchy is a mounted cgroup hierarchy.
 type hierarchy struct {
-	// mount is where it is mounted, and own the directory of this process's cgroup, empty where that is not below.
+	// mount is the mount point. own is the directory of this process's cgroup, or empty if that is outside the mount.
 	mount, own string
-	// options are the mount's: the controllers of version 1, empty for version 2.
+	// options lists the controllers of a v1 hierarchy. It is empty for v2.
 	options string
 }
 
-// hierarchies lists the mounted ones.
+// hierarchies lists the mounted cgroup hierarchies.
 func hierarchies() ([]hierarchy, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -40,7 +40,7 @@ func hierarchies() ([]hierarchy, error) {
 	for line := range strings.Lines(string(cgroups)) {
 		parts := strings.SplitN(strings.TrimSpace(line), ":", 3) // id, controllers, path
 		if len(parts) != 3 {
-			return nil, fmt.Errorf("/proc/self/cgroup has a line %q", line)
+			return nil, fmt.Errorf("/proc/self/cgroup: malformed line %q", line)
 		}
 		h := hierarchy{options: parts[1]}
 		for mount := range strings.Lines(string(mounts)) {
@@ -61,7 +61,7 @@ func hierarchies() ([]hierarchy, error) {
 	return found, nil
 }
 
-// matches tells whether a mount of this type and with these options is the hierarchy's.
+// matches reports whether a mount with the given file system type and options belongs to h.
 func (h hierarchy) matches(kind, options string) bool {
 	if h.options == "" {
 		return kind == "cgroup2"
@@ -70,7 +70,7 @@ func (h hierarchy) matches(kind, options string) bool {
 	return kind == "cgroup" && !slices.ContainsFunc(strings.Split(h.options, ","), func(o string) bool { return !slices.Contains(has, o) })
 }
 
-// cgroups are the host's in every hierarchy.
+// cgroups has a host's cgroup in each hierarchy.
 type cgroups []hostCgroup
 
 type hostCgroup struct {
@@ -78,7 +78,7 @@ type hostCgroup struct {
 	dir string
 }
 
-// createCgroups makes a host's cgroups, below this process's own. Where this process may not, there is an error.
+// createCgroups creates a host's cgroups as children of this process's cgroups.
 func createCgroups(name string) (all cgroups, err error) {
 	found, err := hierarchies()
 	if err != nil {
@@ -93,7 +93,7 @@ func createCgroups(name string) (all cgroups, err error) {
 			return nil, errors.Join(err, all.remove())
 		}
 		all = append(all, g)
-		for _, file := range []string{"cpuset.cpus", "cpuset.mems"} { // without them version 1 takes no process
+		for _, file := range []string{"cpuset.cpus", "cpuset.mems"} { // a v1 cpuset rejects processes until both are set
 			b, err := os.ReadFile(filepath.Join(h.own, file))
 			if err != nil || h.options == "" {
 				continue
@@ -106,8 +106,8 @@ func createCgroups(name string) (all cgroups, err error) {
 	return all, nil
 }
 
-// join has cmd start in the cgroups, and take them for the roots, when this thread starts it; release is to be called
-// afterwards. The thread is not to be used for anything else.
+// join configures cmd to start in the cgroups, in a new cgroup namespace. The caller must start cmd on the current thread and
+// then call release. The thread must not be reused.
 func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
@@ -116,7 +116,7 @@ func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 	release = func() {}
 	for _, g := range all {
 		if g.options != "" {
-			// In version 1 a thread's children are born where it is.
+			// In cgroup v1, a child process inherits the cgroup of the thread that starts it.
 			if err := os.WriteFile(filepath.Join(g.dir, "tasks"), []byte("0"), 0); err != nil {
 				return release, err
 			}
@@ -132,7 +132,7 @@ func (all cgroups) join(cmd *exec.Cmd) (release func(), err error) {
 	return release, nil
 }
 
-// remove takes the cgroups away, with all below, once no process is in them.
+// remove waits until the cgroups are empty and removes them recursively.
 func (all cgroups) remove() error {
 	deadline := time.Now().Add(exitTimeout)
 	var errs []error
@@ -142,7 +142,7 @@ func (all cgroups) remove() error {
 	return errors.Join(errs...)
 }
 
-// removeCgroup removes a cgroup with all below. A process that has ended may be in it for a moment yet.
+// removeCgroup removes a cgroup recursively. It retries until the deadline, because exited processes can briefly keep a cgroup busy.
 func removeCgroup(dir string, deadline time.Time) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -173,8 +173,8 @@ func ignore(err, which error) error {
 	return err
 }
 
-// Sweep removes the cgroups that killed makers of hosts have left: the only thing of theirs that does not vanish by itself.
-// New does it too.
+// Sweep removes the cgroups of hosts whose creating process no longer exists. The kernel frees all other resources of such hosts.
+// New calls Sweep.
 func Sweep() error {
 	found, err := hierarchies()
 	if err != nil {
@@ -199,7 +199,7 @@ func Sweep() error {
 	return errors.Join(errs...)
 }
 
-// remountCgroups mounts the hierarchies anew, so that this process's cgroups are the roots of what is seen of them.
+// remountCgroups remounts each hierarchy so that this process's cgroup appears as the root.
 func remountCgroups() error {
 	found, err := hierarchies()
 	if err != nil {
@@ -213,7 +213,7 @@ func remountCgroups() error {
 		case strings.HasPrefix(options, "name="):
 			options = "none," + options
 		}
-		// The same file system may not be on top of itself.
+		// The kernel refuses to mount a file system on top of itself.
 		if err := unix.Unmount(h.mount, unix.MNT_DETACH); err != nil {
 			return fmt.Errorf("unmount %s: %w", h.mount, err)
 		}

@@ -16,11 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runTimeout bounds Run.
 const runTimeout = 10 * time.Second
 
-// Start starts cmd in a host. The process is the caller's child, who must wait for it; its Pid is that of this process's
-// own PID namespace. Start adds to cmd.SysProcAttr; Pdeathsig does not work.
+// Start starts cmd in a host. The process is a child of the caller, which must wait for it. Its Pid is valid in the caller's PID
+// namespace. Start modifies cmd.SysProcAttr, and does not support Pdeathsig.
 func (n *Net) Start(name string, cmd *exec.Cmd) error {
 	n.mu.Lock()
 	groups := n.host(name).groups
@@ -38,7 +37,7 @@ func (n *Net) Start(name string, cmd *exec.Cmd) error {
 	})
 }
 
-// Run runs a command in a host and returns what it wrote to stdout and stderr, with a bound of 10 s.
+// Run runs a command in a host and returns its combined stdout and stderr. It times out after 10 s.
 func (n *Net) Run(name string, argv ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), runTimeout)
 	defer cancel()
@@ -56,8 +55,8 @@ func (n *Net) Run(name string, argv ...string) (string, error) {
 	return out.String(), err
 }
 
-// Do calls f on a thread in the host's network: sockets made by f itself, not by goroutines of its, are the host's for
-// good.
+// Do calls f on a thread in the host's network namespace. Sockets that f creates stay in that namespace. Goroutines that f starts
+// run outside it.
 func (n *Net) Do(name string, f func() error) error {
 	return onThread(func() error {
 		if err := n.enter(name, unix.CLONE_NEWNET); err != nil {
@@ -67,16 +66,16 @@ func (n *Net) Do(name string, f func() error) error {
 	})
 }
 
-// onThread calls f on a thread that ends with it, so that nothing else ever runs in what it has entered.
+// onThread calls f on a thread that exits afterwards, so that other goroutines never run in the namespaces that f enters.
 func onThread(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // and never unlock: the thread ends with the goroutine
+		runtime.LockOSThread() // a locked thread exits with its goroutine
 		if unix.Gettid() != unix.Getpid() {
 			done <- f()
 			return
 		}
-		// The first thread is the only one that would not end. Nobody else gets it meanwhile.
+		// The main thread would not exit. Keep it locked, so that the recursive call gets another thread.
 		err := onThread(f)
 		runtime.UnlockOSThread()
 		done <- err
@@ -84,13 +83,13 @@ func onThread(f func() error) error {
 	return <-done
 }
 
-// enter takes this thread into these namespaces of a host.
+// enter moves the current thread into the given namespaces of a host.
 func (n *Net) enter(name string, namespaces int) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	h := n.host(name)
 	if h.init == nil {
-		return errors.New("it has no power")
+		return errors.New("the host is powered off")
 	}
 	if namespaces&unix.CLONE_NEWNS != 0 {
 		if err := unix.Unshare(unix.CLONE_FS); err != nil {
@@ -102,13 +101,12 @@ func (n *Net) enter(name string, namespaces int) error {
 
 // Process is one process in a host.
 type Process struct {
-	// PID is that of this process's own PID namespace.
+	// PID is valid in the caller's PID namespace.
 	PID  int
 	Argv []string
 }
 
-// Processes lists what runs in a host and in the PID namespaces below it, without the host's first process and those that
-// only wait to be reaped.
+// Processes lists the processes of a host, including those in nested PID namespaces. It omits the host's init process and zombies.
 func (n *Net) Processes(name string) ([]Process, error) {
 	h := n.host(name)
 	n.mu.Lock()
@@ -126,18 +124,18 @@ func (n *Net) Processes(name string) ([]Process, error) {
 		if err != nil || !h.has(pid) {
 			continue
 		}
-		if b, err := os.ReadFile(d + "/cmdline"); err == nil && len(b) > 0 { // else it is gone
+		if b, err := os.ReadFile(d + "/cmdline"); err == nil && len(b) > 0 { // skip processes that have exited
 			found = append(found, Process{pid, strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")})
 		}
 	}
 	return found, nil
 }
 
-// has tells whether a process lives in the host, and is not its first one.
+// has reports whether pid is a process in the host, other than its init process.
 func (h *host) has(pid int) bool {
 	fd, err := unix.Open(fmt.Sprintf("/proc/%d/ns/pid", pid), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil || pid == h.init.Process.Pid {
-		return false // it is gone, it only waits to be reaped, or it is the first one
+		return false // the process has exited
 	}
 	for {
 		var st unix.Stat_t
@@ -150,15 +148,15 @@ func (h *host) has(pid int) bool {
 			}
 			return true
 		}
-		if above != nil { // the next one is above this process's own
+		if above != nil { // reached the outermost visible namespace
 			return false
 		}
 		fd = parent
 	}
 }
 
-// Signal sends s to the host's processes whose command line match accepts, nil for all, and returns how many there were.
-// Its first process never gets it. SIGSTOP hangs them until SIGCONT.
+// Signal sends s to the host's processes whose command line satisfies match, and returns their number. A nil match selects all
+// processes. The init process is never signaled.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) (sent int, err error) {
 	processes, err := n.Processes(name)
 	if err != nil {
@@ -180,7 +178,8 @@ func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool)
 	return sent, nil
 }
 
-// signal sends s to a process unless it has gone, never to another that got its number since and is not the host's.
+// signal sends s to a process and reports whether the process still existed. It uses a pidfd, so PID reuse can't redirect the
+// signal outside the host.
 func (h *host) signal(pid int, s unix.Signal) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err == nil {

@@ -1,12 +1,12 @@
 package hosts
 
-// CgroupPrefix is for the tests, as the rest here.
+// CgroupPrefix exports cgroupPrefix for tests.
 const CgroupPrefix = cgroupPrefix
 
-// Hierarchy is where one of cgroups is mounted, and this process's own in it.
+// Hierarchy has the mount point of a cgroup hierarchy and the directory of this process's cgroup.
 type Hierarchy struct{ Mount, Own string }
 
-// Hierarchies lists the mounted ones.
+// Hierarchies lists the mounted cgroup hierarchies.
 func Hierarchies() (all []Hierarchy, err error) {
 	found, err := hierarchies()
 	for _, h := range found {
@@ -15,5 +15,5 @@ func Hierarchies() (all []Hierarchy, err error) {
 	return all, err
 }
 
-// InitPID is the pid of a host's first process.
+// InitPID returns the PID of a host's init process.
 func (n *Net) InitPID(name string) int { return n.host(name).init.Process.Pid }

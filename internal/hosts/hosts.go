@@ -1,14 +1,12 @@
-// Package hosts makes machines for tests, Go's and load tests: network namespaces on one bridge, each with processes, mounts
-// and a name of its own, that can be cut off, lose packets, hang, and lose their power. They share the file system (but for
-// /run and /proc) and the clock of the machine that they are on. It knows nothing of muster: what runs in them is the caller's.
-// Go's tests make them with hoststest.
+// Package hosts simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
+// a bridge. Callers can run any program in a host (enter.go), power it off (hosts.go), and cut its link or drop its packets
+// (network.go). Hosts share the real machine's clock and file system, except for /run, /proc and parts of /sys. Go tests should
+// use package hoststest.
 //
-// Nothing has to be cleaned up, whatever becomes of the process that made them, but for cgroups. The bridge is in a network
-// namespace that only this process holds. Every host is a PID namespace whose first process ends when this process does; the
-// kernel then kills all that is in it and takes the mounts and links away. What a host sees of the cgroups begins with one of
-// its own, which whoever makes hosts later removes if need be.
+// Hosts disappear even if the creating process is killed. Each host's init process then exits, and the kernel removes its
+// processes, mounts and links. Only cgroups remain, until the next call of Sweep.
 //
-// Linux and root only.
+// The package requires root.
 package hosts
 
 import (
@@ -30,22 +28,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MaxHosts is as many hosts as one network takes.
+// MaxHosts is the number of host addresses in the bridge's subnet.
 const MaxHosts = 254
 
-// network is that of the bridge; the hosts have its addresses from 1 on.
+// network is the bridge's subnet.
 var network = netip.MustParsePrefix("10.80.0.0/24")
 
-// exitTimeout bounds how long the end of a host's processes is waited for.
+// exitTimeout limits the wait for a host's processes to exit.
 const exitTimeout = 10 * time.Second
 
-// Net is some hosts on one bridge. Its methods may be called from any goroutine. An unknown host is a panic.
+// Net is a set of hosts on one bridge. It is safe for concurrent use. Its methods panic if a host name is unknown.
 type Net struct {
-	// initArgv is the command of a host's first process, without the host's name.
+	// initArgv is the command of a host's init process. The host name is appended to it.
 	initArgv []string
-	// number tells it from others of this process.
+	// number distinguishes the Nets of this process in cgroup names.
 	number int64
-	// bridgeNS is the namespace of the bridge, and links works in it.
+	// bridgeNS is the bridge's network namespace, and links is a netlink handle in it.
 	bridgeNS netns.NsHandle
 	links    *netlink.Handle
 	bridge   int
@@ -55,56 +53,56 @@ type Net struct {
 	oneWay map[[2]string]bool
 }
 
-// host is one machine, which may be without power.
+// host is one simulated machine. It may be powered off.
 type host struct {
 	name string
-	// addr changes with SetAddress; card is the hardware address of its eth0, which stays.
+	// addr and mac are the addresses of eth0. SetAddress changes only addr.
 	addr netip.Prefix
 	mac  net.HardwareAddr
-	// port is the name of its link's end at the bridge; the other one is its eth0.
+	// port names the bridge's end of the host's veth pair. The other end is eth0.
 	port string
-	// cut and drop say what becomes of its packets.
+	// cut and drop are the faults set by Cut and Drop.
 	cut  bool
 	drop float64
 
-	// The rest is of one boot. init, nil without power, is its first process, which lives as long as life is
-	// open.
+	// The remaining fields are valid for one boot. init is nil while the host is powered off, and exits when stdin is closed.
 	init  *exec.Cmd
 	stdin io.Closer
 	ended chan struct{}
-	// pidfd is init's, net its network namespace, and pids the inode of its PID namespace.
+	// pidfd refers to init. net is its network namespace, and pidNS is the inode of its PID namespace.
 	pidfd int
 	net   netns.NsHandle
 	pidNS uint64
-	// groups are its cgroups; none where this process may not make any.
+	// groups is empty if this process is not allowed to create cgroups.
 	groups cgroups
 }
 
-// nets counts the networks of this process.
+// nets counts the Nets that this process has created.
 var nets atomic.Int64
 
-var errNotRoot = errors.New("only root can make hosts, which are namespaces on a bridge")
+var errNotRoot = errors.New("simulated hosts require root")
 
-// Possible tells whether this process may make hosts; the error says why not.
+// Possible returns nil if this process can create hosts, and otherwise the reason.
 func Possible() error {
 	if os.Geteuid() != 0 {
 		return errNotRoot
 	}
 	err := onThread(func() error { return unix.Unshare(unix.CLONE_NEWNS | unix.CLONE_NEWNET) })
 	if err != nil {
-		return fmt.Errorf("this root may not make namespaces: %w", err)
+		return fmt.Errorf("create namespaces: %w", err)
 	}
 	return nil
 }
 
-// New makes a bridge, and hosts of these names for it, without power yet: Boot gives it. They are 10.80.0.1, 10.80.0.2, … in that
-// order. first and a host's name are the command of its first process, which has to call First and nothing else. Close must follow.
+// New creates a bridge and the named hosts, which get the addresses 10.80.0.1, 10.80.0.2 and so on. Hosts are powered off until
+// Boot is called. initArgv is a command that calls Init with the host name, which is appended as an argument. The caller must
+// call Close.
 func New(initArgv []string, names ...string) (*Net, error) {
 	if len(names) > MaxHosts {
 		return nil, fmt.Errorf("%d hosts: at most %d", len(names), MaxHosts)
 	}
 	if err := Sweep(); err != nil {
-		return nil, fmt.Errorf("remove what a killed process has left: %w", err)
+		return nil, fmt.Errorf("remove stale cgroups: %w", err)
 	}
 	n := &Net{initArgv: initArgv, number: nets.Add(1), hosts: map[string]*host{}, oneWay: map[[2]string]bool{}}
 	addr := network.Addr()
@@ -118,12 +116,12 @@ func New(initArgv []string, names ...string) (*Net, error) {
 		}
 	}
 	if err := n.createBridge(); err != nil {
-		return nil, fmt.Errorf("make a bridge in a network namespace: %w", err)
+		return nil, fmt.Errorf("create the bridge: %w", err)
 	}
 	return n, nil
 }
 
-// Address is the host's, without a port.
+// Address returns the IP address of a host.
 func (n *Net) Address(name string) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -131,14 +129,14 @@ func (n *Net) Address(name string) string {
 }
 
 func (n *Net) host(name string) *host {
-	if h := n.hosts[name]; h != nil { // never written after New
+	if h := n.hosts[name]; h != nil { // the map is read-only after New
 		return h
 	}
 	panic("no host named " + name)
 }
 
-// Boot gives a host power, unless it has: again the same name, addresses and disk, none of its processes, and another boot
-// id. What Cut, Drop and CutOneWay did to it stays.
+// Boot powers a host on, unless it is already running. The host gets a new boot ID. It keeps its name, addresses and files, and
+// the faults set by Cut, Drop and CutOneWay.
 func (n *Net) Boot(name string) error {
 	h := n.host(name)
 	n.mu.Lock()
@@ -148,7 +146,7 @@ func (n *Net) Boot(name string) error {
 	}
 	groups, err := createCgroups(fmt.Sprintf("%s%d-%d-%s", cgroupPrefix, os.Getpid(), n.number, name))
 	if err != nil && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.EACCES) && !errors.Is(err, unix.EPERM) {
-		return fmt.Errorf("make cgroups for %s: %w", name, err)
+		return fmt.Errorf("create cgroups for %s: %w", name, err)
 	}
 	h.groups = groups
 	if err := h.start(n.initArgv); err != nil {
@@ -160,9 +158,9 @@ func (n *Net) Boot(name string) error {
 	return nil
 }
 
-// start runs the host's first process and enters its namespaces.
+// start starts the host's init process in new namespaces and waits until it is ready.
 func (h *host) start(initArgv []string) error {
-	cmd := exec.Command(initArgv[0], append(initArgv[1:len(initArgv):len(initArgv)], h.name)...) //nolint:gosec // it is the caller's own
+	cmd := exec.Command(initArgv[0], append(initArgv[1:len(initArgv):len(initArgv)], h.name)...) //nolint:gosec // the caller chose the command
 	cmd.Env, cmd.Stderr = []string{}, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
@@ -190,12 +188,12 @@ func (h *host) start(initArgv []string) error {
 	output, err := io.ReadAll(io.LimitReader(ready, 4096))
 	ready.Close()
 	h.init, h.stdin, h.ended = cmd, life, make(chan struct{})
-	go func() { // ends with the process, for which stop waits
-		_ = cmd.Wait() // however it ended
+	go func() { // stop waits for this goroutine
+		_ = cmd.Wait() // the exit status is irrelevant
 		close(h.ended)
 	}()
 	if err == nil && string(output) != initReady {
-		err = fmt.Errorf("its first process says: %s", output)
+		err = fmt.Errorf("init process: %s", output)
 	}
 	if err == nil {
 		err = h.open(cmd.Process.Pid)
@@ -208,7 +206,7 @@ func (h *host) start(initArgv []string) error {
 	return err
 }
 
-// open takes hold of the namespaces of the host's first process.
+// open acquires handles for the init process and its namespaces.
 func (h *host) open(pid int) (err error) {
 	var st unix.Stat_t
 	if err := unix.Stat(fmt.Sprintf("/proc/%d/ns/pid", pid), &st); err != nil {
@@ -224,8 +222,8 @@ func (h *host) open(pid int) (err error) {
 	return err
 }
 
-// Kill takes a host's power away, if it has any: not a word more leaves it, and all its processes die at once. Boot gives
-// it back.
+// Kill simulates a power failure. It removes the host's link before it kills the processes, so peers receive no TCP resets. It
+// does nothing if the host is already off.
 func (n *Net) Kill(name string) error {
 	h := n.host(name)
 	n.mu.Lock()
@@ -239,7 +237,7 @@ func (n *Net) Kill(name string) error {
 	return nil
 }
 
-// stop ends every process of the host and returns when none is left.
+// stop kills all processes of the host and waits for them to exit.
 func (h *host) stop() error {
 	if err := h.init.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
@@ -247,7 +245,7 @@ func (h *host) stop() error {
 	select {
 	case <-h.ended:
 	case <-time.After(exitTimeout):
-		return fmt.Errorf("its processes have not ended after %v: does somebody wait for those that Start started?", exitTimeout)
+		return fmt.Errorf("processes remain after %v: call Wait on every command passed to Start", exitTimeout)
 	}
 	h.stdin.Close()
 	unix.Close(h.pidfd)
@@ -257,7 +255,7 @@ func (h *host) stop() error {
 	return groups.remove()
 }
 
-// Close takes the power of all hosts away, and the bridge. Nothing else may be called from then on.
+// Close powers off all hosts and removes the bridge. The Net must not be used afterwards.
 func (n *Net) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()

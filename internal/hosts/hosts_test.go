@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/internal/hosts/hoststest"
 )
 
-// network is hosts with what these tests do on them.
+// network extends hoststest.Net with helpers for these tests.
 type network struct {
 	*hoststest.Net
 	t testing.TB
@@ -35,7 +35,7 @@ func newNetwork(t testing.TB, names ...string) *network {
 	return &network{hoststest.New(t, names...), t}
 }
 
-// check fails the test.
+// check fails the test if err is not nil.
 func (n *network) check(err error, format string, args ...any) {
 	n.t.Helper()
 	if err != nil {
@@ -50,7 +50,7 @@ func short(t *testing.T) {
 	}
 }
 
-// eventually polls until cond holds.
+// eventually polls until cond returns true, and fails the test on timeout.
 func eventually(t testing.TB, within time.Duration, what string, cond func() bool) {
 	t.Helper()
 	for start := time.Now(); !cond(); time.Sleep(10 * time.Millisecond) {
@@ -60,7 +60,7 @@ func eventually(t testing.TB, within time.Duration, what string, cond func() boo
 	}
 }
 
-// echo answers every line with the asker's address, until the test ends.
+// echo starts a server in a host and returns its address. The server responds to each line with the client's address.
 func (n *network) echo(name string) string {
 	n.t.Helper()
 	var l net.Listener
@@ -96,20 +96,20 @@ func (n *network) dial(from, addr string, timeout time.Duration) (c net.Conn, er
 	return c, err
 }
 
-// talks tells whether a host gets an answer from an echo in time.
-func (n *network) talks(from, addr string, timeout time.Duration) bool {
+// canEcho reports whether a host gets a response from an echo server within the timeout.
+func (n *network) canEcho(from, addr string, timeout time.Duration) bool {
 	c, err := n.dial(from, addr, timeout)
 	if err != nil {
 		return false
 	}
 	defer c.Close()
-	return asks(c, timeout)
+	return roundTrip(c, timeout)
 }
 
-// reaches tells whether a host gets an answer from an echo sooner or later: on a busy machine a first one may be late.
+// reaches is like canEcho, but retries for 5 s in case the machine is busy.
 func (n *network) reaches(from, addr string) bool {
 	for end := time.Now().Add(5 * time.Second); ; {
-		if n.talks(from, addr, time.Second) {
+		if n.canEcho(from, addr, time.Second) {
 			return true
 		}
 		if time.Now().After(end) {
@@ -118,17 +118,17 @@ func (n *network) reaches(from, addr string) bool {
 	}
 }
 
-func asks(c net.Conn, timeout time.Duration) bool {
-	_ = c.SetDeadline(time.Now().Add(timeout)) // the connection is a socket
+func roundTrip(c net.Conn, timeout time.Duration) bool {
+	_ = c.SetDeadline(time.Now().Add(timeout)) // sockets support deadlines
 	fmt.Fprintln(c, "who am I")
 	line, err := bufio.NewReader(c).ReadString('\n')
 	return err == nil && strings.TrimSpace(line) == c.LocalAddr().String()
 }
 
-// wait is how long an answer may take before there is none.
+// wait is the timeout for requests that are expected to fail.
 const wait = 300 * time.Millisecond
 
-func TestHostsReachEachOtherAtTheirOwnAddresses(t *testing.T) {
+func TestHostsReachEachOther(t *testing.T) {
 	short(t)
 	start := time.Now()
 	n := newNetwork(t, "a", "b", "c")
@@ -150,7 +150,7 @@ func TestHostsReachEachOtherAtTheirOwnAddresses(t *testing.T) {
 	}
 }
 
-func TestAHostHasItsOwnNameProcessesMountsAndSettings(t *testing.T) {
+func TestHostsHaveSeparateNamespaces(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
 	run := func(host, script string) string {
@@ -175,14 +175,14 @@ func TestAHostHasItsOwnNameProcessesMountsAndSettings(t *testing.T) {
 		t.Errorf("b shows %q", got)
 	}
 	if b, err := os.ReadFile("/proc/self/mounts"); err != nil || bytes.Contains(b, []byte("/run/mine")) {
-		t.Errorf("a host's mount is the machine's: %v", err)
+		t.Errorf("a host's mount is visible outside the host: %v", err)
 	}
 	if _, err := n.Run("a", "sh", "-c", "echo why; exit 3"); err == nil || !strings.Contains(err.Error(), "exit status 3: why") {
 		t.Errorf("a command that fails says %v", err)
 	}
 }
 
-func TestACutHostHearsNothingUntilItIsHealed(t *testing.T) {
+func TestCutHostIsUnreachableUntilHealed(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b", "c")
 	a, b, c := n.echo("a"), n.echo("b"), n.echo("c")
@@ -192,11 +192,11 @@ func TestACutHostHearsNothingUntilItIsHealed(t *testing.T) {
 	}
 	defer conn.Close()
 	n.Cut("a")
-	if n.talks("b", a, wait) || n.talks("a", b, wait) || asks(conn, wait) {
+	if n.canEcho("b", a, wait) || n.canEcho("a", b, wait) || roundTrip(conn, wait) {
 		t.Error("a is cut off and has an answer")
 	}
 	if !n.reaches("a", a) || !n.reaches("b", c) {
-		t.Error("what is not cut off has no answer")
+		t.Error("the cut affects other traffic")
 	}
 	n.Heal("a")
 	if !n.reaches("b", a) || !n.reaches("a", b) {
@@ -204,7 +204,7 @@ func TestACutHostHearsNothingUntilItIsHealed(t *testing.T) {
 	}
 }
 
-func TestAOneWayCutLosesPacketsOneWayBetweenTwoHosts(t *testing.T) {
+func TestCutOneWayBlocksOnlyOneDirection(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b", "c")
 	n.CutOneWay("a", "b")
@@ -222,7 +222,7 @@ func TestAOneWayCutLosesPacketsOneWayBetweenTwoHosts(t *testing.T) {
 	}
 }
 
-// datagrams sends some from one host to another, and returns how many arrive.
+// datagrams sends count UDP packets from one host to another and returns how many arrive.
 func (n *network) datagrams(from, to string, count int) int {
 	n.t.Helper()
 	var in, out net.PacketConn
@@ -238,10 +238,10 @@ func (n *network) datagrams(from, to string, count int) int {
 		within := time.Second
 		if i < count-1 {
 			if within = 10 * time.Millisecond; i%100 < 99 {
-				continue // the socket holds as many
+				continue // the socket buffer has room for 100 packets
 			}
 		}
-		_ = in.SetReadDeadline(time.Now().Add(within)) // it is a socket
+		_ = in.SetReadDeadline(time.Now().Add(within)) // sockets support deadlines
 		for got <= i {
 			if _, _, err := in.ReadFrom(make([]byte, 1)); err != nil {
 				break
@@ -252,10 +252,10 @@ func (n *network) datagrams(from, to string, count int) int {
 	return got
 }
 
-func TestAHostLosesAboutTheShareOfPacketsItShould(t *testing.T) {
+func TestDropLosesConfiguredShare(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b", "c")
-	n.datagrams("a", "b", 1) // from now on they know each other's hardware addresses
+	n.datagrams("a", "b", 1) // warm up both paths before packets are dropped
 	n.datagrams("b", "c", 1)
 	n.Drop("b", 0.3)
 	for _, way := range [][2]string{{"a", "b"}, {"b", "c"}} {
@@ -278,7 +278,7 @@ func TestAHostLosesAboutTheShareOfPacketsItShould(t *testing.T) {
 	}
 }
 
-func TestALinkTakenDownInsideLosesItsRoutesForGood(t *testing.T) {
+func TestLinkUpDoesNotRestoreRoutes(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
 	b := n.echo("b")
@@ -288,7 +288,7 @@ func TestALinkTakenDownInsideLosesItsRoutesForGood(t *testing.T) {
 		})
 	}), "add a route")
 	n.LinkDown("a")
-	if n.talks("a", b, wait) {
+	if n.canEcho("a", b, wait) {
 		t.Error("a has an answer without its link")
 	}
 	n.LinkUp("a")
@@ -300,12 +300,12 @@ func TestALinkTakenDownInsideLosesItsRoutesForGood(t *testing.T) {
 	}
 }
 
-func TestAHostIsReachedAtItsNewAddressAndAnotherMayTakeTheOldOne(t *testing.T) {
+func TestSetAddressMovesHostAndFreesOldAddress(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b", "c")
 	was, old := n.Address("a"), n.echo("a")
 	n.SetAddress("a", "10.80.0.33")
-	if n.talks("b", old, wait) {
+	if n.canEcho("b", old, wait) {
 		t.Error("a answers at its old address")
 	}
 	if !n.reaches("b", n.echo("a")) {
@@ -317,7 +317,7 @@ func TestAHostIsReachedAtItsNewAddressAndAnotherMayTakeTheOldOne(t *testing.T) {
 	}
 }
 
-// sleeper starts a process in a host that leaves another in a session of its own, and one in a PID namespace.
+// sleeper starts three sleep processes in a host: a direct child, one in a new session, and one in a nested PID namespace.
 func (n *network) sleeper(name string) *exec.Cmd {
 	n.t.Helper()
 	cmd := exec.Command("sh", "-c", "(setsid sleep 86400 &) & unshare --pid --fork sleep 86400 & exec sleep 86400")
@@ -326,7 +326,7 @@ func (n *network) sleeper(name string) *exec.Cmd {
 	return cmd
 }
 
-// sleeping counts the sleeps of a host.
+// sleeping counts the sleep processes in a host.
 func (n *network) sleeping(name string) (count int) {
 	n.t.Helper()
 	processes, err := n.Processes(name)
@@ -339,7 +339,7 @@ func (n *network) sleeping(name string) (count int) {
 	return count
 }
 
-func TestAKilledHostSaysNothingMoreAndBootsAnew(t *testing.T) {
+func TestKilledHostIsSilentAndCanReboot(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
 	addr := n.echo("b")
@@ -372,11 +372,11 @@ func TestAKilledHostSaysNothingMoreAndBootsAnew(t *testing.T) {
 	if err := <-wait; err == nil || victim.ProcessState.ExitCode() != -1 {
 		t.Errorf("its process ended with %v", err)
 	}
-	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // the connection is a socket
+	_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond)) // sockets support deadlines
 	if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the dead host said %v", err)
 	}
-	if _, err := n.Run("b", "true"); err == nil || !strings.Contains(err.Error(), "no power") {
+	if _, err := n.Run("b", "true"); err == nil || !strings.Contains(err.Error(), "powered off") {
 		t.Errorf("run on a dead host: %v", err)
 	}
 	if got := n.sleeping("a"); got != 3 {
@@ -393,18 +393,18 @@ func TestAKilledHostSaysNothingMoreAndBootsAnew(t *testing.T) {
 		t.Error("no answer from a host that has booted")
 	}
 	n.Signal("a", unix.SIGKILL, nil)
-	_ = other.Wait() // it was killed
+	_ = other.Wait() // the error only reports the kill
 	eventually(t, 5*time.Second, "nothing is left", func() bool { p, err := n.Processes("a"); return err == nil && len(p) == 0 })
 }
 
-func TestAHostThatIsCutOffBootsCutOff(t *testing.T) {
+func TestCutPersistsAcrossBoot(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
 	n.Kill("b")
 	n.Cut("b")
 	n.Boot("b")
 	addr := n.echo("b")
-	if n.talks("a", addr, wait) {
+	if n.canEcho("a", addr, wait) {
 		t.Error("an answer from a host that is cut off")
 	}
 	n.Heal("b")
@@ -413,7 +413,7 @@ func TestAHostThatIsCutOffBootsCutOff(t *testing.T) {
 	}
 }
 
-func TestSignalsStopOnlyWhatTheyAreMeantFor(t *testing.T) {
+func TestSignalAffectsOnlyMatchingProcesses(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
 	a, b := n.sleeper("a"), n.sleeper("b")
@@ -433,14 +433,14 @@ func TestSignalsStopOnlyWhatTheyAreMeantFor(t *testing.T) {
 		t.Errorf("the other host's process is in state %s", got)
 	}
 	n.Signal("a", unix.SIGCONT, sleeps)
-	eventually(t, 5*time.Second, "it goes on", func() bool { return state(a.Process.Pid) == "S" })
+	eventually(t, 5*time.Second, "it resumes", func() bool { return state(a.Process.Pid) == "S" })
 	for name, cmd := range map[string]*exec.Cmd{"a": a, "b": b} {
 		n.Signal(name, unix.SIGKILL, nil)
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // the error only reports the kill
 	}
 }
 
-func TestAHostsCgroupsAreItsOwnAndGoWithItsPower(t *testing.T) {
+func TestCgroupsArePrivateAndRemovedByKill(t *testing.T) {
 	short(t)
 	found, err := hosts.Hierarchies()
 	if err != nil || len(found) == 0 {
@@ -481,11 +481,11 @@ func exists(path string) bool {
 	return err == nil
 }
 
-func TestNoThreadOfTheTestStaysInAHost(t *testing.T) {
+func TestNoThreadStaysInHostNamespace(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a")
 	var all sync.WaitGroup
-	for range 200 { // some would get the first thread if they could
+	for range 200 { // enough goroutines that some run on the main thread
 		all.Go(func() {
 			if err := n.Do("a", func() error { return nil }); err != nil {
 				t.Error(err)
@@ -504,21 +504,21 @@ func TestNoThreadOfTheTestStaysInAHost(t *testing.T) {
 		}
 		return !slices.ContainsFunc(threads, func(path string) bool {
 			net, err := os.Readlink(path)
-			return err == nil && net != own // else it has ended
+			return err == nil && net != own // an error means that the thread has exited
 		})
 	})
 }
 
-// The victim is this test in another process, which makes hosts, says what runs in them, and waits.
-func TestHostsOfAKilledTestAreGoneByThemselves(t *testing.T) {
+// The test runs itself as a subprocess, the victim. The victim creates hosts, prints their PIDs and waits to be killed.
+func TestHostsExitWhenCreatorIsKilled(t *testing.T) {
 	short(t)
 	if os.Getenv("MUSTER_TEST_VICTIM") != "" {
 		beVictim(t)
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("only root can make hosts, which are namespaces on a bridge")
+		t.Skip("simulated hosts require root")
 	}
-	// The victim's children come to this process, which reaps them at once, and not to the machine's first.
+	// Become a subreaper, so that the test does not depend on init to reap the victim's children.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -544,7 +544,7 @@ func TestHostsOfAKilledTestAreGoneByThemselves(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if fd, err := unix.PidfdOpen(pid, 0); err == nil { // else it has ended already
+		if fd, err := unix.PidfdOpen(pid, 0); err == nil { // an error means that the process has exited
 			left[pid] = fd
 		}
 	}
@@ -552,14 +552,14 @@ func TestHostsOfAKilledTestAreGoneByThemselves(t *testing.T) {
 		t.Fatal(err)
 	}
 	start, all := time.Now(), len(left)
-	_, _ = io.Copy(io.Discard, out) // ends once nobody holds it
-	_ = victim.Wait()               // it was killed
+	_, _ = io.Copy(io.Discard, out) // returns when all writers have closed the pipe
+	_ = victim.Wait()               // the error only reports the kill
 	if all < 2*5 {
 		t.Fatalf("the victim had only %d processes\n%s", all, &problems)
 	}
 	eventually(t, 5*time.Second, "every process of its hosts has ended", func() bool {
 		for pid, fd := range left {
-			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // it may be another's child
+			_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // fails if the process is not our child
 			if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0); err == nil && n == 1 {
 				unix.Close(fd)
 				delete(left, pid)

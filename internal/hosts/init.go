@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// initReady is all that a host's first process says when it is ready; anything else is an error.
+// initReady is the output of an init process that has started successfully. Any other output is an error message.
 const initReady = "ready"
 
-// Init is a host's first process, and returns its exit status. It sets the host up, reaps its orphans, and ends with the
-// process that has made it, which holds the other end of stdin. The kernel kills what is left then.
+// Init implements PID 1 of a host and returns its exit status. It sets the host up and reaps orphans until the creating process
+// closes stdin or exits. The kernel then kills the host's other processes.
 func Init(hostname string) (status int) {
 	if err := setUp(hostname); err != nil {
 		fmt.Print(err)
@@ -24,7 +24,7 @@ func Init(hostname string) (status int) {
 	signal.Notify(children, unix.SIGCHLD)
 	creator := make(chan struct{})
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) // nothing comes but the end
+		_, _ = io.Copy(io.Discard, os.Stdin) // wait for EOF
 		close(creator)
 	}()
 	fmt.Print(initReady)
@@ -43,8 +43,7 @@ func Init(hostname string) (status int) {
 	}
 }
 
-// setUp makes what is the machine's own in a host: its name, its mainboard's id, its processes' /proc, the boot's id, its cgroups, and
-// an empty /run.
+// setUp gives the host a separate hostname, product UUID, boot ID, /proc and cgroup mounts, and an empty /run.
 func setUp(hostname string) error {
 	for _, m := range []struct {
 		source, target, kind string
@@ -73,7 +72,7 @@ func setUp(hostname string) error {
 	return errors.Join(setBootID(), remountCgroups(), unix.Sethostname([]byte(hostname)))
 }
 
-// setBootID gives this boot of the host an id.
+// setBootID mounts a random ID over the kernel's boot ID.
 func setBootID() error {
 	const random = "/proc/sys/kernel/random/"
 	id, err := os.ReadFile(random + "uuid")

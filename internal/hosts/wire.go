@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// createBridge makes the bridge in a network namespace of its own.
+// createBridge creates the bridge in a new network namespace.
 func (n *Net) createBridge() (err error) {
 	err = onThread(func() (err error) {
 		if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
@@ -43,7 +43,7 @@ func (n *Net) createBridge() (err error) {
 	return nil
 }
 
-// plug connects a host that has just got its power, as it was before. A network card keeps its address.
+// plug connects a newly booted host to the bridge, with the same addresses and link state as before.
 func (n *Net) plug(h *host) error {
 	veth := &netlink.Veth{
 		LinkAttrs: netlink.LinkAttrs{Name: h.port, MasterIndex: n.bridge},
@@ -51,7 +51,7 @@ func (n *Net) plug(h *host) error {
 		PeerHardwareAddr: h.mac,
 	}
 	if err := n.links.LinkAdd(veth); err != nil {
-		return fmt.Errorf("add its link: %w", err)
+		return fmt.Errorf("add the veth pair: %w", err)
 	}
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
@@ -75,14 +75,14 @@ func (n *Net) plug(h *host) error {
 	return n.syncPort(h)
 }
 
-// addNeighbours tells a host where all others are.
+// addNeighbours adds an ARP entry to h for every other host.
 func (n *Net) addNeighbours(h *host, in *netlink.Handle, eth0 netlink.Link) error {
 	for _, other := range n.hosts {
 		if other == h {
 			continue
 		}
 		if err := in.NeighSet(neighbour(eth0, other)); err != nil {
-			return fmt.Errorf("tell it the hardware address of %s: %w", other.name, err)
+			return fmt.Errorf("add an ARP entry for %s: %w", other.name, err)
 		}
 	}
 	return nil
@@ -92,11 +92,11 @@ func inet(p netip.Prefix) *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), 32)}}
 }
 
-// SetAddress gives a host another address of its network, as a new DHCP lease does. No other host may have it.
+// SetAddress changes a host's IP address, like a new DHCP lease. The address must be an unused one in the bridge's subnet.
 func (n *Net) SetAddress(name, to string) error {
 	addr, err := netip.ParseAddr(to)
 	if err != nil || !network.Contains(addr) {
-		return fmt.Errorf("give %s the address %q: want one of %s", name, to, network)
+		return fmt.Errorf("set the address of %s to %q: must be in %s", name, to, network)
 	}
 	return n.withEth0(name, "change the address of", func(in *netlink.Handle, eth0 netlink.Link) error {
 		h, was := n.host(name), n.host(name).addr
@@ -104,7 +104,7 @@ func (n *Net) SetAddress(name, to string) error {
 		if err := errors.Join(in.AddrDel(eth0, inet(was)), in.AddrAdd(eth0, inet(h.addr))); err != nil {
 			return err
 		}
-		if err := n.addNeighbours(h, in, eth0); err != nil { // the kernel forgets them with the last address
+		if err := n.addNeighbours(h, in, eth0); err != nil { // removing the last address flushed the ARP entries
 			return err
 		}
 		for _, other := range n.hosts {
@@ -112,14 +112,14 @@ func (n *Net) SetAddress(name, to string) error {
 				continue
 			}
 			if err := other.updateNeighbour(h, was.Addr()); err != nil {
-				return fmt.Errorf("tell %s: %w", other.name, err)
+				return fmt.Errorf("update the ARP table of %s: %w", other.name, err)
 			}
 		}
 		return nil
 	})
 }
 
-// updateNeighbour replaces what a host knows of another one, which had the address was before.
+// updateNeighbour replaces the ARP entry that h has for the previous address of another host.
 func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
@@ -136,15 +136,15 @@ func (h *host) updateNeighbour(other *host, was netip.Addr) error {
 	return errors.Join(in.NeighDel(&before), in.NeighSet(now))
 }
 
-// neighbour is what a host knows of another one for good: the kernel remembers about a thousand that it had to ask for, in all
-// namespaces together, which thirty hosts exceed.
+// neighbour returns a permanent ARP entry for another host. Dynamic entries are limited to about 1,000 across all namespaces,
+// which is only enough for about 30 hosts.
 func neighbour(eth0 netlink.Link, other *host) *netlink.Neigh {
 	return &netlink.Neigh{
 		LinkIndex: eth0.Attrs().Index, Family: unix.AF_INET, State: unix.NUD_PERMANENT, IP: other.addr.Addr().AsSlice(), HardwareAddr: other.mac,
 	}
 }
 
-// unplug takes the host's link away, with both ends.
+// unplug deletes the host's veth pair.
 func (n *Net) unplug(h *host) error {
 	link, err := n.links.LinkByName(h.port)
 	if err != nil {
@@ -153,10 +153,10 @@ func (n *Net) unplug(h *host) error {
 	return n.links.LinkDel(link)
 }
 
-// carrierTimeout bounds how long a link may take to be in use.
+// carrierTimeout limits the wait for a link to become operational.
 const carrierTimeout = 5 * time.Second
 
-// Cut pulls a host's cable: nothing comes or goes, its own network works. Heal puts it back.
+// Cut disconnects a host from the bridge until Heal is called. Traffic inside the host still works.
 func (n *Net) Cut(name string) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -185,10 +185,10 @@ func (n *Net) Heal(name string) error {
 	return nil
 }
 
-// syncPort makes the bridge's end of the host's link what it should be.
+// syncPort sets the host's bridge port up or down, according to h.cut.
 func (n *Net) syncPort(h *host) error {
 	if h.init == nil {
-		return nil // plug will
+		return nil // plug applies the state at boot
 	}
 	link, err := n.links.LinkByName(h.port)
 	if err != nil {
@@ -203,8 +203,8 @@ func (n *Net) syncPort(h *host) error {
 	return n.waitForCarrier(h)
 }
 
-// waitForCarrier waits until both ends of a host's link are in use: what is sent before that is lost, and sent again after a
-// second. A link whose other end is down stays as it is.
+// waitForCarrier waits until both ends of a host's link are operational, because earlier packets would be lost. It returns
+// immediately if either end is administratively down.
 func (n *Net) waitForCarrier(h *host) error {
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
@@ -225,13 +225,12 @@ func (n *Net) waitForCarrier(h *host) error {
 		case a.Flags&b.Flags&net.FlagUp == 0, a.OperState == netlink.OperUp && b.OperState == netlink.OperUp:
 			return nil
 		case time.Now().After(deadline):
-			return fmt.Errorf("after %v its link is %v inside and %v at the bridge", carrierTimeout, a.OperState, b.OperState)
+			return fmt.Errorf("after %v the link is %v in the host and %v at the bridge", carrierTimeout, a.OperState, b.OperState)
 		}
 	}
 }
 
-// LinkDown takes a host's eth0 down from inside, as an administrator would: the kernel forgets every route through it.
-// LinkUp, which brings it up, brings only the one to its own network back.
+// LinkDown sets eth0 down inside a host, so the kernel deletes all routes through it. LinkUp restores only the subnet route.
 func (n *Net) LinkDown(name string) error {
 	return n.withEth0(name, "take down", (*netlink.Handle).LinkSetDown)
 }
@@ -251,7 +250,7 @@ func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if h.init == nil {
-		return errors.New("it has no power")
+		return errors.New("the host is powered off")
 	}
 	in, err := netlink.NewHandleAt(h.net)
 	if err != nil {
@@ -265,7 +264,7 @@ func (n *Net) withEth0(name, what string, do func(*netlink.Handle, netlink.Link)
 	return errors.Join(do(in, link), n.waitForCarrier(h))
 }
 
-// Drop loses this share, 0 to 1, of the packets to a host and of those from it, at random. The last word counts.
+// Drop randomly drops a share (0 to 1) of the packets to and from a host. It replaces any earlier share.
 func (n *Net) Drop(name string, share float64) error {
 	if share < 0 || share > 1 {
 		return fmt.Errorf("drop %v of the packets of %s: want 0 to 1", share, name)
@@ -279,8 +278,8 @@ func (n *Net) Drop(name string, share float64) error {
 	return nil
 }
 
-// CutOneWay loses every IP packet that goes from one host to another, whoever of from has sent it. The way back is open,
-// and stays so: the neighbours' hardware addresses (ARP) pass both ways.
+// CutOneWay drops all IP packets from one host to another, regardless of their source address. The opposite direction and ARP
+// keep working.
 func (n *Net) CutOneWay(from, to string) error {
 	n.host(from)
 	n.host(to)
@@ -288,15 +287,15 @@ func (n *Net) CutOneWay(from, to string) error {
 	defer n.mu.Unlock()
 	n.oneWay[[2]string{from, to}] = true
 	if err := n.syncRules(); err != nil {
-		return fmt.Errorf("cut the way from %s to %s: %w", from, to, err)
+		return fmt.Errorf("block packets from %s to %s: %w", from, to, err)
 	}
 	return nil
 }
 
-// dropResolution is the parts that the share of lost packets is counted in.
+// dropResolution is the denominator of the drop probability.
 const dropResolution = 10000
 
-// syncRules writes the bridge's rules anew, all at once.
+// syncRules atomically replaces the bridge's nftables rules.
 func (n *Net) syncRules() error {
 	conn, err := nftables.New(nftables.WithNetNSFd(int(n.bridgeNS)))
 	if err != nil {
@@ -343,11 +342,11 @@ func notARP() []expr.Any {
 	}
 }
 
-// random is true for this share of the packets.
+// random returns expressions that match the given share of packets.
 func random(share float64) []expr.Any {
 	return []expr.Any{
 		&expr.Numgen{Register: 1, Modulus: dropResolution, Type: unix.NFT_NG_RANDOM},
-		// Registers are compared as bytes.
+		// nftables compares registers byte by byte, so convert the number to big-endian.
 		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 4, Size: 4},
 		&expr.Cmp{Op: expr.CmpOpLt, Register: 1, Data: binary.BigEndian.AppendUint32(nil, uint32(share*dropResolution))},
 	}

@@ -1,4 +1,4 @@
-// Package hoststest makes hosts for Go's tests: what cannot be done fails the test, and they go with it.
+// Package hoststest wraps package hosts for Go tests. Errors fail the test, and the hosts are removed when the test ends.
 package hoststest
 
 import (
@@ -10,25 +10,25 @@ import (
 	"github.com/musterhq/muster/internal/hosts"
 )
 
-// initArg says to a test's program that it is a host's first process.
+// initArg is the argument that runs a test binary as a host's init process.
 const initArg = "muster-test-host"
 
-// Such a process goes its own way before main, so that no test's author has to think of it: a test binary that ran its tests in
-// there would make hosts without end.
+// Handle initArg before main, so that test packages need no TestMain for it. Otherwise the init process would run the tests again
+// and create hosts recursively.
 func init() {
 	if len(os.Args) == 3 && os.Args[1] == initArg {
 		os.Exit(hosts.Init(os.Args[2]))
 	}
 }
 
-// Net is hosts.Net, but a method that cannot do what it says fails the test: those are for the test's own goroutine.
+// Net wraps hosts.Net with methods that call t.Fatal on error. Call them only from the test's goroutine.
 type Net struct {
 	*hosts.Net
 	t testing.TB
 }
 
-// New makes a bridge and hosts of these names with power. They are gone when the test ends. The test is skipped for an ordinary
-// user, and where root may not make namespaces unless CI is set.
+// New creates and boots the named hosts, and removes them when the test ends. It skips the test if hosts can't be created, except
+// that this is a failure for root in CI.
 func New(t testing.TB, names ...string) *Net {
 	t.Helper()
 	if err := hosts.Possible(); err != nil {
@@ -64,34 +64,34 @@ func (n *Net) check(err error) {
 	}
 }
 
-// Boot gives a host power.
+// Boot powers a host on.
 func (n *Net) Boot(name string) { n.t.Helper(); n.check(n.Net.Boot(name)) }
 
-// Kill takes it away.
+// Kill powers a host off.
 func (n *Net) Kill(name string) { n.t.Helper(); n.check(n.Net.Kill(name)) }
 
-// Cut pulls a host's cable.
+// Cut disconnects a host from the bridge.
 func (n *Net) Cut(name string) { n.t.Helper(); n.check(n.Net.Cut(name)) }
 
-// CutOneWay loses what goes from one host to another.
+// CutOneWay drops all packets from one host to another.
 func (n *Net) CutOneWay(from, to string) { n.t.Helper(); n.check(n.Net.CutOneWay(from, to)) }
 
-// Drop loses a share of a host's packets.
+// Drop drops a share of a host's packets.
 func (n *Net) Drop(name string, share float64) { n.t.Helper(); n.check(n.Net.Drop(name, share)) }
 
-// Heal undoes all that.
+// Heal undoes Cut, CutOneWay and Drop.
 func (n *Net) Heal(name string) { n.t.Helper(); n.check(n.Net.Heal(name)) }
 
-// LinkDown takes a host's eth0 down from inside.
+// LinkDown sets eth0 down inside a host.
 func (n *Net) LinkDown(name string) { n.t.Helper(); n.check(n.Net.LinkDown(name)) }
 
 // LinkUp undoes LinkDown.
 func (n *Net) LinkUp(name string) { n.t.Helper(); n.check(n.Net.LinkUp(name)) }
 
-// SetAddress gives a host another address.
+// SetAddress changes a host's IP address.
 func (n *Net) SetAddress(name, to string) { n.t.Helper(); n.check(n.Net.SetAddress(name, to)) }
 
-// Signal signals processes of a host, and returns how many.
+// Signal signals the matching processes of a host and returns their number.
 func (n *Net) Signal(name string, s unix.Signal, match func(argv []string) bool) int {
 	n.t.Helper()
 	sent, err := n.Net.Signal(name, s, match)
